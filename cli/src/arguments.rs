@@ -3,38 +3,16 @@
 use std::{path::PathBuf, time::Duration};
 
 use api::RequestId;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Subcommand};
 
 use crate::{
     commands::{
-        authority, backup, bill, completion, flavor, floating_ip, image, lb, network, node, parameter, price,
-        quarantine, quorum, recovery, security_group, setting, tenant, user, vm, watch,
+        authority, backup, bill, flavor, floating_ip, image, lb, network, node, parameter, price, quarantine, quorum,
+        recovery, security_group, setting, tenant, user, vm, watch,
     },
     output::Format,
     quantity::duration,
 };
-
-const EXAMPLES: &str = "\
-Examples:
-  trefoil image import disk.qcow2 --name debian
-  trefoil network create blue --range 10.0.0.0/24
-  trefoil vm create web --image debian --flavor normal --network blue
-  trefoil vm list --output json
-
-Exit status:
-  0 done   1 refused or failed   2 usage   3 not found   4 conflict, in use, other version
-  5 unavailable or no quorum   6 outcome unknown (asking again with the same --request-id is safe)
-  7 unauthenticated or forbidden";
-
-/// Runs and manages a Trefoil cloud
-#[derive(Debug, Parser)]
-#[command(name = "trefoil", version, after_help = EXAMPLES, propagate_version = true)]
-pub struct Cli {
-    #[command(flatten)]
-    pub global: Global,
-    #[command(subcommand)]
-    pub command: Command,
-}
 
 /// Each value is taken from the flag, else from the environment, else from the configuration file.
 #[derive(Clone, Debug, Default, Args)]
@@ -139,25 +117,6 @@ pub enum Command {
     #[cfg(feature = "agent")]
     #[command(subcommand)]
     Agent(crate::commands::agent::AgentCommand),
-    /// Starts a whole cloud on this machine
-    #[cfg(all(feature = "controller", feature = "agent"))]
-    #[command(after_help = "Example:\n  trefoil up --hypervisor simulated")]
-    Up(crate::lab::UpArgs),
-    /// Stops the cloud that 'up' started and removes every trace of it
-    #[cfg(all(feature = "controller", feature = "agent"))]
-    #[command(after_help = "Example:\n  trefoil down")]
-    Down(crate::lab::DownArgs),
-    /// Injects faults into the cloud that 'up' started, repairs it, and looks inside
-    #[cfg(all(feature = "controller", feature = "agent"))]
-    #[command(subcommand, after_help = "Example:\n  trefoil lab kill c1")]
-    Lab(crate::lab::LabCommand),
-    /// Injects a fault into a cloud, checks that it recovers, and reports
-    #[cfg(all(feature = "controller", feature = "agent"))]
-    #[command(subcommand)]
-    Drill(crate::drill::DrillCommand),
-    /// Prints a completion script for a shell
-    #[command(after_help = completion::EXAMPLE)]
-    Completion(completion::CompletionArgs),
 }
 
 impl Command {

@@ -5,7 +5,6 @@ pub mod agent;
 pub mod authority;
 pub mod backup;
 pub mod bill;
-pub mod completion;
 #[cfg(feature = "controller")]
 pub mod controller;
 pub mod flavor;
@@ -29,16 +28,15 @@ pub mod watch;
 use api::error::ApiError;
 
 use crate::{
-    arguments::{Cli, Command},
+    arguments::{Command, Global},
     context::Context,
     output::Format,
 };
 
 /// # Errors
 /// What went wrong, as the person is told it.
-pub async fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
-    let Cli { global, command } = cli;
-    let context = || Context::new(&global, format);
+pub async fn run(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {
+    let context = || Context::new(global, format);
     match command {
         Command::Vm(command) => vm::run(command, &context()?).await,
         Command::Image(command) => image::run(command, &context()?).await,
@@ -64,24 +62,12 @@ pub async fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
         Command::Controller(command) => controller::run(command, format).await.map_err(local),
         #[cfg(feature = "agent")]
         Command::Agent(command) => agent::run(command, format).await.map_err(local),
-        #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Up(args) => {
-            let cloud = crate::lab::up(args).await.map_err(local)?;
-            crate::output::print(format, &cloud, || crate::lab::how_to_use(&cloud))
-        }
-        #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Down(args) => crate::lab::down(args).await.map_err(local),
-        #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Lab(command) => crate::lab::lab(command, format).await.map_err(local),
-        #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Drill(command) => crate::drill::drill(command, &global, format).await.map_err(local),
-        Command::Completion(args) => completion::run(&args),
     }
 }
 
 /// Turns a local failure into an `ApiError`; an error that a controller returned keeps its code.
 #[cfg(any(feature = "controller", feature = "agent"))]
-fn local(error: anyhow::Error) -> ApiError {
+pub fn local(error: anyhow::Error) -> ApiError {
     match error.downcast_ref::<ApiError>() {
         Some(said) if error.chain().len() == 1 => said.clone(),
         Some(said) => ApiError { message: format!("{error:#}"), ..said.clone() },

@@ -18,6 +18,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("nodeagent", &["model", "api", "storage"]),
     ("controller", &["model", "api", "raft", "storage"]),
     ("cli", &["api", "controller", "nodeagent"]),
+    ("lab", &["api", "cli", "controller", "nodeagent"]),
+    ("trefoil", &["api", "cli", "lab"]),
     ("jepsen", &["api"]),
     ("simulation", &["model"]),
     ("tests", &["model", "api", "storage", "raft", "nodeagent", "controller", "cli", "jepsen", "simulation"]),

@@ -127,7 +127,7 @@ fn build(tree: &Path, list: &Bugs, release: bool) -> Result<PathBuf> {
                 .with_context(|| bug.name.clone())?;
         }
     }
-    let built = cargo(tree, &["build", "-p", "cli", "--bin", "trefoil", "--quiet"], release)?;
+    let built = cargo(tree, &["build", "-p", "trefoil", "--bin", "trefoil", "--quiet"], release)?;
     ensure!(built.status.success(), "the bugs do not compile: {}", last_error(&built.stderr));
     let profile = if release { "release" } else { "debug" };
     Ok(tree.with_file_name("target").join(profile).join("trefoil"))

@@ -40,7 +40,7 @@ fn main() -> Result<()> {
         replace(&tree.join(file), from, to)?;
     }
     println!("building the later version");
-    let built = cargo(&tree, &["build", "-p", "cli", "--bin", "trefoil", "--quiet"], false)?;
+    let built = cargo(&tree, &["build", "-p", "trefoil", "--bin", "trefoil", "--quiet"], false)?;
     // Make the copy sound again, whatever came of the build.
     copy(root, &tree)?;
     ensure!(built.status.success(), "the later version does not compile: {}", last_error(&built.stderr));

@@ -11,11 +11,11 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use api::client::Client;
 use clap::{Args, ValueEnum};
+use cli::config::ConfigFile;
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::{place::Place, process::ProcessId};
-use crate::config::ConfigFile;
 
 /// Location of the cloud on this machine.
 #[derive(Args, Clone, Debug)]

@@ -11,7 +11,7 @@ use super::{
     clock,
     kind::Kind,
 };
-use crate::lab::{Cloud, LabHypervisor};
+use crate::{Cloud, LabHypervisor};
 
 /// Tenant parameter that lists what may be drilled on a live cloud, separated by blanks.
 pub const PARAMETER: &str = "drill";

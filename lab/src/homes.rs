@@ -13,12 +13,12 @@ use std::{
 
 use anyhow::Result;
 use clap::Args;
+use cli::output::{self, Format};
 use nodeagent::hypervisor::simulated::outside;
 use serde::Serialize;
 use serde_json::json;
 
 use super::cloud::{Cloud, LabHypervisor, Placement};
-use crate::output::{self, Format};
 
 /// Age at which a process's command line is final: a process takes it right after it was made.
 const SETTLED: Duration = Duration::from_secs(2);

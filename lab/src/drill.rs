@@ -18,15 +18,15 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::{Context, Result};
 use api::error::ApiError;
 use clap::{Args, Subcommand, ValueEnum};
-use serde::Serialize;
-
-use crate::{
+use cli::{
     arguments::Global,
-    lab::Placement,
     moment::now_millis,
     output::{self, Format, Rows},
     quantity::duration,
 };
+use serde::Serialize;
+
+use crate::Placement;
 
 use kind::{About, Kind};
 use report::{Distribution, Report, Verdict, distributions, overall};

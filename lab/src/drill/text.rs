@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 
+use cli::output::Rows;
+
 use super::{
     report::{Distribution, Report, seconds},
     timeline::Latency,
 };
-use crate::output::Rows;
 
 /// Renders one run in full; several as a line each, with their distributions.
 pub fn render(runs: &[Report], distributions: &[Distribution], left: &[String]) -> String {

@@ -3,8 +3,9 @@
 use api::error::ApiError;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use cli::output;
 
-use crate::{arguments::Cli, output};
+use crate::arguments::Cli;
 
 pub const EXAMPLE: &str = "Example:\n  trefoil completion bash > /etc/bash_completion.d/trefoil";
 

@@ -5,12 +5,13 @@
 
 use std::fmt::Write as _;
 
+use cli::moment::moment_text;
+
 use super::{
     report::{Distribution, Findings, Report, Verdict, overall, seconds},
     text::lost,
     timeline::{Latency, PhaseKind},
 };
-use crate::moment::moment_text;
 
 mod chart;
 mod lanes;

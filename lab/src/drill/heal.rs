@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::ask::{tell, unless};
-use crate::lab::{Cloud, act, member, process::ProcessId, rebuild};
+use crate::{Cloud, act, member, process::ProcessId, rebuild};
 
 #[derive(Clone, Debug)]
 pub enum Heal {

@@ -8,10 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use cli::moment::moment_text;
 use serde_json::Value;
 
 use super::kind::Kind;
-use crate::moment::moment_text;
 
 /// Limits the results per drill: two years of weekly runs, or three months of daily ones; a page has up to some megabytes.
 const MOST: usize = 100;

@@ -115,7 +115,7 @@ fn remove_directory(dir: &Path) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::{LabHypervisor, process::Daemon};
+    use crate::{LabHypervisor, process::Daemon};
 
     fn args(dir: &Path) -> DownArgs {
         DownArgs { placement: Placement { dir: dir.to_owned() } }

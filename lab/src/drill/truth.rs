@@ -12,7 +12,7 @@ use super::{
     record::Record,
     timeline::{HomeChange, Looks},
 };
-use crate::lab::{
+use crate::{
     Cloud,
     homes::{Eyes, Homes, LOOK_EVERY, changes},
 };

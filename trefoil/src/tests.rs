@@ -3,12 +3,18 @@
 use std::collections::BTreeSet;
 
 use clap::Command as Clap;
+use cli::arguments::Command as Noun;
 
 use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     let found = Cli::command().try_get_matches_from(line.split_whitespace())?;
     Cli::from_arg_matches(&found)
+}
+
+fn noun(line: &str) -> Noun {
+    let Command::Cloud(noun) = parse(line).unwrap().command else { panic!("{line} has no noun") };
+    *noun
 }
 
 /// Every command that can be run, by its full name.
@@ -95,8 +101,8 @@ fn what_cannot_be_meant_is_refused() {
 /// A priority that is left out stays unchanged: 0 would cost a machine its place in the queue.
 #[test]
 fn a_priority_that_is_left_out_is_not_set_to_the_lowest() {
-    let priority = |line: &str| match parse(line).unwrap().command {
-        arguments::Command::Vm(commands::vm::VmCommand::Recovery { priority, .. }) => priority,
+    let priority = |line: &str| match noun(line) {
+        Noun::Vm(commands::vm::VmCommand::Recovery { priority, .. }) => priority,
         other => panic!("{other:?} is no recovery"),
     };
     assert_eq!(priority("trefoil vm recovery web none"), None);
@@ -106,8 +112,8 @@ fn a_priority_that_is_left_out_is_not_set_to_the_lowest() {
 #[cfg(feature = "controller")]
 #[test]
 fn a_join_token_is_not_a_users_token() {
-    let cli = parse("trefoil controller join --data d --advertise h:1 --token trefoil-join-x").unwrap();
-    let arguments::Command::Controller(command) = cli.command else { panic!("it is a controller command") };
+    let join = noun("trefoil controller join --data d --advertise h:1 --token trefoil-join-x");
+    let Noun::Controller(command) = join else { panic!("it is a controller command") };
     assert!(format!("{command:?}").contains("trefoil-join-x"));
     assert!(!command.is_server() && parse("trefoil controller run --data d").unwrap().command.is_server());
 }

@@ -4,9 +4,8 @@ use std::{os::unix::process::CommandExt, process::Command, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
+use cli::output::{self, Format};
 use serde_json::json;
-
-use crate::output::{self, Format};
 
 use super::{
     act,

@@ -27,7 +27,7 @@ use super::{
     stage::Stage,
     timeline::{Micros, PhaseKind, Run, Timeline},
 };
-use crate::lab::{act, rebuild};
+use crate::{act, rebuild};
 
 /// Time limit for a refusal: a controller waits five seconds for a majority first, and may not know the outcome of the first
 /// write.

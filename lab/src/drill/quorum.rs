@@ -12,7 +12,7 @@ use super::{
     stage::Stage,
     timeline::Micros,
 };
-use crate::lab::{
+use crate::{
     Cloud, Place, act, member,
     process::{ProcessId, run},
 };

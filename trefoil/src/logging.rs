@@ -5,6 +5,7 @@ use std::{
     io::{self, Write},
 };
 
+use cli::config::variable;
 use nix::sys::stat::fstat;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::{
@@ -16,7 +17,7 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-use crate::{arguments::Command, config::variable};
+use crate::arguments::Command;
 
 /// openraft tells at `info` of every election timer that fires, a hundred times a second while a link is cut, and at `warn` of
 /// every entry and heartbeat that it cannot send to a member that is down: the leader says once that it does not answer.

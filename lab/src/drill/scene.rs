@@ -10,13 +10,13 @@ use api::{
         BackUpVmRequest, CreateNetworkRequest, CreateTenantRequest, CreateVmRequest, ImportImageHeader, ListRequest,
     },
 };
+use cli::image_file::{self, ImageFormat};
 use tokio::time::{Instant, sleep};
 
 use super::{
     ask::{self, ask, tell, unless},
     heal::Heal,
 };
-use crate::image_file::{self, ImageFormat};
 
 pub const TENANT: &str = "drill";
 const NETWORK: &str = "drill";

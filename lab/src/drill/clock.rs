@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::proto::{ControllerRef, CreateTenantRequest, GetBillRequest, RecoveryRequest, Vm};
+use cli::moment::{moment, now_millis};
 use tokio::time::sleep;
 
 use super::{
@@ -25,10 +26,7 @@ use super::{
     stage::Stage,
     timeline::{Micros, Timeline},
 };
-use crate::{
-    lab::{act, member, write_private},
-    moment::{moment, now_millis},
-};
+use crate::{act, member, write_private};
 
 const HOUR_MILLIS: i64 = 3_600_000;
 /// A lease of five seconds, and as long again until a host that the clock step might cost is declared lost.

@@ -12,14 +12,14 @@ use std::{
 use anyhow::{Context, Result};
 use api::error::ApiError;
 use clap::{Args, ValueEnum};
-use serde::Serialize;
-
-use super::{How, check, kept, kind::Kind};
-use crate::{
+use cli::{
     arguments::Global,
     config::{self, Config},
     output::{self, Format, Rows},
 };
+use serde::Serialize;
+
+use super::{How, check, kept, kind::Kind};
 
 pub const EXAMPLES: &str = "\
 Examples:

@@ -9,6 +9,7 @@ use api::{
     error::ApiError,
     proto::{QuorumCheckRequest, Vm},
 };
+use cli::{arguments::Global, commands::asked_to_end, config::Config, moment::now_millis};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -29,7 +30,7 @@ use super::{
     timeline::{Outcome, PhaseKind, Timeline},
     truth, watch,
 };
-use crate::{arguments::Global, commands::asked_to_end, config::Config, lab::Cloud, moment::now_millis};
+use crate::Cloud;
 
 /// Time before the fault, as a baseline for what follows.
 const BEFORE: Duration = Duration::from_secs(3);

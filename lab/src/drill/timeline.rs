@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-pub use crate::lab::homes::Run;
+pub use crate::homes::Run;
 
 pub type Micros = u64;
 

@@ -16,7 +16,7 @@ use super::{
     stage::Stage,
     timeline::{Micros, Run, StatusChange, Timeline},
 };
-use crate::lab::{act, process::ProcessId, switch};
+use crate::{act, process::ProcessId, switch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hurt {

@@ -12,7 +12,7 @@ use super::{
     report::{Findings, LossSeen, Measure},
     timeline::{Micros, PhaseKind, Timeline},
 };
-use crate::lab::Cloud;
+use crate::Cloud;
 
 /// Interval at which the record is looked at again; no request is sent for it.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);

@@ -7,12 +7,16 @@
 //! `cloud` describes a cloud, as stored in `cloud.json`; `process` starts and ends processes by identity; `place` is the
 //! namespaces that a command runs in; `switch` and `host` make them, `outside` joins them to the machine's network, `init` is
 //! the first process of a host. `act` has what can be done to members, `rebuild` the way out of a lost majority, `homes` where
-//! the machines really run; `up`, `down` and `hand` are the commands. Deliberately not here: anything that a real installation
-//! needs.
+//! the machines really run; `up`, `down` and `hand` are the commands. `drill` injects faults into a cloud and reports.
+//!
+//! Deliberately not here: anything that a real installation needs to run.
+
+#![forbid(unsafe_code)]
 
 pub mod act;
 mod cloud;
 mod down;
+pub mod drill;
 mod hand;
 pub mod homes;
 mod host;

@@ -1,0 +1,65 @@
+//! Defines the whole command line: the nouns of `cli`, then the commands of `lab`.
+
+use clap::{Parser, Subcommand};
+use cli::arguments::Global;
+
+use crate::completion;
+
+const EXAMPLES: &str = "\
+Examples:
+  trefoil image import disk.qcow2 --name debian
+  trefoil network create blue --range 10.0.0.0/24
+  trefoil vm create web --image debian --flavor normal --network blue
+  trefoil vm list --output json
+
+Exit status:
+  0 done   1 refused or failed   2 usage   3 not found   4 conflict, in use, other version
+  5 unavailable or no quorum   6 outcome unknown (asking again with the same --request-id is safe)
+  7 unauthenticated or forbidden";
+
+/// Runs and manages a Trefoil cloud
+#[derive(Debug, Parser)]
+#[command(name = "trefoil", version, after_help = EXAMPLES, propagate_version = true)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    #[command(flatten)]
+    Cloud(Box<cli::arguments::Command>),
+    /// Starts a whole cloud on this machine
+    #[cfg(feature = "lab")]
+    #[command(after_help = "Example:\n  trefoil up --hypervisor simulated")]
+    Up(lab::UpArgs),
+    /// Stops the cloud that 'up' started and removes every trace of it
+    #[cfg(feature = "lab")]
+    #[command(after_help = "Example:\n  trefoil down")]
+    Down(lab::DownArgs),
+    /// Injects faults into the cloud that 'up' started, repairs it, and looks inside
+    #[cfg(feature = "lab")]
+    #[command(subcommand, after_help = "Example:\n  trefoil lab kill c1")]
+    Lab(lab::LabCommand),
+    /// Injects a fault into a cloud, checks that it recovers, and reports
+    #[cfg(feature = "lab")]
+    #[command(subcommand)]
+    Drill(lab::drill::DrillCommand),
+    /// Prints a completion script for a shell
+    #[command(after_help = completion::EXAMPLE)]
+    Completion(completion::CompletionArgs),
+}
+
+impl Command {
+    /// Returns true for commands that run a service, not a client.
+    pub fn is_server(&self) -> bool {
+        matches!(self, Self::Cloud(command) if command.is_server())
+    }
+
+    /// Returns true for a service that is asked to write its log as JSON.
+    pub fn logs_json(&self) -> bool {
+        matches!(self, Self::Cloud(command) if command.logs_json())
+    }
+}
