@@ -10,6 +10,9 @@ pub mod proto {
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 }
 
+/// Limits one input to a serial console: what the line carries in a tenth of a second.
+pub const MAX_CONSOLE_INPUT_BYTES: usize = 1024;
+
 pub mod beat;
 pub mod client;
 pub mod codec;

@@ -100,7 +100,8 @@ impl<T> Call<T> {
         Ok(Request { id, body: half })
     }
 
-    fn id(&self) -> Result<RequestId, ApiError> {
+    /// Returns the request id, which a call that changes something must have.
+    pub fn id(&self) -> Result<RequestId, ApiError> {
         self.id.ok_or_else(|| no_id(""))
     }
 }

@@ -21,7 +21,10 @@ use crate::{
     authority::Authorities,
     bells::Bells,
     probe::Probes,
-    service::watch::{MOST_WATCHERS, WATCHERS_OF_A_TENANT},
+    service::{
+        guest::{CONSOLES_OF_A_TENANT, MOST_CONSOLES},
+        watch::{MOST_WATCHERS, WATCHERS_OF_A_TENANT},
+    },
 };
 
 pub(crate) struct Core {
@@ -40,6 +43,10 @@ pub(crate) struct Core {
     /// Limits how often transfers begin, by tenant.
     pub begun: Rate<String>,
     pub watchers: Places<String>,
+    /// Limits the readers of consoles, by tenant.
+    pub consoles: Places<String>,
+    /// Limits how often guests are called, by tenant.
+    pub guest_calls: Rate<String>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
     pub changes: Rate<TenantId>,
     /// Caches the last other leader and its address. An id never moves to another address, so the entry stays right.
@@ -87,6 +94,8 @@ impl Core {
             transfers: Places::new(MOST_TRANSFERS, TRANSFERS_OF_A_TENANT),
             begun: Rate::default(),
             watchers: Places::new(MOST_WATCHERS, WATCHERS_OF_A_TENANT),
+            consoles: Places::new(MOST_CONSOLES, CONSOLES_OF_A_TENANT),
+            guest_calls: Rate::default(),
             changes: Rate::default(),
             leader: Mutex::default(),
         }

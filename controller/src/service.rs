@@ -13,6 +13,7 @@ mod balancer;
 mod bill;
 mod floating;
 mod grpc;
+pub(crate) mod guest;
 mod image;
 mod network;
 mod node;

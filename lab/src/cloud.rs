@@ -84,8 +84,8 @@ pub struct Boot {
     pub libvirtd: ProcessId,
 }
 
-/// Limits the path of the directory: unix sockets have paths of up to 35 bytes below it, and the kernel takes 107.
-const MAX_DIR_BYTES: usize = 70;
+/// Limits the path of the directory: unix sockets have paths of up to 47 bytes below it, and the kernel takes 107.
+const MAX_DIR_BYTES: usize = 60;
 const RECORD: &str = "cloud.json";
 const CLIENT_CONFIG: &str = "client.toml";
 

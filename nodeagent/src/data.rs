@@ -1,4 +1,4 @@
-//! Serves controllers and other agents: image bytes in and out, the end of a guest's console log, disks that were set
+//! Serves controllers and other agents: image bytes in and out, guests' consoles, disks that were set
 //! aside, and the entry for a guest that arrives from another host.
 //!
 //! Only holders of a certificate of this cloud that is a controller's or a node's get an answer. Deliberately not
@@ -19,8 +19,8 @@ use api::{
     proto::{
         Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, Done, GetImageBytesRequest,
         GuestConsoleLogRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply, ProbeRequest, PutImageRequest,
-        QuarantineRef, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest, node_data_server::NodeData,
-        put_image_request::Part,
+        QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply,
+        SendDiskRequest, WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
     },
     share::{Place, Places},
 };
@@ -36,8 +36,10 @@ use crate::{
     relay, shutdown,
 };
 
+use access::Access;
 use salvage::Salvage;
 
+mod access;
 mod salvage;
 
 /// Limits transfers for people at once: each holds 2 MB of chunks, and a disk serves few readers better than many.
@@ -54,6 +56,7 @@ const MOST_CONSOLE_BYTES: u32 = 1 << 20;
 
 pub struct DataService {
     host: Arc<Host>,
+    access: Access,
     salvage: Salvage,
     for_people: Places<String>,
     for_hosts: Places<()>,
@@ -63,6 +66,7 @@ pub struct DataService {
 impl DataService {
     pub fn new(host: Arc<Host>) -> Self {
         Self {
+            access: Access::new(host.hypervisor.clone()),
             salvage: Salvage::new(host.clone()),
             host,
             for_people: Places::new(MOST_FOR_PEOPLE, MOST_FOR_A_TENANT),
@@ -154,7 +158,7 @@ impl NodeData for DataService {
     ) -> Result<Response<ConsoleLogReply>, Status> {
         self.host.trust.controller(&request)?;
         let request = request.into_inner();
-        let vm: VmId = request.vm.parse().map_err(|()| ApiError::invalid("vm must be an id such as vm-17"))?;
+        let vm = parse_vm(&request.vm)?;
         let max_bytes = request.max_bytes.min(MOST_CONSOLE_BYTES) as usize;
         let hypervisor = self.host.hypervisor.clone();
         let log = spawn_blocking(move || hypervisor.console_log(vm, max_bytes)).await;
@@ -165,13 +169,22 @@ impl NodeData for DataService {
         }
     }
 
+    async fn read_console(&self, request: Request<ReadConsoleRequest>) -> Result<Response<ReadConsoleReply>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.access.read_console(request.into_inner()).await?))
+    }
+
+    async fn write_console(&self, request: Request<WriteConsoleRequest>) -> Result<Response<Done>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.access.write_console(request.into_inner()).await?))
+    }
+
     async fn director_table(
         &self,
         request: Request<GuestConsoleLogRequest>,
     ) -> Result<Response<ConsoleLogReply>, Status> {
         self.host.trust.controller(&request)?;
-        let vm: VmId =
-            request.into_inner().vm.parse().map_err(|()| ApiError::invalid("vm must be an id such as vm-17"))?;
+        let vm = parse_vm(&request.into_inner().vm)?;
         let table = self.host.view.director(vm).unwrap_or_default();
         Ok(Response::new(ConsoleLogReply { log: table.into_bytes().into() }))
     }
@@ -258,6 +271,10 @@ fn send(mut file: File, offset: u64, mut out: Outflow<Chunk>, wait: &Handle) {
             Err(error) => return out.fail(failed(error)),
         }
     }
+}
+
+fn parse_vm(text: &str) -> Result<VmId, ApiError> {
+    text.parse().map_err(|()| ApiError::invalid("vm must be an id such as vm-17"))
 }
 
 fn parse_digest(text: &str) -> Result<Digest, Status> {

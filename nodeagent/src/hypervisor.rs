@@ -11,10 +11,12 @@ use std::{
 use model::{Capacity, Consistency, Digest, HypervisorKind, ImageFormat, Mac, NetworkId, VmId, telemetry::NodeStatus};
 
 use crate::lease::Permit;
+use access::GuestAccess;
 use job::Job;
 use migration::{Destination, Route};
 use rehearsal::{Rehearsal, Rehearsed};
 
+pub mod access;
 pub mod contract;
 pub mod domain_xml;
 pub mod guest_dir;
@@ -153,7 +155,7 @@ pub enum HypervisorError {
 
 pub type Result<T> = std::result::Result<T, HypervisorError>;
 
-pub trait Hypervisor: Send + Sync {
+pub trait Hypervisor: GuestAccess + Send + Sync {
     /// Returns what runs the guests, found by trying.
     fn kind(&self) -> HypervisorKind;
     /// CPUs, memory and disk that machines may have on this host.

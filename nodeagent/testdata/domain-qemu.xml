@@ -43,13 +43,11 @@
       <mtu size="1450"/>
       <rom enabled="no"/>
     </interface>
-    <serial type="pty">
+    <serial type="unix">
+      <source mode="bind" path="/srv/trefoil/vms/vm-17/console.sock"/>
       <log file="/srv/trefoil/vms/vm-17/console.log" append="on"/>
       <target type="isa-serial" port="0"/>
     </serial>
-    <console type="pty">
-      <target type="serial" port="0"/>
-    </console>
     <channel type="unix">
       <target type="virtio" name="org.qemu.guest_agent.0"/>
     </channel>

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::IsTerminal,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -10,9 +9,9 @@ use std::{
 use api::{
     error::ApiError,
     proto::{
-        ConsoleLogRequest, CreateVmRequest, DeleteVmRequest, GetVmRequest, ListVmsRequest, MigrateVmRequest,
-        RebootVmRequest, RecoverVmRequest, ResizeVmRequest, SetVmPowerRequest, SetVmRecoveryRequest,
-        SetVmSecurityGroupsRequest, Vm, VmRef,
+        CreateVmRequest, DeleteVmRequest, GetVmRequest, ListVmsRequest, MigrateVmRequest, RebootVmRequest,
+        RecoverVmRequest, ResizeVmRequest, SetVmPowerRequest, SetVmRecoveryRequest, SetVmSecurityGroupsRequest, Vm,
+        VmRef,
     },
 };
 use clap::{Args, Subcommand};
@@ -20,7 +19,7 @@ use serde_json::json;
 
 use crate::{
     context::{Context, change, read},
-    output::{self, Format, Rows, printable},
+    output::{self, Rows, printable},
     quantity::{duration, size_text},
     wait::{Goal, WaitArgs, until},
 };
@@ -28,6 +27,7 @@ use crate::{
 use page::describe;
 pub(super) use ssh_key::ssh_key;
 
+mod console;
 mod explain;
 mod page;
 mod ssh_key;
@@ -159,15 +159,11 @@ pub enum VmCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Prints the end of a machine's serial console output
-    #[command(after_help = "Example:\n  trefoil vm console web --bytes 4096")]
-    Console {
-        #[command(flatten)]
-        target: Target,
-        /// Maximum amount to print
-        #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size, default_value = "64KiB")]
-        bytes: u64,
-    },
+    /// Connects the terminal to a machine's serial console; Ctrl-] leaves it
+    ///
+    /// Input from a pipe is typed, and the command ends two seconds after the end of the input.
+    #[command(after_help = "Examples:\n  trefoil vm console web\n  trefoil vm console web --log --bytes 4096")]
+    Console(console::ConsoleArgs),
 }
 
 #[derive(Debug, Args)]
@@ -274,7 +270,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             let vm = change!(context, recover_vm, RecoverVmRequest { tenant, vm, from_image })?;
             follow(vm, Goal::AtRest, &wait, context).await
         }
-        VmCommand::Console { target, bytes } => console(target.vm, bytes, context).await,
+        VmCommand::Console(args) => console::run(args, context).await,
     }
 }
 
@@ -372,19 +368,6 @@ async fn migrate(args: MigrateArgs, context: &Context) -> Result<(), ApiError> {
     let vm = change!(context, migrate_vm, MigrateVmRequest { tenant, vm, to, manner })?;
     let epoch = vm.migration.as_ref().map_or(vm.epoch, |migration| migration.epoch);
     follow(vm, Goal::Moved(epoch), &args.wait, context).await
-}
-
-async fn console(vm: String, bytes: u64, context: &Context) -> Result<(), ApiError> {
-    let max_bytes = u32::try_from(bytes).map_err(|_| ApiError::invalid("--bytes must be less than 4 GiB"))?;
-    let body = ConsoleLogRequest { tenant: context.tenant.clone(), vm, max_bytes };
-    let log = read!(context, console_log, body)?.log;
-    let text = String::from_utf8_lossy(&log).replace("\r\n", "\n");
-    match context.format {
-        Format::Json => context.print(&json!({ "log": text }), String::new),
-        // Escape control characters: a guest must not control the viewer's terminal.
-        Format::Table if std::io::stdout().is_terminal() => output::write(printable(&text).as_bytes()),
-        Format::Table => output::write(&log),
-    }
 }
 
 /// Waits for the goal when that is wanted, then prints the machine.

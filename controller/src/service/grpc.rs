@@ -42,6 +42,7 @@ impl Service {
 #[tonic::async_trait]
 impl Trefoil for Service {
     type StreamVmsStream = Parts<proto::ListVmsReply>;
+    type FollowConsoleStream = Parts<proto::ConsoleOutput>;
     type ExportImageStream = Parts<proto::Chunk>;
     type BackUpQuorumStream = Parts<proto::Chunk>;
     type WatchStream = Parts<proto::WatchReply>;
@@ -93,6 +94,12 @@ impl Trefoil for Service {
     }
     async fn console_log(&self, request: Request<proto::ConsoleLogRequest>) -> Answer<proto::ConsoleLogReply> {
         self.answer(self.vm_console(Call::of(request)?).await)
+    }
+    async fn follow_console(&self, request: Request<proto::FollowConsoleRequest>) -> Answer<Self::FollowConsoleStream> {
+        self.answer(self.console_follow(Call::of(request)?).await.map(parts))
+    }
+    async fn send_console_input(&self, request: Request<proto::ConsoleInput>) -> Answer<proto::Done> {
+        self.answer(self.console_input(Call::of(request)?).await)
     }
 
     async fn create_network(&self, request: Request<proto::CreateNetworkRequest>) -> Answer<proto::Network> {

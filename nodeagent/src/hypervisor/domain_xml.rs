@@ -42,6 +42,11 @@ pub struct DomainPaths {
     pub console: PathBuf,
 }
 
+/// Returns the socket on which QEMU takes the input of the console that has this log.
+pub fn console_socket(log: &Path) -> PathBuf {
+    log.with_extension("sock")
+}
+
 /// Mark in a domain's metadata: the cloud, machine, placement and tenant that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
@@ -262,11 +267,11 @@ fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()>
     file_disk(w, "qcow2", &paths.disk, (DISK, "virtio"), false)?;
     file_disk(w, "raw", &paths.seed, (SEED, "virtio"), true)?;
     spec.nics.iter().try_for_each(|nic| interface(w, nic))?;
-    element(w, "serial", &[("type", "pty")], |w| {
+    element(w, "serial", &[("type", "unix")], |w| {
+        leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
         leaf(w, "log", &[("file", &paths.console.to_string_lossy()), ("append", "on")])?;
         leaf(w, "target", &[("type", "isa-serial"), ("port", "0")])
     })?;
-    element(w, "console", &[("type", "pty")], |w| leaf(w, "target", &[("type", "serial"), ("port", "0")]))?;
     element(w, "channel", &[("type", "unix")], |w| {
         leaf(w, "target", &[("type", "virtio"), ("name", "org.qemu.guest_agent.0")])
     })?;

@@ -1,7 +1,7 @@
 //! Keeps guests' files on the host's disk: one folder each, a small record in it, and the folder of what was set aside.
 //!
 //! ```text
-//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  guest.json  (backup.qcow2)
+//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (backup.qcow2)
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```
@@ -18,7 +18,7 @@ use std::{
 use model::VmId;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{HypervisorError, Result, domain_xml::DomainPaths};
+use super::{HypervisorError, Result, access::ConsoleOutput, domain_xml::DomainPaths};
 use crate::durable;
 
 /// A guest can write to its console for ever. Beyond this the older part is dropped.
@@ -132,14 +132,19 @@ impl GuestDirs {
 
     /// The end of the console's log, across the part that was dropped from it.
     pub fn console_tail(&self, vm: VmId, max_bytes: usize) -> Result<Vec<u8>> {
+        self.read_console(vm, None, max_bytes).map(|output| output.data)
+    }
+
+    /// Reads the console's log from `offset`, or its end. An offset beyond the end means that the log was cut: it is read from
+    /// its start.
+    pub fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
         let path = self.paths(vm).console;
-        let mut tail = read_tail(&path, max_bytes)?;
-        if tail.len() < max_bytes {
-            let mut older = read_tail(&older(&path), max_bytes - tail.len())?;
-            older.append(&mut tail);
-            tail = older;
+        let mut output = read_log(&path, offset, max_bytes)?;
+        if offset.is_none() {
+            let before = read_log(&older(&path), None, max_bytes - output.data.len())?;
+            output.data = [before.data, output.data].concat();
         }
-        Ok(tail)
+        Ok(output)
     }
 
     /// Keep the console's log within its bound. Its writer appends, so it may be cut at any time; what is written in
@@ -149,7 +154,7 @@ impl GuestDirs {
         if fs::metadata(&path).map_or(0, |m| m.len()) <= MAX_CONSOLE_BYTES {
             return Ok(());
         }
-        write_whole(&older(&path), &read_tail(&path, KEPT_CONSOLE_BYTES)?)?;
+        write_whole(&older(&path), &read_log(&path, None, KEPT_CONSOLE_BYTES)?.data)?;
         File::options().write(true).open(&path).and_then(|f| f.set_len(0)).map_err(|e| failed("cut", &path, e))
     }
 
@@ -210,17 +215,22 @@ fn remove_tree(dir: &Path) -> Result<()> {
     }
 }
 
-fn read_tail(path: &Path, max_bytes: usize) -> Result<Vec<u8>> {
-    let read = || -> io::Result<Vec<u8>> {
+fn read_log(path: &Path, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
+    let read = || -> io::Result<ConsoleOutput> {
         let mut file = File::open(path)?;
         let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(max_bytes as u64)))?;
-        let mut tail = Vec::new();
-        file.take(max_bytes as u64).read_to_end(&mut tail)?;
-        Ok(tail)
+        let from = match offset {
+            None => length.saturating_sub(max_bytes as u64),
+            Some(offset) if offset > length => 0,
+            Some(offset) => offset,
+        };
+        file.seek(SeekFrom::Start(from))?;
+        let mut data = Vec::new();
+        file.take(max_bytes as u64).read_to_end(&mut data)?;
+        Ok(ConsoleOutput { next: from + data.len() as u64, data })
     };
     match read() {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(vec![]),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(ConsoleOutput::default()),
         other => other.map_err(|e| failed("read", path, e)),
     }
 }
@@ -264,5 +274,12 @@ mod tests {
         fs::write(&console, " and more").unwrap();
         assert_eq!(dirs.console_tail(VmId(1), 12).unwrap(), b"end and more");
         assert_eq!(dirs.console_tail(VmId(1), 4).unwrap(), b"more");
+        let from = |offset| dirs.read_console(VmId(1), Some(offset), 4).unwrap();
+        assert_eq!(from(5), ConsoleOutput { data: b"more".into(), next: 9 });
+        assert_eq!(
+            from(MAX_CONSOLE_BYTES),
+            ConsoleOutput { data: b" and".into(), next: 4 },
+            "a reader from before the cut"
+        );
     }
 }

@@ -25,6 +25,7 @@ use super::{
     seed::seed_image,
 };
 
+mod access;
 mod at_rest;
 mod backup;
 mod connection;

@@ -14,7 +14,7 @@ use quick_xml::{
 
 use super::{
     HypervisorError, Result,
-    domain_xml::{DomainPaths, MARK_NAMESPACE},
+    domain_xml::{DomainPaths, MARK_NAMESPACE, console_socket},
     migration::Destination,
 };
 
@@ -72,6 +72,9 @@ impl Changes<'_> {
                 if let Some(file) = value("file")?.and_then(|file| self.file(Path::new(&file))) {
                     self.files += 1;
                     return changed(&element, "file", &file);
+                }
+                if value("path")?.is_some_and(|path| Path::new(&path) == console_socket(&self.here.console)) {
+                    return changed(&element, "path", &console_socket(&self.to.console).to_string_lossy());
                 }
                 let bridge = self.to.bridges.iter().find(|(mac, _)| self.mac.as_ref() == Some(&mac.to_string()));
                 match (value("bridge")?, bridge) {

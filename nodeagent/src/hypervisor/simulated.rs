@@ -18,6 +18,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::{
     Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, OffReason, Parent, Result,
+    access::GuestAccess,
     guest_dir::GuestDirs,
     job::Job,
     migration::{Destination, Route},
@@ -26,6 +27,7 @@ use super::{
 };
 use crate::{clock, lease::Permit};
 
+mod access;
 mod at_rest;
 mod backup;
 mod control;
@@ -420,14 +422,7 @@ impl Hypervisor for Simulated {
     }
 
     fn console_log(&self, vm: VmId, max_bytes: usize) -> Result<Vec<u8>> {
-        let state = self.look()?;
-        let Some(guest) = state.guests.get(&vm) else { return Ok(vec![]) };
-        let text = format!(
-            "This machine is simulated: nothing runs and there is no console.\n{} host={} placement={} power={:?}\n",
-            guest.hostname, self.config.host, guest.epoch, guest.power
-        );
-        let from = text.len().saturating_sub(max_bytes);
-        Ok(text.into_bytes().split_off(from))
+        self.read_console(vm, None, max_bytes).map(|output| output.data)
     }
 }
 

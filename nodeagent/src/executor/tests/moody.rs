@@ -14,6 +14,7 @@ use model::{Capacity, Digest, HypervisorKind, VmId, telemetry::NodeStatus};
 
 use crate::hypervisor::{
     Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
+    access::{ConsoleOutput, GuestAccess},
     job::Job,
     migration::{Destination, Route},
     rehearsal::{Rehearsal, Rehearsed},
@@ -206,5 +207,14 @@ impl Hypervisor for Moody {
     }
     fn console_log(&self, vm: VmId, max_bytes: usize) -> Hyper<Vec<u8>> {
         self.inner.console_log(vm, max_bytes)
+    }
+}
+
+impl GuestAccess for Moody {
+    fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Hyper<ConsoleOutput> {
+        self.inner.read_console(vm, offset, max_bytes)
+    }
+    fn write_console(&self, vm: VmId, data: &[u8]) -> Hyper<()> {
+        self.inner.write_console(vm, data)
     }
 }

@@ -1,0 +1,153 @@
+//! The ways into a guest that need no network. Calls go to the machine's host, and nothing of them enters the log.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    MAX_CONSOLE_INPUT_BYTES,
+    error::ApiError,
+    proto::{self, node_data_client::NodeDataClient},
+    share::Place,
+};
+use futures::stream;
+use model::{Command, State, Status, Vm, VmCommand, VmId};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use super::{Flow, Service};
+use crate::{
+    access::Caller,
+    call::Call,
+    core::Core,
+    name,
+    replicas::{self, Target},
+};
+
+/// Limits the readers of consoles on one controller. Each has a connection to a host.
+pub(crate) const MOST_CONSOLES: usize = 256;
+/// Limits the readers of one tenant, or of all operators: more windows than a team has open.
+pub(crate) const CONSOLES_OF_A_TENANT: usize = 16;
+/// Calls to guests that a tenant may make each second: several people who type fast. Each opens a connection to a host.
+const CALLS_A_SECOND: u64 = 50;
+/// Time for a host to answer; less than a client waits for a controller.
+const ANSWER: Duration = Duration::from_millis(4500);
+/// Pause before each read, in which output gathers: a guest that never stops writing causes fifty messages a second.
+const GATHER: Duration = Duration::from_millis(20);
+
+/// A machine on its host.
+struct Located {
+    vm: VmId,
+    epoch: u64,
+    status: Status,
+    host: Target,
+}
+
+/// One reader of a console. It asks the host only when its client has taken the last message.
+struct Reader {
+    core: Arc<Core>,
+    guest: Located,
+    client: NodeDataClient<Channel>,
+    offset: Option<u64>,
+    _place: Place<String>,
+}
+
+impl Service {
+    pub(super) async fn console_follow(
+        &self,
+        call: Call<proto::FollowConsoleRequest>,
+    ) -> Result<Flow<proto::ConsoleOutput>, ApiError> {
+        let (caller, body) = (&call.caller, &call.body);
+        let place = self.core.consoles.take(caller.share()).ok_or_else(|| {
+            let allowed = format!("{CONSOLES_OF_A_TENANT} are allowed a tenant, {MOST_CONSOLES} in all");
+            ApiError::overloaded(format!("this controller has no place for another console: {allowed}"))
+        })?;
+        let guest = self.guest(caller, &body.tenant, &body.vm).await?;
+        let (client, offset) = (replicas::node(&self.core, &guest.host)?, offset_of(&body.after, guest.epoch)?);
+        tracing::info!(user = caller.name, vm = %guest.vm, "a console was opened");
+        let reader = Reader { core: self.core.clone(), guest, client, offset, _place: place };
+        let output = stream::try_unfold(reader, |mut reader| async { Ok(Some((reader.next().await?, reader))) });
+        call.guard(&self.core, Box::pin(output))
+    }
+
+    pub(super) async fn console_input(&self, call: Call<proto::ConsoleInput>) -> Result<proto::Done, ApiError> {
+        let request = call.id()?.to_string();
+        let Call { caller, body, .. } = call;
+        let bytes = body.data.len();
+        if !(1..=MAX_CONSOLE_INPUT_BYTES).contains(&bytes) {
+            return Err(ApiError::invalid(format!(
+                "data has {bytes} bytes, but must have 1 to {MAX_CONSOLE_INPUT_BYTES}"
+            )));
+        }
+        let guest = self.guest(&caller, &body.tenant, &body.vm).await?;
+        guest.may_be_entered_by(&caller)?;
+        let input = proto::WriteConsoleRequest { vm: guest.vm.to_string(), data: body.data, request };
+        answer(replicas::node(&self.core, &guest.host)?.write_console(input)).await
+    }
+
+    async fn guest(&self, caller: &Caller, tenant: &str, vm: &str) -> Result<Located, ApiError> {
+        let too_many =
+            |_| ApiError::overloaded(format!("your tenant calls guests more than {CALLS_A_SECOND} times a second"));
+        self.core.guest_calls.take(caller.share(), CALLS_A_SECOND).map_err(too_many)?;
+        let look = |state: &State| Located::of(state, name::owned::<Vm>(state, caller, tenant, vm)?);
+        self.core.read(false.into(), look).await?.0
+    }
+}
+
+impl Located {
+    fn of(state: &State, vm: &Vm) -> Result<Self, ApiError> {
+        let placed = vm.placement.and_then(|placement| Some((placement.epoch, state.nodes().get(&placement.node)?)));
+        let (epoch, node) = placed.ok_or_else(|| ApiError::new("stale", format!("{} has no node", vm.name)))?;
+        Ok(Self { vm: vm.id, epoch, status: vm.status(), host: node.into() })
+    }
+
+    /// Requires the right to reboot the machine, because whoever is inside can do that.
+    fn may_be_entered_by(&self, caller: &Caller) -> Result<(), ApiError> {
+        if !caller.actor().may(&Command::Vm(VmCommand::Reboot { vm: self.vm, stop_grace_millis: 0 })) {
+            return Err(caller.actor().forbidden().into());
+        }
+        self.must_run()
+    }
+
+    fn must_run(&self) -> Result<(), ApiError> {
+        match self.status {
+            Status::Running | Status::Migrating | Status::Rebooting | Status::Stopping => Ok(()),
+            status => Err(ApiError::new("precondition", format!("{} is {status}, but must be running", self.vm))),
+        }
+    }
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<proto::ConsoleOutput, ApiError> {
+        sleep(GATHER).await;
+        if *self.core.replica.watch_stopping().borrow() {
+            return Err(ApiError::new("unavailable", "this controller is stopping: ask another"));
+        }
+        let vm = self.guest.vm;
+        let guest = self.core.replica.read(|state| match state.vms().get(&vm).filter(|row| !row.ghost) {
+            Some(row) => Located::of(state, row),
+            None => Err(ApiError::not_found(format!("{vm} was deleted"))),
+        })?;
+        // Each placement has a log of its own.
+        if guest.epoch != self.guest.epoch {
+            self.client = replicas::node(&self.core, &guest.host)?;
+            (self.guest, self.offset) = (guest, None);
+        }
+        let asked = proto::ReadConsoleRequest { vm: vm.to_string(), offset: self.offset };
+        let read = answer(self.client.read_console(asked)).await?;
+        self.offset = Some(read.next);
+        Ok(proto::ConsoleOutput { data: read.data, cursor: format!("{}-{}", self.guest.epoch, read.next) })
+    }
+}
+
+/// Returns the offset that a cursor names in the log of this placement; `None` when it is empty, or of another placement.
+fn offset_of(cursor: &str, epoch: u64) -> Result<Option<u64>, ApiError> {
+    match cursor.split_once('-').map(|(of, offset)| (of.parse::<u64>(), offset.parse())) {
+        Some((Ok(of), Ok(offset))) => Ok((of == epoch).then_some(offset)),
+        _ if cursor.is_empty() => Ok(None),
+        _ => Err(ApiError::invalid(format!("after is '{cursor}', but must be the cursor of an earlier message"))),
+    }
+}
+
+async fn answer<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, ApiError> {
+    let reply = timeout(ANSWER, call).await.map_err(|_| ApiError::timeout("the guest or its node does not answer"))?;
+    Ok(reply?.into_inner())
+}

@@ -1,0 +1,77 @@
+//! Serves the ways into a guest, within bounds: a guest decides how long a call to it takes.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use api::{error::ApiError, proto, share::Places};
+use model::VmId;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use super::parse_vm;
+use crate::hypervisor::{self, Hypervisor};
+
+/// Output in one reply: some screens full.
+const OUTPUT_BYTES: usize = 64 << 10;
+/// Longest wait for output. After it the controller checks the reader's token and the machine's host again.
+const OUTPUT_WAIT: Duration = Duration::from_secs(2);
+/// Interval between looks at a log that somebody follows: a person does not notice an echo that is this late.
+const LOOK_EVERY: Duration = Duration::from_millis(30);
+/// Inputs whose request ids are kept. A retry comes within seconds, in which people type far fewer keys.
+const REMEMBERED_INPUTS: usize = 1024;
+
+pub(super) struct Access {
+    hypervisor: Arc<dyn Hypervisor>,
+    /// Allows one input at a time for each guest, so that a guest holds at most one thread.
+    typing: Places<VmId>,
+    typed: Arc<Mutex<VecDeque<(VmId, String)>>>,
+}
+
+impl Access {
+    pub fn new(hypervisor: Arc<dyn Hypervisor>) -> Self {
+        Self { hypervisor, typing: Places::new(usize::MAX, 1), typed: Arc::default() }
+    }
+
+    pub async fn read_console(&self, asked: proto::ReadConsoleRequest) -> Result<proto::ReadConsoleReply, ApiError> {
+        let (vm, offset, began) = (parse_vm(&asked.vm)?, asked.offset, Instant::now());
+        loop {
+            let output = self.call(move |h| h.read_console(vm, offset, OUTPUT_BYTES)).await?;
+            if offset != Some(output.next) || began.elapsed() >= OUTPUT_WAIT {
+                return Ok(proto::ReadConsoleReply { data: output.data.into(), next: output.next });
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    pub async fn write_console(&self, asked: proto::WriteConsoleRequest) -> Result<proto::Done, ApiError> {
+        let vm = parse_vm(&asked.vm)?;
+        let busy = || ApiError::overloaded(format!("{vm} has not read the last input yet"));
+        let (place, typed) = (self.typing.take(vm).ok_or_else(busy)?, self.typed.clone());
+        self.call(move |h| {
+            let (_place, input) = (place, (vm, asked.request));
+            let typed = || typed.lock().unwrap_or_else(PoisonError::into_inner);
+            if !typed().contains(&input) {
+                h.write_console(vm, &asked.data)?;
+                typed().push_front(input);
+                typed().truncate(REMEMBERED_INPUTS);
+            }
+            Ok(proto::Done {})
+        })
+        .await
+    }
+
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&dyn Hypervisor) -> hypervisor::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let hypervisor = self.hypervisor.clone();
+        let done = spawn_blocking(move || call(&*hypervisor)).await;
+        let done = done.map_err(|_| ApiError::new("unavailable", "the agent is stopping"))?;
+        done.map_err(|error| ApiError::new("precondition", error.to_string()))
+    }
+}

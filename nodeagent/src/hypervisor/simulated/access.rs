@@ -1,0 +1,44 @@
+//! The ways into a simulated guest. Its console says that it is simulated, and echoes what is typed.
+
+use std::{fs::File, io::Write};
+
+use model::VmId;
+
+use super::{
+    super::{
+        Result,
+        access::{ConsoleOutput, GuestAccess},
+        guest_dir::{failed, write_whole},
+    },
+    SimGuest, Simulated,
+};
+
+impl GuestAccess for Simulated {
+    fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
+        self.lock().guests.get(&vm).map_or(Ok(()), |guest| self.begin_console(guest))?;
+        self.dirs.read_console(vm, offset, max_bytes)
+    }
+
+    fn write_console(&self, vm: VmId, data: &[u8]) -> Result<()> {
+        let mut state = self.look()?;
+        self.begin_console(self.running(&mut state, vm)?)?;
+        let echo = data.split(|byte| b"\r\n".contains(byte)).collect::<Vec<_>>().join(&b"\r\n"[..]);
+        let log = self.dirs.paths(vm).console;
+        let appended = File::options().append(true).open(&log).and_then(|mut file| file.write_all(&echo));
+        appended.map_err(|e| failed("write", &log, e))?;
+        self.dirs.bound_console(vm)
+    }
+}
+
+impl Simulated {
+    /// Makes the log at its first use: most simulated guests never need one.
+    fn begin_console(&self, guest: &SimGuest) -> Result<()> {
+        let log = self.dirs.paths(guest.vm).console;
+        if log.exists() {
+            return Ok(());
+        }
+        let text =
+            format!("This machine is simulated: nothing runs, and its console only echoes.\r\n{}\r\n", guest.hostname);
+        write_whole(&log, text.as_bytes())
+    }
+}

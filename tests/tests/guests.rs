@@ -1,0 +1,81 @@
+//! What an owner does with a guest, on simulated hosts. `guests_libvirt.rs` does the same with guests that boot.
+
+use std::{fs::File, time::Duration};
+
+use api::{
+    RequestId,
+    client::{Client, new_request_id},
+    error::ApiError,
+    proto::{ConsoleInput, ConsoleOutput, Done, FollowConsoleRequest},
+};
+use tests::stage::{PATIENCE, Stage, Stub, TENANT, until};
+use tokio::time::timeout;
+use tonic::Streaming;
+
+/// Opens the console of the first machine at one controller.
+async fn follow(client: &Client, at: usize, after: &str) -> Result<Streaming<ConsoleOutput>, ApiError> {
+    let body = FollowConsoleRequest { tenant: String::new(), vm: "vm-1".into(), after: after.into() };
+    Ok(client.stub(at).follow_console(client.request(None, body, Duration::from_secs(600))).await?.into_inner())
+}
+
+async fn press(client: &Client, id: RequestId, keys: &str) -> Result<Done, ApiError> {
+    let body = ConsoleInput { tenant: String::new(), vm: "vm-1".into(), data: keys.to_owned().into() };
+    client.mutate(id, body, |mut stub: Stub, request| async move { stub.send_console_input(request).await }).await
+}
+
+/// Reads until the output has this text; returns the output and the cursor.
+async fn read(stream: &mut Streaming<ConsoleOutput>, wanted: &str) -> Result<(String, String), ApiError> {
+    let mut text = String::new();
+    let reading = async {
+        loop {
+            let part = stream.message().await?.expect("a console ends only with an error");
+            text += &String::from_utf8_lossy(&part.data);
+            if text.contains(wanted) {
+                return Ok((text.clone(), part.cursor));
+            }
+        }
+    };
+    timeout(PATIENCE, reading).await.unwrap_or_else(|_| panic!("no '{wanted}' in '{text}'"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
+    let stage = Stage::furnished(2).await;
+    stage.create_vm("web", "tiny").await.unwrap();
+    stage.vm_is("web", "running").await;
+    stage.cluster.create_tenant("bolt").await.unwrap();
+    let (ann, bob) = (stage.member("ann", TENANT), stage.member("bob", "bolt"));
+    let mut first = follow(&ann, 0, "").await.unwrap();
+    let (_, cursor) = read(&mut first, "is simulated").await.unwrap();
+
+    let retried = new_request_id();
+    for (id, keys) in [(retried, "one "), (retried, "one "), (new_request_id(), "two\r")] {
+        press(&ann, id, keys).await.unwrap();
+    }
+    assert_eq!(read(&mut first, "two").await.unwrap().0, "one two\r\n");
+    let mut continued = follow(&ann, 1, &cursor).await.unwrap();
+    assert_eq!(read(&mut continued, "two").await.unwrap().0, "one two\r\n");
+
+    assert_eq!(follow(&bob, 0, "").await.unwrap_err().code, "not-found");
+    assert_eq!(press(&bob, new_request_id(), "x").await.unwrap_err().code, "not-found");
+    assert_eq!(follow(&ann, 0, "x").await.unwrap_err().code, "invalid-argument");
+    assert_eq!(press(&ann, new_request_id(), &"x".repeat(1025)).await.unwrap_err().code, "invalid-argument");
+    let many = futures::future::try_join_all((0..16).map(|_| follow(&ann, 2, ""))).await.unwrap();
+    assert_eq!(follow(&ann, 2, "").await.unwrap_err().code, "overloaded");
+    drop(many);
+    until("the places are given back", async || follow(&ann, 2, "").await.map_err(|e| e.message)).await;
+
+    stage.trefoil_ok(&["vm", "migrate", "web", "--wait"]);
+    let keys = File::open(stage.file("keys", b"from a pipe\n")).unwrap();
+    let piped = stage.cluster.trefoil(&["vm", "console", "web", "--tenant", TENANT]).stdin(keys).output().unwrap();
+    assert!(piped.status.success(), "{piped:?}");
+    read(&mut first, "from a pipe").await.unwrap();
+    let log = stage.trefoil_ok(&["vm", "console", "web", "--log", "--bytes", "6"]);
+    assert_eq!(log["log"], "pipe\n");
+
+    stage.trefoil_ok(&["vm", "suspend", "web", "--wait"]);
+    assert_eq!(press(&ann, new_request_id(), "x").await.unwrap_err().code, "precondition");
+    stage.trefoil_ok(&["user", "delete", "ann"]);
+    assert_eq!(read(&mut first, "never").await.unwrap_err().code, "unauthenticated");
+    stage.strike().await;
+}
