@@ -79,7 +79,7 @@ accept: build
 	@$(CARGO_TARGET_DIR)/release/accept $(if $(PART),--part $(PART)) $(if $(ONLY),--only '$(ONLY)')
 
 test:
-	@scripts/deps build && scripts/rocksdb
+	@scripts/deps test && scripts/rocksdb
 	@scripts/test
 
 test-long:

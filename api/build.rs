@@ -6,6 +6,7 @@ const PRINTED: &[&str] = &[
     "ControllerStatus",
     "CreateUserReply",
     "Image",
+    "ImageNeeds",
     "IssueJoinTokenReply",
     "ListImagesReply",
     "ExplainVmReply",

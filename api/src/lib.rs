@@ -28,4 +28,4 @@ pub mod token;
 
 mod pem_file;
 
-pub use model::{Capacity, Digest, JoinRole, RequestId, amount::size_text, apply::ssh_keys};
+pub use model::{Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys};

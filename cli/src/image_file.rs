@@ -1,5 +1,5 @@
 //! Inspects an image file before its upload: its format, whether it is complete, the size of its disk, its digest, and whether
-//! that is its vendor's.
+//! that is its vendor's. `prepare` makes such a file of whatever people bring.
 
 use std::{
     fs::File,
@@ -11,10 +11,16 @@ use std::{
 use api::{Digest, error::ApiError};
 use clap::ValueEnum;
 
+pub use prepare::{Prepared, prepare};
 pub use vendor::VendorDigest;
 
 mod foreign;
+mod ova;
+mod partitions;
+mod prepare;
 mod qcow2;
+mod qemu_img;
+mod tool;
 mod vendor;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -48,31 +54,26 @@ const TAIL_BYTES: u64 = 512;
 const MAX_VIRTUAL_BYTES: u64 = 64 << 40;
 const SECTOR: u64 = 512;
 
-/// Inspects an image. `asked` is its format by the caller's word; a raw image needs it, because it has no mark of its own.
+/// Inspects an image. `asked` is its format by the caller's word; a raw disk without a boot sector needs it.
 ///
 /// # Errors
 /// When the file cannot be read, or is not an image that the cloud can keep.
 pub fn inspect(path: &Path, asked: Option<ImageFormat>) -> Result<ImageFile, ApiError> {
     let unreadable = |e| ApiError::invalid(format!("cannot read {}: {e}", path.display()));
-    let mut file = open(path).map_err(unreadable)?;
-    let size_bytes = file.metadata().map_err(unreadable)?.len();
-    let mut head = vec![0; HEAD_BYTES];
-    let filled = read_up_to(&mut file, &mut head).map_err(unreadable)?;
-    let tail_bytes = TAIL_BYTES.min(size_bytes);
-    let mut tail = vec![0; tail_bytes as usize];
-    file.read_exact_at(&mut tail, size_bytes - tail_bytes).map_err(unreadable)?;
-    judge(&head[..filled], &tail, &file, size_bytes, asked)
+    let file = open(path).map_err(unreadable)?;
+    let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
+    judge(&head, &tail, &file, size_bytes, asked)
         .map_err(|reason| ApiError::invalid(format!("{} {reason}", path.display())))
 }
 
 /// Returns the digest of the whole file; calls `progress` with the number of bytes read.
 ///
 /// # Errors
-/// When the file cannot be read, or is not what its vendor published.
-pub fn digest(path: &Path, vendor: Option<&VendorDigest>, progress: impl Fn(u64)) -> Result<Digest, ApiError> {
+/// When the file cannot be read.
+pub fn digest(path: &Path, progress: impl Fn(u64)) -> Result<Digest, ApiError> {
     let failed = |e| ApiError::new("failed", format!("cannot read {}: {e}", path.display()));
     let mut file = open(path).map_err(failed)?;
-    let (mut hasher, mut theirs) = (blake3::Hasher::new(), vendor.map(VendorDigest::begin));
+    let mut hasher = blake3::Hasher::new();
     let mut buffer = vec![0; 1 << 20];
     let mut done = 0;
     loop {
@@ -81,12 +82,8 @@ pub fn digest(path: &Path, vendor: Option<&VendorDigest>, progress: impl Fn(u64)
             break;
         }
         hasher.update(&buffer[..filled]);
-        theirs.iter_mut().for_each(|theirs| theirs.update(&buffer[..filled]));
         done += filled as u64;
         progress(done);
-    }
-    if let Some((vendor, found)) = vendor.zip(theirs) {
-        vendor.check(found).map_err(|reason| ApiError::invalid(format!("{} {reason}", path.display())))?;
     }
     Ok(Digest(*hasher.finalize().as_bytes()))
 }
@@ -94,6 +91,16 @@ pub fn digest(path: &Path, vendor: Option<&VendorDigest>, progress: impl Fn(u64)
 fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
+}
+
+/// Returns the first and the last bytes of a file, and its length.
+fn ends(file: &File) -> io::Result<(Vec<u8>, Vec<u8>, u64)> {
+    let size_bytes = file.metadata()?.len();
+    let mut head = vec![0; size_bytes.min(HEAD_BYTES as u64) as usize];
+    let mut tail = vec![0; size_bytes.min(TAIL_BYTES) as usize];
+    file.read_exact_at(&mut head, 0)?;
+    file.read_exact_at(&mut tail, size_bytes.saturating_sub(TAIL_BYTES))?;
+    Ok((head, tail, size_bytes))
 }
 
 fn judge(
@@ -109,11 +116,17 @@ fn judge(
         (false, _) => {}
     }
     // Refuse other formats here: taken as a raw disk, the file would be stored whole, and no machine would boot from it.
-    foreign::refuse(head, tail)?;
+    match foreign::kind(head, tail) {
+        Some(foreign::Kind::Refused(why)) => return Err(why.into()),
+        Some(_) => return Err("is neither a qcow2 image nor a raw disk; 'trefoil image import' converts it".into()),
+        None => {}
+    }
     match asked {
         Some(ImageFormat::Qcow2) => Err("is not a qcow2 image".into()),
-        None => Err("is not a qcow2 image; if it is a raw disk, say --format raw".into()),
-        Some(ImageFormat::Raw) => raw(size_bytes),
+        None if !partitions::has_boot_sector(head) => {
+            Err("is of no known format and has no boot sector; if it is a raw disk, say --format raw".into())
+        }
+        None | Some(ImageFormat::Raw) => raw(size_bytes),
     }
 }
 
@@ -125,7 +138,7 @@ fn raw(size_bytes: u64) -> Result<ImageFile, String> {
 }
 
 /// Fills the buffer unless the file ends before.
-fn read_up_to(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
+fn read_up_to(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match file.read(&mut buffer[filled..]) {
@@ -164,18 +177,6 @@ mod tests {
         assert!(inspect(dir.path(), None).unwrap_err().message.contains("not a regular file"));
         let path = dir.path().join("disk");
         std::fs::write(&path, vec![1; 3 << 20]).unwrap();
-        assert_eq!(digest(&path, None, |_| ()).unwrap(), Digest::of(&vec![1; 3 << 20]));
-    }
-
-    #[test]
-    fn a_file_that_is_not_its_vendors_is_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("disk");
-        std::fs::write(&path, "abc").unwrap();
-        let of_abc = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        assert!(digest(&path, Some(&of_abc.parse().unwrap()), |_| ()).is_ok());
-        std::fs::write(&path, "abd").unwrap();
-        let refused = digest(&path, Some(&of_abc.parse().unwrap()), |_| ()).unwrap_err().message;
-        assert!(refused.contains("is not what its vendor published") && refused.contains(of_abc), "{refused}");
+        assert_eq!(digest(&path, |_| ()).unwrap(), Digest::of(&vec![1; 3 << 20]));
     }
 }

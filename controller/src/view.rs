@@ -296,6 +296,11 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         parent: chain.get(1).map(|parent| parent.name.clone()).unwrap_or_default(),
         chain_length: u32::try_from(chain.len()).unwrap_or(u32::MAX),
         chain_bytes: chain.iter().map(|link| link.size_bytes).sum(),
+        needs: Some(proto::ImageNeeds {
+            memory_bytes: image.needs.memory_bytes,
+            disk_bytes: image.needs.disk_bytes,
+            firmware: image.needs.firmware.to_string(),
+        }),
     }
 }
 

@@ -184,12 +184,13 @@ impl State {
                 self.reserve_upload(m, *tenant, upload::Asked { request, name, size_bytes, digest, nodes })
             }
             C::EndUpload { request } => self.end_upload(m, *request),
-            C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas } => {
+            C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas, needs } => {
                 let file = image::File {
                     format: *format,
                     size_bytes: *size_bytes,
                     virtual_bytes: *virtual_bytes,
                     digest: *digest,
+                    needs: *needs,
                 };
                 self.import_image(m, *tenant, name, file, replicas)
             }

@@ -9,8 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Balancer, Capacity, Check, Cidr, Digest, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId,
-    Outside, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm, VmId, Wanted,
+    Balancer, Capacity, Check, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId,
+    Node, NodeId, Outside, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm, VmId, Wanted,
 };
 
 mod told;
@@ -169,6 +169,7 @@ pub struct ImageWish {
     pub sources: Vec<String>,
     /// Parents of an increment, the nearest first; the last is a full copy. The increment cannot be opened without them.
     pub parents: Vec<ParentWish>,
+    pub firmware: Firmware,
 }
 
 /// An image that another stands on. Its disk has the same length.
@@ -389,6 +390,7 @@ impl State {
             virtual_bytes: image.virtual_bytes,
             sources: sources(image),
             parents: self.chain(image).skip(1).map(parent).collect(),
+            firmware: image.needs.firmware,
         }
     }
 

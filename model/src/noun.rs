@@ -13,6 +13,7 @@ use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Te
 pub use balancer::{Balancer, Check, Scaling, Server};
 pub use floating::FloatingIp;
 pub use migration::{Migration, MigrationStage, MoveFailure};
+pub use needs::{Firmware, ImageNeeds};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use security::{Rule, SecurityGroup, Sender, Traffic};
@@ -22,6 +23,7 @@ pub use vm::{Backups, DiskSource, Loss, Nic, Phase, Placement, Recovery, Status,
 mod balancer;
 mod floating;
 mod migration;
+mod needs;
 mod quorum;
 mod rehearsal;
 mod security;
@@ -362,6 +364,7 @@ pub struct Image {
     /// The result of this backup's last rehearsal.
     pub rehearsed: Option<Rehearsed>,
     pub created_at: Timestamp,
+    pub needs: ImageNeeds,
 }
 
 /// The VM that a backup is of, and the time at which it was taken.

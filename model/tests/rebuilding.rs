@@ -45,6 +45,7 @@ impl Cloud {
             virtual_bytes: 1 << 30,
             digest: Digest([5; 32]),
             replicas: vec![ALPHA],
+            needs: Default::default(),
         }));
         cloud.create("web");
         cloud.done(Command::Vm(VmCommand::Place { vm: VmId(1), node: ALPHA }));

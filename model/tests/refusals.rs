@@ -72,6 +72,7 @@ impl Cloud {
             virtual_bytes: 1 << 30,
             digest: Digest([5; 32]),
             replicas: vec![NODE],
+            needs: Default::default(),
         }));
         cloud.done(Command::Vm(VmCommand::Create {
             groups: vec![],

@@ -8,7 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Capacity, Consistency, Digest, HypervisorKind, ImageFormat, Mac, NetworkId, VmId, telemetry::NodeStatus};
+use model::{
+    Capacity, Consistency, Digest, Firmware, HypervisorKind, ImageFormat, Mac, NetworkId, VmId, telemetry::NodeStatus,
+};
 
 use crate::lease::Permit;
 use access::GuestAccess;
@@ -49,6 +51,7 @@ pub struct GuestSpec {
     /// Parents of a base that is an increment, the nearest first; verified, and beside it.
     pub base_parents: Vec<Digest>,
     pub base_virtual_bytes: u64,
+    pub firmware: Firmware,
     pub nics: Vec<GuestNic>,
     pub ssh_keys: Vec<String>,
     pub user_data: String,

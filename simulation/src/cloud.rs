@@ -107,6 +107,7 @@ impl Cloud {
             virtual_bytes: GIB,
             digest,
             replicas: vec![NodeId(1), NodeId(2)],
+            needs: Default::default(),
         }));
         for id in [NodeId(1), NodeId(2)] {
             self.hosts.get_mut(&id).expect("it has just joined").images.insert(digest);

@@ -144,6 +144,7 @@ impl Cloud {
                 virtual_bytes: 1 << 30,
                 digest: Digest([5; 32]),
                 replicas: vec![NodeId(1), NodeId(nodes.min(2))],
+                needs: Default::default(),
             }));
         }
         cloud

@@ -79,3 +79,37 @@ async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
     assert_eq!(read(&mut first, "never").await.unwrap_err().code, "unauthenticated");
     stage.strike().await;
 }
+
+/// Runs a command that must fail; returns its sentence.
+fn refused(stage: &Stage, line: &str) -> String {
+    let output = stage.trefoil(&line.split(' ').collect::<Vec<_>>());
+    assert!(!output.status.success(), "{line}: {output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+fn done(stage: &Stage, line: &str) -> serde_json::Value {
+    stage.trefoil_ok(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_has_what_its_image_needs_and_its_backups_need_the_same() {
+    let stage = Stage::furnished(1).await;
+    let file = stage.file("big.raw", &[1; 512]);
+    let image = done(
+        &stage,
+        &format!("image import {file} --name big --format raw --min-memory 1G --min-disk 2G --firmware uefi"),
+    );
+    assert_eq!(image["needs"]["firmware"], "uefi");
+    for (name, memory, disk) in [("narrow", "1023M", "2G"), ("short", "1G", "1G"), ("exact", "1G", "2G")] {
+        done(&stage, &format!("flavor create {name} --vcpus 1 --memory {memory} --disk {disk}"));
+    }
+    let create = |flavor| format!("vm create web --image big --network blue --flavor {flavor} --wait");
+    assert!(refused(&stage, &create("narrow")).contains("at least 1 GiB of memory, which image 'big' needs"));
+    assert!(refused(&stage, &create("short")).contains("at least 2 GiB of disk"));
+    done(&stage, &create("exact"));
+    done(&stage, "vm stop web --grace 0 --wait");
+    assert!(refused(&stage, "vm resize web narrow").contains("at least 1 GiB of memory"));
+    done(&stage, "backup create web --wait");
+    assert_eq!(done(&stage, "backup list")[0]["needs"], image["needs"]);
+    stage.strike().await;
+}

@@ -6,8 +6,9 @@ use std::{
 };
 
 use api::{
+    Firmware,
     error::ApiError,
-    proto::{Image, ImportImageHeader, ListImagesReply},
+    proto::{Image, ImageNeeds, ImportImageHeader, ListImagesReply},
 };
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -18,7 +19,7 @@ use crate::{
     image_file::{self, ImageFormat, VendorDigest},
     moment::moment_text,
     output::{self, Rows, details},
-    quantity::size_text,
+    quantity::{size, size_text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -55,17 +56,26 @@ pub enum ImageCommand {
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// A qcow2 image, or a raw disk with --format raw
+    /// File or URL: qcow2, raw, VMDK, OVA, VDI, VHD or VHDX, also packed with gzip, xz, zstd or bzip2
     file: PathBuf,
     /// Name in the cloud
     #[arg(long)]
     name: String,
-    /// Format of the file; qcow2 is detected
+    /// Format of the disk; needed only for a raw disk without a boot sector
     #[arg(long, value_enum)]
     format: Option<ImageFormat>,
     /// Digest that the vendor published, sha256:... or sha512:...; a file with another digest is refused
     #[arg(long, value_name = "DIGEST")]
     digest: Option<VendorDigest>,
+    /// Least memory of a machine that is made from it [default: what an OVA says, else none]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    min_memory: Option<u64>,
+    /// Least disk of a machine that is made from it
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    min_disk: Option<u64>,
+    /// Firmware that boots it, bios or uefi [default: by its partition table]
+    #[arg(long)]
+    firmware: Option<Firmware>,
 }
 
 pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiError> {
@@ -85,10 +95,27 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
 }
 
 async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
-    let found = image_file::inspect(&args.file, args.format)?;
+    let spinner = ProgressBar::new_spinner();
+    spinner.enable_steady_tick(crate::wait::LOOK_EVERY);
+    let prepared =
+        image_file::prepare(&args.file, args.format, args.digest.as_ref(), &|step| spinner.set_message(step));
+    spinner.finish_and_clear();
+    let prepared = prepared?;
+    let (found, path) = (prepared.found, prepared.path());
+    let firmware = args.firmware.or(prepared.firmware).unwrap_or_else(|| {
+        eprintln!(
+            "warning: without qemu-img the partition table is not read; an image that needs UEFI needs --firmware uefi"
+        );
+        Firmware::Bios
+    });
+    let needs = ImageNeeds {
+        memory_bytes: args.min_memory.unwrap_or(prepared.memory_bytes),
+        disk_bytes: args.min_disk.unwrap_or(0),
+        firmware: firmware.to_string(),
+    };
     let bar = progress_bar(found.size_bytes);
     bar.set_message("checking");
-    let digest = image_file::digest(&args.file, args.digest.as_ref(), |done| bar.set_position(done))?;
+    let digest = image_file::digest(&path, |done| bar.set_position(done))?;
     let header = ImportImageHeader {
         tenant: context.tenant.clone(),
         name: args.name,
@@ -96,6 +123,7 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
         size_bytes: found.size_bytes,
         virtual_bytes: found.virtual_bytes,
         digest: digest.to_string(),
+        needs: Some(needs),
     };
     bar.reset();
     bar.set_message("uploading");
@@ -105,7 +133,7 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
             bar.set_message("replicating");
         }
     };
-    let imported = context.client.import_image(context.request, header, &args.file, sent).await;
+    let imported = context.client.import_image(context.request, header, &path, sent).await;
     bar.finish_and_clear();
     let image = imported?;
     context.print(&image, || {
@@ -166,6 +194,8 @@ fn table(images: &[Image]) -> Rows {
 }
 
 fn describe(image: &Image) -> String {
+    let needs = image.needs.clone().unwrap_or_default();
+    let least = |bytes| if bytes == 0 { String::new() } else { size_text(bytes) };
     details(
         &[
             ("id", image.id.clone()),
@@ -174,6 +204,9 @@ fn describe(image: &Image) -> String {
             ("format", image.format.clone()),
             ("size", size_text(image.size_bytes)),
             ("disk", size_text(image.virtual_bytes)),
+            ("firmware", needs.firmware),
+            ("min memory", least(needs.memory_bytes)),
+            ("min disk", least(needs.disk_bytes)),
             ("digest", image.digest.clone()),
             ("copies", format!("{} of {}", image.replicas.len(), image.wanted_replicas)),
             ("nodes", image.replicas.join(" ")),

@@ -1,81 +1,53 @@
-//! Recognizes files that are a disk in another format, packed, or no disk at all, and says what to do about them.
+//! Recognizes files that are a disk in another format, packed, or no disk at all.
 
-/// Recognizes a format by bytes at a place where no raw disk has them.
-struct Mark {
-    at: usize,
-    bytes: &'static [u8],
-    what: What,
-}
-
-#[derive(Clone, Copy)]
-enum What {
-    /// A disk that QEMU can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A disk, with QEMU's name of its format.
     Disk(&'static str),
-    /// A packed image, and the command that unpacks it.
-    Packed(&'static str, &'static str),
-    Other(&'static str),
+    /// A compressed file, with the program that unpacks it.
+    Packed(&'static str),
+    /// A tar archive, as an OVA is.
+    Archive,
+    /// Says what the file is, and what helps.
+    Refused(&'static str),
 }
 
-const ISO: What = What::Other("is an ISO 9660 image, which is a medium to install from and no disk that boots");
+pub const NOT_ALONE: &str = "needs other files; join them first with 'qemu-img convert -O qcow2 IN OUT'";
+const VHD: &[u8] = b"conectix";
 
-const MARKS: &[Mark] = &[
-    Mark { at: 0, bytes: b"KDMV", what: What::Disk("VMDK") },
-    Mark { at: 0, bytes: b"COWD", what: What::Disk("VMDK") },
-    Mark { at: 0, bytes: b"# Disk DescriptorFile", what: What::Disk("VMDK") },
-    Mark { at: 64, bytes: b"\x7f\x10\xda\xbe", what: What::Disk("VDI") },
-    Mark { at: 0, bytes: b"vhdxfile", what: What::Disk("VHDX") },
-    Mark { at: 0, bytes: b"conectix", what: What::Disk("VPC (VHD)") },
-    Mark { at: 0, bytes: b"QED\0", what: What::Disk("QED") },
-    Mark { at: 0, bytes: b"\xfd7zXZ\0", what: What::Packed("xz", "xz -d") },
-    Mark { at: 0, bytes: b"\x1f\x8b\x08", what: What::Packed("gzip", "gzip -d") },
-    Mark { at: 0, bytes: b"\x28\xb5\x2f\xfd", what: What::Packed("zstd", "zstd -d") },
-    Mark { at: 0, bytes: b"BZh", what: What::Packed("bzip2", "bzip2 -d") },
-    Mark { at: 0, bytes: b"PK\x03\x04", what: What::Packed("zip", "unzip") },
-    Mark { at: 257, bytes: b"ustar", what: What::Packed("tar", "tar -x") },
-    Mark { at: 32769, bytes: b"CD001", what: ISO },
+/// Offsets, and bytes that no raw disk has there.
+const MARKS: &[(usize, &[u8], Kind)] = &[
+    (0, b"KDMV", Kind::Disk("vmdk")),
+    (0, b"COWD", Kind::Refused(NOT_ALONE)),
+    (0, b"# Disk DescriptorFile", Kind::Refused(NOT_ALONE)),
+    (64, b"\x7f\x10\xda\xbe", Kind::Disk("vdi")),
+    (0, b"vhdxfile", Kind::Disk("vhdx")),
+    (0, VHD, Kind::Disk("vpc")),
+    (0, b"QED\0", Kind::Refused("is a QED image; convert it first with 'qemu-img convert -O qcow2 IN OUT'")),
+    (0, b"\xfd7zXZ\0", Kind::Packed("xz")),
+    (0, b"\x1f\x8b\x08", Kind::Packed("gzip")),
+    (0, b"\x28\xb5\x2f\xfd", Kind::Packed("zstd")),
+    (0, b"BZh", Kind::Packed("bzip2")),
+    (0, b"PK\x03\x04", Kind::Refused("is a zip archive; unpack it first with 'unzip'")),
+    (257, b"ustar", Kind::Archive),
+    (32769, b"CD001", Kind::Refused("is an ISO 9660 image, which is a medium to install from and no disk that boots")),
 ];
 
-/// Refuses files of other formats; `head` and `tail` are the first and the last bytes of the file.
-///
-/// # Errors
-/// What it is, when it is surely neither a qcow2 image nor a raw disk.
-pub fn refuse(head: &[u8], tail: &[u8]) -> Result<(), String> {
-    let marked = |mark: &&Mark| head.get(mark.at..).is_some_and(|rest| rest.starts_with(mark.bytes));
-    let by_head = MARKS.iter().find(marked).map(|mark| mark.what);
-    // A VHD of fixed size is a raw disk with a footer.
-    match by_head.or_else(|| tail.starts_with(b"conectix").then_some(What::Disk("VPC (VHD)"))) {
-        None => Ok(()),
-        Some(What::Disk(name)) => {
-            Err(format!("is a {name} image; make it one that the cloud takes: 'qemu-img convert -O qcow2 IN OUT'"))
-        }
-        Some(What::Packed(name, with)) => Err(format!("is packed with {name}; unpack it first: '{with}'")),
-        Some(What::Other(what)) => Err(what.into()),
+/// Tells a file by its first and last bytes; `None` for a qcow2 image, a raw disk, and anything unknown.
+pub fn kind(head: &[u8], tail: &[u8]) -> Option<Kind> {
+    if super::qcow2::is_one(head) {
+        return None;
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_is_named_for_what_it_is() {
-        let at = |at: usize, bytes: &[u8]| [vec![0; at], bytes.to_vec(), vec![0; 64]].concat();
-        for (head, name) in [
-            (at(0, b"KDMV"), "VMDK"),
-            (at(0, b"# Disk DescriptorFile\nversion=1"), "VMDK"),
-            (at(64, b"\x7f\x10\xda\xbe"), "VDI"),
-            (at(0, b"vhdxfile"), "VHDX"),
-            (at(0, b"conectix"), "VPC"),
-            (at(0, b"\xfd7zXZ\0"), "xz -d"),
-            (at(0, b"\x1f\x8b\x08"), "gzip -d"),
-            (at(0, b"\x28\xb5\x2f\xfd"), "zstd -d"),
-            (at(32769, b"CD001"), "ISO 9660"),
-        ] {
-            let said = refuse(&head, &[0; 512]).unwrap_err();
-            assert!(said.contains(name), "{name}: {said}");
+    let has = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
+    match MARKS.iter().find(|(at, bytes, _)| has(*at, bytes)).map(|(.., kind)| *kind) {
+        // A VMDK without a capacity only describes other files.
+        Some(Kind::Disk("vmdk")) if has(12, &[0; 8]) => Some(Kind::Refused(NOT_ALONE)),
+        // Disk type 4 holds only the changes to a parent.
+        Some(Kind::Disk("vpc")) if has(60, &[0, 0, 0, 4]) => {
+            Some(Kind::Refused("is a differencing VHD; merge it with its parent first with 'Merge-VHD'"))
         }
-        assert!(refuse(&[0; 512], b"conectix and more").unwrap_err().contains("VPC"));
-        assert_eq!(refuse(&[0xeb; 40_000], &[0; 512]), Ok(()));
-        assert_eq!(refuse(b"", b""), Ok(()));
+        // A VHD of fixed size is a raw disk with a footer.
+        None if tail.starts_with(VHD) => Some(Kind::Disk("vpc")),
+        kind => kind,
     }
 }

@@ -1,8 +1,10 @@
 //! The digest that a vendor publishes beside an image: `sha256:…` or `sha512:…`, as in its SHA256SUMS or SHA512SUMS.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, io::Read, str::FromStr};
 
 use ring::digest::{Algorithm, Context, SHA256, SHA512};
+
+use super::{read_up_to, tool::unreadable};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VendorDigest {
@@ -34,13 +36,15 @@ impl Kind {
 }
 
 impl VendorDigest {
-    pub fn begin(&self) -> Context {
-        Context::new(self.kind.algorithm())
-    }
-
+    /// Reads the bytes to their end.
+    ///
     /// # Errors
-    /// When the bytes were others.
-    pub fn check(&self, found: Context) -> Result<(), String> {
+    /// When they cannot be read, or have another digest.
+    pub fn check(&self, mut bytes: impl Read) -> Result<(), String> {
+        let (mut found, mut buffer) = (Context::new(self.kind.algorithm()), vec![0; 1 << 20]);
+        while let filled @ 1.. = read_up_to(&mut bytes, &mut buffer).map_err(unreadable)? {
+            found.update(&buffer[..filled]);
+        }
         let found = found.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         if found == self.hex {
             return Ok(());

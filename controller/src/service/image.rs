@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{error::ApiError, proto, proto::import_image_request::Part};
-use model::{Command, Digest, Image, ImageCommand, ImageFormat, NodeId, Rejection, State};
+use model::{Command, Digest, Firmware, Image, ImageCommand, ImageFormat, ImageNeeds, NodeId, Rejection, State};
 use prost::Message;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -44,6 +44,7 @@ impl Service {
             None => {}
         }
         format_of(&header.format)?;
+        needs_of(&header)?;
         let _place = replicas::place(&self.core, &caller)?;
         let targets = self.upload_targets(header.size_bytes)?;
         let holders: Vec<NodeId> = targets.iter().map(|target| target.node).collect();
@@ -145,7 +146,14 @@ fn import(
         virtual_bytes: header.virtual_bytes,
         digest,
         replicas: holders.to_vec(),
+        needs: needs_of(header)?,
     }))
+}
+
+fn needs_of(header: &proto::ImportImageHeader) -> Result<ImageNeeds, ApiError> {
+    let proto::ImageNeeds { memory_bytes, disk_bytes, firmware } = header.needs.clone().unwrap_or_default();
+    let firmware = if firmware.is_empty() { Firmware::Bios } else { firmware.parse().map_err(ApiError::invalid)? };
+    Ok(ImageNeeds { memory_bytes, disk_bytes, firmware })
 }
 
 fn format_of(name: &str) -> Result<ImageFormat, ApiError> {

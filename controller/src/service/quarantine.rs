@@ -100,7 +100,8 @@ impl Service {
         let digest: Digest =
             made.digest.parse().map_err(|()| ApiError::internal("the node named no digest of the copy"))?;
         let make = |state: &State| {
-            let tenant = match machine(state, &body.of.clone().unwrap_or_default().entry) {
+            let vm = machine(state, &body.of.clone().unwrap_or_default().entry);
+            let tenant = match vm {
                 Some(vm) if body.tenant.is_empty() => vm.tenant,
                 _ => name::tenant(state, caller, &body.tenant)?.id,
             };
@@ -112,6 +113,7 @@ impl Service {
                 virtual_bytes: made.virtual_bytes,
                 digest,
                 replicas: vec![node],
+                needs: vm.map(|vm| state.needs_of(vm)).unwrap_or_default(),
             }))
         };
         let (index, reply) = self.core.change(&caller.actor(), id, make).await?;

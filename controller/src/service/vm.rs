@@ -359,6 +359,7 @@ mod tests {
                 virtual_bytes: 1 << 30,
                 digest: Digest([5; 32]),
                 replicas: vec![NodeId(1)],
+                needs: Default::default(),
             }))
             .await;
         }

@@ -117,7 +117,8 @@ async fn import(client: &Client, path: &Path) -> Result<()> {
         format: found.format.name().into(),
         size_bytes: found.size_bytes,
         virtual_bytes: found.virtual_bytes,
-        digest: image_file::digest(path, None, |_| {})?.to_string(),
+        digest: image_file::digest(path, |_| {})?.to_string(),
+        needs: None,
     };
     let imported = client.import_image(new_request_id(), header, path, |_| {}).await;
     Ok(unless("already-exists", imported.map(|_| ()))?)

@@ -175,6 +175,7 @@ impl State {
             rehearsal: None,
             rehearsed: None,
             created_at: m.now,
+            needs: self.needs_of(vm),
         };
         if self.named::<Image>(vm.tenant, &image.name).is_some() {
             return Err(check::exists(Noun::Image, &image.name));

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, Moment, check};
 use crate::{
-    Digest, Image, ImageFormat, ImageId, NodeId, Noun, Rejection, ReplicaState, Reply, RequestId, Resource, State,
-    TenantId, setting,
+    Capacity, Digest, Image, ImageFormat, ImageId, ImageNeeds, NodeId, Noun, Rejection, ReplicaState, Reply, RequestId,
+    Resource, State, TenantId, Vm, amount::size_text, setting,
 };
 
 pub(super) struct File {
@@ -13,12 +13,29 @@ pub(super) struct File {
     pub size_bytes: u64,
     pub virtual_bytes: u64,
     pub digest: Digest,
+    pub needs: ImageNeeds,
 }
 
 /// Larger than any disk a host has; keeps sums far from overflow.
 pub(super) const MOST_BYTES: u64 = 1 << 50;
 
+impl Image {
+    /// Refuses a flavor that gives a machine less than the image needs.
+    pub(super) fn must_fit(&self, flavor: &str, size: Capacity) -> Result<(), Rejection> {
+        let sizes =
+            [("memory", self.needs.memory_bytes, size.memory_bytes), ("disk", self.needs.disk_bytes, size.disk_bytes)];
+        let Some((what, least, _)) = sizes.into_iter().find(|(_, least, has)| has < least) else { return Ok(()) };
+        let allowed = format!("one with at least {} of {what}, which image '{}' needs", size_text(least), self.name);
+        Err(check::invalid("flavor", flavor, allowed))
+    }
+}
+
 impl State {
+    /// Returns what a copy of the VM's disk needs.
+    pub fn needs_of(&self, vm: &Vm) -> ImageNeeds {
+        self.images.get(&vm.base()).map(|image| image.needs).unwrap_or_default()
+    }
+
     pub(super) fn import_image(
         &mut self,
         m: Moment,
@@ -29,6 +46,8 @@ impl State {
     ) -> Applied {
         self.may_import(m, tenant, name, file.size_bytes, m.request)?;
         check::between("virtual_bytes", file.virtual_bytes, 1, MOST_BYTES)?;
+        check::between("min_memory", file.needs.memory_bytes, 0, MOST_BYTES)?;
+        check::between("min_disk", file.needs.disk_bytes, 0, MOST_BYTES)?;
         let replicas: BTreeMap<_, _> = holders.iter().map(|node| (*node, ReplicaState::Good)).collect();
         if replicas.is_empty() {
             return Err(check::invalid("replicas", "none", "at least one node that holds the bytes"));
@@ -40,7 +59,7 @@ impl State {
             cluster.last_image += 1;
             ImageId(cluster.last_image)
         });
-        let File { format, size_bytes, virtual_bytes, digest } = file;
+        let File { format, size_bytes, virtual_bytes, digest, needs } = file;
         let wanted_replicas = u32::try_from(self.setting(setting::IMAGE_REPLICAS)).unwrap_or(1);
         let nodes: Vec<_> = replicas.keys().copied().collect();
         let image = Image {
@@ -57,6 +76,7 @@ impl State {
             rehearsal: None,
             rehearsed: None,
             created_at: m.now,
+            needs,
         };
         self.meter_image(m.now, &image);
         self.put_image(image);

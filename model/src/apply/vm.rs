@@ -62,6 +62,7 @@ impl State {
         let network = network.ok_or_else(|| check::missing(Noun::Network, order.network))?;
         self.check_groups(tenant, order.groups)?;
         let size = Capacity { disk_bytes: flavor.size.disk_bytes.max(image.virtual_bytes), ..flavor.size };
+        image.must_fit(&flavor.name, size)?;
         self.within_quota(owner, 1, size)?;
         let ip = self.free_address(network)?;
         let (weight_milli, image, network) = (flavor.weight_milli, image.id, network.id);
@@ -119,6 +120,7 @@ impl State {
         }
         let flavor = self.flavors.get(&flavor.to_owned()).ok_or_else(|| check::missing(Noun::Flavor, flavor))?;
         let size = Capacity { disk_bytes: vm.size.disk_bytes, ..flavor.size };
+        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, size))?;
         let more = size.minus(vm.size);
         self.within_quota(self.visible_tenant(m, vm.tenant)?, 0, more)?;
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));

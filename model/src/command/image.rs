@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, ImageFormat, ImageId, NodeId, RequestId, TenantId};
+use crate::{Digest, ImageFormat, ImageId, ImageNeeds, NodeId, RequestId, TenantId};
 
 /// Images and backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,7 @@ pub enum ImageCommand {
         virtual_bytes: u64,
         digest: Digest,
         replicas: Vec<NodeId>,
+        needs: ImageNeeds,
     },
     /// Refused while a VM, a rehearsal or an increment needs the image.
     Delete { image: ImageId },

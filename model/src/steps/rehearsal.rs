@@ -40,6 +40,7 @@ mod tests {
             virtual_bytes: 1,
             sources: vec![],
             parents: vec![],
+            firmware: Default::default(),
         };
         let rehearsal = RehearsalWish {
             image,

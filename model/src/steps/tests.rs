@@ -22,6 +22,7 @@ fn image(n: u8) -> ImageWish {
         virtual_bytes: 1,
         sources: vec![],
         parents: vec![],
+        firmware: Default::default(),
     }
 }
 

@@ -27,7 +27,16 @@ pub fn create_network(tenant: TenantId, name: &str, range: Cidr) -> Command {
 pub fn import(tenant: TenantId, name: &str, size_bytes: u64, digest: u8, replicas: Vec<NodeId>) -> Command {
     let (format, digest) = (ImageFormat::Qcow2, Digest([digest; 32]));
     let (name, virtual_bytes) = (name.into(), 3 * GIB);
-    Command::Image(ImageCommand::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas })
+    Command::Image(ImageCommand::Import {
+        tenant,
+        name,
+        format,
+        size_bytes,
+        virtual_bytes,
+        digest,
+        replicas,
+        needs: Default::default(),
+    })
 }
 
 /// One of the things that a tenant does with security groups.

@@ -108,6 +108,7 @@ fn images_for_which_nothing_can_be_done_do_not_stand_before_the_others() {
             virtual_bytes: 1 << 20,
             digest,
             replicas,
+            needs: Default::default(),
         });
         match cloud.apply(command) {
             Ok(Reply::Image(id)) => id,

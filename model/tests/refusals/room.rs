@@ -59,6 +59,7 @@ fn an_upload_counts_from_before_its_first_byte_until_it_ends() {
         virtual_bytes: 6 * GIB,
         digest: Digest([8; 32]),
         replicas: vec![NODE],
+        needs: Default::default(),
     });
     cloud.index += 1;
     let entry = Entry {

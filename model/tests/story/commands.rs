@@ -459,6 +459,7 @@ impl Story {
             virtual_bytes: size_bytes,
             digest: Digest::of(name.as_bytes()),
             replicas: holders.collect::<Result<_, _>>()?,
+            needs: Default::default(),
         }))
     }
 

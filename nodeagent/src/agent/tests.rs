@@ -216,7 +216,15 @@ impl NodeSession for Controller {
 fn base(sources: Vec<String>) -> ImageWish {
     let size_bytes = BASE.len() as u64;
     let (digest, format) = (Digest::of(BASE), ImageFormat::Raw);
-    ImageWish { digest, format, size_bytes, virtual_bytes: size_bytes, sources, parents: vec![] }
+    ImageWish {
+        digest,
+        format,
+        size_bytes,
+        virtual_bytes: size_bytes,
+        sources,
+        parents: vec![],
+        firmware: Default::default(),
+    }
 }
 
 fn assignment(sources: Vec<String>) -> Assignment {

@@ -256,6 +256,7 @@ pub(super) fn vm(epoch: u64, power: Power) -> VmWish {
             virtual_bytes: size_bytes,
             sources: vec![],
             parents: vec![],
+            firmware: Default::default(),
         },
         nics: vec![NicWish { network: NetworkId(1), vni: 100, mac: MAC, ip: [10, 0, 0, 2].into() }],
         ..contract::vm(VmId(1), "web")

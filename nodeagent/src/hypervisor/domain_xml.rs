@@ -1,6 +1,6 @@
 //! Describes a guest to libvirt: the domain XML as a pure function, and the mark by which the guest is found again.
 //!
-//! Every machine is the same modest PC: BIOS, i440FX, one virtio disk over the base image, a read-only seed disk, virtio
+//! Every machine is the same modest PC: BIOS or UEFI, i440FX, one virtio disk over the base image, a read-only seed disk, virtio
 //! NICs, a serial console that is logged, the guest agent's channel. Deliberately not here: talking to libvirt, and
 //! anything that differs from host to host except the kind of hypervisor.
 
@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{HypervisorKind, ImageId, VmId};
+use model::{Firmware, HypervisorKind, ImageId, VmId};
 use quick_xml::{
     NsReader, Writer, XmlVersion,
     events::{BytesText, Event},
@@ -29,6 +29,9 @@ const TRANSLATION_CACHE_MIB: &str = "32";
 
 /// Interval at which the balloon asks the guest for its memory use: as often as a host's status is sent.
 const BALLOON_PERIOD_SECONDS: &str = "5";
+
+/// The UEFI firmware, from the package `ovmf`. As a ROM it needs no file of variables beside the disk (ADR 0051).
+const OVMF: &str = "/usr/share/ovmf/OVMF.fd";
 
 /// Names that libvirt has for the guest's own disk, and for the seed.
 pub const DISK: &str = "vda";
@@ -123,7 +126,7 @@ fn guest_xml(
             mark(w)?;
             text(w, "memory", &[("unit", "b")], &spec.size.memory_bytes.to_string())?;
             text(w, "vcpu", &[("placement", "static")], &spec.size.vcpus.to_string())?;
-            machine(w, kind)?;
+            machine(w, kind, spec.firmware)?;
             lifecycle(w)?;
             element(w, "devices", &[], |w| devices(w, spec, paths))
         })
@@ -138,7 +141,7 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
             text(w, "uuid", &[], uuid)?;
             text(w, "memory", &[("unit", "MiB")], "16")?;
             text(w, "vcpu", &[], "1")?;
-            machine(w, kind)?;
+            machine(w, kind, Firmware::Bios)?;
             element(w, "devices", &[], |w| {
                 file_disk(w, "raw", disk, ("vda", "virtio"), false)?;
                 element(w, "serial", &[("type", "file")], |w| {
@@ -238,9 +241,12 @@ fn mark(w: &mut Xml, spec: &GuestSpec) -> io::Result<()> {
     })
 }
 
-fn machine(w: &mut Xml, kind: HypervisorKind) -> io::Result<()> {
+fn machine(w: &mut Xml, kind: HypervisorKind, firmware: Firmware) -> io::Result<()> {
     element(w, "os", &[], |w| {
         text(w, "type", &[("arch", "x86_64"), ("machine", "pc")], "hvm")?;
+        if firmware == Firmware::Uefi {
+            text(w, "loader", &[("type", "rom")], OVMF)?;
+        }
         leaf(w, "boot", &[("dev", "hd")])
     })?;
     element(w, "features", &[], |w| {
@@ -367,6 +373,7 @@ mod tests {
             }],
             ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
             user_data: String::new(),
+            firmware: Default::default(),
         }
     }
 
@@ -390,6 +397,8 @@ mod tests {
         check("domain-qemu.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Qemu));
         check("domain-kvm.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Kvm));
         check("domain-no-nic.xml", &domain_xml(&GuestSpec { nics: vec![], ..spec() }, &paths(), HypervisorKind::Qemu));
+        let uefi = GuestSpec { firmware: Firmware::Uefi, ..spec() };
+        check("domain-uefi.xml", &domain_xml(&uefi, &paths(), HypervisorKind::Kvm));
         let alone = GuestSpec { nics: vec![], ..spec() };
         check("domain-rehearsal.xml", &rehearsal_xml(&alone, ImageId(12), &paths(), HypervisorKind::Kvm));
         let output = Path::new("/srv/trefoil/probe/output");

@@ -151,6 +151,7 @@ mod tests {
             }],
             ssh_keys: vec![],
             user_data: String::new(),
+            firmware: Default::default(),
         }
     }
 

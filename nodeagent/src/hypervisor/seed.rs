@@ -116,6 +116,7 @@ mod tests {
             nics: vec![],
             ssh_keys: ssh_keys.iter().map(|k| k.to_string()).collect(),
             user_data: user_data.into(),
+            firmware: Default::default(),
         }
     }
 

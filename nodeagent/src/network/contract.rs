@@ -47,6 +47,7 @@ pub fn vm(vm: VmId, name: &str) -> VmWish {
         virtual_bytes: 1,
         sources: vec![],
         parents: vec![],
+        firmware: Default::default(),
     };
     VmWish {
         vm,

@@ -20,6 +20,7 @@ pub fn spec() -> GuestSpec {
         nics: vec![],
         ssh_keys: vec![],
         user_data: String::new(),
+        firmware: Default::default(),
     }
 }
 

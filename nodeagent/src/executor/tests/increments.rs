@@ -26,7 +26,15 @@ fn chained(world: &World, named_by_the_last: &str) -> (VmWish, Vec<Digest>) {
     let parent = |digest| ParentWish { digest, size_bytes: 1 << 10, sources: vec![] };
     let parents = vec![parent(middle), parent(full)];
     let (format, size_bytes, virtual_bytes) = (ImageFormat::Qcow2, bytes.len() as u64, 1 << 20);
-    let wish = ImageWish { digest: last, format, size_bytes, virtual_bytes, sources: vec![], parents };
+    let wish = ImageWish {
+        digest: last,
+        format,
+        size_bytes,
+        virtual_bytes,
+        sources: vec![],
+        parents,
+        firmware: Default::default(),
+    };
     (VmWish { image: wish, ..vm(7, Power::Running) }, vec![last, middle, full])
 }
 

@@ -207,6 +207,7 @@ mod tests {
             nics: vec![],
             ssh_keys: vec![],
             user_data: String::new(),
+            firmware: Default::default(),
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })
     }

@@ -41,6 +41,7 @@ fn spec(vm: u64) -> GuestSpec {
         nics: vec![],
         ssh_keys: vec![],
         user_data: String::new(),
+        firmware: Default::default(),
     }
 }
 

@@ -1,0 +1,134 @@
+//! Reads disks by `qemu-img`, with limits on memory and processor time, and never as root (ADR 0051).
+//!
+//! The format is always named, and the files are passed open. Errors are the rest of a sentence that begins with the image's name.
+
+use std::{
+    fs::{File, Permissions},
+    io::BufReader,
+    os::unix::{
+        fs::{MetadataExt, PermissionsExt},
+        process::CommandExt,
+    },
+    process::Command,
+};
+
+use nix::unistd::Uid;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use super::{
+    HEAD_BYTES, MAX_VIRTUAL_BYTES, ends,
+    foreign::NOT_ALONE,
+    tool::{reopen, scratch, sparse_copy, unreadable},
+};
+
+/// Limits writable memory. Tables of the largest disks and the stacks of all threads need less than half.
+const MEMORY_BYTES: u64 = 2 << 30;
+/// Processor time: a minute, and a second more for so many bytes of the file. Inflating is many times as fast.
+const BYTES_A_SECOND: u64 = 1 << 20;
+const NOBODY: u32 = 65534;
+const INPUT: &str = "/proc/self/fd/0";
+const OUTPUT: &str = "/proc/self/fd/1";
+
+/// A disk that `qemu-img` may read.
+pub struct Disk {
+    file: File,
+    size_bytes: u64,
+    format: &'static str,
+}
+
+/// A line of `qemu-img map`. Compressed data has no offset.
+#[derive(Deserialize)]
+struct Extent {
+    length: u64,
+    offset: Option<u64>,
+}
+
+pub fn is_installed() -> bool {
+    Command::new("qemu-img").arg("--version").output().is_ok()
+}
+
+impl Disk {
+    pub fn new(file: &File, format: &'static str) -> Result<Self, String> {
+        if !is_installed() {
+            return Err(format!(
+                "is a {format} disk, and converting it needs 'qemu-img': install the package qemu-utils"
+            ));
+        }
+        let (mut file, metadata) = (reopen(file)?, file.metadata().map_err(unreadable)?);
+        if Uid::effective().is_root() && metadata.mode() & 0o004 == 0 {
+            // The owner's file keeps its mode: only a file without a name is opened to others.
+            if metadata.nlink() > 0 {
+                file = sparse_copy(file)?;
+            }
+            file.set_permissions(Permissions::from_mode(0o644)).map_err(unreadable)?;
+        }
+        Ok(Self { file, size_bytes: metadata.len(), format })
+    }
+
+    /// Converts the disk. Equal disks give equal bytes.
+    pub fn to_qcow2(&self) -> Result<File, String> {
+        if self.format != "raw" {
+            self.must_stand_alone()?;
+            self.must_be_whole()?;
+        }
+        self.run("convert", &["-O", "qcow2", INPUT, OUTPUT])
+    }
+
+    /// Returns the first bytes that a guest sees.
+    pub fn head(&self) -> Result<Vec<u8>, String> {
+        let (size, from, to) = (format!("bs={HEAD_BYTES}"), format!("if={INPUT}"), format!("of={OUTPUT}"));
+        Ok(ends(&self.run("dd", &[&size, "count=1", &from, &to])?).map_err(unreadable)?.0)
+    }
+
+    /// Refuses a disk that names other files: they would be read from this machine, and uploaded.
+    fn must_stand_alone(&self) -> Result<(), String> {
+        let info: Value = self.ask("info")?;
+        let layout = info["format-specific"]["data"]["create-type"].as_str();
+        let one_file = self.format != "vmdk" || matches!(layout, Some("monolithicSparse" | "streamOptimized"));
+        if !one_file || info.get("backing-filename").is_some() {
+            return Err(NOT_ALONE.into());
+        }
+        match info["virtual-size"].as_u64().unwrap_or(0) {
+            1..=MAX_VIRTUAL_BYTES => Ok(()),
+            bytes => Err(format!("is a disk of {bytes} bytes, but must have 1 to {MAX_VIRTUAL_BYTES}")),
+        }
+    }
+
+    /// Refuses half a download: `qemu-img convert` takes the missing part of a VMDK or VDI for zeros.
+    fn must_be_whole(&self) -> Result<(), String> {
+        let (extents, size): (Vec<Extent>, _) = (self.ask("map")?, self.size_bytes);
+        match extents.iter().filter_map(|extent| Some(extent.offset?.saturating_add(extent.length))).max() {
+            Some(end) if end > size => {
+                Err(format!("is cut off: it has {size} bytes, and {end} are in its tables; download it again"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn ask<T: DeserializeOwned>(&self, verb: &str) -> Result<T, String> {
+        let answer = reopen(&self.run(verb, &["--output=json", INPUT])?)?;
+        serde_json::from_reader(BufReader::new(answer)).map_err(|e| unreadable(e.into()))
+    }
+
+    fn run(&self, verb: &str, arguments: &[&str]) -> Result<File, String> {
+        let (output, format) = (scratch()?, self.format);
+        let seconds = 60 + self.size_bytes / BYTES_A_SECOND;
+        let mut command = Command::new("prlimit");
+        command.args([&format!("--data={MEMORY_BYTES}"), &format!("--cpu={seconds}"), "--core=0"]);
+        command.args(["setpriv", "--no-new-privs", "qemu-img", verb, "-f", format]).args(arguments);
+        // The environment may hold the user's token.
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).current_dir("/");
+        if Uid::effective().is_root() {
+            output.set_permissions(Permissions::from_mode(0o666)).map_err(unreadable)?;
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command.stdin(reopen(&self.file)?).stdout(output.try_clone().map_err(unreadable)?);
+        let done = command.output().map_err(|e| format!("cannot be converted without the program 'prlimit': {e}"))?;
+        if done.status.success() {
+            return Ok(output);
+        }
+        let said = String::from_utf8_lossy(&done.stderr).replace(INPUT, "input").replace(OUTPUT, "output");
+        Err(format!("cannot be converted from {format}: {} ({})", said.lines().next().unwrap_or_default(), done.status))
+    }
+}

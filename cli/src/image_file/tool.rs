@@ -1,0 +1,78 @@
+//! Runs the programs that fetch and unpack images, and keeps their output in files without a name.
+//!
+//! Errors are the rest of a sentence that begins with the image's name.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    os::{fd::AsRawFd, unix::fs::FileExt},
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use super::{MAX_VIRTUAL_BYTES, read_up_to};
+
+/// A run of zeros of this length is not stored: one qcow2 cluster.
+pub static HOLE: [u8; 64 << 10] = [0; 64 << 10];
+
+/// Makes a file that is gone when the process ends, however it ends. Avoids /tmp, which often is memory.
+pub fn scratch() -> Result<File, String> {
+    tempfile::tempfile_in(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into())).map_err(no_room)
+}
+
+/// Returns a path by which this process opens the file again.
+pub fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Opens the file again, at its start.
+pub fn reopen(file: &File) -> Result<File, String> {
+    File::open(path_of(file)).map_err(unreadable)
+}
+
+/// Runs a program, and returns its output. `done` says what it does to the image: "unpacked".
+pub fn output_of(command: &mut Command, done: &str) -> Result<File, String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let failed = |e: io::Error| format!("cannot be {done} without the program '{program}': {e}");
+    let errors = scratch()?;
+    command.stdout(Stdio::piped()).stderr(errors.try_clone().map_err(unreadable)?);
+    let mut child = command.spawn().map_err(failed)?;
+    // After an error the pipe is closed, which ends the program.
+    let output = sparse_copy(child.stdout.take().expect("it was asked for"));
+    let status = child.wait().map_err(failed)?;
+    if output.is_ok() && !status.success() {
+        return Err(format!("cannot be {done}: {} ({status})", text_of(&errors)?.trim()));
+    }
+    output
+}
+
+/// Reads the first mebibyte of a file as text.
+pub fn text_of(file: &File) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    reopen(file)?.take(1 << 20).read_to_end(&mut bytes).map_err(unreadable)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Copies bytes into a scratch file, and leaves holes for zeros.
+pub fn sparse_copy(mut from: impl Read) -> Result<File, String> {
+    let (file, mut buffer, mut length) = (scratch()?, HOLE.to_vec(), 0);
+    while length <= MAX_VIRTUAL_BYTES {
+        let filled = read_up_to(&mut from, &mut buffer).map_err(unreadable)?;
+        if filled == 0 {
+            return file.set_len(length).map(|()| file).map_err(no_room);
+        }
+        if buffer[..filled] != HOLE[..filled] {
+            file.write_all_at(&buffer[..filled], length).map_err(no_room)?;
+        }
+        length += filled as u64;
+    }
+    Err(format!("has more than {MAX_VIRTUAL_BYTES} bytes"))
+}
+
+pub fn unreadable(error: io::Error) -> String {
+    format!("cannot be read: {error}")
+}
+
+fn no_room(error: io::Error) -> String {
+    format!("needs a temporary file, which cannot be written: {error}; set TMPDIR to a folder with room")
+}

@@ -1,0 +1,39 @@
+//! What an image needs of a machine.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// The least that a machine must have to boot an image. Its backups need the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageNeeds {
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    pub firmware: Firmware,
+}
+
+/// The program that starts a machine's boot loader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Firmware {
+    #[default]
+    Bios,
+    Uefi,
+}
+
+impl fmt::Display for Firmware {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Bios => "bios",
+            Self::Uefi => "uefi",
+        })
+    }
+}
+
+impl FromStr for Firmware {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = [Self::Bios, Self::Uefi].into_iter().find(|firmware| firmware.to_string() == text);
+        found.ok_or_else(|| format!("firmware is '{text}', but must be bios or uefi"))
+    }
+}
