@@ -5,6 +5,8 @@ const PRINTED: &[&str] = &[
     "BillLine",
     "ControllerStatus",
     "CreateUserReply",
+    "Guest",
+    "Login",
     "Image",
     "ImageNeeds",
     "IssueJoinTokenReply",

@@ -67,7 +67,17 @@ pub enum Goal {
 /// `failed` with its reason when it will not come true by itself, `timeout` when it did not in time, or what the
 /// controllers say.
 pub async fn until(context: &Context, vm: &Vm, goal: Goal, args: &WaitArgs) -> Result<Option<Vm>, ApiError> {
-    let give_up = args.deadline();
+    until_deadline(context, vm, goal, args, args.deadline()).await
+}
+
+/// Does the same as [`until`], as part of a wait that began earlier.
+pub async fn until_deadline(
+    context: &Context,
+    vm: &Vm,
+    goal: Goal,
+    args: &WaitArgs,
+    give_up: Instant,
+) -> Result<Option<Vm>, ApiError> {
     let bar = progress_bar();
     // Ask by id: a new machine may take the name of a deleted one.
     let body = GetVmRequest { tenant: context.tenant.clone(), vm: vm.id.clone(), stale: false };

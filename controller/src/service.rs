@@ -20,6 +20,7 @@ mod node;
 mod operator;
 mod page;
 mod parameter;
+mod password;
 mod quarantine;
 mod quorum;
 mod recovery;

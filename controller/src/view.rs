@@ -66,6 +66,7 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
             tx_bytes: heard.tx_bytes,
         }),
         read_at: None,
+        login: None,
         migration: vm.migration.map(|migration| self::migration(state, migration)),
         move_failure: vm.move_failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
         security_groups: state.groups_of(vm).map(|group| group.name.clone()).collect(),

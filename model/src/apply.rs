@@ -113,11 +113,13 @@ impl State {
                 recovery,
                 disposable,
                 priority,
+                password_hash,
                 groups,
             } => {
                 let (image, network) = (*image, *network);
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
-                let order = vm::Order { name, image, flavor, network, ssh_keys, user_data, after_loss, groups };
+                let order =
+                    vm::Order { name, image, flavor, network, ssh_keys, user_data, after_loss, groups, password_hash };
                 self.create_vm(m, *tenant, order)
             }
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),

@@ -103,6 +103,8 @@ pub struct VmWish {
     pub deleted: bool,
     /// The load balancer that the VM directs.
     pub directs: Option<DirectorWish>,
+    /// Hash of root's password at the first boot; empty: none.
+    pub password_hash: String,
 }
 
 /// The desired state of a load balancer.
@@ -348,6 +350,7 @@ impl State {
             nics: vm.nics.iter().filter_map(nic_wish).collect(),
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
+            password_hash: vm.password_hash.clone(),
             deleted: own && vm.wanted == Wanted::Deleted,
             directs: self.directed_by(vm.id).map(|balancer| self.director_wish(balancer)),
         })

@@ -115,6 +115,7 @@ impl Cloud {
             recovery: Recovery::Available,
             disposable: false,
             priority: 0,
+            password_hash: String::new(),
         });
         let Reply::Vm(id) = self.done(command) else { panic!("a machine has an id") };
         id

@@ -86,6 +86,7 @@ impl Cloud {
             recovery: Recovery::Exclusive,
             disposable: true,
             priority: 0,
+            password_hash: String::new(),
         }));
         cloud.done(Command::Vm(VmCommand::Place { vm: VM, node: NODE }));
         assert_eq!(cloud.report(1, cloud.epoch(), Phase::Running), Ok(Reply::Done));
@@ -348,6 +349,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             recovery: Recovery::Available,
             disposable: false,
             priority: 0,
+            password_hash: String::new(),
         }));
     };
     // One of them fits on the empty host, and only one.

@@ -17,10 +17,11 @@ use api::{
     patience::{Outflow, Patience, outflow},
     probe,
     proto::{
-        Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, Done, GetImageBytesRequest,
-        GuestConsoleLogRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply, ProbeRequest, PutImageRequest,
-        QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply,
-        SendDiskRequest, WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
+        Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
+        GetImageBytesRequest, Guest, GuestConsoleLogRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply,
+        ProbeRequest, PutImageRequest, QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest,
+        RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest, WriteConsoleRequest,
+        node_data_server::NodeData, put_image_request::Part,
     },
     share::{Place, Places},
 };
@@ -177,6 +178,16 @@ impl NodeData for DataService {
     async fn write_console(&self, request: Request<WriteConsoleRequest>) -> Result<Response<Done>, Status> {
         self.host.trust.controller(&request)?;
         Ok(Response::new(self.access.write_console(request.into_inner()).await?))
+    }
+
+    async fn describe_guest(&self, request: Request<DescribeGuestRequest>) -> Result<Response<Guest>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.access.describe(request.into_inner()).await?))
+    }
+
+    async fn set_guest_password(&self, request: Request<SetGuestPasswordRequest>) -> Result<Response<Done>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.access.set_password(request.into_inner()).await?))
     }
 
     async fn director_table(

@@ -55,6 +55,8 @@ pub struct GuestSpec {
     pub nics: Vec<GuestNic>,
     pub ssh_keys: Vec<String>,
     pub user_data: String,
+    /// Hash of root's password; empty: none.
+    pub password_hash: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

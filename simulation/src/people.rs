@@ -143,6 +143,7 @@ fn create(cloud: &mut Cloud) -> Command {
         // Half of them hold something that counts.
         disposable: recovery.moves() && cloud.around.dice.permille(600),
         priority: cloud.around.dice.below(3) as u8,
+        password_hash: String::new(),
     })
 }
 

@@ -1,6 +1,6 @@
 //! What an owner does with a guest, on simulated hosts. `guests_libvirt.rs` does the same with guests that boot.
 
-use std::{fs::File, time::Duration};
+use std::{fs::File, process::Command, time::Duration};
 
 use api::{
     RequestId,
@@ -111,5 +111,30 @@ async fn a_machine_has_what_its_image_needs_and_its_backups_need_the_same() {
     assert!(refused(&stage, "vm resize web narrow").contains("at least 1 GiB of memory"));
     done(&stage, "backup create web --wait");
     assert_eq!(done(&stage, "backup list")[0]["needs"], image["needs"]);
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_is_shown_to_its_request_and_kept_nowhere() {
+    let stage = Stage::furnished(1).await;
+    let id = new_request_id();
+    let create = format!(
+        "vm create web --image disk --network blue --flavor tiny --password --wait-for guest --request-id {id}"
+    );
+    let login = done(&stage, &create)["login"].clone();
+    assert_eq!(done(&stage, &create)["login"], login, "a retry");
+    let shown = done(&stage, "vm show web");
+    assert!(shown["login"].is_null() && shown["guest"]["hostname"] == "web", "{shown}");
+    let next = done(&stage, "vm set-password web --user ann");
+    assert_ne!(next["password"], login["password"]);
+    assert!(done(&stage, "vm console web --log").to_string().contains("password changed for ann"));
+    assert!(refused(&stage, "vm set-password web --user a:b").contains("user is 'a:b'"));
+    let on_disk =
+        |text: &str| Command::new("grep").args(["-rqsF", text]).arg(stage.folder()).status().unwrap().success();
+    assert!(on_disk("$6$rounds="));
+    assert!(![login, next].iter().any(|login| on_disk(login["password"].as_str().unwrap())));
+    done(&stage, "vm stop web --grace 0 --wait");
+    assert!(refused(&stage, "vm set-password web").contains("is stopped"));
+    assert!(done(&stage, "vm show web")["guest"].is_null());
     stage.strike().await;
 }

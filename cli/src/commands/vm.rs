@@ -26,6 +26,7 @@ pub(super) use ssh_key::ssh_key;
 mod console;
 mod create;
 mod explain;
+mod guest;
 mod page;
 mod ssh_key;
 
@@ -54,7 +55,7 @@ pub enum VmCommand {
         #[arg(long)]
         status: Option<String>,
     },
-    /// Shows one machine
+    /// Shows one machine, and what its guest agent says
     #[command(after_help = "Example:\n  trefoil vm show web --output json")]
     Show(Target),
     /// Shows for each node whether the machine could go there, and why not (operators)
@@ -161,6 +162,15 @@ pub enum VmCommand {
     /// Input from a pipe is typed, and the command ends two seconds after the end of the input.
     #[command(after_help = "Examples:\n  trefoil vm console web\n  trefoil vm console web --log --bytes 4096")]
     Console(console::ConsoleArgs),
+    /// Makes a new password for a user of a running machine, and shows it once; needs the QEMU guest agent in the machine
+    #[command(after_help = "Example:\n  trefoil vm set-password web --user debian")]
+    SetPassword {
+        #[command(flatten)]
+        target: Target,
+        /// User in the guest
+        #[arg(long, default_value = "root")]
+        user: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -201,7 +211,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
     match command {
         VmCommand::Create(args) => create(args, context).await,
         VmCommand::List { node, status } => list(node, status, context).await,
-        VmCommand::Show(target) => show(target.vm, context).await,
+        VmCommand::Show(target) => guest::show(target.vm, context).await,
         VmCommand::Explain(target) => explain::explain(target.vm, context).await,
         VmCommand::Delete { target, force, wait } => delete(target.vm, force, &wait, context).await,
         VmCommand::Suspend(change) => power(change, "suspended", Duration::ZERO, context).await,
@@ -234,6 +244,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             follow(vm, Goal::AtRest, &wait, context).await
         }
         VmCommand::Console(args) => console::run(args, context).await,
+        VmCommand::SetPassword { target, user } => guest::set_password(target.vm, user, context).await,
     }
 }
 
@@ -252,12 +263,6 @@ async fn list(node: Option<String>, status: Option<String>, context: &Context) -
 
 async fn get(vm: String, stale: bool, context: &Context) -> Result<Vm, ApiError> {
     read!(context, get_vm, GetVmRequest { tenant: context.tenant.clone(), vm, stale })
-}
-
-async fn show(vm: String, context: &Context) -> Result<(), ApiError> {
-    let vm = get(vm, context.stale, context).await?;
-    output::label(context.format, vm.read_at.as_ref());
-    context.print(&vm, || describe(&vm))
 }
 
 async fn delete(name: String, force: bool, wait: &WaitArgs, context: &Context) -> Result<(), ApiError> {

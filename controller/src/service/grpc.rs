@@ -101,6 +101,12 @@ impl Trefoil for Service {
     async fn send_console_input(&self, request: Request<proto::ConsoleInput>) -> Answer<proto::Done> {
         self.answer(self.console_input(Call::of(request)?).await)
     }
+    async fn get_guest(&self, request: Request<proto::VmRef>) -> Answer<proto::Guest> {
+        self.answer(self.guest_get(Call::of(request)?).await)
+    }
+    async fn set_vm_password(&self, request: Request<proto::SetVmPasswordRequest>) -> Answer<proto::Login> {
+        self.answer(self.password_set(Call::of(request)?).await)
+    }
 
     async fn create_network(&self, request: Request<proto::CreateNetworkRequest>) -> Answer<proto::Network> {
         self.answer(self.network_create(Call::of(request)?).await)

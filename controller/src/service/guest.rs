@@ -13,7 +13,10 @@ use model::{Command, State, Status, Vm, VmCommand, VmId};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::{Flow, Service};
+use super::{
+    Flow, Service,
+    password::{Password, ROOT},
+};
 use crate::{
     access::Caller,
     call::Call,
@@ -81,6 +84,37 @@ impl Service {
         guest.may_be_entered_by(&caller)?;
         let input = proto::WriteConsoleRequest { vm: guest.vm.to_string(), data: body.data, request };
         answer(replicas::node(&self.core, &guest.host)?.write_console(input)).await
+    }
+
+    pub(super) async fn guest_get(&self, call: Call<proto::VmRef>) -> Result<proto::Guest, ApiError> {
+        let Call { caller, body, .. } = call;
+        let guest = self.guest(&caller, &body.tenant, &body.vm).await?;
+        guest.must_run()?;
+        let asked = proto::DescribeGuestRequest { vm: guest.vm.to_string(), share: caller.share() };
+        match answer(replicas::node(&self.core, &guest.host)?.describe_guest(asked)).await {
+            Err(error) if error.code != "overloaded" => {
+                Ok(proto::Guest { reason: error.message, ..Default::default() })
+            }
+            said => said,
+        }
+    }
+
+    pub(super) async fn password_set(&self, call: Call<proto::SetVmPasswordRequest>) -> Result<proto::Login, ApiError> {
+        let (caller, body) = (&call.caller, &call.body);
+        let user = if body.user.is_empty() { ROOT } else { &body.user };
+        if user.len() > 32 || !user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+            return Err(ApiError::invalid(format!(
+                "user is '{user}', but must be 1 to 32 letters, digits, '.', '_' or '-'"
+            )));
+        }
+        let guest = self.guest(caller, &body.tenant, &body.vm).await?;
+        guest.may_be_entered_by(caller)?;
+        let password = Password::of(&call)?;
+        let (vm, share, hash) = (guest.vm.to_string(), caller.share(), password.hash.clone());
+        let asked = proto::SetGuestPasswordRequest { vm, share, user: user.into(), hash };
+        answer(replicas::node(&self.core, &guest.host)?.set_guest_password(asked)).await?;
+        tracing::info!(user = caller.name, vm = %guest.vm, login = user, "a guest's password was set");
+        Ok(password.login(user))
     }
 
     async fn guest(&self, caller: &Caller, tenant: &str, vm: &str) -> Result<Located, ApiError> {

@@ -9,7 +9,11 @@ use model::{
     plan::moves::{self, Manner},
 };
 
-use super::{Flow, Service, page, security};
+use super::{
+    Flow, Service, page,
+    password::{Password, ROOT},
+    security,
+};
 use crate::{
     access::Caller,
     call::Call,
@@ -24,8 +28,11 @@ const MOST_LOG_BYTES: u32 = 1 << 20;
 
 impl Service {
     pub(super) async fn vm_create(&self, call: Call<proto::CreateVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("CreateVm", &call, create).await?;
-        self.vm_shown(index, reply).await
+        let password = call.body.password.then(|| Password::of(&call)).transpose()?;
+        let hash = password.as_ref().map_or("", |password| &password.hash);
+        let (_, index, reply) =
+            self.change("CreateVm", &call, |state, caller, body| create(state, caller, body, hash)).await?;
+        Ok(proto::Vm { login: password.map(|password| password.login(ROOT)), ..self.vm_shown(index, reply).await? })
     }
 
     pub(super) async fn vm_power(&self, call: Call<proto::SetVmPowerRequest>) -> Result<proto::Vm, ApiError> {
@@ -173,7 +180,12 @@ impl Service {
     }
 }
 
-fn create(state: &State, caller: &Caller, body: &proto::CreateVmRequest) -> Result<Command, ApiError> {
+fn create(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CreateVmRequest,
+    password_hash: &str,
+) -> Result<Command, ApiError> {
     model::apply::ssh_keys(&body.ssh_keys)?;
     let tenant = name::tenant(state, caller, &body.tenant)?;
     Ok(Command::Vm(VmCommand::Create {
@@ -185,6 +197,7 @@ fn create(state: &State, caller: &Caller, body: &proto::CreateVmRequest) -> Resu
         network: name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),
+        password_hash: password_hash.into(),
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
             "" => Recovery::default(),
@@ -376,6 +389,7 @@ mod tests {
                 recovery: Recovery::Exclusive,
                 disposable: false,
                 priority: 0,
+                password_hash: String::new(),
             }))
             .await;
             if let Some(node) = on {

@@ -86,8 +86,17 @@ impl State {
         })?;
         let after_loss = vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: PRIORITY };
         let (vm_name, groups) = (format!("lb-{name}"), &[]);
-        let made =
-            vm::Order { name: &vm_name, image, flavor, network, ssh_keys: &[], user_data: "", after_loss, groups };
+        let made = vm::Order {
+            name: &vm_name,
+            image,
+            flavor,
+            network,
+            ssh_keys: &[],
+            user_data: "",
+            after_loss,
+            groups,
+            password_hash: "",
+        };
         let Reply::Vm(director) = self.create_vm(m, tenant, made)? else {
             return Err(Rejection::Stale("a director is a machine".into()));
         };
@@ -204,8 +213,17 @@ impl State {
             let names = (self.cluster().last_vm + 1..).map(|number| format!("{}-{number}", row.name));
             let name = { names }.find(|name| self.named::<Vm>(row.tenant, name).is_none()).unwrap_or_default();
             let Scaling { image, flavor, ssh_keys, user_data, groups, .. } = &scaling;
-            let order =
-                vm::Order { name: &name, image: *image, flavor, network, ssh_keys, user_data, after_loss, groups };
+            let order = vm::Order {
+                name: &name,
+                image: *image,
+                flavor,
+                network,
+                ssh_keys,
+                user_data,
+                after_loss,
+                groups,
+                password_hash: "",
+            };
             // What was made before a refusal stays: all servers are as many as there is room for.
             match self.create_vm(m, row.tenant, order) {
                 Ok(Reply::Vm(vm)) => drop(row.servers.insert(vm, Server { weight: 1, leaves_at: None, made: true })),

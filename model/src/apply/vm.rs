@@ -17,6 +17,7 @@ pub(super) struct Order<'a> {
     pub user_data: &'a str,
     pub after_loss: AfterLoss,
     pub groups: &'a [SecurityGroupId],
+    pub password_hash: &'a str,
 }
 
 /// The policy for a VM whose host is lost.
@@ -107,6 +108,7 @@ impl State {
             created_at: m.now,
             changed_at: m.now,
             groups: order.groups.to_vec(),
+            password_hash: order.password_hash.into(),
         });
         Ok(Reply::Vm(id))
     }

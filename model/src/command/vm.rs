@@ -21,6 +21,8 @@ pub enum VmCommand {
         priority: u8,
         /// None: the tenant's group `default`.
         groups: Vec<SecurityGroupId>,
+        /// Hash of root's password; empty: none.
+        password_hash: String,
     },
     /// Give a stopped VM another size. Its disk stays as it is.
     Resize { vm: VmId, flavor: String },

@@ -126,6 +126,8 @@ pub struct Vm {
     pub changed_at: Timestamp,
     /// Empty: the tenant's group `default`, if there is one.
     pub groups: Vec<SecurityGroupId>,
+    /// Hash of root's password at the first boot, as in /etc/shadow; empty: none.
+    pub password_hash: String,
 }
 
 /// The policy for a VM whose host is lost, or whose host no leader answers any more.

@@ -47,6 +47,7 @@ fn vm(id: u64, epoch: u64, power: Power) -> VmWish {
         user_data: String::new(),
         deleted: false,
         directs: None,
+        password_hash: String::new(),
     }
 }
 

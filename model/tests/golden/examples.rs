@@ -218,6 +218,7 @@ fn life() -> Vec<Command> {
             recovery: Recovery::Exclusive,
             disposable: false,
             priority: 7,
+            password_hash: "$6$salt$hash".into(),
         }),
         Command::Vm(VmCommand::Defer { vm, reason: "no node has room".into() }),
         Command::Vm(VmCommand::Place { vm, node: node_id }),

@@ -197,6 +197,7 @@ impl Source {
             recovery,
             disposable: recovery.moves() && r.one_in(2),
             priority,
+            password_hash: String::new(),
         });
         self.asked(actor, command)
     }

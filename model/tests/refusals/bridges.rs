@@ -35,6 +35,7 @@ impl Cloud {
             recovery: Recovery::default(),
             disposable: false,
             priority: 0,
+            password_hash: String::new(),
         }))
     }
 }

@@ -34,6 +34,7 @@ impl Cloud {
             recovery: Recovery::Available,
             disposable: false,
             priority: 0,
+            password_hash: String::new(),
         }))
     }
 }

@@ -36,6 +36,7 @@ impl Cloud {
             recovery: Recovery::Available,
             disposable: true,
             priority: 0,
+            password_hash: String::new(),
         }));
         let vm = VmId(self.state.cluster().last_vm);
         self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));

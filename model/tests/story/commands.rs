@@ -483,6 +483,7 @@ impl Story {
             recovery,
             disposable: line.has("disposable"),
             priority: line.number("priority", 0)? as u8,
+            password_hash: String::new(),
         }))
     }
 }

@@ -9,6 +9,7 @@ use std::{
 use api::{error::ApiError, proto, share::Places};
 use model::VmId;
 use tokio::{
+    sync::Semaphore,
     task::spawn_blocking,
     time::{Instant, sleep},
 };
@@ -24,17 +25,31 @@ const OUTPUT_WAIT: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(30);
 /// Inputs whose request ids are kept. A retry comes within seconds, in which people type far fewer keys.
 const REMEMBERED_INPUTS: usize = 1024;
+/// Limits calls to guests' agents at once. libvirtd serves five calls of a connection at a time, and the executor needs the rest.
+const MOST_AGENT_CALLS: usize = 2;
+/// Limits what is passed on of a guest's answer.
+const MOST_FACT_CHARS: usize = 200;
+const MOST_ADDRESSES: usize = 32;
 
 pub(super) struct Access {
     hypervisor: Arc<dyn Hypervisor>,
     /// Allows one input at a time for each guest, so that a guest holds at most one thread.
     typing: Places<VmId>,
     typed: Arc<Mutex<VecDeque<(VmId, String)>>>,
+    /// Allows each tenant one call to a guest's agent at a time.
+    asking: Places<String>,
+    agent_calls: Arc<Semaphore>,
 }
 
 impl Access {
     pub fn new(hypervisor: Arc<dyn Hypervisor>) -> Self {
-        Self { hypervisor, typing: Places::new(usize::MAX, 1), typed: Arc::default() }
+        Self {
+            hypervisor,
+            typing: Places::new(usize::MAX, 1),
+            typed: Arc::default(),
+            asking: Places::new(usize::MAX, 1),
+            agent_calls: Arc::new(Semaphore::new(MOST_AGENT_CALLS)),
+        }
     }
 
     pub async fn read_console(&self, asked: proto::ReadConsoleRequest) -> Result<proto::ReadConsoleReply, ApiError> {
@@ -61,6 +76,37 @@ impl Access {
                 typed().truncate(REMEMBERED_INPUTS);
             }
             Ok(proto::Done {})
+        })
+        .await
+    }
+
+    pub async fn describe(&self, asked: proto::DescribeGuestRequest) -> Result<proto::Guest, ApiError> {
+        let vm = parse_vm(&asked.vm)?;
+        let facts = self.call_agent(asked.share, move |h| h.facts(vm)).await?;
+        let line = |text: String| text.chars().filter(|c| !c.is_control()).take(MOST_FACT_CHARS).collect();
+        let [hostname, system, kernel] = [facts.hostname, facts.system, facts.kernel].map(line);
+        let addresses = facts.addresses.iter().take(MOST_ADDRESSES).map(ToString::to_string).collect();
+        Ok(proto::Guest { answers: true, reason: String::new(), hostname, system, kernel, addresses })
+    }
+
+    pub async fn set_password(&self, asked: proto::SetGuestPasswordRequest) -> Result<proto::Done, ApiError> {
+        let vm = parse_vm(&asked.vm)?;
+        self.call_agent(asked.share, move |h| h.set_password(vm, &asked.user, &asked.hash)).await?;
+        Ok(proto::Done {})
+    }
+
+    /// Keeps the places until the call has ended, even when its caller has given up.
+    async fn call_agent<T: Send + 'static>(
+        &self,
+        share: String,
+        call: impl FnOnce(&dyn Hypervisor) -> hypervisor::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let busy = || ApiError::overloaded("the node still waits for an earlier answer of a guest agent");
+        let place = self.asking.take(share).ok_or_else(busy)?;
+        let turn = self.agent_calls.clone().acquire_owned().await.map_err(|_| busy())?;
+        self.call(move |h| {
+            let _held = (place, turn);
+            call(h)
         })
         .await
     }

@@ -204,6 +204,7 @@ async fn rehearse(
             nics: vec![],
             ssh_keys: vec![],
             user_data: String::new(),
+            password_hash: String::new(),
         };
         let (image, limit) = (wish.image, Duration::from_millis(wish.limit_millis));
         let rehearsal = Rehearsal { image, spec, limit, expect: wish.expect };
@@ -307,6 +308,7 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         nics: wish.nics.iter().map(nic).collect(),
         ssh_keys: wish.ssh_keys.clone(),
         user_data: wish.user_data.clone(),
+        password_hash: wish.password_hash.clone(),
     })
 }
 

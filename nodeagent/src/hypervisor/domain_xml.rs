@@ -374,6 +374,7 @@ mod tests {
             ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
             user_data: String::new(),
             firmware: Default::default(),
+            password_hash: String::new(),
         }
     }
 

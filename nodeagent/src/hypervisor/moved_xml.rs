@@ -152,6 +152,7 @@ mod tests {
             ssh_keys: vec![],
             user_data: String::new(),
             firmware: Default::default(),
+            password_hash: String::new(),
         }
     }
 

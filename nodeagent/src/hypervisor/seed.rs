@@ -2,6 +2,7 @@
 //!
 //! A FAT volume labelled `CIDATA` with `meta-data` and `user-data`. Keys travel in `meta-data`, so that they reach the
 //! guest whatever its owner wrote as `user-data`; there is no `network-config`, since addresses come by DHCP.
+//! A password travels in `vendor-data`, which the owner's text overrides.
 //! The same guest gives the same bytes.
 
 use std::io::{Cursor, Write};
@@ -28,8 +29,10 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
     if text_bytes > MAX_TEXT_BYTES {
         return Err(HypervisorError::Permanent(format!("{} bytes of user data are too many for a seed", text_bytes)));
     }
-    write_volume(&[("meta-data", &meta_data), ("user-data", &user_data)], text_bytes)
-        .map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
+    let vendor_data = vendor_data(spec);
+    let mut files = vec![("meta-data", meta_data.as_str()), ("user-data", &user_data)];
+    files.extend(vendor_data.as_deref().map(|text| ("vendor-data", text)));
+    write_volume(&files, text_bytes).map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
 }
 
 /// The instance id is the machine's, not the placement's: a guest that keeps its disk is not configured a second time.
@@ -49,6 +52,13 @@ fn user_data(spec: &GuestSpec) -> String {
         (true, true) => "#cloud-config\n{}\n".into(),
         (true, false) => format!("#cloud-config\nssh_authorized_keys: {}\n", texts(&spec.ssh_keys)),
     }
+}
+
+/// Sets root's password, in the form that cloud-init reads since 22.3.
+fn vendor_data(spec: &GuestSpec) -> Option<String> {
+    let user = format!("{{name: root, type: hash, password: {}}}", text(&spec.password_hash));
+    (!spec.password_hash.is_empty())
+        .then(|| format!("#cloud-config\nchpasswd:\n  expire: false\n  users:\n  - {user}\n"))
 }
 
 fn texts(all: &[String]) -> String {
@@ -117,6 +127,7 @@ mod tests {
             ssh_keys: ssh_keys.iter().map(|k| k.to_string()).collect(),
             user_data: user_data.into(),
             firmware: Default::default(),
+            password_hash: String::new(),
         }
     }
 
@@ -151,6 +162,13 @@ mod tests {
             &format!("{id}public-keys: [\"k\"]\n"),
             "#!/bin/sh\necho hello\n",
         );
+    }
+
+    #[test]
+    fn a_password_leaves_the_owners_text_as_it_is() {
+        let image = seed_image(&GuestSpec { password_hash: "$6$a$b".into(), ..spec("web", &[], "#!/bin/sh") }).unwrap();
+        assert_eq!(read(image.clone(), "user-data"), "#!/bin/sh");
+        assert!(read(image, "vendor-data").ends_with("  - {name: root, type: hash, password: \"$6$a$b\"}\n"));
     }
 
     #[test]

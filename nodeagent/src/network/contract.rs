@@ -69,6 +69,7 @@ pub fn vm(vm: VmId, name: &str) -> VmWish {
         user_data: String::new(),
         deleted: false,
         directs: None,
+        password_hash: String::new(),
     }
 }
 

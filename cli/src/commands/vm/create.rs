@@ -2,13 +2,17 @@
 
 use std::path::PathBuf;
 
-use api::{error::ApiError, proto::CreateVmRequest};
-use clap::Args;
+use api::{
+    error::ApiError,
+    proto::{CreateVmRequest, Vm},
+};
+use clap::{Args, ValueEnum};
 
-use super::{POLICIES, follow, read_text, ssh_key};
+use super::{POLICIES, guest, read_text, sentence, ssh_key};
 use crate::{
     context::{Context, change},
-    wait::{Goal, WaitArgs},
+    output::Format,
+    wait::{Goal, WaitArgs, until_deadline},
 };
 
 #[derive(Debug, Args)]
@@ -41,8 +45,22 @@ pub struct CreateArgs {
     /// Priority among the tenant's machines when room is short, 0 to 255; the highest is placed first
     #[arg(long, default_value_t = 0)]
     priority: u8,
+    /// Make a password for root, for the console; it is shown once
+    #[arg(long)]
+    password: bool,
+    /// Wait for this, also in a pipe
+    #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "no_wait")]
+    wait_for: Option<WaitFor>,
     #[command(flatten)]
     wait: WaitArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum WaitFor {
+    /// The hypervisor has started it
+    Running,
+    /// Its QEMU guest agent answers
+    Guest,
 }
 
 pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), ApiError> {
@@ -62,7 +80,35 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Ap
         disposable: args.disposable,
         priority: args.priority.into(),
         security_groups: args.security_groups,
+        password: args.password,
     };
-    let vm = change!(context, create_vm, body)?;
-    follow(vm, Goal::Status("running"), &args.wait, context).await
+    let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
+    let mut vm = change!(context, create_vm, body)?;
+    let login = vm.login.clone();
+    if let (Some(login), Format::Table) = (&login, context.format) {
+        // Before the wait, which a person may interrupt.
+        context.print(login, || guest::login_text(login))?;
+    }
+    let waited = wait(std::slice::from_mut(&mut vm), goal, &args.wait, context).await;
+    // The password is shown only here, so it is printed even when the wait fails.
+    if waited.is_ok() || login.is_some() {
+        vm.login = login;
+        context.print(&vm, || sentence(&vm))?;
+    }
+    waited
+}
+
+/// Waits for all machines within one time limit, and updates them.
+async fn wait(vms: &mut [Vm], goal: Option<WaitFor>, args: &WaitArgs, context: &Context) -> Result<(), ApiError> {
+    let Some(goal) = goal else { return Ok(()) };
+    let give_up = args.deadline();
+    for vm in vms {
+        if let Some(running) = until_deadline(context, vm, Goal::Status("running"), args, give_up).await? {
+            *vm = running;
+        }
+        if goal == WaitFor::Guest {
+            guest::until_it_answers(vm, give_up, context).await?;
+        }
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! A machine's page: what `vm show` prints of it.
 
-use api::proto::Vm;
+use api::proto::{Guest, Vm};
 
 use crate::{
     commands::backup::outcome,
@@ -10,6 +10,10 @@ use crate::{
 };
 
 pub(super) fn describe(vm: &Vm) -> String {
+    describe_with(vm, None)
+}
+
+pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
     let nics: Vec<_> = vm.nics.iter().map(|nic| format!("{} {} {}", nic.network, nic.ip, nic.mac)).collect();
     let progress = vm.progress.as_ref().map(|p| format!("{} {}%", p.step, p.percent));
     let usage = vm.usage.as_ref().map(|usage| {
@@ -42,6 +46,7 @@ pub(super) fn describe(vm: &Vm) -> String {
             ("tenant", vm.tenant.clone()),
             ("status", vm.status.clone()),
             ("reason", vm.reason.clone()),
+            ("guest", guest.map(said).unwrap_or_default()),
             ("progress", progress.unwrap_or_default()),
             ("tried again at", retry.unwrap_or_default()),
             ("node", vm.node.clone()),
@@ -67,6 +72,15 @@ pub(super) fn describe(vm: &Vm) -> String {
         ],
         None,
     )
+}
+
+fn said(guest: &Guest) -> String {
+    if !guest.answers {
+        return format!("unknown: {}", guest.reason);
+    }
+    let facts = [&guest.hostname, &guest.system, &guest.kernel].into_iter().chain(&guest.addresses);
+    let facts: Vec<&str> = facts.map(String::as_str).filter(|fact| !fact.is_empty()).collect();
+    format!("its agent answers: {}", facts.join(", "))
 }
 
 /// Describes a migration: the other node, and how far it is.

@@ -14,7 +14,7 @@ use model::{Capacity, Digest, HypervisorKind, VmId, telemetry::NodeStatus};
 
 use crate::hypervisor::{
     Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
-    access::{ConsoleOutput, GuestAccess},
+    access::{ConsoleOutput, GuestAccess, GuestFacts},
     job::Job,
     migration::{Destination, Route},
     rehearsal::{Rehearsal, Rehearsed},
@@ -216,5 +216,11 @@ impl GuestAccess for Moody {
     }
     fn write_console(&self, vm: VmId, data: &[u8]) -> Hyper<()> {
         self.inner.write_console(vm, data)
+    }
+    fn facts(&self, vm: VmId) -> Hyper<GuestFacts> {
+        self.inner.facts(vm)
+    }
+    fn set_password(&self, vm: VmId, user: &str, hash: &str) -> Hyper<()> {
+        self.inner.set_password(vm, user, hash)
     }
 }

@@ -1,22 +1,27 @@
 //! The ways into a real guest. Console output is read from QEMU's log, and input goes to QEMU's socket (ADR 0050).
 
 use std::{
+    collections::BTreeMap,
+    ffi::CStr,
     io::{self, Read, Write},
-    net::Shutdown,
+    net::{IpAddr, Shutdown},
     os::unix::net::UnixStream,
     path::Path,
+    ptr,
     time::{Duration, Instant},
 };
 
 use model::VmId;
+use virt::{domain::Domain, error::Error, sys};
 
 use super::{
     super::{
         HypervisorError, Result,
-        access::{ConsoleOutput, GuestAccess},
+        access::{ConsoleOutput, GuestAccess, GuestFacts},
         domain_xml::console_socket,
     },
     Libvirt,
+    domain_job::set_agent_patience,
 };
 
 /// Time for a guest to read one input. An emulated guest on a busy host needs a part of a second.
@@ -35,6 +40,52 @@ impl GuestAccess for Libvirt {
             })
         })
     }
+
+    fn facts(&self, vm: VmId) -> Result<GuestFacts> {
+        let mut texts = self.ask_agent(vm, guest_info)?;
+        let of_cards = texts.iter().filter(|(name, _)| name.starts_with("if.") && name.ends_with(".addr"));
+        let is_local = |ip: &IpAddr| ip.is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let addresses = of_cards.filter_map(|(_, text)| text.parse().ok()).filter(|ip| !is_local(ip)).collect();
+        let [hostname, system, kernel] =
+            ["hostname", "os.pretty-name", "os.kernel-release"].map(|name| texts.remove(name).unwrap_or_default());
+        Ok(GuestFacts { hostname, system, kernel, addresses })
+    }
+
+    fn set_password(&self, vm: VmId, user: &str, hash: &str) -> Result<()> {
+        self.ask_agent(vm, |domain| domain.set_user_password(user, hash, sys::VIR_DOMAIN_PASSWORD_ENCRYPTED))
+    }
+}
+
+impl Libvirt {
+    fn ask_agent<T>(&self, vm: VmId, ask: impl FnOnce(&Domain) -> std::result::Result<T, Error>) -> Result<T> {
+        let (handle, _) = self.running(vm)?;
+        let answer = set_agent_patience(&handle.domain).and_then(|()| ask(&handle.domain));
+        answer.map_err(|e| HypervisorError::Transient(e.message().into()))
+    }
+}
+
+/// Returns the texts of `virDomainGetGuestInfo` by their names. The `virt` crate does not have this call.
+fn guest_info(domain: &Domain) -> std::result::Result<BTreeMap<String, String>, Error> {
+    let wanted =
+        sys::VIR_DOMAIN_GUEST_INFO_OS | sys::VIR_DOMAIN_GUEST_INFO_HOSTNAME | sys::VIR_DOMAIN_GUEST_INFO_INTERFACES;
+    let (mut list, mut count) = (ptr::null_mut(), 0);
+    // SAFETY: the domain and the locals outlive the call; libvirt allocates the list.
+    if unsafe { sys::virDomainGetGuestInfo(domain.as_ptr(), wanted, &mut list, &mut count, 0) } < 0 {
+        return Err(Error::last_error());
+    }
+    let mut texts = BTreeMap::new();
+    for at in 0..usize::try_from(count).unwrap_or(0) {
+        // SAFETY: libvirt has just filled `count` parameters in at `list`.
+        let parameter = unsafe { &*list.add(at) };
+        if parameter.type_ as u32 == sys::VIR_TYPED_PARAM_STRING {
+            // SAFETY: the type says which member is set; name and text end with a NUL, and live until the list is freed.
+            let (name, text) = unsafe { (CStr::from_ptr(parameter.field.as_ptr()), CStr::from_ptr(parameter.value.s)) };
+            texts.insert(name.to_string_lossy().into_owned(), text.to_string_lossy().into_owned());
+        }
+    }
+    // SAFETY: allocated by the call above, and not used after this.
+    unsafe { sys::virTypedParamsFree(list, count) };
+    Ok(texts)
 }
 
 /// Returns when QEMU closes the connection, which it does after the guest has read all input. Closing first would lose the rest.

@@ -208,6 +208,7 @@ mod tests {
             ssh_keys: vec![],
             user_data: String::new(),
             firmware: Default::default(),
+            password_hash: String::new(),
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })
     }

@@ -7,7 +7,7 @@ use model::VmId;
 use super::{
     super::{
         Result,
-        access::{ConsoleOutput, GuestAccess},
+        access::{ConsoleOutput, GuestAccess, GuestFacts},
         guest_dir::{failed, write_whole},
     },
     SimGuest, Simulated,
@@ -27,6 +27,15 @@ impl GuestAccess for Simulated {
         let appended = File::options().append(true).open(&log).and_then(|mut file| file.write_all(&echo));
         appended.map_err(|e| failed("write", &log, e))?;
         self.dirs.bound_console(vm)
+    }
+
+    fn facts(&self, vm: VmId) -> Result<GuestFacts> {
+        let hostname = self.running(&mut *self.look()?, vm)?.hostname.clone();
+        Ok(GuestFacts { hostname, system: "simulated".into(), ..GuestFacts::default() })
+    }
+
+    fn set_password(&self, vm: VmId, user: &str, _hash: &str) -> Result<()> {
+        self.write_console(vm, format!("password changed for {user}\n").as_bytes())
     }
 }
 
