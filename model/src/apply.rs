@@ -114,13 +114,14 @@ impl State {
                 disposable,
                 priority,
                 password_hash,
+                count,
                 groups,
             } => {
                 let (image, network) = (*image, *network);
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
                 let order =
                     vm::Order { name, image, flavor, network, ssh_keys, user_data, after_loss, groups, password_hash };
-                self.create_vm(m, *tenant, order)
+                self.create_vms(m, *tenant, order, *count)
             }
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),

@@ -17,6 +17,8 @@ mod careful;
 mod chains;
 #[path = "refusals/floating.rs"]
 mod floating;
+#[path = "refusals/machines.rs"]
+mod machines;
 #[path = "refusals/moves.rs"]
 mod moves;
 #[path = "refusals/room.rs"]
@@ -87,6 +89,7 @@ impl Cloud {
             disposable: true,
             priority: 0,
             password_hash: String::new(),
+            count: None,
         }));
         cloud.done(Command::Vm(VmCommand::Place { vm: VM, node: NODE }));
         assert_eq!(cloud.report(1, cloud.epoch(), Phase::Running), Ok(Reply::Done));
@@ -350,6 +353,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             disposable: false,
             priority: 0,
             password_hash: String::new(),
+            count: None,
         }));
     };
     // One of them fits on the empty host, and only one.

@@ -197,6 +197,7 @@ impl Cloud {
                 disposable: false,
                 priority: 0,
                 password_hash: String::new(),
+                count: None,
             }));
         }
     }

@@ -138,3 +138,19 @@ async fn a_password_is_shown_to_its_request_and_kept_nowhere() {
     assert!(done(&stage, "vm show web")["guest"].is_null());
     stage.strike().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_are_created_together_and_changed_alone() {
+    let stage = Stage::furnished(1).await;
+    let create = format!(
+        "vm create web --count 3 --image disk --network blue --flavor tiny --wait --request-id {}",
+        new_request_id()
+    );
+    for _retry in 0..2 {
+        let made = done(&stage, &create);
+        let running = made["vms"].as_array().unwrap().iter().filter(|vm| vm["status"] == "running");
+        assert_eq!(running.map(|vm| &vm["name"]).collect::<Vec<_>>(), ["web-1", "web-2", "web-3"]);
+    }
+    assert_eq!(stage.vms().await.len(), 3);
+    stage.strike().await;
+}

@@ -50,6 +50,9 @@ impl Trefoil for Service {
     async fn create_vm(&self, request: Request<proto::CreateVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_create(Call::of(request)?).await)
     }
+    async fn create_vms(&self, request: Request<proto::CreateVmsRequest>) -> Answer<proto::ListVmsReply> {
+        self.answer(self.vms_create(Call::of(request)?).await)
+    }
     async fn get_vm(&self, request: Request<proto::GetVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_get(Call::of(request)?).await)
     }

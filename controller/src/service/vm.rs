@@ -31,8 +31,29 @@ impl Service {
         let password = call.body.password.then(|| Password::of(&call)).transpose()?;
         let hash = password.as_ref().map_or("", |password| &password.hash);
         let (_, index, reply) =
-            self.change("CreateVm", &call, |state, caller, body| create(state, caller, body, hash)).await?;
+            self.change("CreateVm", &call, |state, caller, body| create(state, caller, body, hash, None)).await?;
         Ok(proto::Vm { login: password.map(|password| password.login(ROOT)), ..self.vm_shown(index, reply).await? })
+    }
+
+    pub(super) async fn vms_create(
+        &self,
+        call: Call<proto::CreateVmsRequest>,
+    ) -> Result<proto::ListVmsReply, ApiError> {
+        let (vm, count) = (call.body.vm.clone().unwrap_or_default(), call.body.count);
+        if vm.password {
+            return Err(ApiError::invalid(
+                "password is true, but must be false for several machines: set one for each",
+            ));
+        }
+        let (_, index, reply) =
+            self.change("CreateVms", &call, |state, caller, _| create(state, caller, &vm, "", Some(count))).await?;
+        let Reply::Vm(first) = reply else { return Err(ApiError::internal(format!("CreateVms replied {reply}"))) };
+        self.core.applied(index).await?;
+        let vms = self.core.replica.read(|state| {
+            let rows = state.vms().range(first..VmId(first.0 + u64::from(count))).filter(|(_, vm)| !vm.ghost);
+            rows.map(|(_, vm)| self.core.hear(|ears| view::vm(state, ears, vm))).collect()
+        });
+        Ok(proto::ListVmsReply { vms, ..Default::default() })
     }
 
     pub(super) async fn vm_power(&self, call: Call<proto::SetVmPowerRequest>) -> Result<proto::Vm, ApiError> {
@@ -185,6 +206,7 @@ fn create(
     caller: &Caller,
     body: &proto::CreateVmRequest,
     password_hash: &str,
+    count: Option<u32>,
 ) -> Result<Command, ApiError> {
     model::apply::ssh_keys(&body.ssh_keys)?;
     let tenant = name::tenant(state, caller, &body.tenant)?;
@@ -198,6 +220,7 @@ fn create(
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),
         password_hash: password_hash.into(),
+        count,
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
             "" => Recovery::default(),
@@ -390,6 +413,7 @@ mod tests {
                 disposable: false,
                 priority: 0,
                 password_hash: String::new(),
+                count: None,
             }))
             .await;
             if let Some(node) = on {

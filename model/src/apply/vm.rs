@@ -20,6 +20,23 @@ pub(super) struct Order<'a> {
     pub password_hash: &'a str,
 }
 
+impl Order<'_> {
+    fn names(&self, count: Option<u32>) -> Result<Vec<String>, Rejection> {
+        let Some(count) = count else { return Ok(vec![self.name.into()]) };
+        let bytes = self.user_data.len() + self.ssh_keys.iter().map(String::len).sum::<usize>();
+        check::between("count", count.into(), 1, MOST_AT_ONCE)?;
+        let most = MOST_BYTES_AT_ONCE / bytes.max(1);
+        if count as usize > most {
+            return Err(check::invalid(
+                "count",
+                count,
+                format!("at most {most} with {bytes} bytes of keys and user data"),
+            ));
+        }
+        Ok((1..=count).map(|number| format!("{}-{number}", self.name)).collect())
+    }
+}
+
 /// The policy for a VM whose host is lost.
 #[derive(Clone, Copy)]
 pub(super) struct AfterLoss {
@@ -40,18 +57,25 @@ impl AfterLoss {
 
 /// Longest time that a guest may be given to shut down.
 const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
+/// Limits the machines of one entry, and their keys and user data together: no other entry is applied meanwhile.
+const MOST_AT_ONCE: u64 = 1000;
+const MOST_BYTES_AT_ONCE: usize = 8 << 20;
 
 impl State {
     pub(super) fn create_vm(&mut self, m: Moment, tenant: TenantId, order: Order) -> Applied {
-        check::label("name", order.name)?;
-        check::not_an_id::<VmId>("name", order.name)?;
+        self.create_vms(m, tenant, order, None)
+    }
+
+    /// Checks everything for all machines before it makes the first. Replies with that one.
+    pub(super) fn create_vms(&mut self, m: Moment, tenant: TenantId, order: Order, count: Option<u32>) -> Applied {
+        let names = order.names(count)?;
         check::ssh_keys(order.ssh_keys)?;
         check::ssh_keys_together(order.ssh_keys)?;
         check::user_data(order.user_data)?;
         order.after_loss.check()?;
         let owner = self.visible_tenant(m, tenant)?;
-        if self.named::<Vm>(tenant, order.name).is_some() {
-            return Err(check::exists(Noun::Vm, order.name));
+        for name in &names {
+            self.may_name_vm(tenant, name)?;
         }
         let image = self.images.get(&order.image).filter(|image| {
             image.tenant == tenant || m.may_see(image.tenant) || self.cluster().director_image == Some(image.id)
@@ -64,9 +88,23 @@ impl State {
         self.check_groups(tenant, order.groups)?;
         let size = Capacity { disk_bytes: flavor.size.disk_bytes.max(image.virtual_bytes), ..flavor.size };
         image.must_fit(&flavor.name, size)?;
-        self.within_quota(owner, 1, size)?;
-        let ip = self.free_address(network)?;
-        let (weight_milli, image, network) = (flavor.weight_milli, image.id, network.id);
+        self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
+        let addresses = self.free_addresses(network, names.len())?;
+        let (weight_milli, first) = (flavor.weight_milli, VmId(self.cluster().last_vm + 1));
+        for (name, ip) in names.iter().zip(addresses) {
+            self.add_vm(m, tenant, Order { name, ..order }, size, weight_milli, ip);
+        }
+        Ok(Reply::Vm(first))
+    }
+
+    fn may_name_vm(&self, tenant: TenantId, name: &str) -> Result<(), Rejection> {
+        check::label("name", name)?;
+        check::not_an_id::<VmId>("name", name)?;
+        self.named::<Vm>(tenant, name).map_or(Ok(()), |_| Err(check::exists(Noun::Vm, name)))
+    }
+
+    fn add_vm(&mut self, m: Moment, tenant: TenantId, order: Order, size: Capacity, weight_milli: u64, ip: Ipv4Addr) {
+        let Order { image, network, .. } = order;
         let (id, mac) = self.cluster_mut(|cluster| {
             cluster.last_vm += 1;
             cluster.last_mac += 1;
@@ -110,7 +148,6 @@ impl State {
             groups: order.groups.to_vec(),
             password_hash: order.password_hash.into(),
         });
-        Ok(Reply::Vm(id))
     }
 
     pub(super) fn resize_vm(&mut self, m: Moment, id: VmId, flavor: &str) -> Applied {
@@ -334,26 +371,26 @@ impl State {
         Ok(())
     }
 
-    /// Returns the lowest free address.
-    fn free_address(&self, network: &Network) -> Result<Ipv4Addr, Rejection> {
+    /// Returns the lowest free addresses.
+    fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
         let (first, last) = network.addresses();
         let (first, last) = (u32::from(first), u32::from(last));
-        let Some(used) = self.index.addresses.get(&network.id) else { return Ok(first.into()) };
-        // Used addresses are in order, so the first gap is where the count and the address part ways: after the last one
-        // when there is none, as in a network from which nothing was deleted.
+        let none = BTreeMap::new();
+        let used = self.index.addresses.get(&network.id).unwrap_or(&none);
+        // Skip all used addresses when they have no gap, as in a network from which nothing was deleted.
         let dense = used.last_key_value().filter(|(last, _)| (**last - first) as usize + 1 == used.len());
-        let mut candidate = dense.map_or(first, |(last, _)| *last + 1);
-        let used = if dense.is_some() { None } else { Some(used) };
-        for address in used.into_iter().flat_map(BTreeMap::keys) {
-            if *address != candidate {
-                break;
+        let from = dense.map_or(first, |(last, _)| *last + 1);
+        let mut used = used.range(from..).map(|(address, _)| *address).peekable();
+        let free = (from..=last).filter(|address| used.next_if_eq(address).is_none());
+        let free: Vec<Ipv4Addr> = free.take(count).map(Into::into).collect();
+        let name = &network.name;
+        match free.len() {
+            0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),
+            left if left < count => {
+                Err(check::invalid("count", count, format!("at most {left}, the free addresses of network '{name}'")))
             }
-            candidate += 1;
+            _ => Ok(free),
         }
-        if candidate > last {
-            return Err(Rejection::NoAddress { network: format!("network '{}'", network.name) });
-        }
-        Ok(candidate.into())
     }
 }
 

@@ -23,6 +23,8 @@ pub enum VmCommand {
         groups: Vec<SecurityGroupId>,
         /// Hash of root's password; empty: none.
         password_hash: String,
+        /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
+        count: Option<u32>,
     },
     /// Give a stopped VM another size. Its disk stays as it is.
     Resize { vm: VmId, flavor: String },

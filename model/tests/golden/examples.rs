@@ -219,6 +219,7 @@ fn life() -> Vec<Command> {
             disposable: false,
             priority: 7,
             password_hash: "$6$salt$hash".into(),
+            count: None,
         }),
         Command::Vm(VmCommand::Defer { vm, reason: "no node has room".into() }),
         Command::Vm(VmCommand::Place { vm, node: node_id }),

@@ -198,6 +198,7 @@ impl Source {
             disposable: recovery.moves() && r.one_in(2),
             priority,
             password_hash: String::new(),
+            count: (priority == 2).then_some(2),
         });
         self.asked(actor, command)
     }

@@ -37,6 +37,7 @@ impl Cloud {
             disposable: true,
             priority: 0,
             password_hash: String::new(),
+            count: None,
         }));
         let vm = VmId(self.state.cluster().last_vm);
         self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));

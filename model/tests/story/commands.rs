@@ -484,6 +484,7 @@ impl Story {
             disposable: line.has("disposable"),
             priority: line.number("priority", 0)? as u8,
             password_hash: String::new(),
+            count: None,
         }))
     }
 }

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use api::{
     error::ApiError,
-    proto::{CreateVmRequest, Vm},
+    proto::{CreateVmRequest, CreateVmsRequest, Vm},
 };
 use clap::{Args, ValueEnum};
 
-use super::{POLICIES, guest, read_text, sentence, ssh_key};
+use super::{POLICIES, guest, read_text, sentence, ssh_key, table};
 use crate::{
     context::{Context, change},
     output::Format,
@@ -48,6 +48,9 @@ pub struct CreateArgs {
     /// Make a password for root, for the console; it is shown once
     #[arg(long)]
     password: bool,
+    /// Create so many machines, NAME-1 and on, at most 1000: all of them or none
+    #[arg(long, value_name = "N", conflicts_with = "password")]
+    count: Option<u32>,
     /// Wait for this, also in a pipe
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "no_wait")]
     wait_for: Option<WaitFor>,
@@ -83,6 +86,11 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Ap
         password: args.password,
     };
     let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
+    if let Some(count) = args.count {
+        let mut made = change!(context, create_vms, CreateVmsRequest { vm: Some(body), count })?;
+        wait(&mut made.vms, goal, &args.wait, context).await?;
+        return context.print(&made, || table(&made.vms).render(None));
+    }
     let mut vm = change!(context, create_vm, body)?;
     let login = vm.login.clone();
     if let (Some(login), Format::Table) = (&login, context.format) {

@@ -1,0 +1,44 @@
+//! Commands that change several things change all of them or none.
+
+use super::*;
+
+fn create(name: &str, count: Option<u32>) -> Command {
+    Command::Vm(VmCommand::Create {
+        tenant: TenantId(1),
+        name: name.into(),
+        image: ImageId(1),
+        flavor: "tiny".into(),
+        network: NetworkId(1),
+        ssh_keys: vec![],
+        user_data: "#".repeat(16 << 10),
+        recovery: Recovery::None,
+        disposable: false,
+        priority: 0,
+        groups: vec![],
+        password_hash: String::new(),
+        count,
+    })
+}
+
+#[test]
+fn many_machines_are_created_all_or_none() {
+    let mut cloud = Cloud::new();
+    cloud.done(create("gap", None));
+    cloud.done(create("taken-2", None));
+    cloud.done(Command::Vm(VmCommand::Delete { vm: VmId(2), force: false }));
+    for (name, count, wanted) in [
+        ("a", 0, "1 to 1000"),
+        ("a", 513, "at most 512 with 16384 bytes"),
+        ("a", 9, "allows 10 machines"),
+        ("a", 4, "at most 3, the free addresses"),
+        ("taken", 2, "'taken-2' exists"),
+        ("vm", 2, "look like an id"),
+    ] {
+        let said = cloud.apply(create(name, Some(count))).unwrap_err().to_string();
+        assert!(said.contains(wanted), "{said}");
+        assert_eq!(cloud.state.vms().values().count(), 2);
+    }
+    assert_eq!(cloud.apply(create("a", Some(3))), Ok(Reply::Vm(VmId(4))));
+    let made = cloud.state.vms().values().skip(2).map(|vm| format!("{} {} {}", vm.id, vm.name, vm.nics[0].ip));
+    assert_eq!(made.collect::<Vec<_>>(), ["vm-4 a-1 10.0.0.3", "vm-5 a-2 10.0.0.5", "vm-6 a-3 10.0.0.6"]);
+}
