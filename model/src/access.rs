@@ -51,6 +51,7 @@ impl Command {
             Self::Vm(command) => match command {
                 V::Create { .. }
                 | V::Resize { .. }
+                | V::Set { .. }
                 | V::SetGroups { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }

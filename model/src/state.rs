@@ -192,7 +192,7 @@ impl State {
 fn wished(vm: &Vm) -> impl PartialEq {
     let asked = (vm.stop_grace_millis, vm.reboots, vm.tries, vm.backups.pending());
     let migration = vm.migration.map(|migration| (migration.stage, migration.other));
-    (vm.placement, migration, vm.wanted, vm.recovery, asked, vm.request, vm.size)
+    (vm.placement, migration, vm.wanted, vm.recovery, asked, vm.request, vm.size, &vm.name)
 }
 
 impl State {
@@ -290,7 +290,7 @@ impl State {
         }
         self.index.add_vm(&vm);
         self.note_carriers(&vm);
-        let as_neighbours_know_it = |vm: &Vm| (!vm.ghost).then(|| vm.groups.clone());
+        let as_neighbours_know_it = |vm: &Vm| (!vm.ghost).then(|| (vm.name.clone(), vm.groups.clone()));
         let now = as_neighbours_know_it(&vm);
         let before = self.vms.put(vm.id, vm).and_then(|old| as_neighbours_know_it(&old));
         if !unchanged {

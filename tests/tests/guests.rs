@@ -152,5 +152,9 @@ async fn machines_are_created_together_and_changed_alone() {
         assert_eq!(running.map(|vm| &vm["name"]).collect::<Vec<_>>(), ["web-1", "web-2", "web-3"]);
     }
     assert_eq!(stage.vms().await.len(), 3);
+    assert_eq!(done(&stage, "vm set web-2 --name shop --protected true")["protected"], true);
+    assert!(refused(&stage, "vm delete shop").contains("vm set shop --protected false"));
+    done(&stage, "vm set shop --protected false");
+    done(&stage, "vm delete shop --wait");
     stage.strike().await;
 }

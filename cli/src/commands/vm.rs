@@ -6,7 +6,7 @@ use api::{
     error::ApiError,
     proto::{
         DeleteVmRequest, GetVmRequest, ListVmsRequest, MigrateVmRequest, RebootVmRequest, RecoverVmRequest,
-        ResizeVmRequest, SetVmPowerRequest, SetVmRecoveryRequest, SetVmSecurityGroupsRequest, Vm, VmRef,
+        ResizeVmRequest, SetVmPowerRequest, SetVmRecoveryRequest, SetVmRequest, SetVmSecurityGroupsRequest, Vm, VmRef,
     },
 };
 use clap::{Args, Subcommand};
@@ -120,6 +120,21 @@ pub enum VmCommand {
         #[arg(long, value_name = "BOOL")]
         disposable: Option<bool>,
     },
+    /// Renames a machine, protects it from deletion, or grows its disk
+    #[command(after_help = "Example:\n  trefoil vm set web --name shop --protected true --disk 40GiB")]
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// New name; other machines find it by that at once, and the guest is told at its next start
+        #[arg(long, required_unless_present_any = ["protected", "disk"])]
+        name: Option<String>,
+        /// true: it cannot be deleted, not even with --force
+        #[arg(long, value_name = "BOOL")]
+        protected: Option<bool>,
+        /// Larger size of its disk; only while it is stopped
+        #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
+        disk: Option<u64>,
+    },
     /// Gives a stopped machine the vCPUs and the memory of another flavor; its disk stays as it is
     #[command(after_help = "Example:\n  trefoil vm resize web normal")]
     Resize {
@@ -225,6 +240,11 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             let (tenant, vm, priority) = (context.tenant.clone(), target.vm, priority.map(u32::from));
             let body = SetVmRecoveryRequest { tenant, vm, recovery, priority, disposable };
             let vm = change!(context, set_vm_recovery, body)?;
+            context.print(&vm, || describe(&vm))
+        }
+        VmCommand::Set { target, name, protected, disk: disk_bytes } => {
+            let body = SetVmRequest { tenant: context.tenant.clone(), vm: target.vm, name, protected, disk_bytes };
+            let vm = change!(context, set_vm, body)?;
             context.print(&vm, || describe(&vm))
         }
         VmCommand::Resize { target, flavor } => {

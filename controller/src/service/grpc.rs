@@ -71,6 +71,9 @@ impl Trefoil for Service {
     async fn reboot_vm(&self, request: Request<proto::RebootVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_reboot(Call::of(request)?).await)
     }
+    async fn set_vm(&self, request: Request<proto::SetVmRequest>) -> Answer<proto::Vm> {
+        self.answer(self.vm_set(Call::of(request)?).await)
+    }
     async fn resize_vm(&self, request: Request<proto::ResizeVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_resize(Call::of(request)?).await)
     }

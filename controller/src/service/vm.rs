@@ -66,6 +66,11 @@ impl Service {
         self.vm_shown(index, reply).await
     }
 
+    pub(super) async fn vm_set(&self, call: Call<proto::SetVmRequest>) -> Result<proto::Vm, ApiError> {
+        let (_, index, reply) = self.change("SetVm", &call, set).await?;
+        self.vm_shown(index, reply).await
+    }
+
     pub(super) async fn vm_resize(&self, call: Call<proto::ResizeVmRequest>) -> Result<proto::Vm, ApiError> {
         let (_, index, reply) = self.change("ResizeVm", &call, resize).await?;
         self.vm_shown(index, reply).await
@@ -326,6 +331,12 @@ fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequest) -> Res
     };
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::SetPower { vm, wanted, stop_grace_millis: body.grace_millis }))
+}
+
+fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let proto::SetVmRequest { name, protected, disk_bytes, .. } = body.clone();
+    Ok(Command::Vm(VmCommand::Set { vm, name, protected, disk_bytes }))
 }
 
 fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {

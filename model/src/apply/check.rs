@@ -28,6 +28,7 @@ impl Command {
                 user_data(data)
             }
             Self::Network(NetworkCommand::Create { name, .. })
+            | Self::Vm(VmCommand::Set { name: Some(name), .. })
             | Self::SecurityGroup(SecurityGroupCommand::Create { name, .. }) => label("name", name),
             Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
                 dotted("name", name)

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use super::{Applied, Moment, check};
 use crate::{
-    Backups, Capacity, ImageId, Mac, Network, NetworkId, Nic, NodeState, Noun, Phase, Recovery, Rejection, Reply,
-    SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmId, Wanted, setting,
+    Backups, Balancer, Capacity, ImageId, Mac, Network, NetworkId, Nic, NodeState, Noun, Phase, Recovery, Rejection,
+    Reply, SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmId, Wanted, amount::size_text, setting,
 };
 
 pub(super) struct Order<'a> {
@@ -147,30 +147,71 @@ impl State {
             changed_at: m.now,
             groups: order.groups.to_vec(),
             password_hash: order.password_hash.into(),
+            protected: false,
         });
     }
 
     pub(super) fn resize_vm(&mut self, m: Moment, id: VmId, flavor: &str) -> Applied {
         let vm = self.owned_vm(m, id)?;
+        let flavor = self.flavors.get(&flavor.to_owned()).ok_or_else(|| check::missing(Noun::Flavor, flavor))?;
+        let size = Capacity { disk_bytes: vm.size.disk_bytes, ..flavor.size };
+        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, size))?;
+        self.may_resize(m, vm, size)?;
+        let (flavor, weight_milli) = (flavor.name.clone(), flavor.weight_milli);
+        let vm = Vm { flavor, size, weight_milli, request: m.request, ..vm.clone() };
+        self.meter_vm(m.now, &vm);
+        self.put_vm(vm);
+        Ok(Reply::Vm(id))
+    }
+
+    /// Checks that the VM is at rest, and that its tenant and its host have room for this size.
+    fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
         if !at_rest {
             let status = vm.status();
             return Err(Rejection::Stale(format!("{} is {status}; only a stopped machine can be resized", vm.name)));
         }
-        let flavor = self.flavors.get(&flavor.to_owned()).ok_or_else(|| check::missing(Noun::Flavor, flavor))?;
-        let size = Capacity { disk_bytes: vm.size.disk_bytes, ..flavor.size };
-        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, size))?;
         let more = size.minus(vm.size);
         self.within_quota(self.visible_tenant(m, vm.tenant)?, 0, more)?;
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         if let Some(node) = host.filter(|node| !more.fits_in(self.promisable(node).minus(self.reserved(node.id)))) {
-            let reason =
-                format!("{} needs {} vCPUs and {} bytes of memory more", vm.name, more.vcpus, more.memory_bytes);
+            let reason = match more.disk_bytes {
+                0 => format!("{} needs {} vCPUs and {} bytes of memory more", vm.name, more.vcpus, more.memory_bytes),
+                bytes => format!("{} needs {} of disk more", vm.name, size_text(bytes)),
+            };
             return Err(Rejection::NoRoom { node: node.name.clone(), reason });
         }
-        let (flavor, weight_milli) = (flavor.name.clone(), flavor.weight_milli);
-        let vm = Vm { flavor, size, weight_milli, request: m.request, ..vm.clone() };
-        self.meter_vm(m.now, &vm);
+        Ok(())
+    }
+
+    pub(super) fn set_vm(
+        &mut self,
+        m: Moment,
+        id: VmId,
+        name: Option<&str>,
+        protected: Option<bool>,
+        disk_bytes: Option<u64>,
+    ) -> Applied {
+        let mut vm = self.owned_vm(m, id)?.clone();
+        let made_it = |row: &&Balancer| row.director == id || row.servers.get(&id).is_some_and(|server| server.made);
+        if let Some(balancer) = self.balancers_of(id).find(made_it) {
+            return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' manages it", balancer.name)));
+        }
+        if let Some(name) = name.filter(|name| *name != vm.name) {
+            self.may_name_vm(vm.tenant, name)?;
+            vm.name = name.into();
+        }
+        if let Some(disk_bytes) = disk_bytes.filter(|bytes| *bytes != vm.size.disk_bytes) {
+            if disk_bytes < vm.size.disk_bytes || !disk_bytes.is_multiple_of(1 << 20) {
+                let allowed = format!("whole MiB, and more than the present {}", size_text(vm.size.disk_bytes));
+                return Err(check::invalid("disk", size_text(disk_bytes), allowed));
+            }
+            let size = Capacity { disk_bytes, ..vm.size };
+            check::size(size, 0)?;
+            self.may_resize(m, self.owned_vm(m, id)?, size)?;
+            vm.size = size;
+        }
+        (vm.protected, vm.request) = (protected.unwrap_or(vm.protected), m.request);
         self.put_vm(vm);
         Ok(Reply::Vm(id))
     }
@@ -265,6 +306,10 @@ impl State {
         let mut vm = self.visible_vm(m, id)?.clone();
         if let Some(balancer) = self.directed_by(id) {
             return Err(check::in_use(Noun::Vm, &vm.name, format!("it directs load balancer '{}'", balancer.name)));
+        }
+        if vm.protected {
+            let by = format!("it is protected from deletion; 'vm set {} --protected false' ends that", vm.name);
+            return Err(check::in_use(Noun::Vm, &vm.name, by));
         }
         self.leave_all_balancers(m.now, id);
         self.stop_meter(m.now, crate::Resource::Vm(id));

@@ -62,4 +62,6 @@ pub enum VmCommand {
     Recover { vm: VmId, epoch: u64 },
     /// Make the backup that is due by the VM's schedule.
     BackUpDue { vm: VmId },
+    /// Rename the VM, protect it from deletion, or grow its disk while it is stopped. `None` leaves a value as it is.
+    Set { vm: VmId, name: Option<String>, protected: Option<bool>, disk_bytes: Option<u64> },
 }

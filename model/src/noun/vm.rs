@@ -128,6 +128,8 @@ pub struct Vm {
     pub groups: Vec<SecurityGroupId>,
     /// Hash of root's password at the first boot, as in /etc/shadow; empty: none.
     pub password_hash: String,
+    /// Deletion is refused, also with `force`.
+    pub protected: bool,
 }
 
 /// The policy for a VM whose host is lost, or whose host no leader answers any more.

@@ -18,6 +18,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Vm(V::Create { .. }) => "vm.create",
         Command::Vm(V::SetRecovery { .. }) => "vm.set-recovery",
         Command::Vm(V::Resize { .. }) => "vm.resize",
+        Command::Vm(V::Set { .. }) => "vm.set",
         Command::Vm(V::SetGroups { .. }) => "vm.set-groups",
         Command::Vm(V::ReplaceDisk { .. }) => "vm.replace-disk",
         Command::Vm(V::SetPower { .. }) => "vm.set-power",
@@ -393,6 +394,12 @@ fn end() -> Vec<Command> {
             size_bytes: 300 << 20,
             digest: Digest([7; 32]),
             nodes: vec![node_id],
+        }),
+        Command::Vm(VmCommand::Set {
+            vm: VmId(1),
+            name: Some("shop".into()),
+            protected: Some(true),
+            disk_bytes: Some(GIB),
         }),
     ]
 }

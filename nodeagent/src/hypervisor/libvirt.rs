@@ -358,10 +358,7 @@ impl Hypervisor for Libvirt {
             // A crashed guest can have a process still.
             domain.destroy()?;
         }
-        if !self.dirs.paths(vm).disk.exists() {
-            return Err(HypervisorError::Transient(format!("{vm} has no disk here")));
-        }
-        self.claim(spec)?;
+        disk::prepare_start(self, spec)?;
         self.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
         let domain = self.define(spec)?;
         if let Err(e) = domain.create() {

@@ -60,6 +60,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("last rehearsed", rehearsed(vm)),
             ("recovery", recovery.unwrap_or_default()),
             ("last recovery", loss.unwrap_or_default()),
+            ("protected", if vm.protected { "from deletion" } else { "" }.into()),
             ("vcpus", vm.vcpus.to_string()),
             ("memory", size_text(vm.memory_bytes)),
             ("disk", size_text(vm.disk_bytes)),

@@ -6,14 +6,22 @@
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::{self, Path, PathBuf},
     process::{Command, Stdio},
 };
 
 use model::ImageFormat;
 
-use super::super::{GuestSpec, HypervisorError, Result, guest_dir::failed, qcow2};
+use super::{
+    super::{
+        GuestSpec, HypervisorError, Result,
+        guest_dir::{failed, write_whole},
+        qcow2,
+        seed::seed_image,
+    },
+    Libvirt,
+};
 
 /// Make the overlay, whole or not at all.
 pub fn make_overlay(spec: &GuestSpec, disk: &Path) -> Result<()> {
@@ -28,6 +36,38 @@ pub fn make_overlay(spec: &GuestSpec, disk: &Path) -> Result<()> {
     let create = ["create", "-q", "-f", "qcow2", "-F", format, "-b"];
     qemu_img(&create, &[base.as_os_str(), part.as_os_str(), OsStr::new(&size)])?;
     put_in_place(&part, disk)
+}
+
+/// Brings the files of a guest that is off in line with `spec`: its owner may have changed its name, or the size of its disk.
+pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
+    let paths = h.dirs.paths(spec.vm);
+    if !paths.disk.exists() {
+        return Err(HypervisorError::Transient(format!("{} has no disk here", spec.vm)));
+    }
+    h.claim(spec)?;
+    write_whole(&paths.seed, &seed_image(spec)?)?;
+    // A qcow2 header has the size of the disk at offset 24.
+    let mut size = [0; 8];
+    File::open(&paths.disk)
+        .and_then(|file| file.read_exact_at(&mut size, 24))
+        .map_err(|e| failed("read", &paths.disk, e))?;
+    if u64::from_be_bytes(size) < spec.size.disk_bytes {
+        // An increment cannot stand on a backup of another length.
+        h.amend(spec.vm, |record| record.since = None)?;
+        grow(paths.disk.as_os_str(), spec.size.disk_bytes)?;
+    }
+    Ok(())
+}
+
+/// Removes the bitmaps of backups first: a QEMU that was killed leaves them broken, and then the disk cannot be resized.
+fn grow(disk: &OsStr, bytes: u64) -> Result<()> {
+    let info = qemu_img(&["info", "-f", "qcow2", "--output=json"], &[disk])?;
+    let info: serde_json::Value = serde_json::from_slice(&info).unwrap_or_default();
+    let bitmaps = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
+    for name in bitmaps.filter_map(|bitmap| bitmap["name"].as_str()) {
+        qemu_img(&["bitmap", "--remove", "-f", "qcow2", "--"], &[disk, name.as_ref()])?;
+    }
+    qemu_img(&["resize", "-q", "-f", "qcow2"], &[disk, bytes.to_string().as_ref()]).map(drop)
 }
 
 /// Gives a file that is complete its name, and returns when both are on the disk.

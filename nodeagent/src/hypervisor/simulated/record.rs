@@ -113,7 +113,7 @@ impl SimGuest {
     pub fn switch_on(&mut self, spec: &GuestSpec, now_nanos: u64) {
         let ignores_button = self.ignores_button;
         let clean = matches!(self.power, Power::Off(Why::ByGuest | Why::ByAgent));
-        let since = self.since.filter(|_| clean);
+        let since = self.since.filter(|_| clean && self.disk_bytes == spec.size.disk_bytes);
         *self = Self { power: Power::On, on_since_nanos: now_nanos, ignores_button, since, ..Self::new(spec) };
     }
 
