@@ -14,12 +14,15 @@ use std::{
 use futures::{FutureExt, future::LocalBoxFuture};
 use jepsen::verdict::skipped;
 
+pub mod guests;
 mod hostile;
 pub mod trust;
 
 /// Parts that can be asked for by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
+    /// The images that people bring, the ways into a guest, and many machines at once.
+    Guests,
     /// Stolen keys, wrong certificates, wrong clocks, and a tenant who means harm.
     Trust,
 }
@@ -27,6 +30,7 @@ pub enum Part {
 impl Part {
     fn lines(self) -> Vec<Line> {
         match self {
+            Self::Guests => guests::lines(),
             Self::Trust => trust::lines(),
         }
     }

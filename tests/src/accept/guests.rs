@@ -1,0 +1,86 @@
+//! `make accept PART=guests`: images, the ways into a guest, and many machines at once.
+
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    time::{Duration, Instant},
+};
+
+use futures::FutureExt;
+
+use super::{Line, Seen};
+use crate::stage::{Stage, until};
+
+pub mod booted;
+
+const MACHINES: usize = 1000;
+
+pub fn lines() -> Vec<Line> {
+    vec![
+        Line {
+            what: "A raw disk of 10 GiB with 100 MiB of data",
+            bar: "each copy has at most 1.1 times the data",
+            attempt: || sparse_disk().boxed_local(),
+        },
+        Line {
+            what: "vm create --count 1000, beside a loop of 1,000 commands, until all are placed",
+            bar: "at most 1/20 of the time",
+            attempt: || many_machines().boxed_local(),
+        },
+        Line {
+            what: "A compressed VMDK, on real hosts",
+            bar: "boots; passwords log in on its console, also after a migration; a new name and a larger disk arrive",
+            attempt: || async { booted::from_a_vmdk() }.boxed_local(),
+        },
+        Line {
+            what: "A VHDX that only UEFI boots, on real hosts",
+            bar: "boots without an option, moves live, and its backup boots",
+            attempt: || async { booted::by_uefi() }.boxed_local(),
+        },
+    ]
+}
+
+async fn sparse_disk() -> Seen {
+    let stage = Stage::set(2).await;
+    let path = stage.file("sparse.raw", b"");
+    let file = File::create(&path).unwrap();
+    file.set_len(10 << 30).unwrap();
+    (0..100).for_each(|part| file.write_all_at(&vec![7; 1 << 20], part * (100 << 20)).unwrap());
+    let image = stage.trefoil_ok(&["image", "import", &path, "--name", "sparse", "--format", "raw"]);
+    stage.strike().await;
+    let times = image["size_bytes"].as_f64().expect("a size") / f64::from(100 << 20);
+    judged(times <= 1.1, format!("{times:.3} times"))
+}
+
+async fn many_machines() -> Seen {
+    let at_once = until_placed([format!("m --count {MACHINES}")]).await;
+    let in_a_loop = until_placed((1..=MACHINES).map(|number| format!("m-{number}"))).await;
+    let times = in_a_loop.div_duration_f64(at_once);
+    judged(times >= 20.0, format!("{at_once:.2?} beside {in_a_loop:.2?}: 1/{times:.0}"))
+}
+
+/// Runs `vm create` with each of these arguments on a new cloud; returns the time until all machines have a host.
+async fn until_placed(creations: impl IntoIterator<Item = String>) -> Duration {
+    let stage = Stage::furnished(4).await;
+    let run = |line: &str| drop(stage.trefoil_ok(&line.split(' ').collect::<Vec<_>>()));
+    run("tenant set-quota acme --vms unlimited --vcpus unlimited --memory unlimited --disk unlimited");
+    run("setting set overcommit-cpu-permille 64000");
+    run("flavor create least --vcpus 1 --memory 16M --disk 1M");
+    run("network create wide --range 10.1.0.0/16");
+    let began = Instant::now();
+    for arguments in creations {
+        run(&format!("vm create {arguments} --image disk --flavor least --network wide"));
+    }
+    until("all are placed", async || match stage.vms().await.iter().filter(|vm| !vm.node.is_empty()).count() {
+        MACHINES => Ok(()),
+        placed => Err(placed.to_string()),
+    })
+    .await;
+    let took = began.elapsed();
+    stage.strike().await;
+    took
+}
+
+fn judged(reached: bool, seen: String) -> Seen {
+    if reached { Seen::Reached(seen) } else { Seen::Missed(seen) }
+}

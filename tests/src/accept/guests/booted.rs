@@ -1,0 +1,126 @@
+//! Guests that boot, on two hosts with libvirt, through the command line alone.
+
+use std::{path::Path, process::Command, time::Duration};
+
+use serde_json::Value;
+
+use crate::{
+    accept::Seen,
+    demo::cloud::{Cloud, finish, until},
+};
+
+/// Time for an emulated guest on a busy machine to answer.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Gives the small image a GPT and no boot code. The firmware's shell runs `startup.nsh`, which starts the kernel.
+const UEFI_ONLY: &str = r#"
+    qemu-img convert -O raw "$small" raw; truncate -s +1M raw
+    table=$(sfdisk -d raw | sed -n 's/type=e, bootable/type=U/p; s/type=83/type=L/p')
+    dd if=/dev/zero of=raw count=1 conv=notrunc; echo "$table" | sfdisk -q --no-tell-kernel -W never -X gpt raw
+    echo "fs0:vmlinuz.efi initrd=initrd.gz $(mtype -i raw@@1M ::syslinux.cfg | sed -n 's/ APPEND //p')" >startup.nsh
+    mcopy -i raw@@1M startup.nsh ::; mren -i raw@@1M ::vmlinuz ::vmlinuz.efi
+    qemu-img convert -O vhdx raw image"#;
+
+pub fn from_a_vmdk() -> Seen {
+    with_image(r#"qemu-img convert -O vmdk "$small" vmdk; zstd -1 <vmdk >image"#, |lab| {
+        let first = lab.ask("vm create web --image it --flavor it --network it --password --wait-for guest");
+        let guest = &lab.ask("vm show web")["guest"];
+        assert!(guest["hostname"] == "web" && guest["addresses"][0] == first["nics"][0]["ip"], "{guest}");
+        lab.types("echo $((6 * 7))=answer", "42=answer");
+        lab.logs_in(&first["login"], "built-in shell");
+        lab.ask("vm migrate web --wait");
+        let second = lab.ask("vm set-password web");
+        lab.logs_in(&second, "built-in shell");
+        lab.types(&format!("cat <<E | wc -c\n{}E", format!("{}\n", "x".repeat(49)).repeat(60)), "3000");
+        lab.logs_in(&first["login"], "Login incorrect");
+
+        for line in [
+            "backup create web --wait",
+            "vm stop web --wait",
+            "vm set web --name shop --disk 2G",
+            "vm start shop --wait",
+        ] {
+            lab.ask(line);
+        }
+        lab.says("TREFOIL-READY host=shop", 0);
+        lab.types("cat /sys/block/vda/size", "4194304");
+        lab.ask("backup create shop --wait");
+        format!("all of it; the guest says {} with kernel {}", guest["system"], guest["kernel"])
+    })
+}
+
+pub fn by_uefi() -> Seen {
+    with_image(UEFI_ONLY, |lab| {
+        lab.ask("vm create web --image it --flavor it --network it --wait-for guest");
+        lab.ask("vm migrate web --wait");
+        lab.types("ls /sys/firmware/efi", "fw_platform_size");
+        lab.ask("backup create web --wait");
+        let rehearsed = &lab.ask("backup rehearse web --wait")["rehearsed"];
+        assert_eq!(rehearsed["verdict"], "ok");
+        format!("all of it; the backup came up in {} ms", rehearsed["took_millis"])
+    })
+}
+
+/// A cloud that is removed at the end. Its console is that of the first machine.
+struct Lab(Cloud);
+
+/// Starts a cloud, and imports the file `image` that the script makes of `$small`.
+fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
+    if !nix::unistd::geteuid().is_root()
+        || !["/usr/sbin/libvirtd", "/usr/share/ovmf"].iter().all(|it| Path::new(it).exists())
+    {
+        return Seen::Skipped("needs root, and the packages of 'make deps'".into());
+    }
+    let lab = Lab(Cloud::new(&std::env::temp_dir().join(format!("tfg-{}", std::process::id()))).unwrap());
+    lab.0.run(&["up", "--controllers", "1", "--hosts", "2", "--hypervisor", "libvirt"]).unwrap();
+    let build = concat!(env!("CARGO_MANIFEST_DIR"), "/../image/build.sh");
+    lab.sh(&format!("small=$PWD/small; \"$1\" \"$small\"; {script}"), build);
+    lab.ask("tenant create acme");
+    lab.ask("flavor create it --vcpus 1 --memory 256M --disk 1G");
+    lab.ask("network create it --range 10.0.0.0/24");
+    lab.sh("\"$0\" image import image --name it", "");
+    Seen::Reached(attempt(&lab))
+}
+
+impl Lab {
+    fn ask(&self, line: &str) -> Value {
+        self.0.ask(&line.split(' ').chain(["--tenant", "acme"]).collect::<Vec<_>>()).unwrap()
+    }
+
+    /// Runs a script in the cloud's folder; `$0` is `trefoil`.
+    fn sh(&self, script: &str, argument: &str) {
+        let mut sh = Command::new("sh");
+        sh.args(["-ec", script]).arg(self.0.binary()).arg(argument).current_dir(self.0.dir());
+        sh.env("TREFOIL_CONFIG", self.0.config()).env("TREFOIL_TENANT", "acme");
+        finish(script, &sh.output().unwrap()).unwrap();
+    }
+
+    fn log(&self) -> String {
+        self.ask("vm console vm-1 --log --bytes 1M")["log"].as_str().expect("a text").into()
+    }
+
+    /// Waits until the console has said this more often than `before`.
+    fn says(&self, text: &str, before: usize) {
+        let said = until(text, PATIENCE, || Ok(self.log().matches(text).nth(before).map(drop)));
+        said.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
+    }
+
+    fn types(&self, line: &str, answer: &str) {
+        let before = self.log().matches(answer).count();
+        self.sh("echo \"$1\" | \"$0\" vm console vm-1", line);
+        self.says(answer, before);
+    }
+
+    fn logs_in(&self, login: &Value, answer: &str) {
+        self.types("login root", "Password:");
+        self.types(login["password"].as_str().expect("a password"), answer);
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.down() {
+            eprintln!("{error}");
+        }
+    }
+}
