@@ -15,9 +15,12 @@ use crate::{
     world::rehearsal_report,
 };
 
+#[path = "choices.rs"]
+mod choices;
 #[path = "reports.rs"]
 mod reports;
 
+use choices::{recovery, rehearsal};
 use reports::{backup_report, vm_report};
 
 /// Eight numbers that decide one entry; a smaller one means a simpler entry, so that a failing log shrinks well.
@@ -485,17 +488,4 @@ const NOTHING: Quota =
 
 pub fn root() -> Actor {
     Actor::User { name: "root".into(), role: Role::Operator }
-}
-
-fn recovery(r: &mut Reader) -> Recovery {
-    [Recovery::Exclusive, Recovery::Available, Recovery::RestartInPlace, Recovery::None][r.below(4)]
-}
-
-fn rehearsal(state: &State, r: &mut Reader) -> Command {
-    let backups: Vec<ImageId> = state.images().values().filter(|image| image.backup.is_some()).map(|i| i.id).collect();
-    let image = if r.one_in(9) { ImageId(r.below(4) as u64) } else { r.pick(&backups).unwrap_or_default() };
-    match r.below(4) {
-        0 => Command::Image(ImageCommand::EndRehearsal { image }),
-        _ => Command::Image(ImageCommand::Rehearse { image, limit_millis: 60_000, expect: String::new() }),
-    }
 }

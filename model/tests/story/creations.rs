@@ -1,0 +1,49 @@
+//! The lines of a story that create images and machines.
+
+use model::*;
+
+use super::{GIB, Line, Story};
+
+impl Story {
+    /// `image acme/debian 2 GiB on alpha beta`.
+    pub(super) fn import(&self, line: &Line) -> Result<Command, String> {
+        let (tenant, name) = self.owned(line.word(1)?)?;
+        let size_bytes = line.word(2)?.parse::<u64>().map_err(|_| "the size is no number")? * GIB;
+        let holders = line.words.iter().skip(5).map(|node| self.host(node).map(|node| node.id));
+        Ok(Command::Image(ImageCommand::Import {
+            tenant,
+            name: name.into(),
+            format: ImageFormat::Qcow2,
+            size_bytes,
+            virtual_bytes: size_bytes,
+            digest: Digest::of(name.as_bytes()),
+            replicas: holders.collect::<Result<_, _>>()?,
+            needs: Default::default(),
+        }))
+    }
+
+    /// `create acme/web normal debian lan`: flavor, image, network.
+    pub(super) fn create(&self, line: &Line) -> Result<Command, String> {
+        let (tenant, name) = self.owned(line.word(1)?)?;
+        let image = self.state.named::<Image>(tenant, line.word(3)?).ok_or("no such image")?.id;
+        let network = self.state.named::<Network>(tenant, line.word(4)?).ok_or("no such network")?.id;
+        let (flavor, ssh_keys, user_data) = (line.word(2)?.into(), vec![], String::new());
+        let usual = if line.has("disposable") { Recovery::Available } else { Recovery::default() };
+        let recovery = line.values.get("recovery").map_or(Ok(usual), |text| text.parse())?;
+        Ok(Command::Vm(VmCommand::Create {
+            groups: vec![],
+            tenant,
+            name: name.into(),
+            image,
+            flavor,
+            network,
+            ssh_keys,
+            user_data,
+            recovery,
+            disposable: line.has("disposable"),
+            priority: line.number("priority", 0)? as u8,
+            password_hash: String::new(),
+            count: None,
+        }))
+    }
+}
