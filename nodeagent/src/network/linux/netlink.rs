@@ -8,7 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStream, TryStreamExt};
 use rtnetlink::{
     Handle, RouteMessageBuilder,
     packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload},
@@ -22,13 +22,14 @@ use rtnetlink::{
         route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage},
     },
 };
-use tokio::task::JoinHandle;
+use tokio::{sync::Mutex, task::JoinHandle};
 
 use super::{super::Result, failed};
 
 pub struct Netlink {
     handle: Handle,
     driver: JoinHandle<()>,
+    dumping: Mutex<()>,
 }
 
 /// A device, as far as tenant networks care.
@@ -82,18 +83,24 @@ pub const FLOOD: [u8; 6] = [0; 6];
 impl Netlink {
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        Ok(Self { handle, driver: tokio::spawn(connection) })
+        Ok(Self { handle, driver: tokio::spawn(connection), dumping: Mutex::default() })
+    }
+
+    /// Reads one list at a time: the kernel refuses a second one on the same socket as busy.
+    async fn dump<S: TryStream>(&self, begin: impl FnOnce() -> S) -> std::result::Result<Vec<S::Ok>, S::Error> {
+        let _alone = self.dumping.lock().await;
+        begin().try_collect().await
     }
 
     pub async fn links(&self) -> Result<Vec<Link>> {
         let messages: Vec<LinkMessage> =
-            self.handle.link().get().execute().try_collect().await.map_err(failed("list the devices"))?;
+            self.dump(|| self.handle.link().get().execute()).await.map_err(failed("list the devices"))?;
         Ok(messages.into_iter().map(Link::from).collect())
     }
 
     pub async fn addresses(&self) -> Result<Vec<Held>> {
         let messages: Vec<_> =
-            self.handle.address().get().execute().try_collect().await.map_err(failed("list the addresses"))?;
+            self.dump(|| self.handle.address().get().execute()).await.map_err(failed("list the addresses"))?;
         let ip = |attribute: &AddressAttribute| match attribute {
             AddressAttribute::Address(ip) => Some(*ip),
             _ => None,
@@ -133,7 +140,7 @@ impl Netlink {
     pub async fn leads_out(&self, by: Ipv4Addr) -> Result<bool> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let routes: Vec<RouteMessage> =
-            self.handle.route().get(all).execute().try_collect().await.map_err(failed("list the routes"))?;
+            self.dump(|| self.handle.route().get(all).execute()).await.map_err(failed("list the routes"))?;
         let gateway = RouteAttribute::Gateway(RouteAddress::Inet(by));
         let leads =
             |route: &RouteMessage| route.header.destination_prefix_length == 0 && route.attributes.contains(&gateway);
@@ -149,7 +156,7 @@ impl Netlink {
     pub async fn led_to(&self, index: u32) -> Result<BTreeSet<Ipv4Addr>> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let routes: Vec<RouteMessage> =
-            self.handle.route().get(all).execute().try_collect().await.map_err(failed("list the routes"))?;
+            self.dump(|| self.handle.route().get(all).execute()).await.map_err(failed("list the routes"))?;
         let main = |route: &&RouteMessage| route.header.table == RouteHeader::RT_TABLE_MAIN;
         let here = |route: &&RouteMessage| route.attributes.contains(&RouteAttribute::Oif(index));
         let single = |route: &RouteMessage| match route.attributes.iter().find_map(|attribute| match attribute {
@@ -195,7 +202,7 @@ impl Netlink {
     pub async fn forwarding(&self, index: u32) -> Result<Vec<Forwarding>> {
         let request = self.handle.neighbours().get().set_address_family(AddressFamily::Bridge);
         let messages: Vec<NeighbourMessage> =
-            request.execute().try_collect().await.map_err(failed("list the forwarding entries"))?;
+            self.dump(|| request.execute()).await.map_err(failed("list the forwarding entries"))?;
         Ok(messages.iter().filter(|message| message.header.ifindex == index).filter_map(forwarding).collect())
     }
 
@@ -325,5 +332,16 @@ impl Link {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn lists_can_be_asked_for_side_by_side() {
+        let netlink = Netlink::open().unwrap();
+        futures::future::try_join_all((0..8).map(|_| netlink.links())).await.unwrap();
     }
 }
