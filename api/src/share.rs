@@ -55,6 +55,33 @@ impl<K: Ord> Rate<K> {
     }
 }
 
+/// Makes users wait who go on with something costly. Costs are times, and `AT_ONCE` of them is free after a pause.
+#[derive(Debug, Default)]
+pub struct Backoff<K> {
+    /// Time at which all costs of a user are paid for.
+    even_at: Mutex<BTreeMap<K, Instant>>,
+}
+
+impl<K: Ord> Backoff<K> {
+    /// Longest wait: far below the time limit of any client.
+    pub const LONGEST: Duration = Duration::from_secs(1);
+
+    /// Adds to what `who` owes.
+    pub fn charge(&self, now: Instant, who: K, cost: Duration) {
+        let mut known = locked(&self.even_at);
+        if known.len() >= MOST_KNOWN {
+            known.retain(|_, even_at| *even_at > now);
+        }
+        let even_at = known.entry(who).or_insert(now);
+        *even_at = (now.max(*even_at) + cost).min(now + AT_ONCE + Self::LONGEST);
+    }
+
+    /// Returns how long `who` has to wait, if at all.
+    pub fn wait(&self, now: Instant, who: &K) -> Option<Duration> {
+        locked(&self.even_at).get(who)?.checked_duration_since(now + AT_ONCE)
+    }
+}
+
 /// Limits how many places are taken at the same time: `all` together, and `each` for one user. The first place of
 /// each user is granted in any case.
 #[derive(Debug)]
@@ -118,6 +145,18 @@ mod tests {
         assert_eq!(rate.take_at(now, "acme", 5), Ok(0));
         assert_eq!(rate.take_at(now + wait, "bolt", 5), Ok(2), "and how many were refused meanwhile");
         assert_eq!(rate.take_at(now + wait * 2, "bolt", 5), Ok(0));
+    }
+
+    #[test]
+    fn who_goes_on_after_many_refusals_waits_and_is_forgiven_soon() {
+        let (backoff, now, cost) = (Backoff::default(), Instant::now(), Duration::from_millis(300));
+        (0..33).for_each(|_| backoff.charge(now, "bolt", cost));
+        assert_eq!(backoff.wait(now, &"bolt"), None);
+        backoff.charge(now, "bolt", cost);
+        assert_eq!((backoff.wait(now, &"bolt"), backoff.wait(now, &"acme")), (Some(Duration::from_millis(200)), None));
+        (0..1000).for_each(|_| backoff.charge(now, "bolt", cost));
+        assert_eq!(backoff.wait(now, &"bolt"), Some(Duration::from_secs(1)));
+        assert_eq!(backoff.wait(now + Duration::from_secs(2), &"bolt"), None);
     }
 
     #[test]

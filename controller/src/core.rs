@@ -8,7 +8,7 @@ use std::{
 use api::{
     error::ApiError,
     proto::ReadAt,
-    share::{Places, Rate},
+    share::{Backoff, Places, Rate},
     tls::Credentials,
 };
 use model::{Actor, Command, ControllerId, Rejection, Reply, Request, State, Telemetry, TenantId, setting};
@@ -38,6 +38,8 @@ pub(crate) struct Core {
     pub turns: Semaphore,
     /// Limits log lines about refused requests, by user: a refusal costs the caller nothing.
     pub refusals: Rate<String>,
+    /// Slows down users of tenants who go on against a limit.
+    pub backoff: Backoff<String>,
     /// Limits image transfers through this controller at a time, by tenant (all operators count as one).
     pub transfers: Places<String>,
     /// Limits how often transfers begin, by tenant.
@@ -91,6 +93,7 @@ impl Core {
             bells: Bells::default(),
             turns: Semaphore::new(turns()),
             refusals: Rate::default(),
+            backoff: Backoff::default(),
             transfers: Places::new(MOST_TRANSFERS, TRANSFERS_OF_A_TENANT),
             begun: Rate::default(),
             watchers: Places::new(MOST_WATCHERS, WATCHERS_OF_A_TENANT),

@@ -1,15 +1,19 @@
 //! Checks the token of each call before its message is read, so that strangers cannot fill this controller's memory.
 //! Only calls that need it may send a large message.
+//!
+//! A tenant's user who runs into limits again and again waits here before each call: a refusal is work too.
 
 use std::{
     convert::Infallible,
     mem,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
+use api::error::ApiError;
 use tonic::{
-    Status,
+    Code, Status,
     body::Body,
     codegen::{BoxFuture, Service, http},
     metadata::MetadataMap,
@@ -20,6 +24,10 @@ use crate::{access, core::Core};
 
 /// The method that takes images.
 const LARGE: &str = "/ImportImage";
+/// Back-off for a message that is too large: the connection has taken up to a window of it, some megabytes.
+const TOO_LARGE: Duration = Duration::from_millis(500);
+/// Back-off for a call beyond a rate or a quota. A client that pauses between its tries stays below twenty a second.
+const OVER_LIMIT: Duration = Duration::from_millis(50);
 
 /// Guards a service whose methods all need a user's token.
 #[derive(Clone)]
@@ -65,16 +73,31 @@ where
             let metadata = MetadataMap::from_headers(mem::take(request.headers_mut()));
             let caller = access::authenticate(&core, &metadata).await;
             *request.headers_mut() = metadata.into_headers();
-            match caller {
-                Ok(caller) => {
-                    request.extensions_mut().insert(caller);
-                    request.extensions_mut().insert(core);
-                    inner.call(request).await
-                }
-                Err(error) => Ok(Status::from(error).into_http()),
+            let caller = match caller {
+                Ok(caller) => caller,
+                Err(error) => return Ok(Status::from(error).into_http()),
+            };
+            if let Some(wait) = core.backoff.wait(Instant::now(), &caller.name) {
+                tokio::time::sleep(wait).await;
             }
+            request.extensions_mut().insert(caller.clone());
+            request.extensions_mut().insert(core.clone());
+            let response = inner.call(request).await?;
+            let refusal = Status::from_header_map(response.headers());
+            if let Some(cost) = refusal.and_then(cost_of).filter(|_| caller.actor().tenant().is_some()) {
+                core.backoff.charge(Instant::now(), caller.name, cost);
+            }
+            Ok(response)
         })
     }
+}
+
+/// Returns the back-off that a refusal earns.
+fn cost_of(refusal: Status) -> Option<Duration> {
+    if refusal.code() == Code::OutOfRange {
+        return Some(TOO_LARGE);
+    }
+    matches!(ApiError::from(refusal).code.as_str(), "overloaded" | "quota-exceeded").then_some(OVER_LIMIT)
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ use crate::stage::{Stage, Stub, TENANT};
 
 /// Length of a slice. Slices with harm and with as many harmless calls take turns, so that what else the machine does is in
 /// both.
-const SLICE: Duration = Duration::from_secs(30);
-const PAIRS: usize = 4;
+const SLICE: Duration = Duration::from_secs(60);
+const PAIRS: usize = 5;
 /// Clients of the hostile member, each with a single call at a time.
 const HANDS: u64 = 4;
 /// Largest factor by which a tenant may be slower because of another one.
@@ -67,7 +67,7 @@ pub async fn beside_a_hostile_member() -> Seen {
     let times = beside / without;
     let failed: Vec<&String> = harmed.failed.iter().chain(&spared.failed).collect();
     let seen = format!(
-        "p99 {beside:.1} ms beside {calls} hostile calls, {without:.1} ms beside as many harmless ones: {times:.1} times; {} of {} calls failed{}",
+        "p99 {beside:.1} ms beside {calls} hostile calls, {without:.1} ms beside as many of 'vm list': {times:.1} times; {} of {} calls failed{}",
         failed.len(),
         harmed.millis.len() + spared.millis.len() + failed.len(),
         failed.first().map(|first| format!(", the first: {first}")).unwrap_or_default()
@@ -145,16 +145,8 @@ fn harmless(outside: &Runtime, stage: &Stage, mallory: &Access, calls: u64) -> H
                     continue;
                 }
                 made.fetch_add(1, Ordering::Relaxed);
-                // Do as a tenant's programs do: look and write.
-                if own.is_multiple_of(2) {
-                    let list = ListVmsRequest { tenant: NAME.into(), limit: 100, ..Default::default() };
-                    drop(client.read(list, async |mut stub: Stub, request| stub.list_vms(request).await).await);
-                } else {
-                    let (key, value) = (format!("harmless-{}", own % 50), own.to_string());
-                    let parameter = SetParameterRequest { tenant: NAME.into(), key, value, expected_version: None };
-                    let call = async |mut stub: Stub, request| stub.set_parameter(request).await;
-                    drop(client.mutate(new_request_id(), parameter, call).await);
-                }
+                let list = ListVmsRequest { tenant: NAME.into(), limit: 100, ..Default::default() };
+                drop(client.read(list, async |mut stub: Stub, request| stub.list_vms(request).await).await);
                 own += 1;
             }
             own

@@ -51,7 +51,7 @@ pub fn lines() -> Vec<Line> {
         },
         Line {
             what: "A tenant who does all that harms, while another one works",
-            bar: "the other's p99 at most twice that beside as many harmless calls, in alternating half minutes; none of its calls fails",
+            bar: "the other's p99 at most twice that beside as many calls of 'vm list', in ten alternating minutes; none of its calls fails",
             attempt: || beside_a_hostile_member().boxed_local(),
         },
     ]
