@@ -207,16 +207,18 @@ fn balancers_are_whole(state: &State) -> Result<(), String> {
 }
 
 fn lines_do_not_overlap(state: &State) -> Result<(), String> {
-    let mut ends = BTreeMap::new();
+    let mut ends: BTreeMap<_, crate::Timestamp> = BTreeMap::new();
     for line in state.lines().values() {
         let end = ends.entry((line.tenant, line.resource)).or_default();
-        if line.from < *end || line.from >= line.to {
+        // Lines that sum up several uses reach over each other, because their uses took turns.
+        let is_single = line.millis == 0;
+        if (is_single && line.from < *end) || line.from >= line.to {
             return Err(format!(
                 "{} is charged from {} although it was charged until {}",
                 line.resource, line.from.0, end.0
             ));
         }
-        *end = line.to;
+        *end = line.to.max(*end);
     }
     let open = state
         .meters()

@@ -173,8 +173,19 @@ pub const SETTINGS: &[Setting] = &[
 
 /// Settings that decide the weights of present use.
 pub const BILLED_BY: &[&str] =
-    &[BILL_RUNNING, BILL_SUSPENDED, BILL_STOPPED, BILL_IMAGE, BILL_IMAGE_TIER, BILL_IMAGE_ABOVE];
+    &[BILL_RUNNING, BILL_SUSPENDED, BILL_STOPPED, BILL_SERVER, BILL_IMAGE, BILL_IMAGE_TIER, BILL_IMAGE_ABOVE];
 
 pub fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|s| s.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_of_the_bill_counts_for_what_runs_already() {
+        let of_the_bill: Vec<_> = SETTINGS.iter().map(|s| s.name).filter(|name| name.starts_with("bill-")).collect();
+        assert_eq!(of_the_bill, BILLED_BY);
+    }
 }

@@ -261,6 +261,7 @@ fn a_machine_that_is_switched_all_day_makes_few_lines_and_costs_the_same() {
         cloud.report(1, epoch, Phase::Running).unwrap();
     }
     assert!(cloud.state.lines().len() < 300, "{} lines", cloud.state.lines().len());
+    assert_eq!(invariant::check(&cloud.state), Ok(()), "a quorum backup refuses a state that breaks a rule");
     let now = cloud.state.now();
     let bill = model::bill::bill(&cloud.state, TenantId(1), begun, now, now);
     let of = |status: &str| bill.lines.iter().filter(|line| line.status == status).map(|line| line.millis).sum::<u64>();
