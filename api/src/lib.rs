@@ -28,4 +28,6 @@ pub mod token;
 
 mod pem_file;
 
-pub use model::{Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys};
+pub use model::{
+    Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity,
+};

@@ -15,5 +15,5 @@ mod context;
 pub mod image_file;
 pub mod moment;
 pub mod output;
-pub mod quantity;
+pub use api::quantity;
 mod wait;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-pub use api::size_text;
+pub use crate::amount::size_text;
 
 const UNITS: [(&str, u32); 6] = [("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
