@@ -6,6 +6,17 @@ pub mod proto {
     tonic::include_proto!("trefoil.v1");
     include!(concat!(env!("OUT_DIR"), "/clients/trefoil.v1.rs"));
 
+    /// Prints `flavor: tiny → normal`, `rules: + tcp/80` or `rules: − icmp`.
+    impl std::fmt::Display for AuditChange {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            match (&self.field, self.before.as_str(), self.after.as_str()) {
+                (field, "", after) => write!(f, "{field}: + {after}"),
+                (field, before, "") => write!(f, "{field}: − {before}"),
+                (field, before, after) => write!(f, "{field}: {before} → {after}"),
+            }
+        }
+    }
+
     /// The services and messages as data: an encoded `FileDescriptorSet`.
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 }
@@ -17,6 +28,7 @@ pub mod beat;
 pub mod client;
 pub mod codec;
 pub mod error;
+pub mod invoice;
 pub mod listen;
 pub mod patience;
 pub mod probe;

@@ -13,7 +13,7 @@
 
 use std::io::{self, Read};
 
-use model::{State, Timestamp, format, invariant, level};
+use model::{State, Timestamp, format, invariant, level, table::RowChange};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8] = b"trefoil quorum backup 1\n";
@@ -42,6 +42,8 @@ pub struct Header {
 pub struct Backup {
     pub header: Header,
     pub state: State,
+    /// Lines of invoices, and audit trails.
+    pub archive: Vec<RowChange>,
     pub bytes: u64,
 }
 
@@ -63,10 +65,10 @@ pub enum BackupError {
 
 type Rows = Vec<(u8, Vec<u8>, Vec<u8>)>;
 
-/// Returns the bytes of a backup of `state`, in pieces as they are to be sent.
-pub fn pieces(header: &Header, state: &State) -> impl Iterator<Item = Vec<u8>> {
+/// Returns the bytes of a backup of `state` and its archive, in pieces as they are to be sent.
+pub fn pieces(header: &Header, state: &State, archive: Vec<RowChange>) -> impl Iterator<Item = Vec<u8>> {
     let mut hasher = blake3::Hasher::new();
-    let mut rows = state.rows();
+    let mut rows = state.rows().chain(archive);
     let first = [MAGIC, &frame(header)].concat();
     let mut next = Some(first);
     std::iter::from_fn(move || {
@@ -122,6 +124,8 @@ pub fn read(source: impl Read, progress: impl Fn(u64)) -> Result<Backup, BackupE
     if rows.len() as u64 != header.rows {
         return Err(BackupError::Damaged(format!("it has {} rows and says {}", rows.len(), header.rows)));
     }
+    let archived = rows.extract_if(.., |(table, ..)| *table == model::archive::TABLE);
+    let archive = archived.map(|(table, key, row)| RowChange { table, key, row: Some(row) }).collect();
     let state = State::load(rows.into_iter()).map_err(|error| BackupError::Damaged(error.to_string()))?;
     let quorum = state.quorum();
     let told = (header.hash, header.cluster.as_str(), header.epoch, header.level);
@@ -130,7 +134,7 @@ pub fn read(source: impl Read, progress: impl Fn(u64)) -> Result<Backup, BackupE
     }
     invariant::check(&state).map_err(BackupError::Rule)?;
     progress(source.bytes);
-    Ok(Backup { header, state, bytes: source.bytes })
+    Ok(Backup { header, state, archive, bytes: source.bytes })
 }
 
 struct Source<R> {
@@ -210,7 +214,7 @@ mod tests {
     }
 
     fn bytes(header: &Header, state: &State) -> Vec<u8> {
-        pieces(header, state).flatten().collect()
+        pieces(header, state, Vec::new()).flatten().collect()
     }
 
     #[test]

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 
 use crate::{
     commands::{
-        authority, backup, bill, flavor, floating_ip, image, lb, network, node, parameter, price, quarantine, quorum,
-        recovery, security_group, setting, tenant, user, vm, watch,
+        audit, authority, backup, bill, flavor, floating_ip, image, invoice, lb, network, node, parameter, price,
+        quarantine, quorum, recovery, security_group, setting, tenant, token, user, vm, watch,
     },
     output::Format,
     quantity::duration,
@@ -79,15 +79,24 @@ pub enum Command {
     /// Customers and their quotas
     #[command(subcommand)]
     Tenant(tenant::TenantCommand),
-    /// Users and their tokens
+    /// Users and their roles
     #[command(subcommand)]
     User(user::UserCommand),
+    /// Tokens with fewer rights or an end
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Who changed what, and when
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
     /// Small key-value pairs of a tenant, with compare-and-set
     #[command(subcommand)]
     Parameter(parameter::ParameterCommand),
     /// Bills of tenants
     #[command(subcommand)]
     Bill(bill::BillCommand),
+    /// Closed periods of bills, and credits
+    #[command(subcommand)]
+    Invoice(invoice::InvoiceCommand),
     /// The price book
     #[command(subcommand)]
     Price(price::PriceCommand),

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "agent")]
 pub mod agent;
+pub mod audit;
 pub mod authority;
 pub mod backup;
 pub mod bill;
@@ -10,6 +11,7 @@ pub mod controller;
 pub mod flavor;
 pub mod floating_ip;
 pub mod image;
+pub mod invoice;
 pub mod lb;
 pub mod network;
 pub mod node;
@@ -21,6 +23,7 @@ pub mod recovery;
 pub mod security_group;
 pub mod setting;
 pub mod tenant;
+pub mod token;
 pub mod user;
 pub mod vm;
 pub mod watch;
@@ -48,6 +51,9 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Flavor(command) => flavor::run(command, &context()?).await,
         Command::Tenant(command) => tenant::run(command, &context()?).await,
         Command::User(command) => user::run(command, &context()?).await,
+        Command::Token(command) => token::run(command, &context()?).await,
+        Command::Audit(command) => audit::run(command, &context()?).await,
+        Command::Invoice(command) => invoice::run(command, &context()?).await,
         Command::Parameter(command) => parameter::run(command, &context()?).await,
         Command::Bill(command) => bill::run(command, &context()?).await,
         Command::Price(command) => price::run(command, &context()?).await,

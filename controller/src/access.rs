@@ -6,16 +6,20 @@ use api::{
     tls::{self, Holder},
     token,
 };
-use model::{Actor, Digest, NodeId, Role, State};
+use model::{Actor, Digest, NodeId, Right, Role, Scope, moment::moment_text};
 use tonic::metadata::MetadataMap;
 
 use crate::core::Core;
 
 /// A person or a program, known by its token.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub name: String,
+    /// The user's role, narrowed by the scope.
     pub role: Role,
+    pub scope: Scope,
+    /// Name of the token.
+    pub token: String,
 }
 
 impl Caller {
@@ -25,17 +29,49 @@ impl Caller {
 
     /// Names the group whose members share one limit: a tenant, or all operators together.
     pub fn share(&self) -> String {
-        match self.role {
-            Role::Operator => "operators".into(),
-            Role::Member(tenant) => tenant.to_string(),
-        }
+        self.role.tenant().map_or_else(|| "operators".into(), |tenant| tenant.to_string())
+    }
+
+    pub fn sees_all(&self) -> bool {
+        self.role.tenant().is_none()
+    }
+
+    pub fn must_see_all(&self) -> Result<(), ApiError> {
+        if self.sees_all() { Ok(()) } else { self.must_be_operator() }
     }
 
     pub fn must_be_operator(&self) -> Result<(), ApiError> {
-        match self.role {
-            Role::Operator => Ok(()),
-            Role::Member(_) => Err(ApiError::forbidden(format!("user '{}' is not an operator", self.name))),
+        if self.role == Role::Operator {
+            return Ok(());
         }
+        Err(ApiError::forbidden(format!("user '{}' is not an operator", self.name)))
+    }
+
+    /// Confines those who only read to the calls that are named here. Some calls change no row and still give much away, such
+    /// as consoles and the bytes of images, so a new call is closed to readers unless its name says that it reads.
+    pub fn must_reach(&self, method: &str) -> Result<(), ApiError> {
+        let reads = || {
+            ["Get", "List", "Explain"].iter().any(|verb| method.starts_with(verb))
+                || ["Watch", "StreamVms", "QuorumStatus", "SuggestMoves", "SignIn", "DeleteToken"].contains(&method)
+        };
+        let allowed = match (self.scope, self.role.right()) {
+            (Scope::Metrics, _) => false,
+            (Scope::Link, _) => method == "SignIn",
+            (Scope::Read, _) => reads(),
+            (Scope::All, Right::User) => reads() || method == "CreateToken",
+            (Scope::All, Right::Scaler) => {
+                reads() || ["CreateToken", "GrowBalancer", "LeaveBalancer"].contains(&method)
+            }
+            (Scope::All, _) => true,
+        };
+        if allowed { Ok(()) } else { Err(self.forbidden()) }
+    }
+
+    pub fn forbidden(&self) -> ApiError {
+        ApiError::forbidden(match self.scope {
+            Scope::All => format!("user '{}' has the role {}, which may not do this", self.name, self.role),
+            scope => format!("token '{}' has the scope {scope}, which may not do this", self.token),
+        })
     }
 }
 
@@ -44,11 +80,11 @@ impl Caller {
 /// An unknown token may be newer than this replica, so the replica catches up with the quorum once before it refuses.
 pub(crate) async fn authenticate(core: &Core, metadata: &MetadataMap) -> Result<Caller, ApiError> {
     let digest = token_of(metadata)?;
-    if let Some(caller) = core.replica.read(|state| known(state, &digest)) {
-        return Ok(caller);
+    if let Some(caller) = known(core, &digest) {
+        return caller;
     }
     core.linearize().await?;
-    core.replica.read(|state| known(state, &digest)).ok_or_else(refused)
+    known(core, &digest).ok_or_else(refused)?
 }
 
 /// Returns the digest of the token that the call carries.
@@ -60,16 +96,24 @@ pub(crate) fn token_of(metadata: &MetadataMap) -> Result<Digest, ApiError> {
 
 /// Tells whether the token still belongs to this user, with the same rights. Long calls check this while they run.
 pub(crate) fn still(core: &Core, token: &Digest, caller: &Caller) -> bool {
-    let now = core.replica.read(|state| known(state, token));
-    now.is_some_and(|now| now.name == caller.name && now.role == caller.role)
+    matches!(known(core, token), Some(Ok(now)) if now == *caller)
 }
 
 pub(crate) fn refused() -> ApiError {
     ApiError::unauthenticated("the call carries no valid token")
 }
 
-fn known(state: &State, token: &Digest) -> Option<Caller> {
-    state.user_of_token(token).map(|user| Caller { name: user.name.clone(), role: user.role })
+/// Looks a token up in this replica; the error is for one that has expired.
+fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
+    let (caller, expires_at) = core.replica.read(|state| {
+        let (user, token) = state.token(digest)?;
+        let (role, scope) = (user.role.within(token.scope), token.scope);
+        Some((Caller { name: user.name.clone(), role, scope, token: token.name.clone() }, token.expires_at))
+    })?;
+    Some(match expires_at.filter(|end| *end <= core.replica.now()) {
+        Some(end) => Err(ApiError::unauthenticated(format!("the token expired at {} UTC", moment_text(end.0)))),
+        None => Ok(caller),
+    })
 }
 
 /// Returns the node whose certificate the peer shows, if the quorum knows the node by that key.

@@ -9,7 +9,7 @@ use api::{
     error::ApiError,
     token,
 };
-use model::{Digest, Request, RequestId, Role};
+use model::{Digest, Request, RequestId};
 use prost::Message;
 use tokio_stream::StreamExt;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -86,10 +86,7 @@ impl<T> Call<T> {
     /// The hash includes the caller: a reply can hold a secret, and knowing the request id must not be enough to get it.
     pub fn named_by(&self, method: &str, body: &[u8]) -> Result<Request, ApiError> {
         let id = self.id()?;
-        let role = match self.caller.role {
-            Role::Operator => "operator".to_owned(),
-            Role::Member(tenant) => tenant.to_string(),
-        };
+        let role = self.caller.share();
         let mut hasher = blake3::Hasher::new();
         for part in [method, &self.caller.name, &role] {
             hasher.update(part.as_bytes()).update(&[0]);

@@ -49,6 +49,8 @@ pub(crate) struct Core {
     pub consoles: Places<String>,
     /// Limits how often guests are called, by tenant.
     pub guest_calls: Rate<String>,
+    /// Limits reads of the archive at a time, by tenant: each takes a thread and the disk.
+    pub readers: Places<String>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
     pub changes: Rate<TenantId>,
     /// Caches the last other leader and its address. An id never moves to another address, so the entry stays right.
@@ -59,6 +61,8 @@ pub(crate) struct Core {
 const MOST_TRANSFERS: usize = 128;
 /// Equals a host's own limit for a tenant: more transfers would only wait there.
 const TRANSFERS_OF_A_TENANT: usize = 8;
+/// Limits reads of the archive to a small part of the threads that may block.
+const MOST_READERS: usize = 32;
 /// Limits how long a reply waits for this replica to apply the committed entry.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
@@ -99,6 +103,7 @@ impl Core {
             watchers: Places::new(MOST_WATCHERS, WATCHERS_OF_A_TENANT),
             consoles: Places::new(MOST_CONSOLES, CONSOLES_OF_A_TENANT),
             guest_calls: Rate::default(),
+            readers: Places::new(MOST_READERS, MOST_READERS / 4),
             changes: Rate::default(),
             leader: Mutex::default(),
         }
@@ -203,6 +208,13 @@ impl Core {
             Ok(Err(_)) => Err(ApiError::new("unavailable", "this controller is stopping")),
             Err(_) => Err(ApiError::timeout("it is done, but this controller is too far behind to show it")),
         }
+    }
+
+    /// Reads a row of the archive from disk. Call it on a thread that may block.
+    pub fn archived<T: serde::de::DeserializeOwned>(&self, key: model::archive::Key) -> Result<Option<T>, ApiError> {
+        let bytes = self.replica.tables().archived(key).map_err(|error| ApiError::internal(error.to_string()))?;
+        let row = bytes.map(|bytes| model::format::decode(&bytes)).transpose();
+        row.map_err(|error| ApiError::new("damaged", format!("a row of the archive cannot be read: {error}")))
     }
 
     /// Returns the controllers' addresses from the state. Unlike the quorum's membership, they are known right after a start.

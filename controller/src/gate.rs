@@ -73,7 +73,8 @@ where
             let metadata = MetadataMap::from_headers(mem::take(request.headers_mut()));
             let caller = access::authenticate(&core, &metadata).await;
             *request.headers_mut() = metadata.into_headers();
-            let caller = match caller {
+            let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+            let caller = match caller.and_then(|caller| caller.must_reach(method).map(|()| caller)) {
                 Ok(caller) => caller,
                 Err(error) => return Ok(Status::from(error).into_http()),
             };
@@ -84,7 +85,7 @@ where
             request.extensions_mut().insert(core.clone());
             let response = inner.call(request).await?;
             let refusal = Status::from_header_map(response.headers());
-            if let Some(cost) = refusal.and_then(cost_of).filter(|_| caller.actor().tenant().is_some()) {
+            if let Some(cost) = refusal.and_then(cost_of).filter(|_| !caller.sees_all()) {
                 core.backoff.charge(Instant::now(), caller.name, cost);
             }
             Ok(response)

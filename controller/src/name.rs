@@ -1,7 +1,7 @@
 //! Resolves names that users type. An id in its printed form works too.
 
 use api::error::ApiError;
-use model::{Node, Noun, Owned, Rejection, Role, State, Tenant, TenantId};
+use model::{Node, Noun, Owned, Rejection, State, Tenant, TenantId};
 
 use crate::access::Caller;
 
@@ -15,10 +15,10 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
         Ok(id) => state.tenants().get(&id),
         Err(()) => state.tenant_named(name),
     };
-    match (caller.role, name) {
-        (Role::Member(own), "") => state.tenants().get(&own).ok_or_else(|| missing(Noun::Tenant, &own.to_string())),
-        (Role::Member(own), _) => named().filter(|tenant| tenant.id == own).ok_or_else(|| missing(Noun::Tenant, name)),
-        (Role::Operator, "") => {
+    match (caller.role.tenant(), name) {
+        (Some(own), "") => state.tenants().get(&own).ok_or_else(|| missing(Noun::Tenant, &own.to_string())),
+        (Some(own), _) => named().filter(|tenant| tenant.id == own).ok_or_else(|| missing(Noun::Tenant, name)),
+        (None, "") => {
             let mut all = state.tenants().values();
             match (all.next(), all.next()) {
                 (Some(only), None) => Ok(only),
@@ -29,14 +29,14 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
                 }
             }
         }
-        (Role::Operator, _) => named().ok_or_else(|| missing(Noun::Tenant, name)),
+        (None, _) => named().ok_or_else(|| missing(Noun::Tenant, name)),
     }
 }
 
 /// Resolves the tenant of a bill. Operators can also name a deleted tenant, while no other tenant has its name.
 pub(crate) fn customer(state: &State, caller: &Caller, name: &str) -> Result<(TenantId, String), ApiError> {
     let known = tenant(state, caller, name).map(|tenant| (tenant.id, tenant.name.clone()));
-    let former = || state.former_tenant(name).filter(|_| caller.role == Role::Operator);
+    let former = || state.former_tenant(name).filter(|_| caller.sees_all());
     known.or_else(|missing| former().map(|(id, name)| (id, name.to_owned())).ok_or(missing))
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn owned<'a, T: Owned>(
     name: &str,
 ) -> Result<&'a T, ApiError> {
     let row = match name.parse() {
-        Ok(id) => T::table(state).get(&id).filter(|row| may_see(caller, row.tenant())),
+        Ok(id) => T::table(state).get(&id).filter(|row| caller.role.sees(row.tenant())),
         Err(()) => state.named(tenant(state, caller, tenant_name)?.id, name),
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
@@ -60,11 +60,4 @@ pub(crate) fn node<'a>(state: &'a State, name: &str) -> Result<&'a Node, ApiErro
         Err(()) => state.node_named(name),
     };
     row.ok_or_else(|| missing(Noun::Node, name))
-}
-
-fn may_see(caller: &Caller, tenant: model::TenantId) -> bool {
-    match caller.role {
-        Role::Operator => true,
-        Role::Member(own) => own == tenant,
-    }
 }

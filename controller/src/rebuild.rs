@@ -70,7 +70,7 @@ pub async fn restore(args: InitArgs, backup: fs::File, recovery: Option<Recovery
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
     };
-    begin(&args.data, state, header.term, &config, identity, Some((args.operator, digest))).await?;
+    begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest))).await?;
     Ok(InitOutcome { cluster: header.cluster, operator_token, ca_pem: authority.ca_pem, recovery_key })
 }
 
@@ -182,7 +182,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     let config = Config { epoch, ..old };
     authority.save(&building)?;
     identity.save(&building)?;
-    begin(&building, remains.state, remains.last.term, &config, identity, None).await?;
+    begin(&building, (remains.state, remains.archive), remains.last.term, &config, identity, None).await?;
     fs::rename(&building, &ready)?;
     sync(&args.data)?;
     exchange(&args.data)?;
@@ -213,7 +213,7 @@ fn next_epoch(state: &State, last: u64) -> Result<u64> {
 /// Plants the state as a new quorum of one, starts that, and makes `Rebuild` its first entry.
 async fn begin(
     data: &Path,
-    state: State,
+    (state, archive): (State, Vec<model::table::RowChange>),
     term: u64,
     config: &Config,
     identity: Identity,
@@ -221,7 +221,7 @@ async fn begin(
 ) -> Result<()> {
     let start = Position { term: term + 1, leader: config.id, index: config.epoch * INDICES_PER_SECOND };
     let (place, address) = (data.to_owned(), config.advertise.clone());
-    tokio::task::spawn_blocking(move || plant::plant(&place, &state, start, &address)).await??;
+    tokio::task::spawn_blocking(move || plant::plant(&place, &state, archive, start, &address)).await??;
     let credentials = Credentials::new(identity)?;
     let replica = Replica::open(replica_config(config, data.to_owned(), &credentials)).await?;
     let mut leadership = replica.watch_leadership();

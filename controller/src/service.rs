@@ -3,18 +3,20 @@
 use std::{ops::Bound, pin::Pin, sync::Arc};
 
 use api::{error::ApiError, proto};
-use model::{Command, Owned, Reply, Role, State};
+use model::{Command, Owned, Reply, State};
 use prost::Message;
 use tokio_stream::Stream;
 
 use crate::{access::Caller, call::Call, core::Core, name};
 
+mod audit;
 mod balancer;
 mod bill;
 mod floating;
 mod grpc;
 pub(crate) mod guest;
 mod image;
+mod invoice;
 mod network;
 mod node;
 mod operator;
@@ -26,6 +28,7 @@ mod quorum;
 mod recovery;
 mod rehearsal;
 mod security;
+mod user;
 mod vm;
 pub(crate) mod watch;
 
@@ -72,7 +75,7 @@ impl Service {
         let limit = page::limit(body.limit)?;
         let after: T::Id = page::after(&body.after)?;
         let look = |state: &State| {
-            let all = caller.role == Role::Operator && body.tenant.is_empty();
+            let all = caller.sees_all() && body.tenant.is_empty();
             let tenant = if all { None } else { Some(name::tenant(state, &caller, &body.tenant)?.id) };
             let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
             let fits = |row: &T| row.is_there() && tenant.is_none_or(|tenant| row.tenant() == tenant);
@@ -82,6 +85,20 @@ impl Service {
         let stale = body.consistency.unwrap_or_default().stale;
         let (listed, read_at) = self.core.read(stale.into(), look).await?;
         listed.map(|(rows, next)| (rows, next, read_at))
+    }
+
+    /// Reads the archive, once it holds the entry at `index`.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        index: u64,
+        read: impl FnOnce(&Core) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.core.applied(index).await?;
+        let busy = || ApiError::overloaded("too many invoices and audit trails are being read: ask again");
+        let (core, place) = (self.core.clone(), self.core.readers.take(caller.share()).ok_or_else(busy)?);
+        let read = tokio::task::spawn_blocking(move || (read(&core), place));
+        read.await.map_err(|_| ApiError::internal("a read of the archive was cut short"))?.0
     }
 
     /// Runs a mutating call: builds its command and proposes it. Returns the caller, the log index and the reply.

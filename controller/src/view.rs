@@ -8,8 +8,6 @@ use model::{
     Node, NodeId, Outside, Placement, Quota, Rehearsal, Rehearsed, ReplicaState, SecurityGroup, Sender, Server, State,
     Telemetry, Tenant, Traffic, Vm, VmId,
     apply::Verdict,
-    bill::Bill,
-    bill::EXACT_PER_NANO,
     plan::moves::{Goes, Left, Suggestion},
 };
 
@@ -386,34 +384,6 @@ pub(crate) fn flavor(flavor: &Flavor) -> proto::Flavor {
         disk_bytes: flavor.size.disk_bytes,
         weight_milli: flavor.weight_milli,
     }
-}
-
-pub(crate) fn bill(tenant: String, bill: Bill) -> proto::Bill {
-    let line = |line: model::bill::BillLine| proto::BillLine {
-        resource: line.resource.to_string(),
-        name: line.name,
-        status: line.status,
-        weight_milli: line.weight_milli,
-        from_millis: line.from.0,
-        to_millis: line.to.0,
-        open: line.open,
-        exact: line.exact.to_string(),
-        nano: saturated(line.exact / EXACT_PER_NANO),
-        millis: line.millis,
-    };
-    proto::Bill {
-        tenant,
-        from_millis: bill.from.0,
-        to_millis: bill.to.0,
-        total_nano: saturated(bill.total_nano),
-        lines: bill.lines.into_iter().map(line).collect(),
-        read_at: None,
-    }
-}
-
-/// Caps the sum at 64 bits. Only an absurd price over centuries exceeds them; `exact` is right even then.
-fn saturated(nano: u128) -> u64 {
-    u64::try_from(nano).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn tenant_name(state: &State, id: model::TenantId) -> String {

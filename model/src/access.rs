@@ -4,15 +4,18 @@
 
 use crate::{
     Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
-    NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role, SecurityGroupCommand, TenantCommand,
-    UserCommand, VmCommand,
+    InvoiceCommand, NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role, SecurityGroupCommand,
+    TenantCommand, UserCommand, VmCommand,
 };
 
 /// The role that a command requires of its sender.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// A member of the tenant that the command is about, or an operator.
+    /// Every user. Each of the next four is also held by the roles after it.
+    User,
+    Scaler,
     Member,
+    Admin,
     Operator,
     /// The agent of the host that the command is about.
     Agent,
@@ -20,14 +23,26 @@ pub enum Right {
     Controller,
 }
 
+impl Role {
+    /// Returns the highest right of the role.
+    pub fn right(self) -> Right {
+        match self {
+            Self::Reader(_) | Self::Auditor => Right::User,
+            Self::Scaler(_) => Right::Scaler,
+            Self::Member(_) => Right::Member,
+            Self::Admin(_) => Right::Admin,
+            Self::Operator => Right::Operator,
+        }
+    }
+}
+
 impl Actor {
     pub fn may(&self, command: &Command) -> bool {
-        match (command.right(), self) {
-            (Right::Member, Self::User { role: Role::Member(_) | Role::Operator, .. } | Self::System)
-            | (Right::Operator, Self::User { role: Role::Operator, .. } | Self::System)
-            | (Right::Agent, Self::Node(_))
-            | (Right::Controller, Self::System) => true,
-            (Right::Member | Right::Operator | Right::Agent | Right::Controller, _) => false,
+        let needed = command.right();
+        match self {
+            Self::User { role, .. } => needed <= role.right(),
+            Self::Node(_) => needed == Right::Agent,
+            Self::System => needed != Right::Agent,
         }
     }
 
@@ -80,13 +95,10 @@ impl Command {
                 S::Create { .. } | S::Change { .. } | S::Delete { .. } => Right::Member,
             },
             Self::Balancer(command) => match command {
-                B::Create { .. }
-                | B::Set { .. }
-                | B::Join { .. }
-                | B::Leave { .. }
-                | B::SetScaling { .. }
-                | B::Grow { .. }
-                | B::Delete { .. } => Right::Member,
+                B::Create { .. } | B::Set { .. } | B::Join { .. } | B::SetScaling { .. } | B::Delete { .. } => {
+                    Right::Member
+                }
+                B::Grow { .. } | B::Leave { .. } => Right::Scaler,
                 B::SetImage { .. } => Right::Operator,
                 B::Release { .. } => Right::Controller,
             },
@@ -106,7 +118,13 @@ impl Command {
                 T::Create { .. } | T::SetQuota { .. } | T::Delete { .. } => Right::Operator,
             },
             Self::User(command) => match command {
-                U::Create { .. } | U::Delete { .. } => Right::Operator,
+                U::Create { .. } | U::Delete { .. } => Right::Admin,
+                U::CreateToken { .. } | U::DeleteToken { .. } | U::SignIn { .. } => Right::User,
+            },
+            Self::Invoice(command) => match command {
+                InvoiceCommand::SetSeller { .. } | InvoiceCommand::Close { .. } | InvoiceCommand::Credit { .. } => {
+                    Right::Operator
+                }
             },
             Self::Flavor(command) => match command {
                 L::Create { .. } | L::Delete { .. } => Right::Operator,

@@ -1,12 +1,12 @@
 //! The only code that changes the state: total, deterministic, without effects.
 //!
-//! Every handler checks first and changes afterwards, so that a rejection changes nothing but the time and the replies
-//! remembered for retries. Commands are dispatched here; the handlers are below, by noun.
+//! Every handler checks first and changes afterwards, so that a rejection changes nothing but the time, the audit trail
+//! and the replies remembered for retries. Commands are dispatched here; the handlers are below, by noun.
 
 use crate::{
     Actor, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand, NetworkCommand,
-    NodeCommand, ParameterCommand, Rejection, Remembered, Reply, RequestId, Role, SecurityGroupCommand, State,
-    TenantCommand, TenantId, Timestamp, UserCommand, VmCommand,
+    NodeCommand, ParameterCommand, Rejection, Remembered, Reply, RequestId, SecurityGroupCommand, State, TenantCommand,
+    TenantId, Timestamp, VmCommand,
 };
 
 mod backup;
@@ -15,6 +15,7 @@ mod chain;
 mod check;
 mod floating;
 mod image;
+mod invoice;
 mod meter;
 mod migration;
 mod network;
@@ -29,6 +30,7 @@ mod rehearsal;
 mod report;
 mod security;
 mod upload;
+mod user;
 mod vm;
 
 pub use check::{MAX_USER_DATA_BYTES, ssh_keys};
@@ -51,7 +53,7 @@ impl State {
     /// Applies the entry at log index `index`.
     ///
     /// # Errors
-    /// The refusal; then nothing but the time and the memory of requests has changed.
+    /// The refusal; then nothing but the time, the audit trail and the memory of requests has changed.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
         let now = self.advance(entry.at);
         if let Some(request) = entry.request
@@ -60,7 +62,11 @@ impl State {
             return if seen.body == request.body { seen.outcome.clone() } else { Err(Rejection::RequestReused) };
         }
         let request = entry.request.map(|request| request.id).unwrap_or_default();
+        let audited = self.before_audit(entry);
         let outcome = self.dispatch(Moment { index, now, actor: &entry.actor, request }, &entry.command);
+        if let Some(before) = audited.filter(|_| is_final(&outcome)) {
+            self.audit(index, entry, before, &outcome);
+        }
         if let Some(request) = entry.request
             && is_final(&outcome)
         {
@@ -96,6 +102,7 @@ impl State {
             Command::Node(command) => self.apply_node(m, command),
             Command::Cloud(command) => self.apply_cloud(m, command),
             Command::Host(command) => self.apply_host(m, command),
+            Command::Invoice(command) => self.apply_invoice(m, command),
         }
     }
 
@@ -222,14 +229,6 @@ impl State {
         }
     }
 
-    fn apply_user(&mut self, m: Moment, command: &UserCommand) -> Applied {
-        use UserCommand as C;
-        match command {
-            C::Create { name, role, token } => self.create_user(m, name, *role, *token),
-            C::Delete { name } => self.delete_user(m, name),
-        }
-    }
-
     fn apply_flavor(&mut self, command: &FlavorCommand) -> Applied {
         use FlavorCommand as C;
         match command {
@@ -312,8 +311,8 @@ impl Moment<'_> {
     /// Returns whether the sender may see rows of this tenant. For a member, rows of other tenants do not exist.
     fn may_see(&self, tenant: TenantId) -> bool {
         match self.actor {
-            Actor::User { role: Role::Member(own), .. } => *own == tenant,
-            Actor::User { role: Role::Operator, .. } | Actor::System => true,
+            Actor::User { role, .. } => role.sees(tenant),
+            Actor::System => true,
             Actor::Node(_) => false,
         }
     }

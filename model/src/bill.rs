@@ -5,13 +5,15 @@ use std::{
     ops::RangeInclusive,
 };
 
-use crate::{Resource, State, TenantId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{Line, Resource, State, TenantId, Timestamp};
 
 /// Divisor that turns an exact amount into nano-units: thousandths of a weight times milliseconds of an hour.
 pub const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
 
 /// A line of a bill: a resource in one state over one span of time.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BillLine {
     pub resource: Resource,
     pub name: String,
@@ -27,6 +29,13 @@ pub struct BillLine {
     pub millis: u64,
 }
 
+impl From<&Line> for BillLine {
+    fn from(line: &Line) -> Self {
+        let Line { resource, name, status, weight_milli, from, to, millis, exact, .. } = line.clone();
+        Self { resource, name, status, weight_milli, from, to, open: false, exact, millis }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bill {
     pub from: Timestamp,
@@ -36,7 +45,8 @@ pub struct Bill {
     pub total_nano: u128,
 }
 
-/// Bills a tenant for `from..to`. Use that goes on is counted up to `now`, the reader's time, because the log may have been
+/// Bills a tenant for the part of `from..to` that no invoice has.
+/// Use that goes on is counted up to `now`, the reader's time, because the log may have been
 /// quiet for long. A `now` before the last entry counts as that entry's time.
 pub fn bill(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now: Timestamp) -> Bill {
     let mut account = Account::open(state, tenant, from, to, now);
@@ -44,7 +54,8 @@ pub fn bill(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now
     account.close()
 }
 
-/// A bill that is being put together. The state may change meanwhile: use that ended before the start never changes.
+/// A bill that is being put together. The state may change meanwhile: use that ended before the start changes only
+/// when an invoice is closed, which the reader must look out for.
 pub struct Account {
     tenant: TenantId,
     from: Timestamp,
@@ -63,7 +74,7 @@ const AT_ONCE: usize = 4096;
 impl Account {
     pub fn open(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now: Timestamp) -> Self {
         let now = now.max(state.now());
-        let to = to.min(now);
+        let (from, to) = (from.max(state.closed_until(tenant)), to.min(now));
         let open = state.meters_of_tenant(tenant).map(|meter| {
             let (name, status) = (meter.name.clone(), meter.status.clone());
             BillLine {
@@ -90,22 +101,22 @@ impl Account {
         let (mut read, mut next) = (0, first);
         for ((_, number), line) in ended {
             (read, next) = (read + 1, number + 1);
-            let (name, status) = (line.name.clone(), line.status.clone());
-            let line = BillLine {
-                resource: line.resource,
-                name,
-                status,
-                weight_milli: line.weight_milli,
-                from: line.from,
-                to: line.to,
-                open: false,
-                exact: line.exact,
-                millis: line.millis,
-            };
-            self.lines.extend(cut(line, self.from, self.to));
+            self.lines.extend(cut(line.into(), self.from, self.to));
         }
         self.left = next..=last;
         read == AT_ONCE && next <= last
+    }
+
+    /// Cuts each single use where the price changed, so that a line has one price.
+    pub(crate) fn cut_at_prices(&mut self) {
+        let mut later = Vec::new();
+        for line in self.lines.iter_mut().filter(|line| line.millis == 0) {
+            for (since, _) in self.prices.range(line.from.plus_millis(1)..line.to).rev() {
+                later.push(BillLine { from: *since, ..line.clone() });
+                line.to = *since;
+            }
+        }
+        self.lines.append(&mut later);
     }
 
     /// Computes the amounts and their total.
@@ -142,7 +153,8 @@ fn gathered(lines: Vec<BillLine>) -> Vec<BillLine> {
     all.into_values().collect()
 }
 
-fn cut(mut line: BillLine, from: Timestamp, to: Timestamp) -> Option<BillLine> {
+/// Returns the part of a line that lies in `from..to`.
+pub(crate) fn cut(mut line: BillLine, from: Timestamp, to: Timestamp) -> Option<BillLine> {
     line.open &= line.to <= to;
     let whole = (line.from, line.to);
     line.from = line.from.max(from);

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BalancerId, ControllerId, FloatingIpId, ImageId, NetworkId, NodeId, RequestId, Role, SecurityGroupId, TenantId,
-    Timestamp, VmId, amount::over_quota,
+    BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, Role, SecurityGroupId,
+    TenantId, Timestamp, VmId, amount::over_quota,
 };
 
 pub use balancer::BalancerCommand;
@@ -16,7 +16,7 @@ pub use network::{FloatingIpCommand, NetworkCommand, SecurityGroupCommand};
 pub use node::{HostCommand, NodeCommand};
 pub use noun::Noun;
 pub use report::{BackupMade, BackupReport, ImageReport, MoveOutcome, MoveReport, RehearsalReport, VmReport};
-pub use tenant::{FlavorCommand, ParameterCommand, TenantCommand, UserCommand};
+pub use tenant::{FlavorCommand, InvoiceCommand, ParameterCommand, TenantCommand, UserCommand};
 pub use vm::VmCommand;
 
 mod balancer;
@@ -61,11 +61,11 @@ pub enum Actor {
 }
 
 impl Actor {
-    /// Returns the tenant whose member asks.
+    /// Returns the tenant whose user asks.
     pub fn tenant(&self) -> Option<TenantId> {
         match self {
-            Self::User { role: Role::Member(tenant), .. } => Some(*tenant),
-            Self::User { role: Role::Operator, .. } | Self::Node(_) | Self::System => None,
+            Self::User { role, .. } => role.tenant(),
+            Self::Node(_) | Self::System => None,
         }
     }
 }
@@ -87,6 +87,7 @@ pub enum Command {
     Cloud(CloudCommand),
     /// Reports of a host's agent.
     Host(HostCommand),
+    Invoice(InvoiceCommand),
 }
 
 /// The reply to an accepted command.
@@ -107,6 +108,7 @@ pub enum Reply {
     Version(u64),
     /// The log index that the new user's token is bound to.
     Token(u64),
+    Invoice(TenantId, InvoiceId),
 }
 
 impl fmt::Display for Reply {
@@ -120,6 +122,7 @@ impl fmt::Display for Reply {
             Self::FloatingIp(id) => id.fmt(f),
             Self::SecurityGroup(id) => id.fmt(f),
             Self::Balancer(id) => id.fmt(f),
+            Self::Invoice(_, id) => id.fmt(f),
             Self::Node(id) => id.fmt(f),
             Self::Controller(id) => id.fmt(f),
             Self::Incarnation(number) => write!(f, "incarnation {number}"),

@@ -75,6 +75,10 @@ id!(
     ImageId, "img"
 );
 id!(
+    /// A closed period of a tenant's bill. Numbers are consecutive in the whole cloud.
+    InvoiceId, "invoice"
+);
+id!(
     /// A member of the quorum. Never given out twice: a controller whose disk was lost returns under a new one.
     ControllerId, "controller"
 );

@@ -32,6 +32,7 @@ impl Command {
             | Self::Parameter(_)
             | Self::Tenant(_)
             | Self::User(_)
+            | Self::Invoice(_)
             | Self::Flavor(_)
             | Self::Node(_)
             | Self::Cloud(_)

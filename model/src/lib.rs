@@ -14,7 +14,9 @@
 pub mod access;
 pub mod amount;
 pub mod apply;
+pub mod archive;
 pub mod assignment;
+pub mod audit;
 pub mod bill;
 pub mod command;
 pub mod format;
@@ -42,11 +44,12 @@ pub use apply::Applied;
 pub use assignment::{Assignment, BackupWish, ImageWish, Leaving, MoveEnd, NetworkWish, NicWish, Power, VmWish, Why};
 pub use command::{
     Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
-    NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Request, SecurityGroupCommand,
-    TenantCommand, UserCommand, VmCommand,
+    InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Request,
+    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
 };
 pub use id::{
-    BalancerId, ControllerId, FloatingIpId, ImageId, NetworkId, NodeId, RequestId, SecurityGroupId, TenantId, VmId,
+    BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, SecurityGroupId,
+    TenantId, VmId,
 };
 pub use news::{Known, News};
 pub use noun::*;

@@ -26,6 +26,13 @@ pub fn moment_text(millis: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
+/// Returns the first moment of the month that `millis` is in, and of the next month.
+pub fn month_of(millis: u64) -> (u64, u64) {
+    let first = |day: u64| day + 1 - civil(day).2;
+    let begin = first((millis / DAY_MILLIS).min(END_DAYS));
+    (begin * DAY_MILLIS, first(begin + 31) * DAY_MILLIS)
+}
+
 fn parse(text: &str) -> Option<u64> {
     if text.bytes().all(|b| b.is_ascii_digit()) {
         return text.parse().ok();
@@ -110,6 +117,13 @@ mod tests {
             assert!(moment(bad).is_err(), "{bad}");
         }
         assert_eq!([moment_text(0), moment_text(u64::MAX)], ["-", "-"]);
+    }
+
+    #[test]
+    fn a_month_ends_where_the_next_begins() {
+        let at = |text| moment(text).unwrap();
+        assert_eq!(month_of(at("2028-02-29T23:59:59Z")), (at("2028-02-01"), at("2028-03-01")));
+        assert_eq!(month_of(at("2026-12-01")), (at("2026-12-01"), at("2027-01-01")));
     }
 
     #[test]

@@ -12,22 +12,26 @@ use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Te
 
 pub use balancer::{Balancer, Check, Scaling, Server};
 pub use floating::FloatingIp;
+pub use invoice::{Credit, Invoice, Seller};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use security::{Rule, SecurityGroup, Sender, Traffic};
 pub use upload::Upload;
+pub use user::{Role, Scope, Token, User};
 pub use vm::{Backups, DiskSource, Loss, Nic, Phase, Placement, Recovery, Status, Vm, Wanted};
 
 mod balancer;
 mod floating;
+mod invoice;
 mod migration;
 mod needs;
 mod quorum;
 mod rehearsal;
 mod security;
 mod upload;
+mod user;
 mod vm;
 
 /// The cloud's own row: its id, and the counters that other ids are minted from.
@@ -59,6 +63,9 @@ pub struct Cluster {
     pub last_balancer: u64,
     /// The image that directors of load balancers are made from.
     pub director_image: Option<ImageId>,
+    pub last_invoice: u64,
+    /// The issuer of invoices; none is closed without.
+    pub seller: Option<Seller>,
 }
 
 /// A member of the quorum, or one that was.
@@ -261,23 +268,6 @@ pub struct Quota {
     pub size: Capacity,
     pub networks: u64,
     pub image_bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
-    /// May do everything, in every tenant.
-    Operator,
-    /// May do everything inside one tenant.
-    Member(TenantId),
-}
-
-/// A person or a program that holds a token; the token itself is kept only as its digest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct User {
-    pub name: String,
-    pub role: Role,
-    pub token: Digest,
-    pub created_at: Timestamp,
 }
 
 /// A tenant's layer-2 network.

@@ -11,6 +11,7 @@ use crate::{
 };
 
 mod idlest;
+mod invoice;
 pub mod moves;
 mod rehearsal;
 
@@ -51,6 +52,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let mut commands = silence(state, telemetry);
     commands.extend(clocks(state, telemetry));
     commands.extend(sweep(state, telemetry));
+    commands.extend(invoice::due(state));
     commands.into_iter().collect()
 }
 

@@ -33,6 +33,7 @@ pub const BILL_SERVER: &str = "bill-server-permille";
 pub const BILL_IMAGE: &str = "bill-image-milli-per-gib";
 pub const BILL_IMAGE_TIER: &str = "bill-image-tier-gib";
 pub const BILL_IMAGE_ABOVE: &str = "bill-image-above-tier-permille";
+pub const INVOICE_MONTHLY: &str = "invoice-monthly";
 pub const CREATE_DEADLINE: &str = "create-deadline-millis";
 pub const CHANGE_DEADLINE: &str = "change-deadline-millis";
 pub const MIGRATE_DEADLINE: &str = "migrate-deadline-millis";
@@ -80,6 +81,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(BILL_IMAGE, 100, 0, 1_000_000, "weight of a stored image, in thousandths a GiB, rounded up"),
     setting(BILL_IMAGE_TIER, 100, 1, 1_000_000, "GiB of an image from which on the lower weight counts"),
     setting(BILL_IMAGE_ABOVE, 500, 0, 1000, "weight above the tier, in thousandths of the weight below it"),
+    setting(INVOICE_MONTHLY, 1, 0, 1, "1: once a seller is set, each tenant gets an invoice when a month ends (UTC)"),
     setting(CREATE_DEADLINE, 10 * MINUTE, 1000, DAY, "how long a creation may take on its node"),
     setting(
         CHANGE_DEADLINE,

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Balancer, BalancerId, Capacity, Cluster, Controller, ControllerId, Digest, Flavor, FloatingIp, FloatingIpId, Image,
-    ImageId, JoinToken, Line, Meter, Network, NetworkId, Node, NodeId, Noun, Overcommit, Parameter, Quorum, Remembered,
-    RequestId, Resource, SecurityGroup, SecurityGroupId, Tenant, TenantId, Timestamp, Upload, User, Vm, VmId, setting,
+    Balancer, BalancerId, Capacity, Cluster, Controller, ControllerId, Credit, Digest, Flavor, FloatingIp,
+    FloatingIpId, Image, ImageId, Invoice, InvoiceId, JoinToken, Line, Meter, Network, NetworkId, Node, NodeId, Noun,
+    Overcommit, Parameter, Quorum, Remembered, RequestId, Resource, SecurityGroup, SecurityGroupId, Tenant, TenantId,
+    Timestamp, Token, Upload, User, Vm, VmId, setting,
     table::{LoadError, RowChange, Table},
 };
 
@@ -56,6 +57,11 @@ tables! {
     20 floating_ips: FloatingIpId, FloatingIp => floating_ips told as FloatingIp: owner;
     21 security_groups: SecurityGroupId, SecurityGroup => security_groups told as SecurityGroup: owner;
     22 balancers: BalancerId, Balancer => balancers told as Balancer: owner;
+    23 invoices: (TenantId, InvoiceId), Invoice;
+    /// Credits that no invoice has yet, by their log index.
+    24 credits: (TenantId, u64), Credit;
+    /// Number of records that each audit trail has ever had.
+    25 trails: TenantId, u64;
 }
 
 /// Reading.
@@ -109,8 +115,26 @@ impl State {
     pub fn node_named(&self, name: &str) -> Option<&Node> {
         self.index.node_by_name.get(name).and_then(|id| self.nodes.get(id))
     }
-    pub fn user_of_token(&self, token: &Digest) -> Option<&User> {
-        self.index.user_by_token.get(token).and_then(|name| self.users.get(name))
+    /// Finds a token by its digest, also an expired one.
+    pub fn token(&self, digest: &Digest) -> Option<(&User, &Token)> {
+        let user = self.users.get(self.index.user_by_token.get(digest)?)?;
+        Some((user, user.tokens.iter().find(|token| token.digest == *digest)?))
+    }
+    /// Iterates over a tenant's invoices, oldest first.
+    pub fn invoices_of(&self, tenant: TenantId) -> impl DoubleEndedIterator<Item = &Invoice> {
+        self.invoices.range((tenant, InvoiceId(0))..=(tenant, InvoiceId(u64::MAX))).map(|(_, row)| row)
+    }
+    /// Returns the end of a tenant's last invoice; 0 before the first.
+    pub fn closed_until(&self, tenant: TenantId) -> Timestamp {
+        self.invoices_of(tenant).next_back().map(|invoice| invoice.to).unwrap_or_default()
+    }
+    /// Iterates over the credits for a tenant's next invoice.
+    pub fn credits_of(&self, tenant: TenantId) -> impl Iterator<Item = &Credit> {
+        self.credits.range((tenant, 0)..=(tenant, u64::MAX)).map(|(_, row)| row)
+    }
+    /// Returns the name of a tenant, also of a deleted one.
+    pub fn customer(&self, tenant: TenantId) -> Option<&String> {
+        self.tenants.get(&tenant).map(|row| &row.name).or_else(|| self.former_tenants.get(&tenant))
     }
     pub fn vms_of_tenant(&self, tenant: TenantId) -> impl DoubleEndedIterator<Item = &Vm> {
         self.index.vms_by_tenant.get(&tenant).into_iter().flatten().filter_map(|id| self.vms.get(id))
@@ -223,12 +247,13 @@ impl State {
         }
     }
     pub(crate) fn put_user(&mut self, row: User) {
+        self.remove_user(&row.name);
         self.index.add_user(&row);
         self.users.put(row.name.clone(), row);
     }
     pub(crate) fn remove_user(&mut self, name: &str) {
         if let Some(row) = self.users.remove(&name.to_owned(), &mut self.hash) {
-            self.index.user_by_token.remove(&row.token);
+            row.tokens.iter().for_each(|token| drop(self.index.user_by_token.remove(&token.digest)));
         }
     }
     pub(crate) fn put_node(&mut self, row: Node) {
@@ -392,6 +417,13 @@ impl State {
         if let Some(row) = self.parameters.remove(key, &mut self.hash) {
             self.index.remove_parameter(key, &row);
         }
+    }
+    pub(crate) fn drop_line(&mut self, key: &(TenantId, u64)) {
+        self.lines.remove(key, &mut self.hash);
+    }
+    pub(crate) fn take_credits(&mut self, tenant: TenantId) -> Vec<Credit> {
+        let keys: Vec<_> = self.credits.range((tenant, 0)..=(tenant, u64::MAX)).map(|(key, _)| *key).collect();
+        keys.iter().filter_map(|key| self.credits.remove(key, &mut self.hash)).collect()
     }
     pub(crate) fn put_meter(&mut self, row: Meter) {
         self.index.add_meter(&row);

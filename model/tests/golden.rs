@@ -53,7 +53,11 @@ fn entries_are_encoded_as_ever() {
 fn rights_are_as_ever() {
     let (user, name) = (|role| Actor::User { name: "ann".into(), role }, examples::name);
     let actors = [
+        ("reader", user(Role::Reader(TenantId(1)))),
+        ("auditor", user(Role::Auditor)),
+        ("scaler", user(Role::Scaler(TenantId(1)))),
         ("member", user(Role::Member(TenantId(1)))),
+        ("admin", user(Role::Admin(TenantId(1)))),
         ("operator", user(Role::Operator)),
         ("agent", Actor::Node(NodeId(1))),
         ("controller", Actor::System),
@@ -68,11 +72,27 @@ fn rights_are_as_ever() {
 }
 
 #[test]
+fn every_command_of_a_user_is_audited() {
+    let unaudited = ["parameter.set", "parameter.delete", "image.reserve-upload", "image.end-upload"];
+    for entry in examples::entries().into_iter().filter(|entry| matches!(entry.actor, Actor::User { .. })) {
+        // A reader's command is refused before anything is looked up, and that is recorded too.
+        let (mut state, name) = (State::default(), examples::name(&entry.command));
+        let actor = Actor::User { name: "ann".into(), role: Role::Auditor };
+        state.apply(1, &Entry { actor, ..entry }).unwrap_err();
+        assert_eq!(
+            state.trail(audit::EVERYTHING).is_empty(),
+            unaudited.contains(&name),
+            "{name}: see audit/subject.rs"
+        );
+    }
+}
+
+#[test]
 fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `name` fails to compile when one is added.
-    assert_eq!(seen.len(), 86, "{seen:?}");
+    assert_eq!(seen.len(), 92, "{seen:?}");
 }
 
 #[test]
@@ -82,7 +102,7 @@ fn rows_are_encoded_as_ever() {
     // What came and went before anything was stored.
     changes.retain(|change| change.row.is_some());
     let tables: std::collections::BTreeSet<u8> = changes.iter().map(|change| change.table).collect();
-    assert_eq!(tables, (0..=22).collect(), "every table has a row");
+    assert_eq!(tables, (0..=25).chain([archive::TABLE]).collect(), "every table has a row");
     let line = |RowChange { table, key, row }: &RowChange| {
         format!("{table} {} {}\n", hex(key), hex(row.as_deref().unwrap_or_default()))
     };
@@ -99,7 +119,7 @@ proptest! {
     #[test]
     fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         let _ = format::decode::<Entry>(&bytes);
-        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % 23, bytes.clone(), bytes)));
+        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % 26, bytes.clone(), bytes)));
     }
 
     #[test]

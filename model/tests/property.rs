@@ -310,9 +310,7 @@ fn the_logs_reach_every_status() {
             after.vms().values().for_each(|vm| see(if vm.ghost { "ghost".into() } else { vm.status().to_string() }));
             see(if applied.is_ok() { "accepted" } else { "rejected" }.into());
             match (&entry.command, applied) {
-                (command, Err(refusal)) if matches!(command.right(), Right::Member | Right::Operator) => {
-                    see(refusal.code().into())
-                }
+                (command, Err(refusal)) if command.right() <= Right::Operator => see(refusal.code().into()),
                 (command, Ok(_)) => see(command.to_string().split(' ').next().unwrap_or_default().into()),
                 _ => {}
             }

@@ -186,8 +186,8 @@ fn nothing_is_given_out_twice() {
     assert!(cloud.state.join_tokens().is_empty(), "none may be used once more");
     let members: Vec<_> = cloud.state.controllers().values().map(|row| (row.id.0, row.removed)).collect();
     assert_eq!(members, [(1, true), (11, false)]);
-    let root = cloud.state.user_of_token(&Digest([8; 32])).expect("the operator has a token again");
-    assert_eq!((root.name.as_str(), cloud.state.user_of_token(&Digest([9; 32]))), ("root", None));
+    let (root, _) = cloud.state.token(&Digest([8; 32])).expect("the operator has a token again");
+    assert_eq!((root.name.as_str(), cloud.state.token(&Digest([9; 32]))), ("root", None));
 }
 
 #[test]

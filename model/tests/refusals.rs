@@ -17,6 +17,8 @@ mod careful;
 mod chains;
 #[path = "refusals/floating.rs"]
 mod floating;
+#[path = "refusals/invoices.rs"]
+mod invoices;
 #[path = "refusals/machines.rs"]
 mod machines;
 #[path = "refusals/moves.rs"]

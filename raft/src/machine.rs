@@ -161,6 +161,10 @@ impl Machine {
         hashes.at_multiples.iter().copied().chain(latest).collect()
     }
 
+    pub fn tables(&self) -> &StateStore {
+        &self.shared.tables
+    }
+
     pub fn snapshots(&self) -> &SnapshotStore {
         &self.shared.snapshots
     }

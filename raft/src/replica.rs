@@ -282,6 +282,11 @@ impl Replica {
         self.core.machine.read(f)
     }
 
+    /// Returns the tables on disk, for reading the archive. They hold all entries up to [`Self::watch_applied`].
+    pub fn tables(&self) -> &storage::state::StateStore {
+        self.core.machine.tables()
+    }
+
     /// Returns the cloud's time, as this controller carries it on. It does not jump when the wall clock is stepped.
     /// Do not call this inside [`Self::read`].
     pub fn now(&self) -> Timestamp {

@@ -8,14 +8,14 @@
 
 use std::{path::Path, sync::mpsc};
 
-use model::{State, format};
+use model::{State, format, table::RowChange};
 
 use crate::{
     dump,
     failure::{self, StorageError},
     log::Log,
     record::{BadRecord, Membership, Payload, Position, Vote, Voters},
-    state::{Batch, StateStore},
+    state::{Batch, StateStore, Tables, current_path},
 };
 
 /// Bytes of entries read at a time.
@@ -24,6 +24,8 @@ const CHUNK_BYTES: usize = 4 << 20;
 /// State of a stopped controller, with its whole log taken as committed.
 pub struct Remains {
     pub state: State,
+    /// Rows of the archive; of equal keys the last counts.
+    pub archive: Vec<RowChange>,
     /// Position of the last log entry.
     pub last: Position,
     /// Last applied position: up to here the controller is known to agree with a majority.
@@ -61,9 +63,10 @@ impl Remains {
             }
             (last, next) = (Some(end), end.index + 1);
         }
-        state.drain_changes();
+        let mut archive = Tables::open_read_only(&current_path(data)?)?.archive()?;
+        archive.extend(state.drain_changes().into_iter().filter(|row| row.table == model::archive::TABLE));
         let never = || StorageError::damaged("the Raft log (it was never in a quorum)");
-        Ok(Self { state, last: last.ok_or_else(never)?, applied, members })
+        Ok(Self { state, archive, last: last.ok_or_else(never)?, applied, members })
     }
 }
 
@@ -71,7 +74,13 @@ impl Remains {
 ///
 /// # Errors
 /// When there is a state or a log in it, or the disk fails.
-pub fn plant(data: &Path, state: &State, start: Position, address: &str) -> Result<(), StorageError> {
+pub fn plant(
+    data: &Path,
+    state: &State,
+    archive: Vec<RowChange>,
+    start: Position,
+    address: &str,
+) -> Result<(), StorageError> {
     let log = Log::open(&data.join("raft-log"), failure::abort())?;
     let (tables, loaded) = StateStore::open(data, failure::abort())?;
     if loaded.applied.is_some() || log.vote()?.is_some() || log.last()?.is_some() {
@@ -79,7 +88,7 @@ pub fn plant(data: &Path, state: &State, start: Position, address: &str) -> Resu
     }
     let voters = Voters { sets: vec![[start.leader].into()], addresses: [(start.leader, address.to_owned())].into() };
     tables.write(&Batch {
-        rows: state.rows().collect(),
+        rows: state.rows().chain(archive).collect(),
         applied: Some(start),
         membership: Some(Membership { at: Some(start), voters }),
         hash: state.hash(),

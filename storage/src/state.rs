@@ -15,8 +15,10 @@ use std::{
     },
 };
 
-use model::{State, format, table::RowChange};
-use rocksdb::{ColumnFamily, DB, FlushOptions, IteratorMode, WriteBatch, WriteOptions, checkpoint::Checkpoint};
+use model::{State, archive, format, table::RowChange};
+use rocksdb::{
+    ColumnFamily, DB, Direction, FlushOptions, IteratorMode, WriteBatch, WriteOptions, checkpoint::Checkpoint,
+};
 
 use crate::{
     database::{self, STATE_META, STATE_ROWS},
@@ -215,6 +217,23 @@ impl StateStore {
         Ok(loaded)
     }
 
+    /// Reads a row of the archive.
+    ///
+    /// # Errors
+    /// When the disk fails, after the failure handler was called.
+    pub fn archived(&self, key: archive::Key) -> Result<Option<Vec<u8>>, StorageError> {
+        let (tables, key) = (self.tables(), [&[archive::TABLE][..], &format::encode(&key)].concat());
+        self.guard(tables.db.get_cf(tables.rows_family(), key).map_err(StorageError::database(&tables.path)))
+    }
+
+    /// Reads the whole archive, for a backup.
+    ///
+    /// # Errors
+    /// When the disk fails, after the failure handler was called.
+    pub fn archive(&self) -> Result<Vec<RowChange>, StorageError> {
+        self.guard(self.tables().archive())
+    }
+
     fn tables(&self) -> Arc<Tables> {
         self.inner.tables.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
@@ -261,7 +280,8 @@ impl Tables {
         }
         let mut failed = None;
         let rows = self.rows().map_while(|row| row.map_err(|e| failed = Some(e)).ok());
-        let state = State::load(rows).map_err(|e| StorageError::Rows(e.to_string()));
+        let state = State::load(rows.take_while(|(table, ..)| *table != archive::TABLE))
+            .map_err(|e| StorageError::Rows(e.to_string()));
         if let Some(error) = failed {
             return Err(error);
         }
@@ -287,6 +307,16 @@ impl Tables {
             let (table, key) = key.split_first().ok_or_else(|| StorageError::damaged("a key of the state tables"))?;
             Ok((*table, key.to_vec(), value.into_vec()))
         })
+    }
+
+    pub(crate) fn archive(&self) -> Result<Vec<RowChange>, StorageError> {
+        let rows = self.db.iterator_cf(self.rows_family(), IteratorMode::From(&[archive::TABLE], Direction::Forward));
+        let change = |(key, row): (Box<[u8]>, Box<[u8]>)| RowChange {
+            table: archive::TABLE,
+            key: key[1..].into(),
+            row: Some(row.into()),
+        };
+        rows.map(|row| row.map(change).map_err(StorageError::database(&self.path))).collect()
     }
 
     pub(crate) fn marks(&self) -> Result<Marks, StorageError> {

@@ -34,6 +34,19 @@ async fn shut_out(stage: &mut Stage, controller: usize) {
     assert!(told.contains("this controller was fenced"), "{told}");
 }
 
+/// Closes an invoice; returns what `archived` is to return from now on.
+fn archive(stage: &Stage) -> [Value; 2] {
+    stage.trefoil_ok(&["invoice", "seller", "Example", "--currency", "EUR"]);
+    stage.trefoil_ok(&["invoice", "close", "--now"]);
+    let [invoice, trail] = archived(stage);
+    assert!(invoice["lines"][0].is_object() && trail["records"][0].is_object(), "{invoice} {trail}");
+    [invoice, trail]
+}
+
+fn archived(stage: &Stage) -> [Value; 2] {
+    [stage.trefoil_ok(&["invoice", "show", "invoice-1"]), stage.trefoil_ok(&["audit", "list", "--on", "blue"])]
+}
+
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
 }
@@ -44,6 +57,7 @@ async fn all_controllers_are_lost_and_the_cloud_goes_on_from_a_backup() {
     stage.create_vm("web", "tiny").await.unwrap();
     stage.vm_is("web", "running").await;
     stage.set_parameter("before", "the backup").await.unwrap();
+    let kept = archive(&stage);
 
     let file = stage.folder().join("cloud.quorum").display().to_string();
     let backed_up = stage.trefoil_ok(&["quorum", "backup", &file]);
@@ -101,6 +115,7 @@ async fn all_controllers_are_lost_and_the_cloud_goes_on_from_a_backup() {
     }
     stage.settled().await;
 
+    assert_eq!(archived(&stage), kept);
     stage.trefoil_ok(&["recovery", "settle"]);
     until("what nobody knows is set aside", async || match stage.running() {
         on if on[&late.id].is_empty() => Ok(()),
@@ -119,6 +134,9 @@ async fn a_majority_is_lost_for_ever_and_one_controller_goes_on() {
     let web = stage.vm_is("web", "running").await;
     let leader = stage.cluster.leader().await.expect("a leader");
     let (survivor, gone) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
+    let kept = archive(&stage);
+    // A read at the survivor makes sure that its log has everything.
+    stage.trefoil_ok(&["invoice", "list", "--endpoint", &stage.cluster.endpoint(survivor)]);
     for controller in gone {
         assert!(stage.cluster.kill(controller).unwrap());
     }
@@ -143,6 +161,7 @@ async fn a_majority_is_lost_for_ever_and_one_controller_goes_on() {
     stage.cluster.restart(survivor).unwrap();
     stage.cluster.settled(tests::stage::PATIENCE).await.unwrap();
     stage.set_parameter("after", "the recovery").await.expect("one controller is the whole quorum");
+    assert_eq!(archived(&stage), kept);
     let now = stage.vm_is("web", "running").await;
     assert_eq!((now.epoch, &now.node), (web.epoch, &web.node), "it was not touched");
     until("nothing is open any more", async || {

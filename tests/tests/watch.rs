@@ -34,7 +34,8 @@ fn parameters(events: &[WatchEvent]) -> Vec<(u64, String, bool)> {
 }
 
 async fn member(stage: &Stage, name: &str, tenant: &str) -> Client {
-    let body = CreateUserRequest { name: name.into(), role: "member".into(), tenant: tenant.into() };
+    let body =
+        CreateUserRequest { name: name.into(), role: "member".into(), tenant: tenant.into(), valid_millis: None };
     let call = |mut stub: Stub, request| async move { stub.create_user(request).await };
     let token = stage.client.mutate(new_request_id(), body, call).await.unwrap().token;
     Client::new(&stage.cluster.endpoints(), &stage.cluster.access().ca_pem, &token).unwrap()

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{Bill, BillLine, GetBillRequest},
+    proto::{Bill, BillLine, Credit, GetBillRequest},
 };
 use clap::Subcommand;
 
@@ -15,7 +15,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum BillCommand {
-    /// Shows the bill of a tenant; lines that are still running count up to now
+    /// Shows a tenant's use since its last invoice; lines that are still running count up to now
     #[command(after_help = "Example:\n  trefoil bill show --tenant acme --from 2026-11-01 --to 2026-12-01")]
     Show {
         /// Start time, UTC [default: the beginning]
@@ -37,6 +37,20 @@ pub async fn run(command: BillCommand, context: &Context) -> Result<(), ApiError
 }
 
 fn describe(bill: &Bill) -> String {
+    let total = format!("total {} {}", nano_text(bill.total_nano), bill.currency);
+    let mut text = format!("{}\n\n{}{}", table(&bill.lines), total.trim_end(), credits(&bill.credits));
+    if bill.closed_until_millis > 0 {
+        text += &format!("\nuse before {} is in 'trefoil invoice list'", moment_text(bill.closed_until_millis));
+    }
+    text
+}
+
+/// Writes a line for each credit, each after a line break.
+pub(super) fn credits(credits: &[Credit]) -> String {
+    credits.iter().map(|credit| format!("\ncredit {}: {}", nano_text(credit.nano), credit.reason)).collect()
+}
+
+pub(super) fn table(lines: &[BillLine]) -> String {
     let row = |line: &BillLine| {
         vec![
             line.resource.clone(),
@@ -51,8 +65,7 @@ fn describe(bill: &Bill) -> String {
         ]
     };
     let header = &["RESOURCE", "NAME", "STATUS", ">WEIGHT", "FROM", "TO", ">AN HOUR", ">TIME", ">AMOUNT"];
-    let lines = Rows::new(header, bill.lines.iter().map(row)).render(None);
-    format!("{lines}\n\ntotal {}", nano_text(bill.total_nano))
+    Rows::new(header, lines.iter().map(row)).render(None)
 }
 
 /// Returns the hourly price of a line, its weight included; the average when the price changed in between.

@@ -1,11 +1,14 @@
 //! Bills and prices.
 
 use api::{error::ApiError, proto};
-use model::{CloudCommand, Command, State, Timestamp, bill::Account};
+use model::{
+    CloudCommand, Command, Credit, State, Timestamp,
+    bill::{Account, BillLine, EXACT_PER_NANO},
+};
 use tokio::task::{spawn_blocking, yield_now};
 
 use super::Service;
-use crate::{access::Caller, call::Call, core::Freshness, name, view};
+use crate::{access::Caller, call::Call, core::Freshness, name};
 
 impl Service {
     pub(super) async fn bill_get(&self, call: Call<proto::GetBillRequest>) -> Result<proto::Bill, ApiError> {
@@ -17,18 +20,38 @@ impl Service {
         }
         let now = self.core.replica.now();
         let look = |state: &State| {
-            let customer = name::customer(state, &caller, &body.tenant);
-            customer.map(|(id, name)| (name, Account::open(state, id, from, to, now)))
+            let (id, tenant) = name::customer(state, &caller, &body.tenant)?;
+            let head = proto::Bill {
+                tenant,
+                credits: state.credits_of(id).map(credit).collect(),
+                closed_until_millis: state.closed_until(id).0,
+                currency: state.cluster().seller.as_ref().map(|seller| seller.currency.clone()).unwrap_or_default(),
+                ..Default::default()
+            };
+            Ok::<_, ApiError>((id, head, Account::open(state, id, from, to, now)))
         };
         let (begun, read_at) = self.core.read(body.stale.into(), look).await?;
-        let (tenant, mut account) = begun?;
+        let (tenant, head, mut account) = begun?;
         // Read a long bill in steps, so that other tasks run in between.
         while self.core.replica.read(|state| account.read_on(state)) {
             yield_now().await;
         }
-        let close = move || view::bill(tenant, account.close());
-        let bill = spawn_blocking(close).await.map_err(|_| ApiError::internal("a bill was not put together"))?;
-        Ok(proto::Bill { read_at: Some(read_at), ..bill })
+        if self.core.replica.read(|state| state.closed_until(tenant).0) != head.closed_until_millis {
+            return Err(ApiError::new("unavailable", "an invoice was closed while the bill was read: ask again"));
+        }
+        let close = move || {
+            let bill = account.close();
+            let (lines, total_nano) = (bill.lines.into_iter().map(line).collect(), saturated(bill.total_nano));
+            proto::Bill {
+                from_millis: bill.from.0,
+                to_millis: bill.to.0,
+                lines,
+                total_nano,
+                read_at: Some(read_at),
+                ..head
+            }
+        };
+        spawn_blocking(close).await.map_err(|_| ApiError::internal("a bill was not put together"))
     }
 
     pub(super) async fn price_list(&self, _: Call<proto::ListRequest>) -> Result<proto::ListPricesReply, ApiError> {
@@ -52,4 +75,28 @@ pub(super) fn set_price(state: &State, caller: &Caller, body: &proto::SetPriceRe
         )));
     }
     Ok(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: body.nano_per_hour, from }))
+}
+
+pub(super) fn line(line: BillLine) -> proto::BillLine {
+    proto::BillLine {
+        resource: line.resource.to_string(),
+        name: line.name,
+        status: line.status,
+        weight_milli: line.weight_milli,
+        from_millis: line.from.0,
+        to_millis: line.to.0,
+        open: line.open,
+        exact: line.exact.to_string(),
+        nano: saturated(line.exact / EXACT_PER_NANO),
+        millis: line.millis,
+    }
+}
+
+pub(super) fn credit(credit: &Credit) -> proto::Credit {
+    proto::Credit { at_millis: credit.at.0, nano: credit.nano, reason: credit.reason.clone() }
+}
+
+/// Caps the sum at 64 bits. Only an absurd price over centuries exceeds them; `exact` is right even then.
+fn saturated(nano: u128) -> u64 {
+    u64::try_from(nano).unwrap_or(u64::MAX)
 }

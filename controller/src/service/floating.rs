@@ -37,7 +37,7 @@ impl Service {
         &self,
         call: Call<proto::ListRequest>,
     ) -> Result<proto::FloatingPool, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let look = |state: &State| {
             let range = |(first, last): &(Ipv4Addr, Ipv4Addr)| format!("{first}-{last}");
             state.cluster().floating_pool.iter().map(range).collect()

@@ -8,7 +8,9 @@ use prost::Message;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Flow, Service, balancer, bill, floating, image, network, node, operator, parameter, security, vm};
+use super::{
+    Flow, Service, balancer, bill, floating, image, invoice, network, node, operator, parameter, security, user, vm,
+};
 use crate::{access::Caller, call::Call};
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -248,6 +250,24 @@ impl Trefoil for Service {
     async fn set_price(&self, request: Request<proto::SetPriceRequest>) -> Answer<proto::Done> {
         self.do_change("SetPrice", request, bill::set_price).await
     }
+    async fn set_seller(&self, request: Request<proto::Seller>) -> Answer<proto::Done> {
+        self.do_change("SetSeller", request, invoice::set_seller).await
+    }
+    async fn close_invoice(&self, request: Request<proto::CloseInvoiceRequest>) -> Answer<proto::Invoice> {
+        self.answer(self.invoice_close(Call::of(request)?).await)
+    }
+    async fn create_credit(&self, request: Request<proto::CreateCreditRequest>) -> Answer<proto::Done> {
+        self.do_change("CreateCredit", request, invoice::credit).await
+    }
+    async fn list_invoices(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListInvoicesReply> {
+        self.answer(self.invoice_list(Call::of(request)?).await)
+    }
+    async fn get_invoice(&self, request: Request<proto::NamedRef>) -> Answer<proto::Invoice> {
+        self.answer(self.invoice_get(Call::of(request)?).await)
+    }
+    async fn list_audit(&self, request: Request<proto::ListAuditRequest>) -> Answer<proto::ListAuditReply> {
+        self.answer(self.audit_list(Call::of(request)?).await)
+    }
     async fn list_prices(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListPricesReply> {
         self.answer(self.price_list(Call::of(request)?).await)
     }
@@ -267,11 +287,23 @@ impl Trefoil for Service {
     async fn create_user(&self, request: Request<proto::CreateUserRequest>) -> Answer<proto::CreateUserReply> {
         self.answer(self.user_create(Call::of(request)?).await)
     }
+    async fn get_caller(&self, request: Request<proto::Done>) -> Answer<proto::User> {
+        self.answer(self.caller_get(&Call::of(request)?))
+    }
+    async fn create_token(&self, request: Request<proto::CreateTokenRequest>) -> Answer<proto::CreateUserReply> {
+        self.answer(self.token_create(Call::of(request)?).await)
+    }
+    async fn delete_token(&self, request: Request<proto::TokenRef>) -> Answer<proto::Done> {
+        self.do_change("DeleteToken", request, user::delete_token).await
+    }
+    async fn sign_in(&self, request: Request<proto::Done>) -> Answer<proto::CreateUserReply> {
+        self.answer(self.session_begin(Call::of(request)?).await)
+    }
     async fn list_users(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListUsersReply> {
         self.answer(self.user_list(Call::of(request)?).await)
     }
     async fn delete_user(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteUser", request, operator::delete_user).await
+        self.do_change("DeleteUser", request, user::delete).await
     }
     async fn create_flavor(&self, request: Request<proto::Flavor>) -> Answer<proto::Flavor> {
         self.answer(self.flavor_create(Call::of(request)?).await)

@@ -15,7 +15,7 @@ const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
 
 impl Service {
     pub(super) async fn node_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListNodesReply, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let body = call.body;
         let limit = page::limit(body.limit)?;
         let after: NodeId = page::after(&body.after)?;
@@ -31,7 +31,7 @@ impl Service {
     }
 
     pub(super) async fn node_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Node, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let body = call.body;
         let (node, _) = self.core.read(body.stale.into(), |state| self.node_shown(state, &body.name)).await?;
         node
@@ -96,7 +96,7 @@ impl Service {
     }
 
     pub(super) async fn drain_get(&self, call: Call<proto::NamedRef>) -> Result<proto::DrainStatus, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let body = call.body;
         let (status, read_at) = self.core.read(body.stale.into(), |state| self.drain_shown(state, &body.name)).await?;
         status.map(|status| proto::DrainStatus { read_at: Some(read_at), ..status })
@@ -106,7 +106,7 @@ impl Service {
         &self,
         call: Call<proto::ListRequest>,
     ) -> Result<proto::SuggestMovesReply, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let stale = call.body.consistency.unwrap_or_default().stale;
         let look = |state: &State| moves::rebalance(state).iter().map(|next| view::suggestion(state, next)).collect();
         let (moves, read_at) = self.core.read(stale.into(), look).await?;

@@ -1,12 +1,9 @@
-//! Tenants, users, flavors, settings.
+//! Tenants, flavors, settings.
 
 use std::ops::Bound;
 
-use api::{error::ApiError, proto, token};
-use model::{
-    Capacity, CloudCommand, Command, Digest, FlavorCommand, Reply, Role, State, TenantCommand, TenantId, UserCommand,
-    setting,
-};
+use api::{error::ApiError, proto};
+use model::{Capacity, CloudCommand, Command, FlavorCommand, Reply, State, TenantCommand, TenantId, setting};
 
 use super::{Service, page};
 use crate::{access::Caller, call::Call, core::Freshness, name, view};
@@ -54,9 +51,9 @@ impl Service {
         let limit = page::limit(body.limit)?;
         let after: TenantId = page::after(&body.after)?;
         let look = |state: &State| {
-            let later = match caller.role {
-                Role::Operator => (Bound::Excluded(after), Bound::Unbounded),
-                Role::Member(own) => (Bound::Included(own), Bound::Included(own)),
+            let later = match caller.role.tenant() {
+                None => (Bound::Excluded(after), Bound::Unbounded),
+                Some(own) => (Bound::Included(own), Bound::Included(own)),
             };
             let rows = state.tenants().range(later).map(|(_, tenant)| tenant);
             let (rows, next) = page::cut(rows, |tenant| tenant.id > after, limit, |tenant| tenant.id.to_string());
@@ -65,53 +62,6 @@ impl Service {
         let stale = body.consistency.unwrap_or_default().stale;
         let ((tenants, next), _) = self.core.read(stale.into(), look).await?;
         Ok(proto::ListTenantsReply { tenants, next })
-    }
-
-    /// Creates a user and returns its token. A retry returns the same token.
-    pub(super) async fn user_create(
-        &self,
-        call: Call<proto::CreateUserRequest>,
-    ) -> Result<proto::CreateUserReply, ApiError> {
-        let secret = call.secret("trefoil user token of one request, version 2")?;
-        let make = |state: &State, caller: &Caller, body: &proto::CreateUserRequest| {
-            caller.must_be_operator()?;
-            let role = match (body.role.as_str(), body.tenant.as_str()) {
-                ("operator", "") => Role::Operator,
-                ("operator", tenant) => {
-                    return Err(ApiError::invalid(format!("tenant is '{tenant}', but must be empty for an operator")));
-                }
-                ("member", tenant) => Role::Member(name::tenant(state, caller, tenant)?.id),
-                (other, _) => {
-                    return Err(ApiError::invalid(format!("role is '{other}', but must be operator or member")));
-                }
-            };
-            Ok(Command::User(UserCommand::Create { name: body.name.clone(), role, token: Digest::of(&secret) }))
-        };
-        let (_, _, reply) = self.change("CreateUser", &call, make).await?;
-        let Reply::Token(index) = reply else {
-            return Err(ApiError::internal(format!("a user's command replied {reply:?}")));
-        };
-        Ok(proto::CreateUserReply { name: call.body.name, token: token::user_token(secret, index) })
-    }
-
-    pub(super) async fn user_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListUsersReply, ApiError> {
-        let caller = call.caller.clone();
-        caller.must_be_operator()?;
-        let look = |state: &State| {
-            let user = |user: &model::User| match user.role {
-                Role::Operator => {
-                    proto::User { name: user.name.clone(), role: "operator".into(), tenant: String::new() }
-                }
-                Role::Member(tenant) => proto::User {
-                    name: user.name.clone(),
-                    role: "member".into(),
-                    tenant: view::tenant_name(state, tenant),
-                },
-            };
-            state.users().values().map(user).collect()
-        };
-        let (users, _) = self.core.read(Freshness::Linearizable, look).await?;
-        Ok(proto::ListUsersReply { users })
     }
 
     pub(super) async fn flavor_create(&self, call: Call<proto::Flavor>) -> Result<proto::Flavor, ApiError> {
@@ -174,52 +124,7 @@ pub(super) fn delete_tenant(state: &State, caller: &Caller, body: &proto::NamedR
     Ok(Command::Tenant(TenantCommand::Delete { tenant }))
 }
 
-pub(super) fn delete_user(_: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    caller.must_be_operator()?;
-    Ok(Command::User(UserCommand::Delete { name: body.name.clone() }))
-}
-
 pub(super) fn delete_flavor(_: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
     Ok(Command::Flavor(FlavorCommand::Delete { name: body.name.clone() }))
-}
-
-#[cfg(test)]
-mod tests {
-    use model::RequestId;
-
-    use super::*;
-    use crate::fixture::Fixture;
-
-    #[tokio::test]
-    async fn a_secret_is_shown_again_to_who_asked_for_it_and_to_nobody_who_knows_the_request() {
-        let cloud = Fixture::new().await;
-        let service = Service { core: cloud.core.clone() };
-        let user =
-            |name: &str| proto::CreateUserRequest { name: name.into(), role: "operator".into(), tenant: String::new() };
-        let ann = service
-            .user_create(Call::of(cloud.call(&cloud.token, RequestId(1), user("ann")).await).unwrap())
-            .await
-            .unwrap()
-            .token;
-        let made = service
-            .user_create(Call::of(cloud.call(&cloud.token, RequestId(2), user("bob")).await).unwrap())
-            .await
-            .unwrap();
-        let again = service
-            .user_create(Call::of(cloud.call(&cloud.token, RequestId(2), user("bob")).await).unwrap())
-            .await
-            .unwrap();
-        assert_eq!(again.token, made.token);
-        let other = service
-            .user_create(Call::of(cloud.call(&ann, RequestId(2), user("bob")).await).unwrap())
-            .await
-            .unwrap_err();
-        assert_eq!(other.code, "request-reused");
-
-        let late = cloud.call(&ann, RequestId(3), user("eve")).await;
-        cloud.operator(Command::User(UserCommand::Delete { name: "ann".into() })).await;
-        let refused = Call::of(late).err().map(|error| error.code);
-        assert_eq!(refused.as_deref(), Some("unauthenticated"), "it came after her end");
-    }
 }

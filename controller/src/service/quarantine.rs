@@ -26,7 +26,7 @@ impl Service {
         &self,
         call: Call<proto::ListSetAsideRequest>,
     ) -> Result<proto::ListSetAsideReply, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let only = call.body.node;
         let nodes = self.core.replica.read(|state| match only.as_str() {
             "" => Ok(state.nodes().values().cloned().collect()),

@@ -52,7 +52,7 @@ impl Service {
         &self,
         call: Call<proto::QuorumStatusRequest>,
     ) -> Result<proto::QuorumStatusReply, ApiError> {
-        call.caller.must_be_operator()?;
+        call.caller.must_see_all()?;
         let status = self.core.replica.survey().await;
         let (cluster, names, epoch, level) = self.core.replica.read(|state| {
             let names: std::collections::BTreeMap<_, _> =
@@ -139,6 +139,9 @@ impl Service {
             state.drain_changes();
             invariant::check(&state)
                 .map_err(|broken| ApiError::new("failed", format!("the state is not sound: {broken}")))?;
+            // The archive may be newer than the state, never older: rows that the state does not name are not read.
+            tokio::runtime::Handle::current().block_on(core.applied(index))?;
+            let archive = core.replica.tables().archive().map_err(|error| ApiError::internal(error.to_string()))?;
             let header = Header {
                 cluster: state.cluster().id.clone(),
                 epoch: state.quorum().epoch,
@@ -147,18 +150,18 @@ impl Service {
                 term,
                 hash: state.hash(),
                 made_at,
-                rows: state.rows().count() as u64,
+                rows: (state.rows().count() + archive.len()) as u64,
                 ca_pem: core.credentials.identity().ca_pem,
             };
-            Ok::<_, ApiError>((header, state))
+            Ok::<_, ApiError>((header, state, archive))
         };
         let copied = tokio::task::spawn_blocking(copy).await;
-        let (header, state) = copied.map_err(|_| ApiError::internal("the backup was cut short"))??;
+        let (header, state, archive) = copied.map_err(|_| ApiError::internal("the backup was cut short"))??;
         tracing::info!(user = caller.name, index = header.index, rows = header.rows, "the quorum is backed up");
         let (sender, pieces) = tokio::sync::mpsc::channel(PIECES_AHEAD);
         tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            for piece in quorum_backup::pieces(&header, &state) {
+            for piece in quorum_backup::pieces(&header, &state, archive) {
                 // The client may have gone.
                 if sender.blocking_send(Ok(proto::Chunk { data: piece.into() })).is_err() {
                     return;

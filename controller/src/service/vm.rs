@@ -5,7 +5,7 @@ use std::ops::Bound;
 use api::{error::ApiError, proto};
 use futures::{StreamExt, future, stream};
 use model::{
-    Command, DiskSource, Image, Network, Recovery, Reply, Role, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Command, DiskSource, Image, Network, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
     plan::moves::{self, Manner},
 };
 
@@ -147,7 +147,7 @@ impl Service {
 
     pub(super) async fn vm_explain(&self, call: Call<proto::GetVmRequest>) -> Result<proto::ExplainVmReply, ApiError> {
         let Call { caller, body, .. } = call;
-        caller.must_be_operator()?;
+        caller.must_see_all()?;
         let look = |state: &State| {
             let vm = name::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
             let nodes = state.verdicts(vm).into_iter().map(view::verdict).collect();
@@ -284,7 +284,7 @@ async fn page_of_vms(
     }
     let look = |state: &State| {
         let node = if asked.node.is_empty() { None } else { Some(name::node(state, &asked.node)?.id) };
-        let all_tenants = caller.role == Role::Operator && asked.tenant.is_empty();
+        let all_tenants = caller.sees_all() && asked.tenant.is_empty();
         let tenant = if all_tenants { None } else { Some(name::tenant(state, caller, &asked.tenant)?.id) };
         let fits = |vm: &Vm| {
             !vm.ghost
@@ -437,8 +437,9 @@ mod tests {
     #[tokio::test]
     async fn machines_are_listed_by_host_and_tenant_page_by_page() {
         let cloud = cloud().await;
-        let root = Caller { name: "root".into(), role: Role::Operator };
-        let bob = Caller { name: "bob".into(), role: Role::Member(TenantId(2)) };
+        let root =
+            Caller { name: "root".into(), role: model::Role::Operator, scope: model::Scope::All, token: String::new() };
+        let bob = Caller { name: "bob".into(), role: model::Role::Member(TenantId(2)), ..root.clone() };
         let listed = async |caller: &Caller, tenant: &str, node: &str, after: &str, limit| {
             let (tenant, node, after) = (tenant.into(), node.into(), after.into());
             let asked = proto::ListVmsRequest { tenant, node, after, ..Default::default() };

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{error::ApiError, proto, share::Place};
 use model::{
-    Digest, Role, TenantId,
+    Digest, TenantId,
     state::{Change, Owner},
 };
 use raft::{Changes, Compacted};
@@ -83,8 +83,8 @@ impl Service {
         // Ask the quorum first: an isolated controller must not accept watchers, and an index from another controller
         // may be newer than this replica.
         let now = self.core.replica.linearize().await.map_err(crate::core::read_error)?;
-        let scope = match (caller.role, body.tenant.as_str()) {
-            (Role::Operator, "") => Scope::All,
+        let scope = match (caller.role.tenant(), body.tenant.as_str()) {
+            (None, "") => Scope::All,
             _ => {
                 Scope::Tenant(self.core.replica.read(|state| name::tenant(state, &caller, &body.tenant).map(|t| t.id))?)
             }

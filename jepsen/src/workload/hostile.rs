@@ -110,7 +110,8 @@ impl Member {
     /// When the cloud refuses.
     pub async fn admitted(cluster: &Cluster) -> anyhow::Result<Access> {
         cluster.create_tenant(NAME).await?;
-        let user = CreateUserRequest { name: NAME.into(), role: "member".into(), tenant: NAME.into() };
+        let user =
+            CreateUserRequest { name: NAME.into(), role: "member".into(), tenant: NAME.into(), valid_millis: None };
         let call = |mut stub: Api, request| async move { stub.create_user(request).await };
         let token = cluster.client()?.mutate(new_request_id(), user, call).await?.token;
         let access = Access { token, ..cluster.access().clone() };

@@ -1,7 +1,8 @@
 //! Checks of what people type: each refusal names the field, the value and what is allowed.
 
 use crate::{
-    Capacity, Command, ImageCommand, NetworkCommand, Noun, ParameterCommand, Rejection, SecurityGroupCommand, VmCommand,
+    Capacity, Command, ImageCommand, NetworkCommand, Noun, ParameterCommand, Rejection, SecurityGroupCommand,
+    UserCommand, VmCommand,
 };
 
 /// Limits user data to what cloud-init reads in one go; larger things belong in an image.
@@ -35,6 +36,11 @@ impl Command {
             }
             Self::Image(ImageCommand::Rehearse { expect, .. }) => expected(expect),
             Self::Parameter(ParameterCommand::Set { key, value, .. }) => parameter(key, value),
+            Self::User(UserCommand::Create { name, .. } | UserCommand::CreateToken { name, .. }) => {
+                dotted("name", name)
+            }
+            Self::User(UserCommand::Delete { name }) => dotted("name", name),
+            Self::User(UserCommand::DeleteToken { user, name }) => dotted("user", user).and(dotted("name", name)),
             _ => Ok(()),
         }
     }

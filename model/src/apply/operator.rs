@@ -1,9 +1,9 @@
-//! Commands of operators: tenants, users, flavors, settings, prices, join tokens.
+//! Commands of operators: tenants, flavors, settings, prices, join tokens.
 
 use super::{Applied, Moment, check};
 use crate::{
-    Actor, Capacity, Digest, Flavor, JoinRole, JoinToken, Noun, Quota, Rejection, Reply, Role, State, Tenant, TenantId,
-    Timestamp, User, setting,
+    Capacity, Digest, Flavor, JoinRole, JoinToken, Noun, Quota, Rejection, Reply, State, Tenant, TenantId, Timestamp,
+    setting,
 };
 
 /// Less memory boots nothing.
@@ -41,7 +41,7 @@ impl State {
 
     pub(super) fn delete_tenant(&mut self, id: TenantId) -> Applied {
         let tenant = self.tenants.get(&id).ok_or_else(|| check::missing(Noun::Tenant, id))?;
-        let users = self.users.values().filter(|user| user.role == Role::Member(id)).count();
+        let users = self.users.values().filter(|user| user.role.tenant() == Some(id)).count();
         let ghosts = self.vms.values().filter(|vm| vm.tenant == id && vm.ghost).count();
         let mut held = self.owned_counts(id);
         held.extend([(Noun::Parameter, self.usage(id).parameters as usize), (Noun::User, users)]);
@@ -55,33 +55,6 @@ impl State {
             return Err(check::in_use(Noun::Tenant, &tenant.name, told.join(", ")));
         }
         self.remove_tenant(id);
-        Ok(Reply::Done)
-    }
-
-    pub(super) fn create_user(&mut self, m: Moment, name: &str, role: Role, token: Digest) -> Applied {
-        check::dotted("name", name)?;
-        if self.users.contains(&name.to_owned()) {
-            return Err(check::exists(Noun::User, name));
-        }
-        if let Role::Member(tenant) = role
-            && !self.tenants.contains(&tenant)
-        {
-            return Err(check::missing(Noun::Tenant, tenant));
-        }
-        // A request that is repeated after it was forgotten makes the same secret. The log index keeps the old token from
-        // working again.
-        self.put_user(User { name: name.into(), role, token: token.given_at(m.index), created_at: m.now });
-        Ok(Reply::Token(m.index))
-    }
-
-    pub(super) fn delete_user(&mut self, m: Moment, name: &str) -> Applied {
-        if !self.users.contains(&name.to_owned()) {
-            return Err(check::missing(Noun::User, name));
-        }
-        if matches!(m.actor, Actor::User { name: own, .. } if own == name) {
-            return Err(check::in_use(Noun::User, name, "it is the one that asks".into()));
-        }
-        self.remove_user(name);
         Ok(Reply::Done)
     }
 

@@ -30,8 +30,7 @@ impl State {
             row.created_at = m.now;
         });
         let id = self.add_controller(m.now, first.0, first.1)?;
-        let (name, token) = (operator.0.to_owned(), operator.1);
-        self.put_user(User { name, role: Role::Operator, token, created_at: m.now });
+        self.put_user(User::new(operator.0, Role::Operator, operator.1, m.now, None));
         self.prices.put(Timestamp::default(), FIRST_PRICE_NANO);
         for (name, vcpus, mib, gib, weight_milli) in FIRST_FLAVORS {
             let size = Capacity { vcpus, memory_bytes: mib << 20, disk_bytes: gib << 30 };

@@ -73,8 +73,7 @@ impl State {
         self.ask_anew_for_vnis(m.index);
         self.only_controller(m, &founder, known.unwrap_or(m.now));
         if let Some((name, token)) = founder.operator {
-            self.remove_user(name);
-            self.put_user(User { name: name.clone(), role: Role::Operator, token: *token, created_at: m.now });
+            self.put_user(User::new(name, Role::Operator, *token, m.now, None));
         }
         // Drop all join tokens: one that was used since the backup could be used once more.
         let tokens: Vec<Digest> = self.join_tokens.iter().map(|(token, _)| *token).collect();
@@ -97,9 +96,13 @@ impl State {
     fn leave_ids_out(&mut self, founder: ControllerId) {
         let last_vni = self.last_vni_after(VNIS_LEFT_OUT);
         self.cluster_mut(|cluster| {
-            for last in
-                [&mut cluster.last_tenant, &mut cluster.last_vm, &mut cluster.last_network, &mut cluster.last_image]
-            {
+            for last in [
+                &mut cluster.last_tenant,
+                &mut cluster.last_vm,
+                &mut cluster.last_network,
+                &mut cluster.last_image,
+                &mut cluster.last_invoice,
+            ] {
                 *last = last.saturating_add(IDS_LEFT_OUT);
             }
             cluster.last_mac = cluster.last_mac.saturating_add(MACS_LEFT_OUT);

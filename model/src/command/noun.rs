@@ -23,11 +23,12 @@ pub enum Noun {
     Flavor,
     Tenant,
     User,
+    Token,
     Vm,
 }
 
 impl Noun {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Address,
         Self::Balancer,
         Self::Cluster,
@@ -42,6 +43,7 @@ impl Noun {
         Self::Flavor,
         Self::Tenant,
         Self::User,
+        Self::Token,
         Self::Vm,
     ];
 
@@ -61,6 +63,7 @@ impl Noun {
             Self::Flavor => "flavor",
             Self::Tenant => "tenant",
             Self::User => "user",
+            Self::Token => "token",
             Self::Vm => "vm",
         }
     }
@@ -69,7 +72,7 @@ impl Noun {
     /// ids that the state mints: a missing id stays missing.
     pub(crate) const fn may_come_to_exist(self) -> bool {
         match self {
-            Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User => true,
+            Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token => true,
             Self::Balancer
             | Self::Cluster
             | Self::Controller

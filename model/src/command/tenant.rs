@@ -1,8 +1,8 @@
-//! Commands for tenants, and for users, flavors and parameters.
+//! Commands for tenants, and for users, invoices, flavors and parameters.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Capacity, Digest, Quota, Role, TenantId};
+use crate::{Capacity, Digest, Quota, Role, Scope, Seller, TenantId, Timestamp};
 
 /// Tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,10 +29,40 @@ pub enum UserCommand {
         name: String,
         role: Role,
         token: Digest,
+        /// `None`: as long as the user who asks.
+        valid_millis: Option<u64>,
     },
     Delete {
         name: String,
     },
+    /// Give the user who asks another token. `token` and `valid_millis`: as in `Create`.
+    CreateToken {
+        name: String,
+        scope: Scope,
+        token: Digest,
+        valid_millis: Option<u64>,
+    },
+    /// End a token and its sessions.
+    DeleteToken {
+        user: String,
+        name: String,
+    },
+    /// Begin a session of the web console for the token with the digest `by`.
+    SignIn {
+        by: Digest,
+        token: Digest,
+    },
+}
+
+/// Invoices.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InvoiceCommand {
+    /// The currency cannot change after the first invoice.
+    SetSeller { seller: Seller },
+    /// Turn a tenant's use before `until` (`None`: now) and its credits into an invoice.
+    Close { tenant: TenantId, until: Option<Timestamp> },
+    /// Take an amount, in 10^-9 units, off a tenant's next invoice.
+    Credit { tenant: TenantId, nano: u64, reason: String },
 }
 
 /// Flavors.

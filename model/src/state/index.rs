@@ -131,7 +131,7 @@ impl Index {
         self.tenant_by_name.insert(row.name.clone(), row.id);
     }
     pub(super) fn add_user(&mut self, row: &User) {
-        self.user_by_token.insert(row.token, row.name.clone());
+        self.user_by_token.extend(row.tokens.iter().map(|token| (token.digest, row.name.clone())));
     }
     pub(super) fn add_node(&mut self, row: &Node) {
         self.node_by_name.insert(row.name.clone(), row.id);

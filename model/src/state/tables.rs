@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use crate::{
-    BalancerId, ControllerId, Digest, FloatingIpId, ImageId, NetworkId, NodeId, RequestId, Resource, SecurityGroupId,
-    TenantId, Timestamp, VmId,
+    BalancerId, ControllerId, Digest, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, Resource,
+    SecurityGroupId, TenantId, Timestamp, VmId,
 };
 
 /// Receives rows of all types.
@@ -41,6 +41,7 @@ as_written!(
     FloatingIpId,
     SecurityGroupId,
     ImageId,
+    InvoiceId,
     NetworkId,
     NodeId,
     VmId
@@ -73,6 +74,8 @@ macro_rules! tables {
             pub(crate) index: Index,
             /// See `take_woken`.
             woken: BTreeSet<NodeId>,
+            /// Rows for the archive that `drain_changes` has not given out yet.
+            pub(crate) archived: Vec<RowChange>,
             hash: u128,
         }
 
@@ -82,6 +85,7 @@ macro_rules! tables {
                     $($table: Table::new($number),)*
                     index: Index::default(),
                     woken: BTreeSet::new(),
+                    archived: Vec::new(),
                     hash: 0,
                 };
                 state.cluster.put(0, Cluster::default());
@@ -120,6 +124,7 @@ macro_rules! tables {
             pub fn drain_changes(&mut self) -> Vec<RowChange> {
                 let mut changes = Vec::new();
                 $(self.$table.drain(&mut changes, &mut self.hash);)*
+                changes.append(&mut self.archived);
                 changes
             }
 
@@ -138,6 +143,7 @@ macro_rules! tables {
                 for (table, key, row) in rows {
                     match table {
                         $($number => drop(state.$table.load(&key, &row, &mut state.hash)?),)*
+                        crate::archive::TABLE => {}
                         _ => return Err(LoadError { table, reason: "no such table in this version".into() }),
                     }
                 }

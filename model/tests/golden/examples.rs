@@ -68,6 +68,12 @@ pub fn name(command: &Command) -> &'static str {
         Command::Tenant(T::Delete { .. }) => "tenant.delete",
         Command::User(U::Create { .. }) => "user.create",
         Command::User(U::Delete { .. }) => "user.delete",
+        Command::User(U::CreateToken { .. }) => "user.create-token",
+        Command::User(U::DeleteToken { .. }) => "user.delete-token",
+        Command::User(U::SignIn { .. }) => "user.sign-in",
+        Command::Invoice(InvoiceCommand::SetSeller { .. }) => "invoice.set-seller",
+        Command::Invoice(InvoiceCommand::Close { .. }) => "invoice.close",
+        Command::Invoice(InvoiceCommand::Credit { .. }) => "invoice.credit",
         Command::Flavor(L::Create { .. }) => "flavor.create",
         Command::Flavor(L::Delete { .. }) => "flavor.delete",
         Command::Node(N::Cordon { .. }) => "node.cordon",
@@ -114,7 +120,7 @@ pub fn state() -> State {
 }
 
 pub fn entries() -> Vec<Entry> {
-    let commands = start().into_iter().chain(life()).chain(end());
+    let commands = start().into_iter().chain(life()).chain(end()).chain(people());
     commands.enumerate().map(|(i, command)| entry(i as u64, command)).collect()
 }
 
@@ -126,11 +132,24 @@ fn entry(i: u64, command: Command) -> Entry {
     let ann = Actor::User { name: "ann".into(), role: Role::Member(TenantId(1)) };
     let (actor, request) = match command.right() {
         _ if matches!(command, Command::Parameter(ParameterCommand::Set { .. })) => (ann, Some(request)),
-        Right::Member | Right::Operator => (root, Some(request)),
+        Right::User | Right::Scaler | Right::Member | Right::Admin | Right::Operator => (root, Some(request)),
         Right::Agent => (Actor::Node(NodeId(1)), None),
         Right::Controller => (Actor::System, None),
     };
     Entry { at, request, actor, command }
+}
+
+fn people() -> Vec<Command> {
+    let (tenant, token) = (TenantId(1), Digest([4; 32]));
+    let seller = Seller { name: "Example".into(), currency: "EUR".into(), decimals: 2 };
+    vec![
+        Command::User(UserCommand::CreateToken { name: "ci".into(), scope: Scope::Read, token, valid_millis: None }),
+        Command::User(UserCommand::SignIn { by: Digest([9; 32]), token }),
+        Command::User(UserCommand::DeleteToken { user: "root".into(), name: "ci".into() }),
+        Command::Invoice(InvoiceCommand::SetSeller { seller }),
+        Command::Invoice(InvoiceCommand::Close { tenant, until: Some(Timestamp(1_700_000_020_000)) }),
+        Command::Invoice(InvoiceCommand::Credit { tenant, nano: 5, reason: "outage".into() }),
+    ]
 }
 
 fn start() -> Vec<Command> {
@@ -149,7 +168,12 @@ fn start() -> Vec<Command> {
         }),
         Command::Tenant(TenantCommand::Create { name: "acme".into(), quota }),
         Command::Tenant(TenantCommand::SetQuota { tenant: TenantId(1), quota: Quota { vms: 300, ..quota } }),
-        Command::User(UserCommand::Create { name: "ann".into(), role: Role::Member(TenantId(1)), token: user }),
+        Command::User(UserCommand::Create {
+            name: "ann".into(),
+            role: Role::Member(TenantId(1)),
+            token: user,
+            valid_millis: Some(1 << 30),
+        }),
         Command::Flavor(FlavorCommand::Create { name: "small".into(), size, weight_milli: 1500 }),
         Command::Cloud(CloudCommand::SetSetting { name: setting::IMAGE_REPLICAS.into(), value: 3 }),
         Command::Cloud(CloudCommand::SetPrice { nano_per_hour: 12_000_000, from: Timestamp(1_700_000_100_000) }),

@@ -455,6 +455,7 @@ impl Source {
                 name: r.name(),
                 role: Role::Member(tenant),
                 token: Digest([r.below(5) as u8; 32]),
+                valid_millis: None,
             }),
             7 => Command::User(UserCommand::Delete { name: r.name() }),
             8 => Command::Tenant(TenantCommand::Create { name: r.name(), quota: quota(2) }),

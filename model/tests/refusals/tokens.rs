@@ -1,4 +1,4 @@
-//! A token that was taken back stays so.
+//! A token that was taken back stays so, and nobody gives away more than they have.
 
 use super::*;
 
@@ -7,18 +7,89 @@ fn a_deleted_users_token_is_not_the_new_ones_although_the_request_was_the_same()
     let mut cloud = Cloud::new();
     let secret = Digest::of(b"made from the request and the token of who asked");
     let mut make = || {
-        let command = Command::User(UserCommand::Create { name: "bob".into(), role: Role::Operator, token: secret });
+        let command = Command::User(UserCommand::Create {
+            name: "bob".into(),
+            role: Role::Operator,
+            token: secret,
+            valid_millis: None,
+        });
         let made = cloud.apply(command);
         let Ok(Reply::Token(index)) = made else { panic!("a user's command replied {made:?}") };
-        let known = cloud.state.user_of_token(&secret.given_at(index)).cloned();
+        let known = cloud.state.token(&secret.given_at(index)).map(|(user, _)| user.clone());
         assert_eq!(known.map(|user| user.name), Some("bob".into()));
         cloud.done(Command::User(UserCommand::Delete { name: "bob".into() }));
         index
     };
     let (first, second) = (make(), make());
     assert_ne!(first, second);
-    let made = Command::User(UserCommand::Create { name: "bob".into(), role: Role::Operator, token: secret });
+    let made = Command::User(UserCommand::Create {
+        name: "bob".into(),
+        role: Role::Operator,
+        token: secret,
+        valid_millis: None,
+    });
     cloud.done(made);
-    assert!(cloud.state.user_of_token(&secret.given_at(first)).is_none());
-    assert!(cloud.state.user_of_token(&secret).is_none());
+    assert!(cloud.state.token(&secret.given_at(first)).is_none());
+    assert!(cloud.state.token(&secret).is_none());
+}
+
+const ACME: TenantId = TenantId(1);
+const SECRET: Digest = Digest([1; 32]);
+
+fn user(name: &str, role: Role, valid_millis: Option<u64>) -> UserCommand {
+    UserCommand::Create { name: name.into(), role, token: SECRET, valid_millis }
+}
+
+fn token(name: &str, scope: Scope, valid_millis: Option<u64>) -> UserCommand {
+    UserCommand::CreateToken { name: name.into(), scope, token: SECRET, valid_millis }
+}
+
+impl Cloud {
+    /// Returns the digest of the token that the command may have made, or the code of the refusal.
+    fn asked_by(&mut self, name: &str, role: Role, command: UserCommand) -> Result<Digest, &'static str> {
+        self.index += 1;
+        let (actor, command) = (Actor::User { name: name.into(), role }, Command::User(command));
+        let applied =
+            self.state.apply(self.index, &Entry { at: Timestamp(self.index * 1000), request: None, actor, command });
+        assert_eq!(invariant::check(&self.state), Ok(()));
+        applied.map(|_| SECRET.given_at(self.index)).map_err(|refusal| refusal.code())
+    }
+}
+
+#[test]
+fn an_admin_manages_the_own_tenant_and_gives_no_more_time_than_it_has() {
+    let (mut cloud, admin) = (Cloud::new(), Role::Admin(ACME));
+    cloud.done(Command::User(user("ann", admin, Some(3_600_000))));
+    for role in [Role::Operator, Role::Auditor, Role::Reader(TenantId(2))] {
+        assert_eq!(cloud.asked_by("ann", admin, user("eve", role, None)), Err("forbidden"), "{role}");
+    }
+    let first = UserCommand::DeleteToken { user: "root".into(), name: "first".into() };
+    for command in [UserCommand::Delete { name: "root".into() }, first] {
+        assert_eq!(cloud.asked_by("ann", admin, command), Err("not-found"));
+    }
+    for command in [user("bob", admin, None), token("ci", Scope::All, Some(7_200_000))] {
+        let made = cloud.asked_by("ann", admin, command).unwrap();
+        assert_eq!(cloud.state.token(&made).unwrap().1.expires_at, cloud.state.users().get("ann").unwrap().expires_at);
+    }
+    assert_eq!(cloud.asked_by("ann", admin.within(Scope::Read), token("more", Scope::All, None)), Err("forbidden"));
+}
+
+#[test]
+fn a_link_signs_in_once_and_a_session_ends_with_its_token() {
+    let mut cloud = Cloud::new();
+    let mut ask = |command| cloud.asked_by("root", Role::Operator, command);
+    let sign_in = |by| UserCommand::SignIn { by, token: SECRET };
+    let delete = |name: &str| UserCommand::DeleteToken { user: "root".into(), name: name.into() };
+    let link = ask(token("link", Scope::Link, Some(60_000))).unwrap();
+    let by_link = ask(sign_in(link)).unwrap();
+    assert_eq!((ask(sign_in(link)), ask(sign_in(by_link))), (Err("forbidden"), Err("forbidden")));
+    let reads = ask(token("reads", Scope::Read, None)).unwrap();
+    let by_token = ask(sign_in(reads)).unwrap();
+    assert_eq!(ask(delete("first")), Err("in-use"), "the operators would be locked out");
+    assert_eq!(
+        [by_link, by_token].map(|session| cloud.state.token(&session).unwrap().1.scope),
+        [Scope::All, Scope::Read]
+    );
+    cloud.done(Command::User(delete("reads")));
+    assert!(cloud.state.token(&by_token).is_none() && cloud.state.token(&by_link).is_some());
 }

@@ -1,0 +1,66 @@
+//! `trefoil audit`: who changed what, when, from what to what.
+
+use api::{
+    error::ApiError,
+    proto::{AuditRecord, ListAuditReply, ListAuditRequest},
+};
+use clap::Subcommand;
+
+use crate::{
+    commands::token::millis,
+    context::{Context, PAGE, read},
+    moment::{moment, moment_text, now_millis},
+    output::Rows,
+    quantity::duration,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum AuditCommand {
+    /// Lists the changes that users asked for, newest first
+    #[command(after_help = "Example:\n  trefoil audit list --by ann --on web --since 7d")]
+    List {
+        /// Only those of this user
+        #[arg(long, value_name = "USER")]
+        by: Option<String>,
+        /// Only those of the thing with this name or id, also a deleted one
+        #[arg(long, value_name = "NAME")]
+        on: Option<String>,
+        /// Only those since this time (UTC), or of the last 7d, 2h, …
+        #[arg(long, value_name = "TIME", value_parser = since)]
+        since: Option<u64>,
+        /// Only those that concern no tenant: hosts, settings, prices, operators
+        #[arg(long)]
+        cloud: bool,
+        /// Most changes to list
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
+    },
+}
+
+fn since(text: &str) -> Result<u64, String> {
+    let ago = |_| duration(text).map(|ago| now_millis().saturating_sub(millis(ago)));
+    moment(text).or_else(ago).map_err(|_| format!("'{text}' is not a time: write 7d, 2h or 2026-11-22"))
+}
+
+pub async fn run(command: AuditCommand, context: &Context) -> Result<(), ApiError> {
+    let AuditCommand::List { by, on, since, cloud, limit } = command;
+    let (by, on, since_millis) = (by.unwrap_or_default(), on.unwrap_or_default(), since.unwrap_or(0));
+    let asked = ListAuditRequest { tenant: context.tenant.clone(), by, on, since_millis, cloud, ..Default::default() };
+    let (mut all, mut left) = (ListAuditReply::default(), limit);
+    while left > 0 {
+        let page =
+            read!(context, list_audit, ListAuditRequest { limit: left.min(PAGE), after: all.next, ..asked.clone() })?;
+        left = if page.next.is_empty() { 0 } else { left.saturating_sub(page.records.len() as u32) };
+        all.records.extend(page.records);
+        all.next = page.next;
+    }
+    let row = |record: &AuditRecord| {
+        let result = match record.refusal.as_str() {
+            "" => record.changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            refusal => format!("refused: {refusal}"),
+        };
+        vec![moment_text(record.at_millis), record.user.clone(), record.action.clone(), record.name.clone(), result]
+    };
+    let rows = Rows::new(&["TIME", "USER", "ACTION", "ON", "RESULT"], all.records.iter().map(row));
+    context.print(&all, || rows.of_tenants(all.records.iter().map(|record| record.tenant.as_str())).render(None))
+}

@@ -1,0 +1,83 @@
+//! `trefoil token`: further tokens of a user, with fewer rights or an end.
+
+use std::time::Duration;
+
+use api::{
+    error::ApiError,
+    proto::{CreateTokenRequest, TokenRef},
+};
+use clap::Subcommand;
+use serde_json::json;
+
+use crate::{
+    context::{Context, change, read},
+    moment::moment_text,
+    output::Rows,
+    quantity::duration,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Creates a token for yourself and prints it; it cannot be shown again
+    #[command(after_help = "Example:\n  trefoil token create ci --scope read --expires 30d")]
+    Create {
+        /// Name
+        name: String,
+        /// Rights: all of yours, reading, the metrics, or one sign-in to the web console
+        #[arg(long, default_value = "all", value_parser = ["all", "read", "metrics", "link"])]
+        scope: String,
+        /// Time after which it expires, or 'never'
+        #[arg(long, value_name = "TIME", default_value = "90d", value_parser = lifetime)]
+        expires: Lifetime,
+    },
+    /// Lists your tokens and sessions, and those of the users that you manage
+    #[command(after_help = "Example:\n  trefoil token list")]
+    List,
+    /// Deletes a token; it stops working at once, and so do its sessions
+    #[command(after_help = "Example:\n  trefoil token delete ci")]
+    Delete {
+        /// Name
+        name: String,
+        /// Owner of the token [default: you]
+        #[arg(long)]
+        user: Option<String>,
+    },
+}
+
+/// Milliseconds until a token expires; `None`: never.
+type Lifetime = Option<u64>;
+
+fn lifetime(text: &str) -> Result<Lifetime, String> {
+    if text == "never" { Ok(None) } else { duration(text).map(millis).map(Some) }
+}
+
+pub async fn run(command: TokenCommand, context: &Context) -> Result<(), ApiError> {
+    match command {
+        TokenCommand::Create { name, scope, expires } => {
+            let created = change!(context, create_token, CreateTokenRequest { name, scope, valid_millis: expires })?;
+            context.print(&created, || created.token.clone())
+        }
+        TokenCommand::List => {
+            let reply = read!(context, list_users, context.page(String::new()))?;
+            let tokens = reply.users.iter().flat_map(|user| user.tokens.iter().map(move |token| (user, token)));
+            let rows = tokens.map(|(user, token)| {
+                let name = format!("{}{}", token.name, if token.in_use { " (in use)" } else { "" });
+                let (created, expires) = (moment_text(token.created_at_millis), end_text(token.expires_at_millis));
+                vec![user.name.clone(), name, token.scope.clone(), created, expires]
+            });
+            context.print(&reply, || Rows::new(&["USER", "NAME", "SCOPE", "CREATED", "EXPIRES"], rows).render(None))
+        }
+        TokenCommand::Delete { name, user } => {
+            change!(context, delete_token, TokenRef { user: user.unwrap_or_default(), name: name.clone() })?;
+            context.print(&json!({ "deleted": name }), || format!("deleted {name}"))
+        }
+    }
+}
+
+pub(super) fn end_text(millis: u64) -> String {
+    if millis == 0 { "never".into() } else { moment_text(millis) }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,63 @@
+//! Reads audit trails, newest record first.
+
+use api::{error::ApiError, proto};
+use model::{
+    State,
+    audit::{self, Record},
+};
+
+use super::{Service, page};
+use crate::{
+    call::Call,
+    core::{Core, Freshness},
+    name,
+};
+
+/// Limits the records that one page reads from disk to some milliseconds of work.
+const MOST_READ: usize = 2048;
+
+impl Service {
+    pub(super) async fn audit_list(
+        &self,
+        call: Call<proto::ListAuditRequest>,
+    ) -> Result<proto::ListAuditReply, ApiError> {
+        let Call { caller, body, .. } = call;
+        let limit = page::limit(body.limit)?;
+        let before = if body.after.is_empty() { Ok(u64::MAX) } else { body.after.parse() };
+        let before = before.map_err(|_| ApiError::invalid("after is not a cursor that a list gave"))?;
+        let look = |state: &State| {
+            let trail = match body.tenant.as_str() {
+                _ if body.cloud => caller.must_see_all().map(|()| audit::CLOUD)?,
+                "" if caller.sees_all() => audit::EVERYTHING,
+                tenant => name::customer(state, &caller, tenant)?.0,
+            };
+            Ok::<_, ApiError>((trail, state.trail(trail)))
+        };
+        let (found, at) = self.core.read(Freshness::Linearizable, look).await?;
+        let (trail, kept) = found?;
+        let read = move |core: &Core| {
+            let mut page = proto::ListAuditReply::default();
+            for (read, number) in (kept.start..kept.end.min(before)).rev().enumerate() {
+                if read == MOST_READ || page.records.len() == limit {
+                    page.next = (number + 1).to_string();
+                    break;
+                }
+                let is_wanted = |record: &Record| record.number == number && record.at.0 >= body.since_millis;
+                let Some(record) = core.archived(audit::key(trail, number))?.filter(is_wanted) else { break };
+                if ["", &record.user].contains(&&*body.by) && ["", &record.id, &record.name].contains(&&*body.on) {
+                    page.records.push(shown(record));
+                }
+            }
+            Ok(page)
+        };
+        self.on_disk(&caller, at.index, read).await
+    }
+}
+
+fn shown(record: Record) -> proto::AuditRecord {
+    let Record { index, at, user, request, action, tenant, id, name, changes, refusal, .. } = record;
+    let changes =
+        changes.into_iter().map(|(field, before, after)| proto::AuditChange { field, before, after }).collect();
+    let request = request.to_string();
+    proto::AuditRecord { index, at_millis: at.0, user, request, action, tenant, id, name, changes, refusal }
+}

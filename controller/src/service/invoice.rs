@@ -1,0 +1,97 @@
+//! Invoices and credits.
+
+use api::{error::ApiError, invoice::decimal, proto};
+use model::{
+    Command, Digest, Invoice, InvoiceCommand, Reply, Seller, State, Timestamp, archive::Key, bill::BillLine, format,
+};
+
+use super::{Service, bill};
+use crate::{
+    access::Caller,
+    call::Call,
+    core::{Core, Freshness},
+    name,
+};
+
+impl Service {
+    pub(super) async fn invoice_close(
+        &self,
+        call: Call<proto::CloseInvoiceRequest>,
+    ) -> Result<proto::Invoice, ApiError> {
+        let make = |state: &State, caller: &Caller, body: &proto::CloseInvoiceRequest| {
+            let (tenant, _) = name::customer(state, caller, &body.tenant)?;
+            Ok(Command::Invoice(InvoiceCommand::Close { tenant, until: body.until_millis.map(Timestamp) }))
+        };
+        let (_, index, reply) = self.change("CloseInvoice", &call, make).await?;
+        self.core.applied(index).await?;
+        let closed = self.core.replica.read(|state| {
+            let Reply::Invoice(tenant, id) = reply else { return None };
+            state.invoices_of(tenant).rfind(|invoice| invoice.id == id).map(|invoice| head(state, invoice))
+        });
+        closed.ok_or_else(|| ApiError::internal(format!("closing an invoice replied {reply:?}")))
+    }
+
+    pub(super) async fn invoice_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListInvoicesReply, ApiError> {
+        let look = |state: &State| {
+            let (tenant, _) = name::customer(state, &call.caller, &call.body.tenant)?;
+            Ok(proto::ListInvoicesReply { invoices: state.invoices_of(tenant).map(|row| head(state, row)).collect() })
+        };
+        self.core.read(Freshness::Linearizable, look).await?.0
+    }
+
+    /// Returns an invoice with its lines, after checking them against the digest that the quorum agreed on.
+    pub(super) async fn invoice_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Invoice, ApiError> {
+        let Call { caller, body, .. } = call;
+        let look = |state: &State| {
+            let (tenant, name) = name::customer(state, &caller, &body.tenant)?;
+            let found = state.invoices_of(tenant).find(|invoice| body.name.parse() == Ok(invoice.id));
+            let found = found.ok_or_else(|| ApiError::not_found(format!("{name} has no invoice '{}'", body.name)))?;
+            Ok::<_, ApiError>((head(state, found), found.id, found.digest))
+        };
+        let (found, at) = self.core.read(body.stale.into(), look).await?;
+        let (head, invoice, digest) = found?;
+        let read = move |core: &Core| {
+            let (mut lines, mut part) = (Vec::new(), 0);
+            while let Some(more) = core.archived::<Vec<BillLine>>(Key::InvoiceLines { invoice, part })? {
+                lines.extend(more);
+                part += 1;
+            }
+            if Digest::of(&format::encode(&lines)) != digest {
+                return Err(ApiError::new("damaged", format!("the lines of {invoice} are damaged on this controller")));
+            }
+            Ok(proto::Invoice { lines: lines.into_iter().map(bill::line).collect(), ..head })
+        };
+        self.on_disk(&caller, at.index, read).await
+    }
+}
+
+fn head(state: &State, invoice: &Invoice) -> proto::Invoice {
+    let Seller { name, currency, decimals } = invoice.seller.clone();
+    proto::Invoice {
+        id: invoice.id.to_string(),
+        tenant: invoice.tenant_name.clone(),
+        tenant_id: invoice.tenant.to_string(),
+        cloud: state.cluster().id.clone(),
+        seller: Some(proto::Seller { name, currency, decimals }),
+        from_millis: invoice.from.0,
+        to_millis: invoice.to.0,
+        closed_at_millis: invoice.closed_at.0,
+        lines: Vec::new(),
+        credits: invoice.credits.iter().map(bill::credit).collect(),
+        exact: invoice.exact.to_string(),
+        payable: decimal(invoice.payable_nano(), 9, decimals),
+    }
+}
+
+pub(super) fn set_seller(_: &State, _: &Caller, body: &proto::Seller) -> Result<Command, ApiError> {
+    let proto::Seller { name, currency, decimals } = body.clone();
+    Ok(Command::Invoice(InvoiceCommand::SetSeller { seller: Seller { name, currency, decimals } }))
+}
+
+pub(super) fn credit(state: &State, caller: &Caller, body: &proto::CreateCreditRequest) -> Result<Command, ApiError> {
+    let (tenant, _) = name::customer(state, caller, &body.tenant)?;
+    Ok(Command::Invoice(InvoiceCommand::Credit { tenant, nano: body.nano, reason: body.reason.clone() }))
+}

@@ -1,0 +1,175 @@
+//! Users, their tokens, and sessions of the web console.
+//!
+//! A request that is repeated after it was forgotten makes the same secret. Each token is therefore bound to its log index,
+//! which keeps a deleted one from working again.
+
+use super::{Applied, Moment, check};
+use crate::{Actor, Digest, Noun, Rejection, Reply, Role, Scope, State, Timestamp, Token, User, UserCommand};
+
+/// Limits what a tenant's admin can put into every controller's memory.
+const USERS_OF_A_TENANT: usize = 200;
+/// Limits the tokens of a user, and as many sessions: each call looks through them.
+const MOST_TOKENS: usize = 32;
+/// A session lasts a working day.
+const SESSION_MILLIS: u64 = 12 * 3_600_000;
+/// Begins the name of each session, and of no other token.
+const SESSION: &str = "session-";
+/// A century: more is a mistake.
+const LONGEST_MILLIS: u64 = 36_525 * 86_400_000;
+
+impl State {
+    pub(super) fn apply_user(&mut self, m: Moment, command: &UserCommand) -> Applied {
+        use UserCommand as C;
+        match command {
+            C::Create { name, role, token, valid_millis } => self.create_user(m, name, *role, *token, *valid_millis),
+            C::Delete { name } => self.delete_user(m, name),
+            C::CreateToken { name, scope, token, valid_millis } => {
+                self.create_token(m, name, *scope, *token, *valid_millis)
+            }
+            C::DeleteToken { user, name } => self.delete_token(m, user, name),
+            C::SignIn { by, token } => self.sign_in(m, by, *token),
+        }
+    }
+
+    fn create_user(&mut self, m: Moment, name: &str, role: Role, token: Digest, valid_millis: Option<u64>) -> Applied {
+        check::dotted("name", name)?;
+        if !manages(m, role) {
+            return Err(m.actor.forbidden());
+        }
+        if self.users.get(name).is_some() {
+            return Err(check::exists(Noun::User, name));
+        }
+        if let Some(id) = role.tenant() {
+            let tenant = self.visible_tenant(m, id)?;
+            let users = self.users.values().filter(|user| user.role.tenant() == Some(id));
+            has_room(&tenant.name, "users", USERS_OF_A_TENANT, users.count())?;
+        }
+        let expires_at = self.end_of(m, valid_millis)?;
+        self.put_user(User::new(name, role, token.given_at(m.index), m.now, expires_at));
+        Ok(Reply::Token(m.index))
+    }
+
+    fn delete_user(&mut self, m: Moment, name: &str) -> Applied {
+        let user = self.managed(m, name)?;
+        if is_asking(m, name) {
+            return Err(check::in_use(Noun::User, name, "it is the one that asks".into()));
+        }
+        self.leaves_a_way_in(&User { tokens: Vec::new(), ..user.clone() })?;
+        self.remove_user(name);
+        Ok(Reply::Done)
+    }
+
+    fn create_token(
+        &mut self,
+        m: Moment,
+        name: &str,
+        scope: Scope,
+        token: Digest,
+        valid_millis: Option<u64>,
+    ) -> Applied {
+        check::dotted("name", name)?;
+        if name.starts_with(SESSION) {
+            return Err(check::invalid("name", name, format!("a name that does not begin with '{SESSION}'")));
+        }
+        // A token that only reads must not make one that writes.
+        let unnarrowed = |user: &&User| matches!(m.actor, Actor::User { role, .. } if *role == user.role);
+        let mut user = self.asking(m).filter(unnarrowed).cloned().ok_or_else(|| m.actor.forbidden())?;
+        user.tokens.retain(|token| !token.has_expired(m.now));
+        if user.tokens.iter().any(|token| token.name == name) {
+            return Err(check::exists(Noun::Token, name));
+        }
+        let used = user.tokens.iter().filter(|token| token.session_of.is_none()).count();
+        has_room(&user.name, "tokens", MOST_TOKENS, used)?;
+        let (digest, expires_at) = (token.given_at(m.index), self.end_of(m, valid_millis)?);
+        user.tokens.push(Token { name: name.into(), digest, scope, created_at: m.now, expires_at, session_of: None });
+        self.put_user(user);
+        Ok(Reply::Token(m.index))
+    }
+
+    fn delete_token(&mut self, m: Moment, user: &str, name: &str) -> Applied {
+        let mut user = self.managed(m, user)?.clone();
+        if !user.tokens.iter().any(|token| token.name == name) {
+            return Err(check::missing(Noun::Token, name));
+        }
+        user.tokens.retain(|token| token.name != name && token.session_of.as_deref() != Some(name));
+        self.leaves_a_way_in(&user)?;
+        self.put_user(user);
+        Ok(Reply::Done)
+    }
+
+    fn sign_in(&mut self, m: Moment, by: &Digest, token: Digest) -> Applied {
+        let usable = |(user, by): &(&User, &Token)| {
+            is_asking(m, &user.name) && !by.has_expired(m.now) && by.session_of.is_none()
+        };
+        let (user, by) = self.token(by).filter(usable).ok_or_else(|| m.actor.forbidden())?;
+        let is_link = by.scope == Scope::Link;
+        let (scope, limit) = if is_link { (Scope::All, user.expires_at) } else { (by.scope, by.expires_at) };
+        let mut user = user.clone();
+        user.tokens.retain(|token| !(token.has_expired(m.now) || (is_link && token.digest == by.digest)));
+        let is_session = |token: &Token| token.session_of.is_some();
+        if user.tokens.iter().filter(|token| is_session(token)).count() >= MOST_TOKENS
+            && let Some(oldest) = user.tokens.iter().position(is_session)
+        {
+            user.tokens.remove(oldest);
+        }
+        user.tokens.push(Token {
+            name: format!("{SESSION}{}", m.index),
+            digest: token.given_at(m.index),
+            scope,
+            created_at: m.now,
+            expires_at: limit.into_iter().chain([m.now.plus_millis(SESSION_MILLIS)]).min(),
+            session_of: Some(by.name.clone()),
+        });
+        self.put_user(user);
+        Ok(Reply::Token(m.index))
+    }
+
+    fn asking(&self, m: Moment) -> Option<&User> {
+        if let Actor::User { name, .. } = m.actor { self.users.get(name) } else { None }
+    }
+
+    /// Finds the user who asks, or one that the user who asks manages.
+    fn managed(&self, m: Moment, name: &str) -> Result<&User, Rejection> {
+        let user = self.users.get(name).filter(|user| is_asking(m, name) || manages(m, user.role));
+        user.ok_or_else(|| check::missing(Noun::User, name))
+    }
+
+    /// Returns when a new user or token expires: never later than the user who makes it.
+    fn end_of(&self, m: Moment, valid_millis: Option<u64>) -> Result<Option<Timestamp>, Rejection> {
+        valid_millis.map_or(Ok(()), |millis| check::between("valid_millis", millis, 1000, LONGEST_MILLIS))?;
+        let own = self.asking(m).and_then(|user| user.expires_at);
+        Ok(valid_millis.map(|millis| m.now.plus_millis(millis)).into_iter().chain(own).min())
+    }
+
+    /// Refuses a change after which the operators would be locked out one day.
+    fn leaves_a_way_in(&self, changed: &User) -> Result<(), Rejection> {
+        let lasts = |token: &Token| token.scope == Scope::All && token.expires_at.is_none();
+        let mut users = self.users.values().filter(|user| user.name != changed.name).chain([changed]);
+        if changed.role != Role::Operator
+            || users.any(|user| user.role == Role::Operator && user.tokens.iter().any(lasts))
+        {
+            return Ok(());
+        }
+        let why = "it has the last operator's token that never expires; make another with 'token create NAME --expires never'";
+        Err(check::in_use(Noun::User, &changed.name, why.into()))
+    }
+}
+
+fn is_asking(m: Moment, user: &str) -> bool {
+    matches!(m.actor, Actor::User { name, .. } if name == user)
+}
+
+fn manages(m: Moment, other: Role) -> bool {
+    match m.actor {
+        Actor::User { role, .. } => role.manages(other),
+        Actor::System => true,
+        Actor::Node(_) => false,
+    }
+}
+
+fn has_room(owner: &str, what: &str, limit: usize, used: usize) -> Result<(), Rejection> {
+    if used < limit {
+        return Ok(());
+    }
+    Err(Rejection::Quota { tenant: owner.into(), what: what.into(), limit: limit as u64, used: used as u64, asked: 1 })
+}

@@ -1,0 +1,117 @@
+//! The audit trail: who changed what, when, from what to what (ADR 0054).
+//!
+//! Each command of a user becomes a record, also one that `apply` refuses. A record goes to the trail of everything, and to the
+//! trail of its tenant or of the cloud. Each trail is a ring in the archive, so no tenant pushes out another one's records.
+//!
+//! Deliberately not here: reads, parameters, secrets, user data, and what planners and hosts do.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Actor, Applied, Entry, RequestId, State, TenantId, Timestamp, archive::Key, format};
+
+mod subject;
+
+use subject::Subject;
+
+/// The trail of every record.
+pub const EVERYTHING: TenantId = TenantId(0);
+/// The trail of things that no tenant owns: hosts, settings, prices, operators.
+pub const CLOUD: TenantId = TenantId(u64::MAX);
+/// Records that a trail keeps: some tens of megabytes on disk, and a year at 270 changes a day.
+const KEPT: u64 = 100_000;
+/// Limits a value in a record, in characters.
+const LONGEST: usize = 200;
+
+/// A change that a user asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Position in its trail, from 0.
+    pub number: u64,
+    /// Index of the log entry.
+    pub index: u64,
+    pub at: Timestamp,
+    pub user: String,
+    pub request: RequestId,
+    /// The command as people type it: `vm delete`.
+    pub action: String,
+    /// Name of the tenant, and id and name of the thing; each is empty when there is none.
+    pub tenant: String,
+    pub id: String,
+    pub name: String,
+    /// Field, value before, value after. A thing that does not exist has empty values.
+    pub changes: Vec<(String, String, String)>,
+    /// The sentence of the refusal; empty when the change was made.
+    pub refusal: String,
+}
+
+/// Returns where a record is kept. A later record may have taken the place: compare `Record::number`.
+pub fn key(trail: TenantId, number: u64) -> Key {
+    Key::Audit { trail, slot: number % KEPT }
+}
+
+impl State {
+    /// Returns the numbers of the records that a trail keeps.
+    pub fn trail(&self, trail: TenantId) -> Range<u64> {
+        let end = self.trails.get(&trail).copied().unwrap_or(0);
+        end.saturating_sub(KEPT)..end
+    }
+
+    /// Describes the thing that an entry is about, before the entry is applied. `None`: the entry is not recorded.
+    pub(crate) fn before_audit(&self, entry: &Entry) -> Option<Subject> {
+        let Actor::User { name, role } = &entry.actor else { return None };
+        let subject = subject::of(self, name, &entry.command, None)?;
+        // A refused attempt must not tell a tenant what others have.
+        let is_foreign = role.tenant().is_some() && subject.tenant != role.tenant() && !subject.facts.is_empty();
+        Some(if is_foreign { Subject { action: subject.action, ..Subject::default() } } else { subject })
+    }
+
+    /// Records an entry that was applied.
+    pub(crate) fn audit(&mut self, index: u64, entry: &Entry, before: Subject, outcome: &Applied) {
+        let Actor::User { name: user, role } = &entry.actor else { return };
+        let after = outcome.as_ref().ok().and_then(|reply| subject::of(self, user, &entry.command, Some(reply)));
+        let changes = after.as_ref().map(|after| changes(&before, after)).unwrap_or_default();
+        let subject = after.filter(|after| !after.facts.is_empty()).unwrap_or(before);
+        let owner = role.tenant().or(subject.tenant).filter(|tenant| self.customer(*tenant).is_some());
+        let mut record = Record {
+            number: 0,
+            index,
+            at: self.now(),
+            user: user.clone(),
+            request: entry.request.map(|request| request.id).unwrap_or_default(),
+            action: subject.action.into(),
+            tenant: owner.and_then(|tenant| self.customer(tenant)).cloned().unwrap_or_default(),
+            id: subject.id,
+            name: short(&subject.name),
+            changes,
+            refusal: outcome.as_ref().err().map(|refusal| short(&refusal.to_string())).unwrap_or_default(),
+        };
+        for trail in [EVERYTHING, owner.unwrap_or(CLOUD)] {
+            record.number = self.trail(trail).end;
+            self.trails.put(trail, record.number + 1);
+            self.archive(key(trail, record.number), format::encode(&record));
+        }
+    }
+}
+
+/// Lists the facts that differ. Of a list, only the items that went and came are told.
+fn changes(before: &Subject, after: &Subject) -> Vec<(String, String, String)> {
+    let only = |field: &str, of: &Subject, other: &Subject| {
+        let own = of.facts.iter().filter(|fact| fact.0 == field && !other.facts.contains(fact));
+        short(&own.map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(", "))
+    };
+    let mut fields = Vec::new();
+    for (field, _) in before.facts.iter().chain(&after.facts) {
+        if !fields.contains(field) {
+            fields.push(*field);
+        }
+    }
+    let all =
+        fields.into_iter().map(|field| (field.to_owned(), only(field, before, after), only(field, after, before)));
+    all.filter(|(_, old, new)| old != new).collect()
+}
+
+fn short(text: &str) -> String {
+    text.chars().take(LONGEST).collect()
+}

@@ -1,0 +1,249 @@
+//! The thing that a user's command is about, and those of its facts that the audit trail may show.
+//!
+//! Facts are named one by one, so that no secret gets into the trail with a new field.
+
+use crate::{
+    Balancer, BalancerCommand, Capacity, CloudCommand, Command, FlavorCommand, FloatingIp, FloatingIpCommand, Image,
+    ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand, NodeId, Owned, Reply, SecurityGroup,
+    SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Wanted,
+    moment::moment_text,
+    quantity::{duration_text, milli_text, nano_text, size_text},
+    setting,
+};
+
+/// Fields and their values. A list has one pair for each item.
+type Facts = Vec<(&'static str, String)>;
+
+#[derive(Default)]
+pub(crate) struct Subject {
+    pub action: &'static str,
+    pub tenant: Option<TenantId>,
+    pub id: String,
+    pub name: String,
+    /// Empty when the thing does not exist.
+    pub facts: Facts,
+}
+
+/// Describes a command of `user`: before it is applied without a `reply`, and after it with one.
+///
+/// `model/tests/golden.rs` fails when a command that users may ask for is missing here.
+pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Reply>) -> Option<Subject> {
+    use {
+        BalancerCommand as B, CloudCommand as C, Command as Of, FlavorCommand as L, FloatingIpCommand as F,
+        ImageCommand as I, InvoiceCommand as O, NetworkCommand as W, NodeCommand as N, SecurityGroupCommand as S,
+        TenantCommand as T, UserCommand as U, VmCommand as V,
+    };
+    let see = Sight { state, reply };
+    let (action, subject) = match command {
+        Of::Vm(V::Create { tenant, name, count: Some(count), .. }) => {
+            let mut first = see.made(*tenant, name, of_vm);
+            first.facts.extend(reply.map(|_| ("count", count.to_string())));
+            ("vm create --count", first)
+        }
+        Of::Vm(V::Create { tenant, name, .. }) => ("vm create", see.made(*tenant, name, of_vm)),
+        Of::Vm(V::Set { vm, .. }) => ("vm set", see.row(vm, of_vm)),
+        Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
+        Of::Vm(V::SetGroups { vm, .. }) => ("vm security-groups", see.row(vm, of_vm)),
+        Of::Vm(V::SetRecovery { vm, .. }) => ("vm recovery", see.row(vm, of_vm)),
+        Of::Vm(V::ReplaceDisk { vm, .. }) => ("vm recover", see.row(vm, of_vm)),
+        Of::Vm(V::SetPower { vm, wanted: Wanted::Running, .. }) => ("vm start", see.row(vm, of_vm)),
+        Of::Vm(V::SetPower { vm, wanted: Wanted::Suspended, .. }) => ("vm suspend", see.row(vm, of_vm)),
+        Of::Vm(V::SetPower { vm, .. }) => ("vm stop", see.row(vm, of_vm)),
+        Of::Vm(V::BackUp { vm, .. }) => ("backup create", see.row(vm, of_vm)),
+        Of::Vm(V::SetBackup { vm, .. }) => ("backup schedule", see.row(vm, of_vm)),
+        Of::Vm(V::Reboot { vm, .. }) => ("vm reboot", see.row(vm, of_vm)),
+        Of::Vm(V::Delete { vm, .. }) => ("vm delete", see.row(vm, of_vm)),
+        Of::Vm(V::Migrate { vm, .. }) => ("vm migrate", see.row(vm, of_vm)),
+        Of::Vm(V::CancelMigration { vm }) => ("vm migrate --cancel", see.row(vm, of_vm)),
+        Of::Network(W::Create { tenant, name, .. }) => ("network create", see.made(*tenant, name, of_network)),
+        Of::Network(W::Delete { network }) => ("network delete", see.row(network, of_network)),
+        Of::FloatingIp(F::Create { tenant, .. }) => ("floating-ip create", see.made(*tenant, "", of_address)),
+        Of::FloatingIp(F::Set { floating_ip, .. }) => ("floating-ip set", see.row(floating_ip, of_address)),
+        Of::FloatingIp(F::Delete { floating_ip }) => ("floating-ip delete", see.row(floating_ip, of_address)),
+        Of::FloatingIp(F::SetPool { .. }) => ("floating-ip pool", see.cloud()),
+        Of::SecurityGroup(S::Create { tenant, name, .. }) => {
+            ("security-group create", see.made(*tenant, name, of_group))
+        }
+        Of::SecurityGroup(S::Change { group, .. }) => ("security-group set", see.row(group, of_group)),
+        Of::SecurityGroup(S::Delete { group }) => ("security-group delete", see.row(group, of_group)),
+        Of::Balancer(B::Create { tenant, name, .. }) => ("lb create", see.made(*tenant, name, of_balancer)),
+        Of::Balancer(B::Set { balancer, .. }) => ("lb set", see.row(balancer, of_balancer)),
+        Of::Balancer(B::Join { balancer, .. } | B::Grow { balancer, .. }) => ("lb add", see.row(balancer, of_balancer)),
+        Of::Balancer(B::Leave { balancer, .. }) => ("lb remove", see.row(balancer, of_balancer)),
+        Of::Balancer(B::SetScaling { balancer, .. }) => ("lb scale", see.row(balancer, of_balancer)),
+        Of::Balancer(B::Delete { balancer }) => ("lb delete", see.row(balancer, of_balancer)),
+        Of::Balancer(B::SetImage { .. }) => ("lb image", see.cloud()),
+        Of::Image(I::Import { tenant, name, .. }) => ("image import", see.made(*tenant, name, of_image)),
+        Of::Image(I::Delete { image }) => ("image delete", see.row(image, of_image)),
+        Of::Image(I::Rehearse { image, .. }) => ("backup rehearse", see.row(image, of_image)),
+        Of::Image(I::EndRehearsal { image }) => ("backup rehearse --cancel", see.row(image, of_image)),
+        Of::Tenant(T::Create { name, .. }) => {
+            ("tenant create", state.tenant_named(name).map_or_else(|| named(name, None), |row| see.tenant(row.id)))
+        }
+        Of::Tenant(T::SetQuota { tenant, .. }) => ("tenant set-quota", see.tenant(*tenant)),
+        Of::Tenant(T::Delete { tenant }) => ("tenant delete", see.tenant(*tenant)),
+        Of::Invoice(O::Close { tenant, .. }) => ("invoice close", see.tenant(*tenant)),
+        Of::Invoice(O::Credit { tenant, .. }) => ("invoice credit", see.tenant(*tenant)),
+        Of::Invoice(O::SetSeller { .. }) => ("invoice seller", see.cloud()),
+        Of::User(U::Create { name, .. }) => ("user create", see.user(name)),
+        Of::User(U::Delete { name }) => ("user delete", see.user(name)),
+        Of::User(U::CreateToken { .. }) => ("token create", see.user(user)),
+        Of::User(U::DeleteToken { user, .. }) => ("token delete", see.user(user)),
+        Of::User(U::SignIn { .. }) => ("sign in", see.user(user)),
+        Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
+        Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
+        Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
+        Of::Node(N::Cordon { node, cordoned: false }) => ("node uncordon", see.node(*node)),
+        Of::Node(N::Drain { node }) => ("node drain", see.node(*node)),
+        Of::Node(N::Maintain { node, .. }) => ("node maintenance", see.node(*node)),
+        Of::Node(N::Remove { node, .. }) => ("node remove", see.node(*node)),
+        Of::Cloud(C::SetSetting { name, .. }) => {
+            ("setting set", named(name, setting::find(name).map(|_| vec![("value", state.setting(name).to_string())])))
+        }
+        Of::Cloud(C::SetPrice { .. }) => ("price set", see.cloud()),
+        Of::Cloud(C::IssueJoinToken { role, .. }) => ("quorum token", named(&role.to_string(), None)),
+        Of::Cloud(C::PauseRecovery { paused: true }) => ("recovery pause", see.cloud()),
+        Of::Cloud(C::PauseRecovery { paused: false }) => ("recovery resume", see.cloud()),
+        Of::Cloud(C::RaiseLevel { .. }) => ("quorum upgrade", see.cloud()),
+        Of::Cloud(C::EndRebuilding) => ("recovery settle", see.cloud()),
+        _ => return None,
+    };
+    Some(Subject { action, ..subject })
+}
+
+/// The state before or after a command.
+struct Sight<'a> {
+    state: &'a State,
+    reply: Option<&'a Reply>,
+}
+
+impl Sight<'_> {
+    fn row<T: Owned>(&self, id: &T::Id, facts: fn(&State, &T) -> Facts) -> Subject {
+        let Some(row) = T::table(self.state).get(id) else { return Subject::default() };
+        Subject { tenant: Some(row.tenant()), id: id.to_string(), ..named(&row.name(), Some(facts(self.state, row))) }
+    }
+
+    fn made<T: Owned>(&self, tenant: TenantId, name: &str, facts: fn(&State, &T) -> Facts) -> Subject {
+        match self.reply.and_then(T::replied) {
+            Some(id) => self.row(&id, facts),
+            None => Subject { tenant: Some(tenant), ..named(name, None) },
+        }
+    }
+
+    fn tenant(&self, id: TenantId) -> Subject {
+        let mut facts = Facts::new();
+        if let Some(quota) = self.state.tenants().get(&id).map(|row| row.quota) {
+            facts.extend([("machines", quota.vms.to_string()), ("networks", quota.networks.to_string())]);
+            facts.extend(of_size(quota.size).into_iter().chain([("images", size_text(quota.image_bytes))]));
+        }
+        facts.extend(self.state.invoices_of(id).map(|invoice| ("invoices", invoice.id.to_string())));
+        let credits = self.state.credits_of(id).fold(0_u64, |sum, credit| sum.saturating_add(credit.nano));
+        facts.extend((credits > 0).then(|| ("credit", nano_text(credits))));
+        let name = self.state.customer(id).map_or("", String::as_str);
+        Subject { tenant: Some(id), id: id.to_string(), ..named(name, Some(facts)) }
+    }
+
+    fn user(&self, name: &str) -> Subject {
+        let Some(user) = self.state.users().get(name) else { return named(name, None) };
+        let mut facts = vec![("role", user.role.to_string())];
+        facts.extend(user.expires_at.map(|end| ("expires", moment_text(end.0))));
+        facts.extend(user.tokens.iter().map(|token| ("tokens", format!("{} ({})", token.name, token.scope))));
+        Subject { tenant: user.role.tenant(), ..named(name, Some(facts)) }
+    }
+
+    fn flavor(&self, name: &str) -> Subject {
+        let flavor = self.state.flavors().get(name);
+        named(name, flavor.map(|row| [of_size(row.size), vec![("weight", milli_text(row.weight_milli))]].concat()))
+    }
+
+    fn node(&self, id: NodeId) -> Subject {
+        let Some(node) = self.state.nodes().get(&id) else { return Subject::default() };
+        let flags = [("cordoned", node.cordoned), ("draining", node.draining), ("maintenance", node.maintenance)];
+        let facts = flags.map(|(field, on)| (field, on.to_string())).into();
+        Subject { id: id.to_string(), ..named(&node.name, Some(facts)) }
+    }
+
+    fn cloud(&self) -> Subject {
+        let cluster = self.state.cluster();
+        let mut facts = vec![("level", self.state.quorum().level.to_string())];
+        facts.extend(cluster.floating_pool.iter().map(|(first, last)| ("pool", format!("{first}-{last}"))));
+        facts.extend(cluster.director_image.map(|image| ("image", image.to_string())));
+        facts.extend(cluster.seller.iter().map(|seller| ("seller", format!("{} ({})", seller.name, seller.currency))));
+        let prices = self.state.prices().iter();
+        facts.extend(
+            prices.map(|(from, nano)| ("prices", format!("{} from {}", nano_text(*nano), moment_text(from.0)))),
+        );
+        named("", Some(facts))
+    }
+}
+
+fn named(name: &str, facts: Option<Facts>) -> Subject {
+    Subject { name: name.into(), facts: facts.unwrap_or_default(), ..Subject::default() }
+}
+
+fn name_of<T: Owned>(state: &State, id: &T::Id) -> String {
+    T::table(state).get(id).map_or_else(|| id.to_string(), T::name)
+}
+
+fn of_size(size: Capacity) -> Facts {
+    vec![
+        ("vCPUs", size.vcpus.to_string()),
+        ("memory", size_text(size.memory_bytes)),
+        ("disk", size_text(size.disk_bytes)),
+    ]
+}
+
+fn of_vm(state: &State, vm: &Vm) -> Facts {
+    let desired = match vm.wanted {
+        Wanted::Running => "running",
+        Wanted::Suspended => "suspended",
+        Wanted::Stopped => "stopped",
+        Wanted::Deleted => return Facts::new(),
+    };
+    let mut facts = vec![
+        ("desired state", desired.into()),
+        ("flavor", vm.flavor.clone()),
+        ("image", name_of::<Image>(state, &vm.image)),
+        ("recovery", vm.recovery.to_string()),
+        ("name", vm.name.clone()),
+        ("disk", size_text(vm.size.disk_bytes)),
+    ];
+    facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
+    facts.extend(vm.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
+    facts.extend(vm.protected.then(|| ("protected", true.to_string())));
+    facts.extend(vm.disposable.then(|| ("disposable", true.to_string())));
+    facts.extend((vm.priority > 0).then(|| ("priority", vm.priority.to_string())));
+    facts.extend((vm.backups.every_millis > 0).then(|| ("backup every", duration_text(vm.backups.every_millis))));
+    facts.extend((vm.backups.keep > 0).then(|| ("backups kept", vm.backups.keep.to_string())));
+    facts
+}
+
+fn of_network(_: &State, network: &Network) -> Facts {
+    vec![("range", network.range.to_string())]
+}
+
+fn of_address(state: &State, row: &FloatingIp) -> Facts {
+    vec![("machine", row.vm.map(|id| name_of::<Vm>(state, &id)).unwrap_or_default())]
+}
+
+fn of_group(state: &State, group: &SecurityGroup) -> Facts {
+    let rules = group.rules.iter().map(|rule| ("rules", state.rule_text(rule)));
+    rules.chain([("name", group.name.clone())]).collect()
+}
+
+fn of_balancer(state: &State, row: &Balancer) -> Facts {
+    let mut facts = vec![("check", row.check.to_string()), ("drain", duration_text(row.drain_millis))];
+    facts.extend(row.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
+    let staying = row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
+    facts.extend(
+        staying.map(|(id, server)| ("servers", format!("{} (weight {})", name_of::<Vm>(state, id), server.weight))),
+    );
+    facts.extend(
+        row.scaling.iter().map(|by| ("scaling", format!("{} to {} at {} % CPU", by.min, by.max, by.cpu_percent))),
+    );
+    facts
+}
+
+fn of_image(_: &State, image: &Image) -> Facts {
+    vec![("size", size_text(image.size_bytes)), ("digest", image.digest.to_string())]
+}

@@ -1,0 +1,51 @@
+//! Invoices and credits. The lines of an invoice are in the archive (`crate::archive`).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Digest, InvoiceId, TenantId, Timestamp, bill::EXACT_PER_NANO};
+
+/// The issuer of invoices.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seller {
+    pub name: String,
+    /// Code of ISO 4217, such as `EUR`.
+    pub currency: String,
+    /// Decimals of an amount that is payable: 2 for cents.
+    pub decimals: u32,
+}
+
+/// An amount that is taken off a tenant's next invoice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credit {
+    pub at: Timestamp,
+    /// In 10^-9 units of the currency.
+    pub nano: u64,
+    pub reason: String,
+}
+
+/// A closed period `from..to` of one tenant. It never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invoice {
+    pub id: InvoiceId,
+    pub tenant: TenantId,
+    pub tenant_name: String,
+    pub seller: Seller,
+    pub from: Timestamp,
+    pub to: Timestamp,
+    pub closed_at: Timestamp,
+    /// Sum of the lines, in the unit of `BillLine::exact`.
+    pub exact: u128,
+    pub credits: Vec<Credit>,
+    /// Digest of the archived lines.
+    pub digest: Digest,
+}
+
+impl Invoice {
+    /// Returns use minus credits in 10^-9 units, rounded half up to the seller's decimals. Negative: the seller owes it.
+    pub fn payable_nano(&self) -> i128 {
+        let (unit, per_nano) = (10_i128.pow(9_u32.saturating_sub(self.seller.decimals)), EXACT_PER_NANO.cast_signed());
+        let credits: i128 = self.credits.iter().map(|credit| i128::from(credit.nano)).sum();
+        let exact = i128::try_from(self.exact).unwrap_or(i128::MAX) - credits * per_nano;
+        exact.saturating_add(unit * per_nano / 2).div_euclid(unit * per_nano) * unit
+    }
+}

@@ -1,0 +1,133 @@
+//! Users, their roles and their tokens. `crate::access` says what each role may ask for.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Digest, TenantId, Timestamp};
+
+/// The rights of a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// May do everything, in every tenant.
+    Operator,
+    /// Changes the resources of one tenant.
+    Member(TenantId),
+    /// A member who also manages the tenant's users.
+    Admin(TenantId),
+    /// Sees the resources of one tenant.
+    Reader(TenantId),
+    /// A reader who adds and removes servers of load balancers: for `trefoil lb autoscale`.
+    Scaler(TenantId),
+    /// Sees the whole cloud.
+    Auditor,
+}
+
+impl Role {
+    /// Returns the tenant that the role is confined to; `None` for a role that sees all tenants.
+    pub fn tenant(self) -> Option<TenantId> {
+        match self {
+            Self::Member(id) | Self::Admin(id) | Self::Reader(id) | Self::Scaler(id) => Some(id),
+            Self::Operator | Self::Auditor => None,
+        }
+    }
+
+    /// Returns whether rows of `tenant` exist for this role.
+    pub fn sees(self, tenant: TenantId) -> bool {
+        self.tenant().is_none_or(|own| own == tenant)
+    }
+
+    /// Returns whether this role may create and delete users of the `other` role, and delete their tokens.
+    pub fn manages(self, other: Self) -> bool {
+        self == Self::Operator || other.tenant().is_some_and(|tenant| self == Self::Admin(tenant))
+    }
+
+    /// Returns the role that a token of this scope acts in.
+    #[must_use]
+    pub fn within(self, scope: Scope) -> Self {
+        match scope {
+            Scope::All => self,
+            Scope::Read | Scope::Metrics | Scope::Link => self.tenant().map_or(Self::Auditor, Self::Reader),
+        }
+    }
+}
+
+/// Prints the word that people type.
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Operator => "operator",
+            Self::Member(_) => "member",
+            Self::Admin(_) => "admin",
+            Self::Reader(_) => "reader",
+            Self::Scaler(_) => "scaler",
+            Self::Auditor => "auditor",
+        })
+    }
+}
+
+/// A person or a program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    pub name: String,
+    pub role: Role,
+    /// Oldest first.
+    pub tokens: Vec<Token>,
+    pub created_at: Timestamp,
+    /// No token of the user lasts beyond this time.
+    pub expires_at: Option<Timestamp>,
+}
+
+impl User {
+    /// Makes a user with one token, named `first`, that lasts as long as the user.
+    pub(crate) fn new(name: &str, role: Role, digest: Digest, now: Timestamp, expires_at: Option<Timestamp>) -> Self {
+        let first =
+            Token { name: "first".into(), digest, scope: Scope::All, created_at: now, expires_at, session_of: None };
+        Self { name: name.into(), role, tokens: vec![first], created_at: now, expires_at }
+    }
+}
+
+/// A secret by which a user is known. The state keeps only its digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    pub name: String,
+    pub digest: Digest,
+    pub scope: Scope,
+    pub created_at: Timestamp,
+    pub expires_at: Option<Timestamp>,
+    /// For a session of the web console: the name of the token that signed in. Deleting that token ends the session.
+    pub session_of: Option<String>,
+}
+
+impl Token {
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.expires_at.is_some_and(|end| end <= now)
+    }
+}
+
+/// The part of its user's rights that a token has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scope {
+    All,
+    Read,
+    /// Reads `/metrics` and nothing else.
+    Metrics,
+    /// Signs in to the web console once, with all rights.
+    Link,
+}
+
+impl Scope {
+    pub const ALL: [Self; 4] = [Self::All, Self::Read, Self::Metrics, Self::Link];
+}
+
+/// Prints the word that people type.
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::All => "all",
+            Self::Read => "read",
+            Self::Metrics => "metrics",
+            Self::Link => "link",
+        })
+    }
+}

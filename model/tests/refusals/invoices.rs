@@ -1,0 +1,74 @@
+//! Invoices and the open bill together charge each moment once.
+
+use super::*;
+
+const ACME: TenantId = TenantId(1);
+
+fn seller(currency: &str) -> Command {
+    let seller = Seller { name: "Example".into(), currency: currency.into(), decimals: 2 };
+    Command::Invoice(InvoiceCommand::SetSeller { seller })
+}
+
+fn close(until: Option<u64>) -> Command {
+    Command::Invoice(InvoiceCommand::Close { tenant: ACME, until: until.map(Timestamp) })
+}
+
+fn charged(state: &State, now: Timestamp) -> u128 {
+    let open = bill::bill(state, ACME, Timestamp(0), now, now).lines;
+    open.iter().map(|line| line.exact).chain(state.invoices_of(ACME).map(|invoice| invoice.exact)).sum()
+}
+
+#[test]
+fn closing_periods_changes_no_sum_and_frees_the_memory() {
+    let (mut closing, mut open) = (Cloud::new(), Cloud::new());
+    for turn in 1..1200 {
+        for cloud in [&mut closing, &mut open] {
+            cloud.report(1, cloud.epoch(), [Phase::Running, Phase::Suspended][turn as usize % 2]).unwrap();
+            if turn % 70 == 0 {
+                cloud.done(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: turn * 7919, from: Timestamp(0) }));
+            }
+        }
+        // These cut through meters, single uses, and uses that share a line.
+        if [20, 150, 700, 900].contains(&turn) {
+            closing.done(seller("EUR"));
+            closing.done(close(Some(closing.index * 1000 - 7321)));
+            open.index = closing.index;
+            assert_eq!(invariant::check(&closing.state), Ok(()));
+        }
+    }
+    closing.done(close(None));
+    let later = closing.state.now().plus_millis(5000);
+    assert_eq!(charged(&closing.state, later), charged(&open.state, later));
+    assert_eq!((closing.state.lines().len(), closing.state.invoices_of(ACME).count()), (0, 5));
+}
+
+#[test]
+fn a_period_is_closed_once_and_a_credit_counts_once() {
+    let mut cloud = Cloud::new();
+    assert!(cloud.apply(close(None)).unwrap_err().to_string().contains("trefoil invoice seller"));
+    cloud.done(seller("EUR"));
+    cloud.done(Command::Invoice(InvoiceCommand::Credit { tenant: ACME, nano: 1_254_000_000, reason: "outage".into() }));
+    cloud.done(close(Some(12_000)));
+    for refused in [close(Some(12_000)), close(Some(u64::MAX)), seller("USD"), seller("euro")] {
+        assert_eq!(cloud.apply(refused).unwrap_err().code(), "invalid-argument");
+    }
+    cloud.done(close(None));
+    assert_eq!(cloud.state.invoices_of(ACME).map(Invoice::payable_nano).collect::<Vec<_>>(), [-1_250_000_000, 0]);
+}
+
+#[test]
+fn a_month_that_has_ended_is_closed_by_itself() {
+    let due = |cloud: &Cloud| {
+        plan::watch(&cloud.state, &Telemetry::default())
+            .into_iter()
+            .find(|command| matches!(command, Command::Invoice(_)))
+    };
+    let mut cloud = Cloud::new();
+    cloud.done(seller("EUR"));
+    assert_eq!(due(&cloud), None);
+    cloud.index = 31 * 86_400;
+    cloud.done(seller("EUR"));
+    assert_eq!(due(&cloud), Some(close(Some(31 * 86_400_000))));
+    cloud.done(due(&cloud).unwrap());
+    assert_eq!(due(&cloud), None);
+}
