@@ -7,10 +7,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use model::{
-    Capacity, Held, HypervisorKind, News, NodeId, NodeSummary, VmId,
-    command::{BackupReport, ImageReport, MoveReport, RehearsalReport, VmReport},
-};
+use model::{Capacity, Held, HypervisorKind, News, NodeId, NodeSummary, Report, VmId};
 use serde::{Deserialize, Serialize};
 
 /// Encoding that both sides use.
@@ -36,27 +33,12 @@ pub enum FromAgent {
         /// The highest feature level that this agent knows. It is sent no message and no field of a later one.
         level: u32,
     },
-    VmReports {
+    /// Answered by `Reported` with the same number.
+    Reports {
         number: u64,
-        reports: Vec<VmReport>,
-    },
-    ImageReports {
-        number: u64,
-        reports: Vec<ImageReport>,
-    },
-    BackupReports {
-        number: u64,
-        reports: Vec<BackupReport>,
-    },
-    MoveReports {
-        number: u64,
-        reports: Vec<MoveReport>,
+        reports: Vec<Report>,
     },
     Summary(NodeSummary),
-    RehearsalReports {
-        number: u64,
-        reports: Vec<RehearsalReport>,
-    },
     /// Every guest of the cloud that the host holds. Answers a welcome that asks for it.
     Stock(Vec<(VmId, Held)>),
     /// The guests of the host that its assignment does not name, each with the epoch of its placement. Sent whenever

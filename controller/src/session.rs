@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   agent ── Hello ──► leader: Attach enters the log ──► Welcome{incarnation}, Assignment
-//!         ── VmReports{n} ──► the log ──► Reported{n}
+//!         ── Reports{n} ────► the log ──► Reported{n}
 //!         ── Stock, when the welcome asks for it, and only then:
 //!         ── Strays: guests that the assignment does not speak of
 //!         ◄── Renew, when its key is old ── CertificateRequest ──► Certificate; the next session shows it
@@ -30,7 +30,7 @@ use api::{
 use model::{
     Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase,
     Rejection, Reply, State, VmId,
-    command::VmReport,
+    command::{Report, VmReport},
     format::{decode_known, encode},
     setting,
 };
@@ -171,26 +171,14 @@ impl Session {
         let (node, incarnation) = (self.node, self.incarnation);
         let (command, number) = match message {
             FromAgent::Hello { .. } => return Err(ApiError::invalid("a hello came twice")),
-            FromAgent::VmReports { number, reports } => {
+            FromAgent::Reports { number, reports } => {
                 self.alert_of(&reports);
-                (HostCommand::ReportVms { node, incarnation, reports }, Some(number))
-            }
-            FromAgent::ImageReports { number, reports } => {
-                (HostCommand::ReportImages { node, incarnation, reports }, Some(number))
-            }
-            FromAgent::BackupReports { number, reports } => {
-                (HostCommand::ReportBackups { node, incarnation, reports }, Some(number))
-            }
-            FromAgent::RehearsalReports { number, reports } => {
-                (HostCommand::ReportRehearsals { node, incarnation, reports }, Some(number))
+                (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
             FromAgent::Stock(guests) => {
                 tracing::info!(%node, guests = guests.len(), "a node said what it holds");
                 self.alert_of_claims(&guests);
                 (HostCommand::TakeStock { node, incarnation, guests }, None)
-            }
-            FromAgent::MoveReports { number, reports } => {
-                (HostCommand::ReportMoves { node, incarnation, reports }, Some(number))
             }
             FromAgent::ShutsDown { number } => {
                 tracing::warn!(%node, "a node is being shut down as planned; its machines wait for it");
@@ -248,8 +236,9 @@ impl Session {
     }
 
     /// Alerts about interrupted machines, unless their host goes down as planned.
-    fn alert_of(&self, reports: &[VmReport]) {
-        let mut interrupted = reports.iter().filter(|report| report.phase == Phase::Interrupted).peekable();
+    fn alert_of(&self, reports: &[Report]) {
+        let mut interrupted =
+            reports.iter().filter_map(Report::of_vm).filter(|report| report.phase == Phase::Interrupted).peekable();
         if interrupted.peek().is_none() || self.may_be_away() {
             return;
         }

@@ -154,12 +154,8 @@ impl Command {
             },
             Self::Host(command) => match command {
                 H::Attach { .. }
-                | H::ReportVms { .. }
-                | H::ReportImages { .. }
-                | H::ReportBackups { .. }
-                | H::ReportMoves { .. }
+                | H::Report { .. }
                 | H::Summarise { .. }
-                | H::ReportRehearsals { .. }
                 | H::TakeStock { .. }
                 | H::ShutDown { .. } => Right::Agent,
             },

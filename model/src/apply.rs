@@ -284,13 +284,7 @@ impl State {
                 let host = node::Host { address, underlay: *underlay, hypervisor: *hypervisor, capacity, bridges };
                 self.attach_node(m, *node, host)
             }
-            C::ReportVms { node, incarnation, reports } => self.report_vms(m, *node, *incarnation, reports),
-            C::ReportImages { node, incarnation, reports } => self.report_images(m, *node, *incarnation, reports),
-            C::ReportBackups { node, incarnation, reports } => self.report_backups(m, *node, *incarnation, reports),
-            C::ReportRehearsals { node, incarnation, reports } => {
-                self.report_rehearsals(m, *node, *incarnation, reports)
-            }
-            C::ReportMoves { node, incarnation, reports } => self.report_moves(m, *node, *incarnation, reports),
+            C::Report { node, incarnation, reports } => self.take_reports(m, *node, *incarnation, reports),
             C::Summarise { node, incarnation, summary } => self.summarise_node(m, *node, *incarnation, summary),
             C::ShutDown { node, incarnation } => self.shut_node_down(m, *node, *incarnation),
             C::TakeStock { node, incarnation, guests } => self.take_stock(m, *node, *incarnation, guests),

@@ -15,7 +15,9 @@ pub use image::ImageCommand;
 pub use network::{FloatingIpCommand, NetworkCommand, SecurityGroupCommand};
 pub use node::{HostCommand, NodeCommand};
 pub use noun::Noun;
-pub use report::{BackupMade, BackupReport, ImageReport, MoveOutcome, MoveReport, RehearsalReport, VmReport};
+pub use report::{
+    BackupMade, BackupReport, ImageReport, MoveOutcome, MoveReport, RehearsalReport, Report, Topic, VmReport,
+};
 pub use tenant::{FlavorCommand, InvoiceCommand, ParameterCommand, TenantCommand, UserCommand};
 pub use vm::VmCommand;
 

@@ -44,7 +44,7 @@ pub use apply::Applied;
 pub use assignment::{Assignment, BackupWish, ImageWish, Leaving, MoveEnd, NetworkWish, NicWish, Power, VmWish, Why};
 pub use command::{
     Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
-    InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Request,
+    InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Report, Request,
     SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
 };
 pub use id::{

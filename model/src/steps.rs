@@ -35,12 +35,14 @@ use crate::{
 
 pub use power::{is_going_down, last_words};
 pub use step::{Step, Subject};
+pub use unconfirmed::Unconfirmed;
 
 mod backup;
 mod moving;
 mod power;
 mod rehearsal;
 mod step;
+mod unconfirmed;
 
 /// Time for which an unwanted blob is kept. An upload is stored before the quorum knows the image, and a base that was just
 /// used is likely to be used again. Nobody pays for the blob meanwhile, so the time is not long. The agent drops a deleted

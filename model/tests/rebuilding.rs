@@ -74,7 +74,7 @@ impl Cloud {
         let (vm, epoch) = (VmId(1), self.placed(1).unwrap().1);
         let report =
             command::VmReport { vm, epoch, attempt: 0, phase: Phase::Running, rebooted: 0, reason, retry: false };
-        self.done(Command::Host(HostCommand::ReportVms { node: ALPHA, incarnation, reports: vec![report] }));
+        self.done(Command::Host(HostCommand::Report { node: ALPHA, incarnation, reports: vec![Report::Vm(report)] }));
     }
 
     fn rebuild(&mut self, epoch: u64) -> Applied {
@@ -88,7 +88,7 @@ impl Cloud {
         self.index += 1;
         let actor = match &command {
             Command::Host(HostCommand::Attach { node, .. } | HostCommand::TakeStock { node, .. })
-            | Command::Host(HostCommand::ReportVms { node, .. }) => Actor::Node(*node),
+            | Command::Host(HostCommand::Report { node, .. }) => Actor::Node(*node),
             _ if command.right() == Right::Controller => Actor::System,
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };

@@ -102,9 +102,7 @@ impl Cloud {
     fn apply(&mut self, command: Command) -> Applied {
         let actor = match &command {
             _ if command.right() == Right::Controller => Actor::System,
-            Command::Host(HostCommand::Attach { node, .. } | HostCommand::ReportVms { node, .. })
-            | Command::Host(HostCommand::ReportMoves { node, .. } | HostCommand::ReportBackups { node, .. })
-            | Command::Host(HostCommand::ReportImages { node, .. }) => Actor::Node(*node),
+            Command::Host(HostCommand::Attach { node, .. } | HostCommand::Report { node, .. }) => Actor::Node(*node),
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
         self.index += 1;
@@ -135,14 +133,14 @@ impl Cloud {
 
     fn report_move(&mut self, node: NodeId, epoch: u64, outcome: MoveOutcome) {
         let incarnation = self.state.nodes().get(&node).unwrap().incarnation;
-        let reports = vec![MoveReport { vm: VM, epoch, outcome }];
-        self.done(Command::Host(HostCommand::ReportMoves { node, incarnation, reports }));
+        let reports = vec![Report::Move(MoveReport { vm: VM, epoch, outcome })];
+        self.done(Command::Host(HostCommand::Report { node, incarnation, reports }));
     }
 
     fn report(&mut self, incarnation: u64, epoch: u64, phase: Phase) -> Applied {
         let reason = String::new();
         let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false };
-        self.apply(Command::Host(HostCommand::ReportVms { node: NODE, incarnation, reports: vec![report] }))
+        self.apply(Command::Host(HostCommand::Report { node: NODE, incarnation, reports: vec![Report::Vm(report)] }))
     }
 
     fn lose(&mut self, incarnation: u64) -> Applied {
@@ -287,7 +285,7 @@ fn an_owner_ends_one_move_off_a_host_that_is_emptied_and_not_the_next() {
     cloud.report_move(NodeId(2), 0, MoveOutcome::Nothing);
     while cloud.vm().migration.is_some() {
         let other = cloud.vm().migration.unwrap().other;
-        let reports = vec![VmReport {
+        let reports = vec![Report::Vm(VmReport {
             vm: VM,
             epoch: other.epoch,
             attempt: 0,
@@ -295,8 +293,8 @@ fn an_owner_ends_one_move_off_a_host_that_is_emptied_and_not_the_next() {
             rebooted: 0,
             reason: String::new(),
             retry: false,
-        }];
-        cloud.done(Command::Host(HostCommand::ReportVms { node: other.node, incarnation: 1, reports }));
+        })];
+        cloud.done(Command::Host(HostCommand::Report { node: other.node, incarnation: 1, reports }));
     }
     cloud.done(go);
     assert!(is_stale(&cloud.apply(wish(Wanted::Running))), "the next move is finished first");
@@ -382,7 +380,11 @@ fn a_guest_that_was_told_to_stop_is_started_again_when_its_owner_changed_their_m
     let mut told = |retry| {
         let (epoch, phase, reason) = (cloud.epoch(), Phase::Stopped, String::new());
         let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry };
-        cloud.done(Command::Host(HostCommand::ReportVms { node: NODE, incarnation: 1, reports: vec![report] }));
+        cloud.done(Command::Host(HostCommand::Report {
+            node: NODE,
+            incarnation: 1,
+            reports: vec![Report::Vm(report)],
+        }));
         (cloud.vm().wanted, cloud.vm().phase)
     };
     assert_eq!(told(true), (Wanted::Running, Some(Phase::Stopped)), "it is off as was wished before");

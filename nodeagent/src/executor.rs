@@ -374,11 +374,11 @@ impl Executor {
             let request = vm.map(|wish| tracing::field::display(wish.request));
             tracing::info!(request, %step, generation = assignment.generation, "step");
             match step {
-                Step::Report(report) => self.outbox.vm(report),
-                Step::ReportImage(report) => self.outbox.image(report),
-                Step::ReportBackup(report) => self.outbox.backup(report),
-                Step::ReportRehearsal(report) => self.outbox.rehearsal(report),
-                Step::ReportMove(report) => self.outbox.a_move(report),
+                Step::Report(report) => self.outbox.report(model::Report::Vm(report)),
+                Step::ReportImage(report) => self.outbox.report(model::Report::Image(report)),
+                Step::ReportBackup(report) => self.outbox.report(model::Report::Backup(report)),
+                Step::ReportRehearsal(report) => self.outbox.report(model::Report::Rehearsal(report)),
+                Step::ReportMove(report) => self.outbox.report(model::Report::Move(report)),
                 step => {
                     let job = match step {
                         Step::Rehearse { image, epoch } => self.rehearsals.begin(assignment, image, epoch),

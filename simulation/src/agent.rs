@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{
     Assignment, Digest, NodeId, VmId,
-    command::{ImageReport, MoveReport, VmReport},
+    command::MoveReport,
     lease::{BEAT_NANOS, Pulse, Sent},
     permit::{Keeper, Permit},
-    steps::{Failure, Memory, Seen, Step, Subject, Told},
+    steps::{Failure, Memory, Seen, Step, Subject, Told, Unconfirmed},
     telemetry::NodeStatus,
 };
 
@@ -44,10 +44,7 @@ pub struct Agent {
     dialled_at: u64,
     next_dial: u64,
     next_controller: usize,
-    vms: BTreeMap<VmId, (VmReport, Option<u64>)>,
-    images: BTreeMap<Digest, (ImageReport, Option<u64>)>,
-    moves: BTreeMap<VmId, (MoveReport, Option<u64>)>,
-    number: u64,
+    pub(crate) reports: Unconfirmed,
     pub(crate) assignment: Option<Assignment>,
     pub(crate) seen: Seen,
     pub(crate) memories: BTreeMap<VmId, Memory>,
@@ -93,10 +90,7 @@ impl Agent {
             dialled_at: 0,
             next_dial: 0,
             next_controller: 0,
-            vms: BTreeMap::new(),
-            images: BTreeMap::new(),
-            moves: BTreeMap::new(),
-            number: 0,
+            reports: Unconfirmed::default(),
             assignment: None,
             seen: journal.seen,
             memories: journal.memories.iter().map(|(vm, memory)| (*vm, kept(memory))).collect(),
@@ -206,9 +200,7 @@ impl Agent {
                     self.welcomed = true;
                     self.incarnation = incarnation;
                     self.next_beat = 0;
-                    self.vms.values_mut().for_each(|letter| letter.1 = None);
-                    self.images.values_mut().for_each(|letter| letter.1 = None);
-                    self.moves.values_mut().for_each(|letter| letter.1 = None);
+                    self.reports.reopen();
                     self.strays.1 = !self.strays.0.is_empty();
                     self.forget_told();
                 }
@@ -217,11 +209,7 @@ impl Agent {
                     self.assigned = Some(whole.clone());
                     self.obey(around, host, whole);
                 }
-                Down::Reported(number) => {
-                    self.vms.retain(|_, letter| letter.1.is_none_or(|sent| sent > number));
-                    self.images.retain(|_, letter| letter.1.is_none_or(|sent| sent > number));
-                    self.moves.retain(|_, letter| letter.1.is_none_or(|sent| sent > number));
-                }
+                Down::Reported(number) => self.reports.confirm(number),
             }
         }
         let unanswered = !self.welcomed && now >= self.dialled_at + ATTACH_TIMEOUT;
@@ -236,47 +224,14 @@ impl Agent {
         self.next_dial = around.now + around.dice.between(50, 1500) * MILLI;
     }
 
-    pub(crate) fn post(&mut self, report: VmReport) {
-        self.vms.insert(report.vm, (report, None));
-    }
-
-    pub(crate) fn post_move(&mut self, report: MoveReport) {
-        self.moves.insert(report.vm, (report, None));
-    }
-
-    pub(crate) fn post_image(&mut self, report: ImageReport) {
-        self.images.insert(report.digest, (report, None));
-    }
-
     fn deliver(&mut self, around: &mut Surroundings) {
         let Some(stream) = self.stream.filter(|_| self.welcomed) else { return };
         if std::mem::take(&mut self.strays.1) {
             let strays = self.strays.0.clone();
             around.wires.say_up(around.now, &mut around.dice, stream, Up::Strays(strays));
         }
-        let number = self.number + 1;
-        let reports: Vec<VmReport> = unsent(self.vms.values_mut(), number);
-        if !reports.is_empty() {
-            self.number = number;
-            return around.wires.say_up(around.now, &mut around.dice, stream, Up::Vms(number, reports));
-        }
-        let reports: Vec<ImageReport> = unsent(self.images.values_mut(), number);
-        if !reports.is_empty() {
-            self.number = number;
-            return around.wires.say_up(around.now, &mut around.dice, stream, Up::Images(number, reports));
-        }
-        let reports: Vec<MoveReport> = unsent(self.moves.values_mut(), number);
-        if !reports.is_empty() {
-            self.number = number;
-            around.wires.say_up(around.now, &mut around.dice, stream, Up::Moves(number, reports));
+        if let Some((number, reports)) = self.reports.frame() {
+            around.wires.say_up(around.now, &mut around.dice, stream, Up::Reports(number, reports));
         }
     }
-}
-
-fn unsent<'a, T: Clone + 'a>(letters: impl Iterator<Item = &'a mut (T, Option<u64>)>, number: u64) -> Vec<T> {
-    let take = |letter: &mut (T, Option<u64>)| {
-        letter.1 = Some(number);
-        letter.0.clone()
-    };
-    letters.filter(|letter| letter.1.is_none()).map(take).collect()
 }

@@ -135,15 +135,15 @@ impl Agent {
                 }
                 let told = Told { attempt: wish.attempt, power: wish.power, report: report.clone() };
                 self.told.insert(report.vm, told);
-                return self.post(report.clone());
+                return self.reports.add(model::Report::Vm(report.clone()));
             }
             Step::ReportImage(report) => {
                 self.told_images.insert(report.digest, report.good);
-                return self.post_image(report.clone());
+                return self.reports.add(model::Report::Image(report.clone()));
             }
             Step::ReportMove(report) => {
                 self.told_moves.insert(report.vm, report.clone());
-                return self.post_move(report.clone());
+                return self.reports.add(model::Report::Move(report.clone()));
             }
             _ => {}
         }

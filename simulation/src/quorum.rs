@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use model::{
     Actor, Applied, Assignment, AutoRecovery, Capacity, Command, Entry, HostCommand, NetworkCommand, Node, NodeCommand,
-    NodeState, Phase, Placement, Power, Rejection, Reply, RequestId, State, VmCommand, VmId, command::MoveOutcome,
-    invariant,
+    NodeState, Phase, Placement, Power, Rejection, Reply, Report, RequestId, State, VmCommand, VmId,
+    command::MoveOutcome, invariant,
 };
 
 use crate::{
@@ -186,9 +186,9 @@ fn destination(vm: &model::Vm) -> Option<(VmId, Placement)> {
 
 fn count_moves(state: &State, before: &Before, entry: &Entry, coverage: &mut Coverage) {
     let unmade = |vm: VmId| match &entry.command {
-        Command::Host(HostCommand::ReportMoves { reports, .. }) => {
-            reports.iter().any(|report| report.vm == vm && report.outcome == MoveOutcome::Nothing)
-        }
+        Command::Host(HostCommand::Report { reports, .. }) => reports
+            .iter()
+            .any(|report| matches!(report, Report::Move(it) if it.vm == vm && it.outcome == MoveOutcome::Nothing)),
         _ => false,
     };
     for (id, to) in &before.moving {

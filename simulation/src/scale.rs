@@ -243,9 +243,9 @@ impl Cloud {
                 reason: String::new(),
                 retry: false,
             };
-            let reports: Vec<VmReport> = self.state.vms_on_node(node).map(report).collect();
+            let reports = self.state.vms_on_node(node).map(report).map(model::Report::Vm).collect();
             let incarnation = self.state.nodes().get(&node).expect("it was just listed").incarnation;
-            let command = HostCommand::ReportVms { node, incarnation, reports };
+            let command = HostCommand::Report { node, incarnation, reports };
             self.entry(Actor::Node(node), Command::Host(command));
         }
     }

@@ -97,21 +97,15 @@ impl Controller {
                 self.hear(around.now, |ears| ears.greet(node));
                 (attach(node, capacity), None)
             }
-            (Up::Vms(number, reports), Some(incarnation)) => {
-                (HostCommand::ReportVms { node, incarnation, reports }, Some(number))
-            }
-            (Up::Images(number, reports), Some(incarnation)) => {
-                (HostCommand::ReportImages { node, incarnation, reports }, Some(number))
-            }
-            (Up::Moves(number, reports), Some(incarnation)) => {
-                (HostCommand::ReportMoves { node, incarnation, reports }, Some(number))
+            (Up::Reports(number, reports), Some(incarnation)) => {
+                (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
             (Up::Strays(strays), Some(_)) => {
                 session.known.found(strays);
                 session.asked = true;
                 return true;
             }
-            (Up::Vms(..) | Up::Images(..) | Up::Moves(..) | Up::Strays(_), None) => return false,
+            (Up::Reports(..) | Up::Strays(_), None) => return false,
         };
         let at = self.wall(around.now);
         let entry = Entry { at, request: None, actor: Actor::Node(node), command: Command::Host(command) };

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{
-    Assignment, Capacity, News, NodeId, VmId,
-    command::{ImageReport, MoveReport, VmReport},
+    Assignment, Capacity, News, NodeId, Report, VmId,
     lease::{Answer, Grant},
     telemetry::NodeStatus,
 };
@@ -60,9 +59,7 @@ pub enum Packet {
 
 pub enum Up {
     Hello(Capacity),
-    Vms(u64, Vec<VmReport>),
-    Images(u64, Vec<ImageReport>),
-    Moves(u64, Vec<MoveReport>),
+    Reports(u64, Vec<Report>),
     Strays(BTreeMap<VmId, u64>),
 }
 

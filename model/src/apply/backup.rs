@@ -74,38 +74,27 @@ impl State {
         vm.backups.current && newest.and_then(|image| image.backup).is_some_and(|of| of.consistency == Consistency::Off)
     }
 
-    pub(super) fn report_backups(
-        &mut self,
-        m: Moment,
-        node: NodeId,
-        incarnation: u64,
-        reports: &[BackupReport],
-    ) -> Applied {
-        self.heard_from(m, node, incarnation)?;
-        for report in reports {
-            let vm = self.vms.get(&report.vm);
-            let vm = vm.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
-            let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { continue };
-            let room = vm.backups.room();
-            vm.backups.answered = report.number;
-            if let Ok(made) = &report.outcome {
-                let last =
-                    if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
-                *last = made.size_bytes;
-            }
-            vm.backups.reason = match &report.outcome {
-                Ok(made) => match self.keep_backup(m, &vm, node, made, room) {
-                    Ok(()) => {
-                        vm.backups.current = vm.backups.off_since && made.consistency == Consistency::Off;
-                        String::new()
-                    }
-                    Err(refusal) => refusal.to_string(),
-                },
-                Err(reason) => reason.clone(),
-            };
-            self.put_vm(vm);
+    pub(super) fn report_backup(&mut self, m: Moment, node: NodeId, report: &BackupReport) {
+        let vm = self.vms.get(&report.vm);
+        let vm = vm.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
+        let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { return };
+        let room = vm.backups.room();
+        vm.backups.answered = report.number;
+        if let Ok(made) = &report.outcome {
+            let last = if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
+            *last = made.size_bytes;
         }
-        Ok(Reply::Done)
+        vm.backups.reason = match &report.outcome {
+            Ok(made) => match self.keep_backup(m, &vm, node, made, room) {
+                Ok(()) => {
+                    vm.backups.current = vm.backups.off_since && made.consistency == Consistency::Off;
+                    String::new()
+                }
+                Err(refusal) => refusal.to_string(),
+            },
+            Err(reason) => reason.clone(),
+        };
+        self.put_vm(vm);
     }
 
     /// Asks for one more backup unless one is under way. A full one replaces a pending one that may be an increment. The

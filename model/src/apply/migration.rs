@@ -87,46 +87,36 @@ impl State {
         self.may_hold(host, vm, vm.size.plus(extra))
     }
 
-    pub(super) fn report_moves(
-        &mut self,
-        m: Moment,
-        node: NodeId,
-        incarnation: u64,
-        reports: &[MoveReport],
-    ) -> Applied {
-        self.heard_from(m, node, incarnation)?;
-        for report in reports {
-            let Some(mut vm) = self.vms.get(&report.vm).filter(|vm| vm.is_moving()).cloned() else { continue };
-            let (Some(source), Some(migration)) = (vm.placement, vm.migration.as_mut()) else { continue };
-            let to = migration.other;
-            if to.epoch != report.epoch {
-                continue;
-            }
-            match &report.outcome {
-                MoveOutcome::Left if node == source.node => migration.left = true,
-                MoveOutcome::Arrived if node == to.node => migration.arrived = true,
-                // Nothing was ever made on the source, so there is nothing to copy.
-                MoveOutcome::Nothing if node == source.node => (migration.left, migration.arrived) = (true, true),
-                // The source may just not have reached the destination, which may hold the VM by now.
-                MoveOutcome::Failed(_) if node == source.node && self.hand_over_may_be_unknown(&vm) => continue,
-                MoveOutcome::Failed(reason) if node == source.node || node == to.node => {
-                    let why = format!("{}: {reason}", self.node_name(node));
-                    self.give_up_move(m.now, &mut vm, &why);
-                    self.put_vm(vm);
-                    continue;
-                }
-                _ => continue,
-            }
-            if migration.left && migration.arrived {
-                self.hand_over(m.now, &mut vm, source, to);
-            } else {
-                // The other host's report is due within seconds, or something is wrong.
-                let soon = m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE));
-                vm.deadline = vm.deadline.map(|deadline| deadline.min(soon));
-            }
-            self.put_vm(vm);
+    pub(super) fn report_move(&mut self, m: Moment, node: NodeId, report: &MoveReport) {
+        let Some(mut vm) = self.vms.get(&report.vm).filter(|vm| vm.is_moving()).cloned() else { return };
+        let (Some(source), Some(migration)) = (vm.placement, vm.migration.as_mut()) else { return };
+        let to = migration.other;
+        if to.epoch != report.epoch {
+            return;
         }
-        Ok(Reply::Done)
+        match &report.outcome {
+            MoveOutcome::Left if node == source.node => migration.left = true,
+            MoveOutcome::Arrived if node == to.node => migration.arrived = true,
+            // Nothing was ever made on the source, so there is nothing to copy.
+            MoveOutcome::Nothing if node == source.node => (migration.left, migration.arrived) = (true, true),
+            // The source may just not have reached the destination, which may hold the VM by now.
+            MoveOutcome::Failed(_) if node == source.node && self.hand_over_may_be_unknown(&vm) => return,
+            MoveOutcome::Failed(reason) if node == source.node || node == to.node => {
+                let why = format!("{}: {reason}", self.node_name(node));
+                self.give_up_move(m.now, &mut vm, &why);
+                self.put_vm(vm);
+                return;
+            }
+            _ => return,
+        }
+        if migration.left && migration.arrived {
+            self.hand_over(m.now, &mut vm, source, to);
+        } else {
+            // The other host's report is due within seconds, or something is wrong.
+            let soon = m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE));
+            vm.deadline = vm.deadline.map(|deadline| deadline.min(soon));
+        }
+        self.put_vm(vm);
     }
 
     /// Makes the destination the VM's host: the source has stopped the VM, and the destination holds all of it. The VM

@@ -89,23 +89,13 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn report_rehearsals(
-        &mut self,
-        m: Moment,
-        node: NodeId,
-        incarnation: u64,
-        reports: &[RehearsalReport],
-    ) -> Applied {
-        self.heard_from(m, node, incarnation)?;
-        for report in reports {
-            let rehearsal = self.images.get(&report.image).and_then(|image| image.rehearsal.as_ref());
-            let current = Some(Placement { node, epoch: report.epoch });
-            if rehearsal.is_some_and(|rehearsal| rehearsal.placement == current) {
-                let (verdict, took_millis, reason) = (report.verdict, report.took_millis, report.reason.clone());
-                self.finish_rehearsal(m, report.image, Some(Rehearsed { at: m.now, verdict, took_millis, reason }));
-            }
+    pub(super) fn report_rehearsal(&mut self, m: Moment, node: NodeId, report: &RehearsalReport) {
+        let rehearsal = self.images.get(&report.image).and_then(|image| image.rehearsal.as_ref());
+        let current = Some(Placement { node, epoch: report.epoch });
+        if rehearsal.is_some_and(|rehearsal| rehearsal.placement == current) {
+            let (verdict, took_millis, reason) = (report.verdict, report.took_millis, report.reason.clone());
+            self.finish_rehearsal(m, report.image, Some(Rehearsed { at: m.now, verdict, took_millis, reason }));
         }
-        Ok(Reply::Done)
     }
 
     fn finish_rehearsal(&mut self, m: Moment, id: ImageId, rehearsed: Option<Rehearsed>) {

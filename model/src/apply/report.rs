@@ -3,7 +3,7 @@
 use super::{Applied, Moment};
 use crate::{
     NodeId, NodeState, Noun, Phase, Rejection, ReplicaState, Reply, State, Vm, Wanted,
-    command::{ImageReport, VmReport},
+    command::{ImageReport, Report, VmReport},
     setting,
 };
 
@@ -12,22 +12,27 @@ const FIRST_PAUSE_MILLIS: u64 = 5_000;
 const LONGEST_PAUSE_MILLIS: u64 = 10 * 60_000;
 
 impl State {
-    pub(super) fn report_vms(&mut self, m: Moment, node: NodeId, incarnation: u64, reports: &[VmReport]) -> Applied {
+    pub(super) fn take_reports(&mut self, m: Moment, node: NodeId, incarnation: u64, reports: &[Report]) -> Applied {
         self.heard_from(m, node, incarnation)?;
         for report in reports {
-            if report.phase == Phase::Absent {
-                self.report_cleared(report.vm, node, report.epoch);
-            }
-            let current = self.vms.get(&report.vm);
-            let current = current.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
-            if let Some(vm) = current.cloned() {
-                self.report_vm(m, vm, report);
+            match report {
+                Report::Vm(report) => self.report_vm(m, node, report),
+                Report::Image(report) => self.report_image(m, node, report),
+                Report::Backup(report) => self.report_backup(m, node, report),
+                Report::Rehearsal(report) => self.report_rehearsal(m, node, report),
+                Report::Move(report) => self.report_move(m, node, report),
             }
         }
         Ok(Reply::Done)
     }
 
-    fn report_vm(&mut self, m: Moment, mut vm: Vm, report: &VmReport) {
+    fn report_vm(&mut self, m: Moment, node: NodeId, report: &VmReport) {
+        if report.phase == Phase::Absent {
+            self.report_cleared(report.vm, node, report.epoch);
+        }
+        let current = self.vms.get(&report.vm);
+        let current = current.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
+        let Some(mut vm) = current.cloned() else { return };
         let now = m.now;
         if vm.wanted == Wanted::Deleted {
             match report.phase {
@@ -109,38 +114,28 @@ impl State {
         self.put_vm(vm);
     }
 
-    pub(super) fn report_images(
-        &mut self,
-        m: Moment,
-        node: NodeId,
-        incarnation: u64,
-        reports: &[ImageReport],
-    ) -> Applied {
-        self.heard_from(m, node, incarnation)?;
-        for report in reports {
-            let ids: Vec<_> = self.index.images_by_digest.get(&report.digest).into_iter().flatten().copied().collect();
-            for id in ids {
-                let Some(image) = self.images.get(&id) else { continue };
-                let state = image.replicas.get(&node).copied();
-                let mut image = image.clone();
-                match (state, report.good) {
-                    (Some(ReplicaState::Wanted), true) => image.replicas.insert(node, ReplicaState::Good),
-                    (Some(ReplicaState::Wanted | ReplicaState::Good), false) => {
-                        image.replicas.insert(node, ReplicaState::Lost(m.now))
-                    }
-                    (Some(ReplicaState::Good), true) | (Some(ReplicaState::Lost(_)) | None, _) => continue,
-                };
-                let backup = image.backup;
-                self.put_image(image);
-                self.renumber_node(node);
-                self.renumber_fetchers(id);
-                if let Some(of) = backup {
-                    // An older backup may go when a newer one is safe.
-                    self.drop_superfluous_backups(m, of.vm);
+    fn report_image(&mut self, m: Moment, node: NodeId, report: &ImageReport) {
+        let ids: Vec<_> = self.index.images_by_digest.get(&report.digest).into_iter().flatten().copied().collect();
+        for id in ids {
+            let Some(image) = self.images.get(&id) else { continue };
+            let state = image.replicas.get(&node).copied();
+            let mut image = image.clone();
+            match (state, report.good) {
+                (Some(ReplicaState::Wanted), true) => image.replicas.insert(node, ReplicaState::Good),
+                (Some(ReplicaState::Wanted | ReplicaState::Good), false) => {
+                    image.replicas.insert(node, ReplicaState::Lost(m.now))
                 }
+                (Some(ReplicaState::Good), true) | (Some(ReplicaState::Lost(_)) | None, _) => continue,
+            };
+            let backup = image.backup;
+            self.put_image(image);
+            self.renumber_node(node);
+            self.renumber_fetchers(id);
+            if let Some(of) = backup {
+                // An older backup may go when a newer one is safe.
+                self.drop_superfluous_backups(m, of.vm);
             }
         }
-        Ok(Reply::Done)
     }
 
     /// Changes a VM without a new time of change, for a field that no host has to know.

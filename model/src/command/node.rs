@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BackupReport, ImageReport, MoveReport, RehearsalReport, VmReport};
+use super::Report;
 use crate::{Capacity, Digest, Held, HypervisorKind, NodeId, NodeState, NodeSummary, VmId};
 
 /// Hosts, as operators and planners change them.
@@ -68,18 +68,10 @@ pub enum HostCommand {
         capacity: Capacity,
         bridges: Vec<String>,
     },
-    /// Report the states of VMs. An old incarnation is refused as stale; a VM at an old epoch is ignored.
-    ReportVms { node: NodeId, incarnation: u64, reports: Vec<VmReport> },
-    /// Report whether the host holds the images that it was asked to keep.
-    ReportImages { node: NodeId, incarnation: u64, reports: Vec<ImageReport> },
-    /// Report the results of requested backups.
-    ReportBackups { node: NodeId, incarnation: u64, reports: Vec<BackupReport> },
-    /// Report the results of requested moves.
-    ReportMoves { node: NodeId, incarnation: u64, reports: Vec<MoveReport> },
+    /// Report what became of the assignment. An old incarnation is refused as stale; a report at an old epoch is ignored.
+    Report { node: NodeId, incarnation: u64, reports: Vec<Report> },
     /// Record the summary of a period.
     Summarise { node: NodeId, incarnation: u64, summary: NodeSummary },
-    /// Report the results of rehearsals.
-    ReportRehearsals { node: NodeId, incarnation: u64, reports: Vec<RehearsalReport> },
     /// Report every guest that the host holds, once after a rebuilding.
     TakeStock { node: NodeId, incarnation: u64, guests: Vec<(VmId, Held)> },
     /// Announce a planned shutdown or reboot, after which the host comes back.

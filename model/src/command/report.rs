@@ -4,6 +4,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Consistency, Digest, ImageId, Phase, Verdict, VmId};
 
+/// A report of any kind. All kinds take one way: step, outbox, frame, log entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Report {
+    Vm(VmReport),
+    Image(ImageReport),
+    Backup(BackupReport),
+    Rehearsal(RehearsalReport),
+    Move(MoveReport),
+}
+
+/// The topic of a report. A newer report replaces an older one of the same topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    Vm(VmId),
+    Image(Digest),
+    Backup(VmId),
+    Rehearsal(ImageId),
+    Move(VmId),
+}
+
+impl Report {
+    /// Returns what the report is about.
+    pub fn topic(&self) -> Topic {
+        match self {
+            Self::Vm(report) => Topic::Vm(report.vm),
+            Self::Image(report) => Topic::Image(report.digest),
+            Self::Backup(report) => Topic::Backup(report.vm),
+            Self::Rehearsal(report) => Topic::Rehearsal(report.image),
+            Self::Move(report) => Topic::Move(report.vm),
+        }
+    }
+
+    /// Returns the state of a VM; `None` for a report of another kind.
+    pub fn of_vm(&self) -> Option<&VmReport> {
+        if let Self::Vm(report) = self { Some(report) } else { None }
+    }
+}
+
 /// The state of a VM, as its host found it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmReport {
@@ -77,6 +115,7 @@ pub enum MoveOutcome {
     Nothing,
 }
 
+/// The state of an image that the host was asked to keep.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageReport {
     pub digest: Digest,

@@ -99,12 +99,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::Cloud(C::NoteAuthority { .. }) => "cloud.note-authority",
         Command::Cloud(C::Rebuild { .. }) => "cloud.rebuild",
         Command::Host(H::Attach { .. }) => "host.attach",
-        Command::Host(H::ReportVms { .. }) => "host.report-vms",
-        Command::Host(H::ReportImages { .. }) => "host.report-images",
-        Command::Host(H::ReportBackups { .. }) => "host.report-backups",
-        Command::Host(H::ReportMoves { .. }) => "host.report-moves",
+        Command::Host(H::Report { .. }) => "host.report",
         Command::Host(H::Summarise { .. }) => "host.summarise",
-        Command::Host(H::ReportRehearsals { .. }) => "host.report-rehearsals",
         Command::Host(H::TakeStock { .. }) => "host.take-stock",
         Command::Host(H::ShutDown { .. }) => "host.shut-down",
     }
@@ -201,11 +197,15 @@ fn start() -> Vec<Command> {
     ]
 }
 
+fn reported<T>(kind: fn(T) -> Report, reports: Vec<T>) -> Command {
+    node(HostCommand::Report { node: NodeId(1), incarnation: 1, reports: reports.into_iter().map(kind).collect() })
+}
+
 fn life() -> Vec<Command> {
     let (vm, node_id, tenant, digest) = (VmId(1), NodeId(1), TenantId(1), Digest([5; 32]));
     let report =
         |epoch, phase| VmReport { vm, epoch, attempt: 2, phase, rebooted: 1, reason: "as asked".into(), retry: true };
-    let reports = |reports| node(HostCommand::ReportVms { node: node_id, incarnation: 1, reports });
+    let reports = |reports| reported(Report::Vm, reports);
     let summary = NodeSummary {
         from: Timestamp(1),
         to: Timestamp(2),
@@ -279,7 +279,7 @@ fn end() -> Vec<Command> {
     let (image, verdict, reason) = (ImageId(2), Verdict::Booted, "its guest agent answered".into());
     let rehearsed = RehearsalReport { image, epoch: 40, verdict, took_millis: 12_000, reason };
     vec![
-        node(HostCommand::ReportImages { node: node_id, incarnation: 1, reports }),
+        reported(Report::Image, reports),
         Command::Image(ImageCommand::AddReplica { image: ImageId(1), node: NodeId(2) }),
         Command::Vm(VmCommand::Retry { vm }),
         Command::Vm(VmCommand::Expire { vm }),
@@ -289,31 +289,26 @@ fn end() -> Vec<Command> {
         Command::Vm(VmCommand::SetBackup { vm, every_millis: 86_400_000, keep: 7, full_every: 3 }),
         Command::Vm(VmCommand::BackUpDue { vm }),
         Command::Vm(VmCommand::BackUp { vm, full: true }),
-        node(HostCommand::ReportBackups {
-            node: node_id,
-            incarnation: 1,
-            reports: vec![made.clone(), BackupReport { outcome: Err("no room".into()), ..made }],
-        }),
+        reported(Report::Backup, vec![made.clone(), BackupReport { outcome: Err("no room".into()), ..made }]),
         Command::Vm(VmCommand::BackUp { vm, full: false }),
-        node(HostCommand::ReportBackups { node: node_id, incarnation: 1, reports: vec![increment] }),
+        reported(Report::Backup, vec![increment]),
         Command::Image(ImageCommand::Rehearse { image: ImageId(2), limit_millis: 60_000, expect: "up".into() }),
         Command::Image(ImageCommand::PlaceRehearsal { image: ImageId(2), node: node_id }),
         Command::Image(ImageCommand::ExpireRehearsal { image: ImageId(2) }),
-        node(HostCommand::ReportRehearsals { node: node_id, incarnation: 1, reports: vec![rehearsed] }),
+        reported(Report::Rehearsal, vec![rehearsed]),
         Command::Image(ImageCommand::EndRehearsal { image: ImageId(2) }),
         Command::Vm(VmCommand::SetRecovery { vm, recovery: Recovery::Available, disposable: true, priority: 1 }),
         Command::Vm(VmCommand::ReplaceDisk { vm, from: DiskSource::Image(ImageId(2)) }),
         Command::Vm(VmCommand::Migrate { vm, to: NodeId(2) }),
-        node(HostCommand::ReportMoves {
-            node: node_id,
-            incarnation: 1,
-            reports: vec![
+        reported(
+            Report::Move,
+            vec![
                 MoveReport { vm, epoch: 40, outcome: MoveOutcome::Left },
                 MoveReport { vm, epoch: 40, outcome: MoveOutcome::Arrived },
                 MoveReport { vm, epoch: 40, outcome: MoveOutcome::Failed("no room".into()) },
                 MoveReport { vm, epoch: 40, outcome: MoveOutcome::Nothing },
             ],
-        }),
+        ),
         Command::Vm(VmCommand::CancelMigration { vm }),
         Command::Cloud(CloudCommand::PauseRecovery { paused: true }),
         Command::Node(NodeCommand::Drain { node: node_id }),

@@ -269,16 +269,16 @@ impl Source {
         let held: Vec<&Vm> = state.vms_on_node(node.id).collect();
         let asked: Vec<&&Vm> = held.iter().filter(|vm| vm.backups.pending().is_some()).collect();
         if let (Some(vm), true) = (r.pick(&asked), r.one_in(2)) {
-            let reports = vec![backup_report(state, vm, r)];
-            return self.node(node.id, HostCommand::ReportBackups { node: node.id, incarnation, reports });
+            let reports = vec![Report::Backup(backup_report(state, vm, r))];
+            return self.node(node.id, HostCommand::Report { node: node.id, incarnation, reports });
         }
         let rehearsals = state.assignment(node.id).map_or_else(Vec::new, |assignment| assignment.rehearsals);
         if let (Some(wish), true) = (r.pick(&rehearsals), r.one_in(2)) {
             let verdict = [Verdict::Booted, Verdict::Failed, Verdict::Unknown][r.below(3)];
             let report =
                 RehearsalReport { epoch: wish.epoch - u64::from(r.one_in(9)), ..rehearsal_report(&wish, verdict) };
-            let reports = vec![report];
-            return self.node(node.id, HostCommand::ReportRehearsals { node: node.id, incarnation, reports });
+            let reports = vec![Report::Rehearsal(report)];
+            return self.node(node.id, HostCommand::Report { node: node.id, incarnation, reports });
         }
         let moving: Vec<&Vm> =
             held.iter().copied().chain(state.others_on_node(node.id)).filter(|vm| vm.migration.is_some()).collect();
@@ -286,8 +286,8 @@ impl Source {
             return self.report_of_a_move(node.id, incarnation, vm, r);
         }
         let many = 1 + r.below(2);
-        let reports = (0..many).filter_map(|_| r.pick(&held).map(|vm| vm_report(vm, r))).collect();
-        self.node(node.id, HostCommand::ReportVms { node: node.id, incarnation, reports })
+        let reports = (0..many).filter_map(|_| r.pick(&held).map(|vm| vm_report(vm, r))).map(Report::Vm).collect();
+        self.node(node.id, HostCommand::Report { node: node.id, incarnation, reports })
     }
 
     fn report_of_a_move(&mut self, node: NodeId, incarnation: u64, vm: &Vm, r: &mut Reader) -> Entry {
@@ -295,7 +295,7 @@ impl Source {
         if !vm.is_moving() && other.node == node {
             let (phase, reason, retry) = (Phase::Absent, String::new(), false);
             let report = VmReport { vm: vm.id, epoch: other.epoch, attempt: 0, phase, rebooted: 0, reason, retry };
-            return self.node(node, HostCommand::ReportVms { node, incarnation, reports: vec![report] });
+            return self.node(node, HostCommand::Report { node, incarnation, reports: vec![Report::Vm(report)] });
         }
         let outcome = match r.below(12) {
             0 => MoveOutcome::Failed("no luck".into()),
@@ -307,7 +307,7 @@ impl Source {
         };
         let late = u64::from(r.one_in(15));
         let report = MoveReport { vm: vm.id, epoch: other.epoch - late.min(other.epoch), outcome };
-        self.node(node, HostCommand::ReportMoves { node, incarnation, reports: vec![report] })
+        self.node(node, HostCommand::Report { node, incarnation, reports: vec![Report::Move(report)] })
     }
 
     fn planned(&mut self, state: &State, r: &mut Reader) -> Entry {
@@ -402,7 +402,7 @@ impl Source {
                 let node = NodeId(1 + r.below(3) as u64);
                 let incarnation = state.nodes().get(&node).map_or(0, |node| node.incarnation);
                 let report = ImageReport { digest: Digest([r.below(3) as u8; 32]), good: !r.one_in(3) };
-                self.node(node, HostCommand::ReportImages { node, incarnation, reports: vec![report] })
+                self.node(node, HostCommand::Report { node, incarnation, reports: vec![Report::Image(report)] })
             }
         }
     }

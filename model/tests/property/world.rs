@@ -137,28 +137,16 @@ fn reports(state: &State) -> Vec<(Actor, Command)> {
     for id in state.nodes().values().map(|node| node.id) {
         let Some(assignment) = state.assignment(id) else { continue };
         let incarnation = assignment.incarnation;
-        let vms = assignment.vms.iter().filter_map(done).collect();
-        let moves = assignment.vms.iter().filter_map(moved).collect();
-        out.push(HostCommand::ReportMoves { node: id, incarnation, reports: moves });
-        let images = assignment.images.iter().map(|wish| ImageReport { digest: wish.digest, good: true }).collect();
-        let booted = |wish: &RehearsalWish| rehearsal_report(wish, Verdict::Booted);
-        let reports = assignment.rehearsals.iter().map(booted).collect();
-        out.push(HostCommand::ReportRehearsals { node: id, incarnation, reports });
-        out.push(HostCommand::ReportVms { node: id, incarnation, reports: vms });
-        out.push(HostCommand::ReportImages { node: id, incarnation, reports: images });
+        let moves = assignment.vms.iter().filter_map(moved).map(Report::Move);
+        let booted =
+            assignment.rehearsals.iter().map(|wish| Report::Rehearsal(rehearsal_report(wish, Verdict::Booted)));
+        let vms = assignment.vms.iter().filter_map(done).map(Report::Vm);
+        let images =
+            assignment.images.iter().map(|wish| Report::Image(ImageReport { digest: wish.digest, good: true }));
+        let reports = moves.chain(booted).chain(vms).chain(images).collect();
+        out.push((Actor::Node(id), Command::Host(HostCommand::Report { node: id, incarnation, reports })));
     }
-    let node = |command: &HostCommand| match command {
-        HostCommand::Attach { node, .. }
-        | HostCommand::ReportVms { node, .. }
-        | HostCommand::ReportImages { node, .. }
-        | HostCommand::ReportBackups { node, .. }
-        | HostCommand::ReportRehearsals { node, .. }
-        | HostCommand::ReportMoves { node, .. }
-        | HostCommand::Summarise { node, .. }
-        | HostCommand::TakeStock { node, .. }
-        | HostCommand::ShutDown { node, .. } => *node,
-    };
-    out.into_iter().map(|command| (Actor::Node(node(&command)), Command::Host(command))).collect()
+    out
 }
 
 pub fn rehearsal_report(wish: &RehearsalWish, verdict: Verdict) -> RehearsalReport {

@@ -63,7 +63,11 @@ fn a_director_is_told_its_servers_and_a_server_that_leaves_keeps_its_connections
         reason: String::new(),
         retry: false,
     };
-    cloud.done(Command::Host(HostCommand::ReportVms { node: NodeId(2), incarnation: 1, reports: vec![report] }));
+    cloud.done(Command::Host(HostCommand::Report {
+        node: NodeId(2),
+        incarnation: 1,
+        reports: vec![Report::Vm(report)],
+    }));
     let alone = weight(&cloud).unwrap();
     assert_eq!(cloud.lets_in(NODE), [""; 0]);
     cloud.done(join(VM));

@@ -31,16 +31,16 @@ impl Cloud {
             consistency: Consistency::Frozen,
             parent,
         };
-        let reports = vec![BackupReport { vm: VM, epoch: self.epoch(), number, outcome: Ok(made) }];
-        self.done(Command::Host(HostCommand::ReportBackups { node: NODE, incarnation: 1, reports }));
+        let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: self.epoch(), number, outcome: Ok(made) })];
+        self.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));
         let newest = self.state.backups_of(VM).next_back().map(|image| image.id);
         newest.filter(|_| self.state.images().len() > before)
     }
 
     pub fn says(&mut self, node: NodeId, image: ImageId, good: bool) {
         let digest = self.state.images().get(&image).unwrap().digest;
-        let reports = vec![ImageReport { digest, good }];
-        self.done(Command::Host(HostCommand::ReportImages { node, incarnation: 1, reports }));
+        let reports = vec![Report::Image(ImageReport { digest, good })];
+        self.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports }));
     }
 
     fn pick(&self, dice: u8) -> Option<ImageId> {

@@ -182,7 +182,7 @@ fn what_was_given_up_is_never_handed_over() {
         assert!(is_stale(&cloud.apply(migrate(TO))), "nor is there another before it has");
         let (reason, retry) = (String::new(), false);
         let absent = VmReport { vm: VM, epoch, attempt: 0, phase: Phase::Absent, rebooted: 0, reason, retry };
-        cloud.done(Command::Host(HostCommand::ReportVms { node: TO, incarnation: 1, reports: vec![absent] }));
+        cloud.done(Command::Host(HostCommand::Report { node: TO, incarnation: 1, reports: vec![Report::Vm(absent)] }));
         assert_eq!((cloud.state.reserved(TO), cloud.vm().migration), (Capacity::default(), None));
         assert!(cloud.vm().move_failure.is_some());
     }
@@ -250,7 +250,11 @@ fn what_is_uneven_is_evened_out_once_and_then_left_alone() {
         cloud.done(Command::Vm(VmCommand::Place { vm, node: NODE }));
         let (epoch, phase, reason) = (cloud.index, Phase::Running, String::new());
         let report = VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false };
-        cloud.done(Command::Host(HostCommand::ReportVms { node: NODE, incarnation: 1, reports: vec![report] }));
+        cloud.done(Command::Host(HostCommand::Report {
+            node: NODE,
+            incarnation: 1,
+            reports: vec![Report::Vm(report)],
+        }));
     }
     let moves = plan::moves::rebalance(&cloud.state);
     let [next] = moves[..] else { panic!("{moves:?}") };

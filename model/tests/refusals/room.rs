@@ -98,8 +98,8 @@ fn a_backup_without_room_is_not_even_made() {
             consistency: Consistency::Frozen,
             parent: None,
         };
-        let reports = vec![BackupReport { vm: VM, epoch: cloud.epoch(), number, outcome: Ok(made) }];
-        cloud.done(Command::Host(HostCommand::ReportBackups { node: NODE, incarnation: 1, reports }));
+        let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: cloud.epoch(), number, outcome: Ok(made) })];
+        cloud.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));
     };
     let due = |cloud: &mut Cloud| {
         cloud.index += 60;

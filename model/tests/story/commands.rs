@@ -283,12 +283,9 @@ impl Story {
         if line.word(2)? == "image" {
             let (tenant, image) = self.owned(line.word(3)?)?;
             let digest = self.state.named::<Image>(tenant, image).ok_or("no such image")?.digest;
-            let reports = vec![ImageReport { digest, good: line.word(4)? == "good" }];
-            return Ok(self.said(
-                Actor::Node(node),
-                None,
-                Command::Host(HostCommand::ReportImages { node, incarnation, reports }),
-            ));
+            let reports = vec![Report::Image(ImageReport { digest, good: line.word(4)? == "good" })];
+            let command = Command::Host(HostCommand::Report { node, incarnation, reports });
+            return Ok(self.said(Actor::Node(node), None, command));
         }
         match line.word(2)? {
             "backup" => return self.report_backup(node, incarnation, line),
@@ -312,7 +309,7 @@ impl Story {
             "failed" => Phase::Failed,
             other => return Err(format!("'{other}' is no phase")),
         };
-        let reports = vec![VmReport {
+        let reports = vec![Report::Vm(VmReport {
             vm,
             epoch,
             attempt: row.tries,
@@ -320,8 +317,8 @@ impl Story {
             rebooted,
             reason: line.reason.clone(),
             retry: line.has("retry"),
-        }];
-        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::ReportVms { node, incarnation, reports })))
+        })];
+        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }
 
     /// `alpha reports backup acme/web 1 GiB`, `alpha reports backup acme/web failed: no space`.
@@ -343,8 +340,8 @@ impl Story {
             Err(_) => Err(line.reason.clone()),
         };
         let epoch = row.placement.map_or(0, |placement| placement.epoch);
-        let reports = vec![BackupReport { vm, epoch, number, outcome }];
-        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::ReportBackups { node, incarnation, reports })))
+        let reports = vec![Report::Backup(BackupReport { vm, epoch, number, outcome })];
+        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }
 
     /// `alpha reports rehearsal acme/backup-vm-1-2 ok: its guest agent answered`.
@@ -357,9 +354,9 @@ impl Story {
         };
         let placement = self.state.images().get(&image).and_then(|image| image.rehearsal.as_ref()?.placement);
         let epoch = line.number("epoch", placement.map_or(0, |placement| placement.epoch))?;
-        let reports = vec![RehearsalReport { image, epoch, verdict, took_millis: 12_000, reason: line.reason.clone() }];
-        let command = HostCommand::ReportRehearsals { node, incarnation, reports };
-        Ok(self.said(Actor::Node(node), None, Command::Host(command)))
+        let report = RehearsalReport { image, epoch, verdict, took_millis: 12_000, reason: line.reason.clone() };
+        let reports = vec![Report::Rehearsal(report)];
+        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }
 
     fn image(&self, noun: &str) -> Result<ImageId, String> {
@@ -378,8 +375,8 @@ impl Story {
             "nothing" => MoveOutcome::Nothing,
             _ => MoveOutcome::Failed(line.reason.clone()),
         };
-        let reports = vec![MoveReport { vm, epoch, outcome }];
-        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::ReportMoves { node, incarnation, reports })))
+        let reports = vec![Report::Move(MoveReport { vm, epoch, outcome })];
+        Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }
 
     fn owner(&mut self, actor: Actor, text: &str, line: &Line) -> Told {

@@ -131,7 +131,7 @@ impl Controller {
         heard
             .iter()
             .flat_map(|heard| match heard {
-                FromAgent::VmReports { reports, .. } => reports.iter().map(|report| report.phase).collect(),
+                FromAgent::Reports { reports, .. } => reports.iter().filter_map(|it| Some(it.of_vm()?.phase)).collect(),
                 _ => vec![],
             })
             .collect()
@@ -198,7 +198,7 @@ impl NodeSession for Controller {
                 let Ok(Some(frame)) = frame else { return };
                 let message: FromAgent = decode_known(&frame.body).unwrap();
                 let number = match &message {
-                    FromAgent::VmReports { number, .. } | FromAgent::ImageReports { number, .. } => Some(*number),
+                    FromAgent::Reports { number, .. } => Some(*number),
                     _ => None,
                 };
                 played.heard.lock().unwrap().push(message);

@@ -13,7 +13,7 @@ use api::{
 };
 use model::{
     Capacity, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicWish, NodeId, Outside, Why,
-    command::{RehearsalReport, VmReport},
+    command::{RehearsalReport, Report, VmReport},
     telemetry::NodeStatus,
 };
 use storage::images::{Begun, ImageStore};
@@ -134,17 +134,14 @@ impl World {
         self.tasks.push(tokio::spawn(async move { executor.run(assignments, incarnation).await.unwrap() }));
         self.tasks.push(tokio::spawn(async move {
             loop {
-                let number = match outbox.next().await {
-                    FromAgent::VmReports { number, reports: new } => {
-                        reports.lock().unwrap().extend(new);
-                        number
+                let FromAgent::Reports { number, reports: new } = outbox.next().await else { continue };
+                for report in new {
+                    match report {
+                        Report::Vm(report) => reports.lock().unwrap().push(report),
+                        Report::Rehearsal(report) => rehearsals.lock().unwrap().push(report),
+                        _ => {}
                     }
-                    FromAgent::RehearsalReports { number, reports: new } => {
-                        rehearsals.lock().unwrap().extend(new);
-                        number
-                    }
-                    _ => continue,
-                };
+                }
                 outbox.reported(number);
             }
         }));

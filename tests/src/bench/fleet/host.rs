@@ -223,7 +223,7 @@ impl Machines {
         let reports: Vec<VmReport> = std::mem::take(&mut self.waiting).into_values().collect();
         self.number += 1;
         self.under_way.insert(self.number, reports.iter().map(|report| report.vm).collect());
-        FromAgent::VmReports { number: self.number, reports }
+        FromAgent::Reports { number: self.number, reports: reports.into_iter().map(model::Report::Vm).collect() }
     }
 }
 
