@@ -21,7 +21,7 @@
 //! - Apart from that, disks are only deleted for a machine that is wished absent. What the assignment says has left is
 //!   switched off and kept aside. What it does not speak of is left as it is, and the quorum is asked about it (`strays`).
 //!
-//! Deliberately not here: what an assignment may say, and carrying anything out.
+//! An executor calls all this through its [`Ledger`]. Deliberately not here: what an assignment may say, and carrying anything out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,14 +30,16 @@ use std::{
 
 use crate::{
     Assignment, Digest, ImageId, ImageWish, Phase, Power, VmId, VmWish,
-    command::{BackupReport, ImageReport, MoveReport, RehearsalReport, VmReport},
+    command::{BackupReport, ImageReport, RehearsalReport, Report, Topic, VmReport},
 };
 
-pub use power::{is_going_down, last_words};
+pub use ledger::{Done, Fault, FaultKind, Ledger, Look, Turn};
 pub use step::{Step, Subject};
 pub use unconfirmed::Unconfirmed;
 
 mod backup;
+mod caps;
+mod ledger;
 mod moving;
 mod power;
 mod rehearsal;
@@ -70,22 +72,20 @@ pub struct Observed {
     pub set_going: BTreeSet<VmId>,
     pub memories: BTreeMap<VmId, Memory>,
     pub failures: BTreeMap<Subject, Failure>,
-    /// The last report about each VM to the quorum.
-    pub told: BTreeMap<VmId, Told>,
-    pub told_images: BTreeMap<Digest, bool>,
+    /// The last report to the quorum on each topic.
+    pub told: BTreeMap<Topic, Report>,
+    /// The power that was wished of each VM at its last report.
+    pub answered: BTreeMap<VmId, Power>,
     /// The result of each VM's last backup, as long as this process remembers it.
     pub backups: BTreeMap<VmId, BackupReport>,
-    pub told_backups: BTreeMap<VmId, u32>,
-    /// Results of rehearsals, and the epochs of those that the quorum was told of.
+    /// The results of rehearsals.
     pub rehearsals: BTreeMap<ImageId, RehearsalReport>,
-    pub told_rehearsals: BTreeMap<ImageId, u64>,
     /// Guests that may come, each with the epoch that it will have here: their hosts are let in.
     pub expected: BTreeMap<VmId, u64>,
     /// Guests that are being sent away now.
     pub leaving: BTreeSet<VmId>,
     /// Moves that failed, with their epoch and the reason, as long as this process remembers them.
     pub moves_failed: BTreeMap<VmId, (u64, String)>,
-    pub told_moves: BTreeMap<VmId, MoveReport>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,14 +141,6 @@ pub struct Memory {
     pub pressed_last_millis: Option<u64>,
 }
 
-/// A report, and the attempt that it was about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
-    pub attempt: u32,
-    pub power: Power,
-    pub report: VmReport,
-}
-
 /// Failures in a row of one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
@@ -183,7 +175,7 @@ pub enum Stale {
 ///
 /// # Errors
 /// When it, or one placement in it, is older than one that this host has obeyed.
-pub fn accept(seen: &Seen, new: &Assignment) -> Result<(), Stale> {
+fn accept(seen: &Seen, new: &Assignment) -> Result<(), Stale> {
     if new.generation < seen.generation {
         return Err(Stale::Generation { seen: seen.generation, new: new.generation });
     }
@@ -246,15 +238,31 @@ impl Observed {
         self.failures.get(&subject).is_none_or(|failure| self.now_millis >= failure.not_before_millis)
     }
 
+    /// Returns the last report about the state of a VM.
+    pub fn told_of(&self, vm: VmId) -> Option<&VmReport> {
+        self.told.get(&Topic::Vm(vm))?.of_vm()
+    }
+
+    /// Returns the last report about a VM, if it answers this very wish.
+    fn answer(&self, wish: &VmWish) -> Option<&VmReport> {
+        let told = self.told_of(wish.vm).filter(|told| (told.epoch, told.attempt) == (wish.epoch, wish.attempt));
+        told.filter(|_| self.answered.get(&wish.vm) == Some(&wish.power))
+    }
+
+    /// Returns the step that reports this; `None` when it was the last report on its topic.
+    fn news(&self, report: Report) -> Option<Step> {
+        (self.told.get(&report.topic()) != Some(&report)).then_some(Step::Report(report))
+    }
+
     /// Returns whether the quorum was told that this attempt failed.
     fn given_up(&self, wish: &VmWish) -> bool {
-        self.told.get(&wish.vm).is_some_and(|told| told.report.phase == Phase::Failed && told.is_about(wish))
+        self.answer(wish).is_some_and(|told| told.phase == Phase::Failed)
     }
 
     /// Returns whether the owner asked for the VM again after the quorum was told that it is off, or asleep (`known`).
     fn asked_again(&self, wish: &VmWish, known: Phase) -> bool {
-        let told = self.told.get(&wish.vm).filter(|told| told.report.epoch == wish.epoch);
-        told.is_some_and(|told| told.report.phase == known && told.attempt < wish.attempt)
+        let told = self.told_of(wish.vm).filter(|told| told.epoch == wish.epoch);
+        told.is_some_and(|told| told.phase == known && told.attempt < wish.attempt)
     }
 
     /// Returns whether nothing of this placement has to be cleared away: nothing was made, or the VM came to be and is kept.
@@ -362,25 +370,14 @@ fn machine(generation: u64, wish: &VmWish, found: &Observed, out: &mut Vec<Step>
     out.extend(report(wish, found, phase, reason, retry).map(Step::Report));
 }
 
-/// Makes a report; `None` when the quorum was told the same already.
-fn report(wish: &VmWish, found: &Observed, phase: Phase, reason: String, retry: bool) -> Option<VmReport> {
+/// Makes a report; `None` when the quorum was told the same already. Reasons may carry numbers that change with each try;
+/// that alone is not worth a log entry. A new request for the VM is: the quorum waits for an answer, even when there was
+/// nothing to do.
+fn report(wish: &VmWish, found: &Observed, phase: Phase, reason: String, retry: bool) -> Option<Report> {
     let rebooted = found.memory(wish).rebooted;
     let report = VmReport { vm: wish.vm, epoch: wish.epoch, attempt: wish.attempt, phase, rebooted, reason, retry };
-    found.told.get(&wish.vm).is_none_or(|told| !told.says(wish, &report)).then_some(report)
-}
-
-impl Told {
-    /// Returns whether the quorum was told the same already. Reasons may carry numbers that change with each try; that alone
-    /// is not worth a log entry. A new request for the VM is: the quorum waits for an answer, even when there was nothing to
-    /// do.
-    fn says(&self, wish: &VmWish, report: &VmReport) -> bool {
-        let key = |r: &VmReport| (r.epoch, r.phase, r.rebooted, r.retry);
-        self.is_about(wish) && key(&self.report) == key(report)
-    }
-
-    fn is_about(&self, wish: &VmWish) -> bool {
-        (self.report.epoch, self.attempt, self.power) == (wish.epoch, wish.attempt, wish.power)
-    }
+    let same = |told: &VmReport| (told.phase, told.rebooted, told.retry) == (phase, rebooted, retry);
+    (!found.answer(wish).is_some_and(same)).then_some(Report::Vm(report))
 }
 
 fn next(wish: &VmWish, found: &Observed) -> Next {
@@ -475,7 +472,7 @@ fn leftovers(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
 
 fn image_reports(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     for image in &wish.images {
-        let told = found.told_images.get(&image.digest).copied();
+        let told = found.told.get(&Topic::Image(image.digest)).map(|told| matches!(told, Report::Image(it) if it.good));
         let given_up = |digest| found.failures.get(&Subject::Image(digest)).is_some_and(Failure::is_news);
         let news = match found.images.contains_key(&image.digest) {
             // An image is of use once everything that it stands on is here as well. A lost parent is reported for itself.
@@ -484,7 +481,7 @@ fn image_reports(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
             false => (told == Some(true) || (told.is_none() && image.digests().any(given_up))).then_some(false),
         };
         if let Some(good) = news {
-            out.push(Step::ReportImage(ImageReport { digest: image.digest, good }));
+            out.push(Step::Report(Report::Image(ImageReport { digest: image.digest, good })));
         }
     }
 }

@@ -1,14 +1,13 @@
-//! The agent of a host, as in `nodeagent/`: beats, its end of the session, the outbox. Its memory, and the way from wishes
-//! to steps, are in `executor.rs`. Every decision is left to `model`.
+//! The agent of a host, as in `nodeagent/`: beats, its end of the session, the outbox. The way from wishes
+//! to steps is in `executor.rs`. Every decision is left to `model`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use model::{
-    Assignment, Digest, NodeId, VmId,
-    command::MoveReport,
+    Assignment, NodeId, VmId,
     lease::{BEAT_NANOS, Pulse, Sent},
     permit::{Keeper, Permit},
-    steps::{Failure, Memory, Seen, Step, Subject, Told, Unconfirmed},
+    steps::{Ledger, Memory, Seen, Step, Unconfirmed},
     telemetry::NodeStatus,
 };
 
@@ -45,18 +44,9 @@ pub struct Agent {
     next_dial: u64,
     next_controller: usize,
     pub(crate) reports: Unconfirmed,
-    pub(crate) assignment: Option<Assignment>,
-    pub(crate) seen: Seen,
-    pub(crate) memories: BTreeMap<VmId, Memory>,
-    pub(crate) failures: BTreeMap<Subject, Failure>,
-    pub(crate) told: BTreeMap<VmId, Told>,
-    pub(crate) told_images: BTreeMap<Digest, bool>,
-    pub(crate) told_moves: BTreeMap<VmId, MoveReport>,
-    pub(crate) moves_failed: BTreeMap<VmId, (u64, String)>,
-    pub(crate) going: BTreeMap<VmId, u64>,
+    pub(crate) ledger: Ledger,
     /// Guests in no wish, and whether the quorum is still to be asked about them.
     pub(crate) strays: (BTreeMap<VmId, u64>, bool),
-    pub(crate) busy: BTreeSet<Subject>,
     pub done: VecDeque<(Step, Result<(), ()>)>,
     pub(crate) next_look: u64,
     /// Generation of the newest assignment under which no unwished network was left.
@@ -65,17 +55,6 @@ pub struct Agent {
 
 impl Agent {
     pub fn start(id: NodeId, process: u64, journal: Journal, page: Permit) -> Self {
-        // Only this part of a memory outlives the process.
-        let kept = |memory: &Memory| Memory {
-            epoch: memory.epoch,
-            rebooted: memory.rebooted,
-            wished_off: memory.wished_off,
-            begun: memory.begun,
-            existed: memory.existed,
-            ran: memory.ran,
-            leaving: memory.leaving,
-            ..Memory::default()
-        };
         Self {
             id,
             process,
@@ -91,17 +70,8 @@ impl Agent {
             next_dial: 0,
             next_controller: 0,
             reports: Unconfirmed::default(),
-            assignment: None,
-            seen: journal.seen,
-            memories: journal.memories.iter().map(|(vm, memory)| (*vm, kept(memory))).collect(),
-            failures: BTreeMap::new(),
-            told: BTreeMap::new(),
-            told_images: BTreeMap::new(),
-            told_moves: BTreeMap::new(),
-            moves_failed: BTreeMap::new(),
-            going: BTreeMap::new(),
+            ledger: Ledger::resume(journal.seen, journal.memories),
             strays: Default::default(),
-            busy: BTreeSet::new(),
             done: VecDeque::new(),
             next_look: 0,
             swept: 0,
@@ -110,7 +80,7 @@ impl Agent {
 
     /// Returns what is on the disk at this moment: each effect is written down before it happens.
     pub fn journal(&self) -> Journal {
-        Journal { seen: self.seen.clone(), memories: self.memories.clone() }
+        Journal { seen: self.ledger.seen().clone(), memories: self.ledger.found().memories.clone() }
     }
 
     /// Closes the stream, as the kernel does when the process dies.
@@ -202,7 +172,8 @@ impl Agent {
                     self.next_beat = 0;
                     self.reports.reopen();
                     self.strays.1 = !self.strays.0.is_empty();
-                    self.forget_told();
+                    self.ledger.begin_session();
+                    self.next_look = 0;
                 }
                 Down::News(news) => {
                     let whole = news.onto(self.assigned.as_ref());

@@ -196,9 +196,7 @@ impl Host {
             Step::RemoveNetwork(vni) => drop(self.networks.remove(vni)),
             Step::MakeDisk(_) | Step::CheckDisk(_) => {}
             // Nobody asks for backups or rehearsals here, and reports never come this far.
-            Step::BackUp { .. } | Step::Report(_) => {}
-            Step::ReportImage(_) | Step::ReportBackup(_) | Step::ReportMove(_) => {}
-            Step::Rehearse { .. } | Step::ReportRehearsal(_) => {}
+            Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
             Step::PrepareMigration(vm) => {
                 let wish = operation.assignment.vms.iter().find(|wish| wish.vm == *vm).ok_or(())?;
                 around.doors.insert((self.id, *vm), wish.epoch);

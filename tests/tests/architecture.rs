@@ -157,6 +157,9 @@ fn every_break_finds_its_place_and_its_test() {
     let sources = all_sources();
     for sabotage in tables(&list("sabotages.toml"), "sabotage") {
         wrong.extend(broken(&sabotage, false));
+        if word(&sabotage, "file").starts_with("simulation/") {
+            wrong.push(format!("'{}' breaks the simulation, not the product", word(&sabotage, "name")));
+        }
         let test = word(&sabotage, "caught_by");
         let name = test.split_whitespace().last().expect("a test").rsplit("::").next().expect("a name").to_owned();
         let is_there = |(_, text): &(PathBuf, String)| text.contains(&format!("fn {name}("));

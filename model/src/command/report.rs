@@ -1,5 +1,7 @@
 //! Reports of a host about what it was asked for.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Consistency, Digest, ImageId, Phase, Verdict, VmId};
@@ -39,6 +41,36 @@ impl Report {
     /// Returns the state of a VM; `None` for a report of another kind.
     pub fn of_vm(&self) -> Option<&VmReport> {
         if let Self::Vm(report) = self { Some(report) } else { None }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Move(report) => match &report.outcome {
+                MoveOutcome::Left => write!(f, "{} has left for epoch {}", report.vm, report.epoch),
+                MoveOutcome::Arrived => write!(f, "{} has arrived for epoch {}", report.vm, report.epoch),
+                MoveOutcome::Failed(reason) => {
+                    write!(f, "{} has not moved for epoch {}: {reason}", report.vm, report.epoch)
+                }
+                MoveOutcome::Nothing => {
+                    write!(f, "nothing is here of {} that could leave for epoch {}", report.vm, report.epoch)
+                }
+            },
+            Self::Backup(report) => match &report.outcome {
+                Ok(made) => write!(f, "backup {} of {}: {}", report.number, report.vm, made.digest),
+                Err(reason) => write!(f, "backup {} of {} failed: {reason}", report.number, report.vm),
+            },
+            Self::Rehearsal(report) => {
+                write!(f, "rehearsal of {}: {}: {}", report.image, report.verdict, report.reason)
+            }
+            Self::Vm(report) => {
+                write!(f, "{} epoch {} {:?} rebooted {}", report.vm, report.epoch, report.phase, report.rebooted)?;
+                if report.reason.is_empty() { Ok(()) } else { write!(f, ": {}", report.reason) }
+            }
+            Self::Image(report) if report.good => write!(f, "image {} good", report.digest),
+            Self::Image(report) => write!(f, "image {} lost", report.digest),
+        }
     }
 }
 

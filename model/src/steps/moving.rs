@@ -12,7 +12,7 @@
 use super::{FoundPower, Memory, Next, Observed, Step, Subject, next};
 use crate::{
     MoveEnd, Phase, Power, VmWish,
-    command::{MoveOutcome, MoveReport},
+    command::{MoveOutcome, MoveReport, Report},
 };
 
 /// Returns whether a move must be brought to its end before anything else that the owner wants of the guest.
@@ -123,8 +123,5 @@ pub(super) fn arrival(generation: u64, wish: &VmWish, found: &Observed, out: &mu
 }
 
 fn tell(wish: &VmWish, end: &MoveEnd, found: &Observed, outcome: MoveOutcome, out: &mut Vec<Step>) {
-    let report = MoveReport { vm: wish.vm, epoch: end.epoch, outcome };
-    if found.told_moves.get(&wish.vm) != Some(&report) {
-        out.push(Step::ReportMove(report));
-    }
+    out.extend(found.news(Report::Move(MoveReport { vm: wish.vm, epoch: end.epoch, outcome })));
 }

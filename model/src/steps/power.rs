@@ -14,7 +14,7 @@ const SUSPENDED_AS_WISHED: Next = Next::Rest { phase: Phase::Suspended, reason: 
 
 /// Returns whether the guest is to go down, to stay off or to boot again. Until it has, the presses of its power button are
 /// remembered.
-pub fn is_going_down(wish: &VmWish, memory: &Memory) -> bool {
+pub(super) fn is_going_down(wish: &VmWish, memory: &Memory) -> bool {
     wish.power == Power::Stopped || wish.reboots > memory.rebooted
 }
 
@@ -81,7 +81,7 @@ pub(super) fn keep_on(wish: &VmWish, power: FoundPower, found: &Observed, memory
 }
 
 /// Returns the only steps while the host is shut down: reports that VMs are off and wait for it.
-pub fn last_words(wish: &Assignment, found: &Observed) -> Vec<Step> {
+pub(super) fn last_words(wish: &Assignment, found: &Observed) -> Vec<Step> {
     let off = |vm: &&VmWish| {
         let guest = found.guest(vm).filter(|guest| guest.epoch == vm.epoch).map(|guest| guest.power);
         matches!(vm.power, Power::Running | Power::Suspended)

@@ -2,16 +2,13 @@
 //! that is in no wish any more.
 
 use super::{Observed, Step, Subject};
-use crate::Assignment;
+use crate::{Assignment, Report};
 
 pub(super) fn rehearsals(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     for rehearsal in &wish.rehearsals {
         let (image, epoch) = (rehearsal.image, rehearsal.epoch);
         match found.rehearsals.get(&image).filter(|report| report.epoch == epoch) {
-            Some(report) if found.told_rehearsals.get(&image) != Some(&epoch) => {
-                out.push(Step::ReportRehearsal(report.clone()));
-            }
-            Some(_) => {}
+            Some(report) => out.extend(found.news(Report::Rehearsal(report.clone()))),
             None => {
                 let here = found.holds(&rehearsal.base);
                 if here && found.may_try(Subject::Rehearsal(image), wish.generation) {
@@ -74,8 +71,9 @@ mod tests {
         found.rehearsals.insert(image, old);
         assert_eq!(steps(&wish, &found), [Step::Rehearse { image, epoch }], "that was an earlier one");
         found.rehearsals.insert(image, report.clone());
-        assert_eq!(steps(&wish, &found), [Step::ReportRehearsal(report)]);
-        found.told_rehearsals.insert(image, epoch);
+        let report = Report::Rehearsal(report);
+        assert_eq!(steps(&wish, &found), [Step::Report(report.clone())]);
+        found.told.insert(report.topic(), report);
         assert_eq!(steps(&wish, &found), []);
     }
 }

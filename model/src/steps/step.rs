@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use crate::{
-    Digest, ImageId, ImageWish, NetworkWish, VmId,
-    command::{BackupReport, ImageReport, MoveOutcome, MoveReport, RehearsalReport, VmReport},
-};
+use crate::{Digest, ImageId, ImageWish, NetworkWish, Report, VmId};
 
 /// A step. Each prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,21 +63,13 @@ pub enum Step {
         number: u32,
         parent: Option<Digest>,
     },
-    /// Tell the quorum what became of a backup.
-    ReportBackup(BackupReport),
     /// Boot a backup in isolation, see whether it comes up, and leave nothing of it.
     Rehearse {
         image: ImageId,
         epoch: u64,
     },
-    /// Tell the quorum what became of a rehearsal.
-    ReportRehearsal(RehearsalReport),
-    /// Tell the quorum what became of a move.
-    ReportMove(MoveReport),
-    /// Tell the quorum what became of a machine.
-    Report(VmReport),
-    /// Tell the quorum what became of a replica.
-    ReportImage(ImageReport),
+    /// Tell the quorum what became of something.
+    Report(Report),
 }
 
 impl Step {
@@ -107,8 +96,21 @@ impl Step {
             | Self::Quarantine { vm, .. } => Some(Subject::Vm(*vm)),
             Self::BackUp { vm, .. } => Some(Subject::Backup(*vm)),
             Self::Rehearse { image, .. } => Some(Subject::Rehearsal(*image)),
-            Self::Report(_) | Self::ReportMove(_) => None,
-            Self::ReportImage(_) | Self::ReportBackup(_) | Self::ReportRehearsal(_) => None,
+            Self::Report(_) => None,
+        }
+    }
+
+    /// Returns the VM that must be permitted to run for this step, which starts its guest or talks to it. A guest without a
+    /// permit may still be switched off and set aside.
+    pub fn needs_permit(&self) -> Option<VmId> {
+        match self {
+            Self::Suspend(vm)
+            | Self::PressPower(vm)
+            | Self::Reset { vm, .. }
+            | Self::Migrate { vm, .. }
+            | Self::CancelMigration(vm)
+            | Self::BackUp { vm, .. } => Some(*vm),
+            _ => self.sets_going(),
         }
     }
 
@@ -144,38 +146,12 @@ impl fmt::Display for Step {
             Self::FinishMigration { vm, run: true } => write!(f, "let {vm} go on here"),
             Self::FinishMigration { vm, run: false } => write!(f, "take {vm} over as it is"),
             Self::CancelMigration(vm) => write!(f, "keep {vm} here"),
-            Self::ReportMove(report) => match &report.outcome {
-                MoveOutcome::Left => write!(f, "report {} has left for epoch {}", report.vm, report.epoch),
-                MoveOutcome::Arrived => write!(f, "report {} has arrived for epoch {}", report.vm, report.epoch),
-                MoveOutcome::Failed(reason) => {
-                    write!(f, "report {} has not moved for epoch {}: {reason}", report.vm, report.epoch)
-                }
-                MoveOutcome::Nothing => {
-                    write!(f, "report nothing is here of {} that could leave for epoch {}", report.vm, report.epoch)
-                }
-            },
             Self::BackUp { vm, number, parent: None } => write!(f, "back up {vm}, number {number}"),
             Self::BackUp { vm, number, parent: Some(parent) } => {
                 write!(f, "back up {vm}, number {number}, since {:.8}", parent.to_string())
             }
-            Self::ReportBackup(report) => match &report.outcome {
-                Ok(made) => write!(f, "report backup {} of {}: {}", report.number, report.vm, made.digest),
-                Err(reason) => write!(f, "report backup {} of {} failed: {reason}", report.number, report.vm),
-            },
             Self::Rehearse { image, epoch } => write!(f, "rehearse {image} epoch {epoch}"),
-            Self::ReportRehearsal(report) => {
-                write!(f, "report rehearsal of {}: {}: {}", report.image, report.verdict, report.reason)
-            }
-            Self::Report(report) => {
-                write!(
-                    f,
-                    "report {} epoch {} {:?} rebooted {}",
-                    report.vm, report.epoch, report.phase, report.rebooted
-                )?;
-                if report.reason.is_empty() { Ok(()) } else { write!(f, ": {}", report.reason) }
-            }
-            Self::ReportImage(report) if report.good => write!(f, "report image {} good", report.digest),
-            Self::ReportImage(report) => write!(f, "report image {} lost", report.digest),
+            Self::Report(report) => write!(f, "report {report}"),
         }
     }
 }

@@ -6,8 +6,8 @@ use futures::FutureExt;
 use model::{
     Assignment, Digest, ImageWish, VmId,
     assignment::RehearsalWish,
-    command::BackupMade,
-    steps::{IMAGE_IDLE_MILLIS, Step},
+    command::{BackupMade, RehearsalReport},
+    steps::{Done, Fault, FaultKind, IMAGE_IDLE_MILLIS, Step},
 };
 use tokio::task::spawn_blocking;
 
@@ -27,53 +27,6 @@ use crate::{
 
 /// Longest reason that goes into the log of the quorum.
 const REASON_CHARS: usize = 300;
-
-/// Reason why a step was not done.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    pub kind: FaultKind,
-    pub reason: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FaultKind {
-    /// The step itself did not fail: a daemon restarts, or another transfer is under way. Tried again, and not counted.
-    NotNow,
-    Transient,
-    Permanent,
-}
-
-/// A copy of a disk, in the image store.
-#[derive(Clone, Copy, Debug)]
-pub struct Copied {
-    pub made: BackupMade,
-    /// Host's boot-time clock when the copy was begun.
-    pub at_millis: u64,
-}
-
-/// Result of a step.
-#[derive(Debug)]
-pub enum Done {
-    Nothing,
-    Copied(Copied),
-    Rehearsed(Rehearsed),
-}
-
-impl Done {
-    /// Returns the copy that a backup made.
-    pub fn copied(self) -> Result<Copied, Fault> {
-        if let Self::Copied(copied) = self { Ok(copied) } else { Err(mistake("a backup without bytes")) }
-    }
-
-    /// Returns the result of a rehearsal.
-    pub fn rehearsed(self) -> Result<Rehearsed, Fault> {
-        if let Self::Rehearsed(rehearsed) = self {
-            Ok(rehearsed)
-        } else {
-            Err(mistake("a rehearsal without a verdict"))
-        }
-    }
-}
 
 /// Carries out a step; a panic in it is a fault like another. `job` belongs to a step that takes long and can be
 /// cancelled.
@@ -103,7 +56,7 @@ async fn perform(
     let done = match step {
         Step::BackUp { vm, parent, .. } => {
             let job = job.ok_or_else(|| mistake("a backup without a job"))?;
-            return back_up(host, vm, parent, job).await.map(Done::Copied);
+            return back_up(host, vm, parent, job).await;
         }
         Step::Rehearse { image, epoch } => {
             let wish = assignment.rehearsals.iter().find(|wish| (wish.image, wish.epoch) == (image, epoch)).cloned();
@@ -152,13 +105,12 @@ async fn perform(
         }
         Step::CancelMigration(vm) => hypervisor(host, move |hypervisor| hypervisor.cancel_migration(vm)).await,
         // The executor delivers these itself.
-        Step::Report(_) | Step::ReportMove(_) => Ok(()),
-        Step::ReportImage(_) | Step::ReportBackup(_) | Step::ReportRehearsal(_) => Ok(()),
+        Step::Report(_) => Ok(()),
     };
     done.map(|()| Done::Nothing)
 }
 
-async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job>) -> Result<Copied, Fault> {
+async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job>) -> Result<Done, Fault> {
     let copied = spawn_blocking(move || {
         let at_millis = clock::boottime_millis();
         // Without an undamaged parent here, the copy is a full one.
@@ -176,7 +128,7 @@ async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job
             consistency: backup.consistency,
             parent: backup.parent,
         };
-        Ok(Copied { made, at_millis })
+        Ok(Done::Copied { made, at_millis })
     });
     copied.await.map_err(|_| cut_short())?
 }
@@ -186,7 +138,7 @@ async fn rehearse(
     host: Arc<Host>,
     cluster: String,
     (wish, job): (RehearsalWish, Arc<Job>),
-) -> Result<Rehearsed, Fault> {
+) -> Result<RehearsalReport, Fault> {
     let done = spawn_blocking(move || {
         let base = base(&host, &wish.base)?;
         let spec = GuestSpec {
@@ -208,27 +160,20 @@ async fn rehearse(
         };
         let (image, limit) = (wish.image, Duration::from_millis(wish.limit_millis));
         let rehearsal = Rehearsal { image, spec, limit, expect: wish.expect };
-        host.hypervisor.rehearse(&rehearsal, &job).map_err(hypervisor_fault)
+        let Rehearsed { verdict, took, reason } =
+            host.hypervisor.rehearse(&rehearsal, &job).map_err(hypervisor_fault)?;
+        tracing::info!(%image, %verdict, reason, "a rehearsal ended");
+        let took_millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        Ok(RehearsalReport { image, epoch: wish.epoch, verdict, took_millis, reason })
     });
     done.await.map_err(|_| cut_short())?
 }
 
 /// Refuses steps that start a guest or talk to it while it may not run. The guard has stopped its process, or is about
-/// to, and libvirt would wait for an answer. The guest may still be switched off and set aside.
+/// to, and libvirt would wait for an answer.
 fn check_lease(host: &Host, assignment: &Assignment, step: &Step) -> Result<(), Fault> {
-    let (Step::Start { vm, .. }
-    | Step::Suspend(vm)
-    | Step::Resume(vm)
-    | Step::PressPower(vm)
-    | Step::Reset { vm, .. }
-    | Step::Migrate { vm, .. }
-    | Step::FinishMigration { vm, .. }
-    | Step::CancelMigration(vm)
-    | Step::BackUp { vm, .. }) = step
-    else {
-        return Ok(());
-    };
-    let Some(wish) = assignment.vms.iter().find(|wish| wish.vm == *vm) else { return Ok(()) };
+    let Some(vm) = step.needs_permit() else { return Ok(()) };
+    let Some(wish) = assignment.vms.iter().find(|wish| wish.vm == vm) else { return Ok(()) };
     host.leases.may_run(wish).map_err(|why| fault(FaultKind::NotNow, why))
 }
 

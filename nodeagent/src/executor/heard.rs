@@ -4,14 +4,14 @@
 //! (ADR 0015). So a new assignment takes effect at once, and with it the permit of its incarnation. The look goes on:
 //! it observes the host, not the desired state, and a look that began anew with each assignment might never end.
 
-use std::{collections::BTreeMap, io, pin::pin, sync::Arc};
+use std::{io, pin::pin, sync::Arc};
 
-use model::{Assignment, NetworkWish, steps::Subject};
+use model::Assignment;
 use tokio::sync::watch;
 
 use super::{
     Executor,
-    observe::{self, Look},
+    observe::{self, Looked},
 };
 use crate::hypervisor::HypervisorError;
 
@@ -61,20 +61,18 @@ impl Heard {
 impl Executor {
     pub(super) fn hear(&mut self, news: News) -> io::Result<()> {
         match news {
-            News::Session => self.forget_told(),
+            News::Session => self.ledger.begin_session(),
             News::Assignment(new) => self.obey(new)?,
         }
         Ok(())
     }
 
     /// Looks at the host, and obeys news meanwhile. Returns `None` when the session has ended for good.
-    pub(super) async fn look(&mut self, heard: &mut Heard) -> io::Result<Option<Result<Look, HypervisorError>>> {
+    pub(super) async fn look(&mut self, heard: &mut Heard) -> io::Result<Option<Result<Looked, HypervisorError>>> {
         heard.since_look = false;
-        let (host, assignment) = (self.host.clone(), self.assignment.clone());
-        let wanted = || assignment.as_ref().map_or(&[][..], |assignment| &assignment.networks);
-        let at_networks = !self.busy.keys().any(|subject| matches!(subject, Subject::Network(_)));
-        let mut look = pin!(observe::look(&host, at_networks.then(wanted)));
-        let mut look = loop {
+        let (host, under) = (self.host.clone(), self.ledger.assignment().cloned());
+        let mut look = pin!(observe::look(&host, under, !self.ledger.works_on_networks()));
+        let look = loop {
             tokio::select! {
                 look = &mut look => break look,
                 news = heard.next() => match news {
@@ -83,19 +81,6 @@ impl Executor {
                 },
             }
         };
-        if let Ok(look) = &mut look
-            && let Some(networks) = &mut look.networks
-        {
-            self.doubt_networks(wanted(), networks);
-        }
         Ok(Some(look))
-    }
-
-    /// Marks a network as incomplete when its desired state has changed since it was looked at.
-    pub(super) fn doubt_networks(&self, before: &[NetworkWish], seen: &mut BTreeMap<u32, bool>) {
-        let wished = self.assignment.iter().flat_map(|assignment| &assignment.networks);
-        for wish in wished.filter(|wish| !before.contains(wish)) {
-            seen.entry(wish.vni).and_modify(|complete| *complete = false);
-        }
     }
 }

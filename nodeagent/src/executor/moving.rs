@@ -6,23 +6,20 @@ use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Durat
 
 use model::{
     Assignment, MoveEnd, Power, VmId,
-    command::MoveReport,
-    steps::{Memory, Observed},
+    steps::{Fault, FaultKind},
 };
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until},
 };
 
-use super::act::{Done as Outcome, Fault, FaultKind, cut_short, fault, hypervisor_fault, spec};
+use super::act::{cut_short, fault, hypervisor_fault, spec};
 use crate::{
     host::Host,
     hypervisor::job::Job,
     relay::{self, Arrival, Departure},
 };
 
-/// The quorum's own deadline for a move is shorter, and is what ends one that takes too long.
-const MOVE_LIMIT: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which a move's progress is read, and whether the move must end.
 const GLANCE: Duration = Duration::from_millis(250);
 /// Closes the sockets of a move this long after it was told to end. libvirt ends it by itself within a second, when
@@ -108,65 +105,6 @@ async fn send_guest(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> 
             drop(departure.take());
         }
     }
-}
-
-/// Remembers guests that move to other hosts.
-#[derive(Default)]
-pub struct Moves {
-    /// Guests under way, each with the epoch of its move and its job.
-    going: BTreeMap<VmId, (u64, Arc<Job>)>,
-    /// Failed moves, each with its epoch and the reason.
-    failed: BTreeMap<VmId, (u64, String)>,
-    pub told: BTreeMap<VmId, MoveReport>,
-}
-
-impl Moves {
-    pub fn begin(&mut self, vm: VmId, epoch: u64) -> Arc<Job> {
-        let job = Arc::new(Job::new(MOVE_LIMIT));
-        self.going.insert(vm, (epoch, job.clone()));
-        job
-    }
-
-    /// Cancels moves that the new assignment no longer has.
-    pub fn call_back(&self, new: &Assignment) {
-        for (vm, (epoch, job)) in &self.going {
-            if move_of(new, *vm) != Some(*epoch) {
-                job.cancel();
-            }
-        }
-    }
-
-    /// Records the end of a move. After `NotNow`, when nothing was begun, it may be tried again; otherwise a move is
-    /// tried once.
-    pub fn finish(&mut self, vm: VmId, epoch: u64, result: &Result<Outcome, Fault>, memory: Option<&mut Memory>) {
-        self.going.remove(&vm);
-        match (result, memory) {
-            (Err(fault), Some(memory)) if fault.kind == FaultKind::NotNow => memory.leaving = None,
-            (Err(fault), _) => drop(self.failed.insert(vm, (epoch, fault.reason.clone()))),
-            (Ok(_), _) => {}
-        }
-    }
-
-    pub fn note_told(&mut self, report: &MoveReport) {
-        self.told.insert(report.vm, report.clone());
-    }
-
-    pub fn keep_wished(&mut self, assignment: &Assignment) {
-        self.failed.retain(|vm, (epoch, _)| move_of(assignment, *vm) == Some(*epoch));
-        self.told.retain(|vm, told| move_of(assignment, *vm) == Some(told.epoch));
-    }
-
-    /// Adds what the decisions need to know about moves.
-    pub fn lend(&self, found: &mut Observed, host: &Host) {
-        found.expected = host.arrivals.epochs();
-        found.leaving = self.going.keys().copied().collect();
-        found.moves_failed = self.failed.clone();
-        found.told_moves = self.told.clone();
-    }
-}
-
-fn move_of(assignment: &Assignment, vm: VmId) -> Option<u64> {
-    assignment.vms.iter().find(|wish| wish.vm == vm)?.moves.as_ref().map(|end| end.epoch)
 }
 
 /// Returns the guests that may arrive, each with the epoch of its coming placement.

@@ -6,8 +6,8 @@ use std::{
 };
 
 use model::{
-    Assignment, Digest, NetworkWish, Phase, Power, VmId, VmWish,
-    steps::{FoundGuest, FoundPower, IMAGE_IDLE_MILLIS, Observed},
+    Assignment, Digest, Phase, Power, VmId, VmWish,
+    steps::{FoundGuest, FoundPower, IMAGE_IDLE_MILLIS, Look, Observed},
 };
 use storage::images::{ImageError, ImageStore};
 use tokio::task::spawn_blocking;
@@ -19,22 +19,25 @@ use crate::{
 };
 
 /// Result of a look at the host.
-pub struct Look {
-    pub guests: BTreeMap<VmId, FoundGuest>,
-    /// `None` when the networks were not looked at.
-    pub networks: Option<BTreeMap<u32, bool>>,
+pub struct Looked {
+    pub look: Look,
+    /// The assignment that the networks were compared with.
+    pub under: Option<Arc<Assignment>>,
     /// True when the look has found all networks that there are.
     pub all_networks: bool,
-    pub images: BTreeMap<Digest, u64>,
-    pub pinned_images: BTreeSet<Digest>,
 }
 
-/// Looks at the host. Without `wanted` the networks are left out: a look at them would wait for the end of a step on
+/// Looks at the host. Without `at_networks` the networks are left out: a look at them would wait for the end of a step on
 /// one of them.
 ///
 /// # Errors
 /// When the hypervisor does not say which guests there are. Then nothing is known, and nothing may be concluded.
-pub async fn look(host: &Arc<Host>, wanted: Option<&[NetworkWish]>) -> Result<Look, HypervisorError> {
+pub async fn look(
+    host: &Arc<Host>,
+    under: Option<Arc<Assignment>>,
+    at_networks: bool,
+) -> Result<Looked, HypervisorError> {
+    let wanted = at_networks.then(|| under.as_ref().map_or(&[][..], |assignment| &assignment.networks));
     let blocking = host.clone();
     let looked = spawn_blocking(move || {
         let guests = blocking.hypervisor.guests()?;
@@ -62,7 +65,8 @@ pub async fn look(host: &Arc<Host>, wanted: Option<&[NetworkWish]>) -> Result<Lo
         }
     });
     let guests = guests.into_iter().map(|guest| (guest.vm, found_guest(&guest))).collect();
-    Ok(Look { guests, networks, all_networks, images, pinned_images })
+    let look = Look { guests, networks, images, pinned_images, expected: host.arrivals.epochs() };
+    Ok(Looked { look, under, all_networks })
 }
 
 fn found_guest(guest: &Guest) -> FoundGuest {
@@ -127,7 +131,7 @@ pub fn machines(assignment: Option<&Assignment>, found: &Observed) -> Vec<Machin
         {
             continue;
         }
-        let told = found.told.get(&wish.vm).map(|told| told.report.phase);
+        let told = found.told_of(wish.vm).map(|told| told.phase);
         let stage = (told != Some(Phase::Failed)).then(|| stage(wish, found));
         machines.insert(wish.vm, Machine { vm: wish.vm, epoch: wish.epoch, phase: Phase::Absent, stage });
     }

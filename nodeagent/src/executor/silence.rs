@@ -16,7 +16,7 @@ use crate::clock;
 impl Executor {
     /// Returns true when the set of machines that may not run has changed: then the assignment has to be obeyed anew.
     pub(super) fn heeds_permit(&mut self) -> bool {
-        let Some(assignment) = &self.assignment else { return false };
+        let Some(assignment) = self.ledger.assignment() else { return false };
         let (permit, now) = (self.host.leases.permit(), clock::boottime_nanos());
         // A machine that is still arriving has no floating IP here, and must find it without delay at the handover.
         let exclusive = assignment.vms.iter().filter(|wish| is_exclusive(wish) && wish.power != Power::Arriving);

@@ -12,7 +12,8 @@ use api::{
     tls::{CertificateAuthority, RecoveryKey},
 };
 use model::{
-    Capacity, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicWish, NodeId, Outside, Why,
+    Capacity, Digest, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicWish, NodeId, Outside, Phase,
+    Power, VmId, VmWish, Why,
     command::{RehearsalReport, Report, VmReport},
     telemetry::NodeStatus,
 };
@@ -206,7 +207,7 @@ impl Drop for World {
     }
 }
 
-pub(super) fn assignment(generation: u64, vms: Vec<VmWish>) -> Arc<Assignment> {
+fn assignment(generation: u64, vms: Vec<VmWish>) -> Arc<Assignment> {
     let networks = vms.iter().take(1).map(|_| network()).collect();
     let (cluster, node) = ("c".to_owned(), NodeId(1));
     let (images, rehearsals) = (vec![], vec![]);
@@ -239,7 +240,7 @@ fn network() -> NetworkWish {
     }
 }
 
-pub(super) fn vm(epoch: u64, power: Power) -> VmWish {
+fn vm(epoch: u64, power: Power) -> VmWish {
     let size_bytes = BASE.len() as u64;
     VmWish {
         epoch,
@@ -341,10 +342,10 @@ async fn a_restarted_agent_obeys_nothing_from_the_past_and_nothing_for_others() 
     let refused = [assignment(4, vec![]), assignment(6, vec![vm(6, Power::Absent)]), for_another, of_another];
     for new in refused {
         executor.obey(new).unwrap();
-        assert_eq!(executor.assignment, None);
+        assert_eq!(executor.ledger.assignment(), None);
     }
     executor.obey(assignment(5, vec![vm(7, Power::Running)])).unwrap();
-    assert!(executor.assignment.is_some());
+    assert!(executor.ledger.assignment().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

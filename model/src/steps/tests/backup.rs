@@ -8,7 +8,9 @@ fn a_backup_is_made_once_of_a_machine_that_is_here_and_told_whatever_came_of_it(
     let asked = VmWish { backup: Some(BackupWish { number: 3, parent: None }), ..vm(1, 7, Power::Running) };
     let of_backups = |found: &Observed| {
         let todo = steps(&wish(vec![asked.clone()]), found);
-        todo.into_iter().filter(|step| matches!(step, Step::BackUp { .. } | Step::ReportBackup(_))).collect::<Vec<_>>()
+        todo.into_iter()
+            .filter(|step| matches!(step, Step::BackUp { .. } | Step::Report(Report::Backup(_))))
+            .collect::<Vec<_>>()
     };
     let mut found = Observed::default();
     assert_eq!(of_backups(&found), [], "it is not here yet");
@@ -20,8 +22,8 @@ fn a_backup_is_made_once_of_a_machine_that_is_here_and_told_whatever_came_of_it(
     found.backups.insert(VmId(1), report(2));
     assert_eq!(of_backups(&found), [Step::BackUp { vm: VmId(1), number: 3, parent: None }], "another was asked for");
     found.backups.insert(VmId(1), report(3));
-    assert_eq!(of_backups(&found), [Step::ReportBackup(report(3))]);
-    found.told_backups.insert(VmId(1), 3);
+    assert_eq!(of_backups(&found), [Step::Report(Report::Backup(report(3)))]);
+    let found = having_told(found, Report::Backup(report(3)));
     assert_eq!(of_backups(&found), []);
 }
 
@@ -46,7 +48,7 @@ fn what_an_increment_stands_on_is_fetched_first_and_kept_as_long_as_it_is() {
     assert_eq!(fetched(&held(&[])), (1, 0, vec!["h1:1".to_owned()]));
     assert_eq!(fetched(&held(&[1])), (2, 1, vec!["h2:1".to_owned()]));
     assert_eq!(fetched(&held(&[1, 2])), (3, 2, vec![]));
-    let report = |good| vec![Step::ReportImage(ImageReport { digest: Digest([3; 32]), good })];
+    let report = |good| vec![Step::Report(Report::Image(ImageReport { digest: Digest([3; 32]), good }))];
     assert_eq!(steps(&kept, &held(&[1, 2, 3])), report(true), "and nothing of it is dropped, idle or not");
     let torn = steps(&kept, &held(&[1, 3]));
     assert!(
@@ -64,7 +66,7 @@ fn a_host_that_cannot_get_what_an_increment_stands_on_says_that_it_cannot_have_i
         Failure { count: FAILURES_BEFORE_REPORT, not_before_millis: u64::MAX, permanent, generation: 0, reason };
     found.failures.insert(Subject::Image(Digest([2; 32])), failure);
     let told = ImageReport { digest: Digest([3; 32]), good: false };
-    assert_eq!(steps(&kept, &found), [Step::ReportImage(told)]);
+    assert_eq!(steps(&kept, &found), [Step::Report(Report::Image(told))]);
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn coming() -> Assignment {
 fn told(mut found: Observed) -> Observed {
     let (phase, reason) = (Phase::Running, String::new());
     let report = VmReport { vm: VmId(1), epoch: 7, attempt: 0, phase, rebooted: 0, reason, retry: false };
-    found.told.insert(VmId(1), Told { attempt: 0, power: Power::Running, report });
+    answer(&mut found, Power::Running, report);
     found
 }
 
@@ -44,7 +44,7 @@ fn it_goes_once_and_is_told_to_have_left_only_when_it_has() {
     let moved = told(tried(with(ready(), 7, FoundPower::Moved)));
     check(&going(), &moved, &[LEFT]);
     let report = MoveReport { vm: VmId(1), epoch: 9, outcome: MoveOutcome::Left };
-    check(&going(), &Observed { told_moves: [(VmId(1), report)].into(), ..moved }, &[]);
+    check(&going(), &having_told(moved, Report::Move(report)), &[]);
 }
 
 /// The wish of the source for a machine that its owner has stopped.
@@ -55,7 +55,7 @@ fn stopped_goes() -> Assignment {
 fn told_off(mut found: Observed) -> Observed {
     let (phase, reason, retry) = (Phase::Stopped, String::new(), true);
     let report = VmReport { vm: VmId(1), epoch: 7, attempt: 0, phase, rebooted: 0, reason, retry };
-    found.told.insert(VmId(1), Told { attempt: 0, power: Power::Stopped, report });
+    answer(&mut found, Power::Stopped, report);
     found
 }
 

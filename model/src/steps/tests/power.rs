@@ -1,6 +1,7 @@
 //! Switching off: by the button, by the plug, or by the guest itself.
 
 use super::*;
+use crate::steps::power::last_words;
 
 /// Memory of a guest whose button was pressed this many milliseconds ago, for the first and for the last time.
 fn pressed(first: u64, last: u64) -> Memory {
@@ -22,7 +23,7 @@ fn stopping_is_the_button_then_the_plug() {
         check(&wish, &with(ready(), 7, off), &["report vm-1 epoch 7 Stopped rebooted 0"]);
         // The owner may want it on again by the time this is read.
         let told = steps(&wish, &with(ready(), 7, off));
-        assert!(told.iter().all(|step| matches!(step, Step::Report(report) if report.retry)), "{told:?}");
+        assert!(told.iter().all(|step| matches!(step, Step::Report(Report::Vm(report)) if report.retry)), "{told:?}");
     }
     wish.vms[0].stop_grace_millis = 0;
     check(&wish, &running, &["power off vm-1"]);
@@ -58,10 +59,10 @@ fn a_guest_that_sleeps_is_told_of_and_woken_only_when_its_owner_asks() {
     let mut wish = wish(vec![vm(1, 7, Power::Running)]);
     let asleep = with(ready(), 7, FoundPower::Asleep);
     check(&wish, &asleep, &["report vm-1 epoch 7 Suspended rebooted 0: the guest put itself to sleep"]);
-    let Some(Step::Report(report)) = steps(&wish, &asleep).pop() else { panic!("no report") };
+    let Some(Step::Report(Report::Vm(report))) = steps(&wish, &asleep).pop() else { panic!("no report") };
     assert!(!report.retry, "it is the guest's own will");
     let mut told = asleep.clone();
-    told.told.insert(VmId(1), Told { attempt: 0, power: Power::Running, report });
+    answer(&mut told, Power::Running, report);
     check(&wish, &told, &[]);
     wish.vms[0].attempt = 1;
     check(&wish, &told, &["resume vm-1"]);
@@ -79,8 +80,8 @@ fn a_guest_without_room_is_told_of_once_and_not_resumed_before_there_is_some() {
     let line =
         "report vm-1 epoch 7 Interrupted rebooted 0: the disk of its host is full; it goes on when there is room";
     check(&wish, &stalled, &[line]);
-    let Some(Step::Report(report)) = steps(&wish, &stalled).pop() else { panic!("no report") };
-    stalled.told.insert(VmId(1), Told { attempt: 0, power: Power::Running, report });
+    let Some(Step::Report(Report::Vm(report))) = steps(&wish, &stalled).pop() else { panic!("no report") };
+    answer(&mut stalled, Power::Running, report);
     check(&wish, &stalled, &[]);
     // Data in the guest's memory may still find its way to the disk.
     wish.vms[0].power = Power::Stopped;

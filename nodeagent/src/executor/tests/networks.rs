@@ -17,26 +17,6 @@ async fn a_network_that_was_broken_by_hand_is_mended() {
 }
 
 #[tokio::test]
-async fn a_network_of_which_more_is_wished_is_not_whole_before_it_was_seen_again() {
-    let mut world = World::new();
-    world.kill_agent().await;
-    let (mut executor, _outbox) = world.executor();
-    executor.obey(assignment(1, vec![vm(7, Power::Running)])).unwrap();
-    executor.networks = [(100, true)].into();
-    executor.obey(assignment(2, vec![vm(7, Power::Stopped)])).unwrap();
-    assert_eq!(executor.networks, [(100, true)].into(), "nothing else is wished of it");
-    let mut wider = (*assignment(3, vec![vm(7, Power::Running)])).clone();
-    wider.networks[0].peers.push(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)));
-    let narrower = executor.assignment.clone().unwrap();
-    executor.obey(Arc::new(wider)).unwrap();
-    assert_eq!(executor.networks, [(100, false)].into());
-    // A look that began before does not speak of it either.
-    let mut seen = [(100, true)].into();
-    executor.doubt_networks(&narrower.networks, &mut seen);
-    assert_eq!(seen, [(100, false)].into());
-}
-
-#[tokio::test]
 async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_started_elsewhere() {
     let mut world = World::new();
     world.kill_agent().await;
@@ -55,7 +35,7 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
         wished.networks[0].leases = vec![lease];
         Arc::new(wished)
     };
-    let answered = |executor: &Executor| executor.assignment.as_ref().unwrap().networks[0].leases[0].floating;
+    let answered = |executor: &Executor| executor.ledger.assignment().unwrap().networks[0].leases[0].floating;
     let exclusive = wished(model::Recovery::Exclusive);
     // A lease that ended long ago.
     world.leases.granted(1, 1);

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, mem::discriminant};
 
-use model::{
-    Assignment, ImageWish,
-    steps::{Step, Subject},
-};
+use super::{Step, Subject};
+use crate::{Assignment, ImageWish};
 
 /// Steps at once. A host's disk and libvirtd serve no more than a few at a time anyway.
 const MOST_BUSY: usize = 16;
@@ -19,7 +17,7 @@ const MOST_BACKUPS: usize = 3;
 const MOST_REHEARSALS: usize = 2;
 
 /// Returns whether the step may begin beside those that are under way.
-pub fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: &Assignment) -> bool {
+pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: &Assignment) -> bool {
     let most = match step {
         Step::FetchImage(image) if !is_waited_for(image, assignment) => MOST_COPIES,
         Step::FetchImage(_) => MOST_FETCHES,
@@ -38,16 +36,15 @@ fn is_waited_for(image: &ImageWish, assignment: &Assignment) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use model::{Digest, Power, VmId};
-
     use super::{
-        super::tests::{assignment, vm},
+        super::tests::{vm, wish},
         *,
     };
+    use crate::{Digest, Power, VmId};
 
     #[test]
     fn copies_leave_room_for_what_a_machine_waits_for() {
-        let wished = assignment(1, vec![vm(1, Power::Running)]);
+        let wished = wish(vec![vm(1, 1, Power::Running)]);
         let mut busy = BTreeMap::new();
         let mut fetch = |image: ImageWish| {
             let step = Step::FetchImage(image);
@@ -58,14 +55,14 @@ mod tests {
             room
         };
         let base = wished.vms[0].image.clone();
-        let copies = (0..9).filter(|of| fetch(ImageWish { digest: Digest([*of; 32]), ..base.clone() })).count();
+        let copies = (2..9).filter(|of| fetch(ImageWish { digest: Digest([*of; 32]), ..base.clone() })).count();
         assert_eq!((copies, fetch(base)), (MOST_COPIES, true));
     }
 
     #[test]
     fn backups_leave_room_for_what_is_quick() {
         let back_up = |vm| Step::BackUp { vm: VmId(vm), number: 1, parent: None };
-        let (mut busy, wished) = (BTreeMap::new(), assignment(1, vec![]));
+        let (mut busy, wished) = (BTreeMap::new(), wish(vec![]));
         for vm in 0..100 {
             if has_room(&busy, &back_up(vm), &wished) {
                 busy.insert(Subject::Backup(VmId(vm)), back_up(vm));

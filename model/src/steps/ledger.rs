@@ -1,0 +1,316 @@
+//! The memory of an executor, and the rules by which it changes. The agent and the simulation both keep one.
+//!
+//! ```text
+//!   assignment ──► obey ──┐
+//!   the host ────► see ───┴──► turn ──► steps to begin ──► (journal, then act) ──► finish
+//! ```
+//!
+//! All times are milliseconds on the host's clock. Deliberately not here: looking, acting and writing the journal.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    FoundGuest, Memory, Observed, Seen, Stale, Step, Subject, accept,
+    caps::has_room,
+    power::{is_going_down, last_words},
+    steps,
+};
+use crate::{
+    Assignment, Digest, ImageId, NetworkWish, Phase, Power, VmId, VmWish,
+    command::{BackupReport, Report, Topic},
+};
+
+pub use finish::{Done, Fault, FaultKind};
+
+mod finish;
+
+/// A guest that ran this long since it crashed has recovered.
+const RECOVERED_MILLIS: u64 = 60_000;
+/// Forgets a failure this long after its pause has ended.
+const FORGET_MILLIS: u64 = 600_000;
+
+/// Everything that an executor knows: its assignment, its last look, and the steps that it began, failed at and reported.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    seen: Seen,
+    assignment: Option<Arc<Assignment>>,
+    found: Observed,
+    busy: BTreeMap<Subject, Step>,
+    /// VMs whose backup is under way and was not told to end.
+    copying: BTreeSet<VmId>,
+    /// The time of the disk's state in each backup that was made.
+    copied_at_millis: BTreeMap<VmId, u64>,
+}
+
+/// The result of a look at the host. The fields mean what they mean in [`Observed`].
+#[derive(Clone, Debug, Default)]
+pub struct Look {
+    pub guests: BTreeMap<VmId, FoundGuest>,
+    /// `None` when the networks were not looked at: they then count as the last look or step left them.
+    pub networks: Option<BTreeMap<u32, bool>>,
+    pub images: BTreeMap<Digest, u64>,
+    pub pinned_images: BTreeSet<Digest>,
+    pub expected: BTreeMap<VmId, u64>,
+}
+
+/// The work of an executor after a look.
+#[derive(Debug, Default)]
+pub struct Turn {
+    /// Steps to carry out, after the journal is written. Each but a report ends with [`Ledger::finish`].
+    pub begin: Vec<Step>,
+    /// Subjects whose step is in the way, and is to be ended.
+    pub cancel: Vec<Subject>,
+    /// Steps that wait for an earlier one of their subject.
+    pub blocked: Vec<Step>,
+    /// True when nothing is left to do or to wait for.
+    pub calm: bool,
+}
+
+impl Ledger {
+    /// Begins a process with what the last one wrote into its journal. The rest of a memory is found out again.
+    pub fn resume(seen: Seen, mut memories: BTreeMap<VmId, Memory>) -> Self {
+        for memory in memories.values_mut() {
+            (memory.disk_made, memory.removed) = (false, false);
+            (memory.pressed_first_millis, memory.pressed_last_millis) = (None, None);
+        }
+        Self { seen, found: Observed { memories, ..Observed::default() }, ..Self::default() }
+    }
+
+    /// Returns the highest numbers that were obeyed.
+    pub fn seen(&self) -> &Seen {
+        &self.seen
+    }
+
+    /// Returns the assignment in force; `None` before the first of this process.
+    pub fn assignment(&self) -> Option<&Arc<Assignment>> {
+        self.assignment.as_ref()
+    }
+
+    /// Returns the last look, with all that is remembered.
+    pub fn found(&self) -> &Observed {
+        &self.found
+    }
+
+    /// Returns true while a step works on a network. A look leaves the networks out then.
+    pub fn works_on_networks(&self) -> bool {
+        self.busy.keys().any(|subject| matches!(subject, Subject::Network(_)))
+    }
+
+    /// Repeats all reports in a new session, in case some were lost. Failures of VMs are not repeated: each report of one
+    /// counts as an attempt.
+    pub fn begin_session(&mut self) {
+        self.found.told.retain(|_, told| told.of_vm().is_some_and(|told| told.phase == Phase::Failed));
+    }
+
+    /// Puts an assignment in force. Returns the subjects whose step it no longer wants, which are to be ended.
+    ///
+    /// # Errors
+    /// When it is older than one that this host has obeyed. Nothing changes then.
+    pub fn obey(&mut self, new: &Arc<Assignment>) -> Result<Vec<Subject>, Stale> {
+        accept(&self.seen, new)?;
+        self.seen =
+            Seen { generation: new.generation, epochs: new.vms.iter().map(|wish| (wish.vm, wish.epoch)).collect() };
+        let old = self.assignment.replace(new.clone());
+        self.doubt_networks(old.as_ref().map_or(&[], |old| &old.networks));
+        let asked = |wish: &VmWish| (wish.epoch, wish.attempt, wish.power, wish.reboots);
+        let before: BTreeMap<VmId, _> =
+            old.iter().flat_map(|old| &old.vms).map(|wish| (wish.vm, asked(wish))).collect();
+        for wish in new.vms.iter().filter(|wish| before.get(&wish.vm) != Some(&asked(wish))) {
+            self.forgive(wish);
+        }
+        let Observed { told, failures, .. } = &mut self.found;
+        for image in new.images.iter().filter(|image| !told.contains_key(&Topic::Image(image.digest))) {
+            image.digests().for_each(|digest| drop(failures.remove(&Subject::Image(digest))));
+        }
+        let wishes = Wishes::of(new);
+        told.retain(|_, report| wishes.asks_for(report));
+        let unwished = self.busy.iter().filter(|(_, step)| match **step {
+            Step::Migrate { vm, epoch } => !wishes.moves(vm, epoch),
+            Step::Rehearse { image, epoch } => !wishes.rehearsals.contains(&(image, epoch)),
+            _ => false,
+        });
+        Ok(unwished.map(|(subject, _)| *subject).collect())
+    }
+
+    /// Forgets earlier failures of a VM that is asked for anew.
+    fn forgive(&mut self, wish: &VmWish) {
+        let networks = wish.nics.iter().map(|nic| Subject::Network(nic.vni));
+        for subject in wish.image.digests().map(Subject::Image).chain(networks).chain([Subject::Vm(wish.vm)]) {
+            self.found.failures.remove(&subject);
+        }
+    }
+
+    /// Marks a network as incomplete when its desired state has changed since it was looked at.
+    fn doubt_networks(&mut self, before: &[NetworkWish]) {
+        let wished = self.assignment.iter().flat_map(|assignment| &assignment.networks);
+        for wish in wished.filter(|wish| !before.contains(wish)) {
+            self.found.networks.entry(wish.vni).and_modify(|complete| *complete = false);
+        }
+    }
+
+    /// Takes in a look that began `under` this assignment, and forgets what no longer matters. Returns the backups that the
+    /// quorum no longer asks about.
+    pub fn see(&mut self, look: Look, under: Option<&Assignment>, now_millis: u64) -> Vec<BackupReport> {
+        if let Some(networks) = look.networks {
+            self.found.networks = networks;
+            self.doubt_networks(under.map_or(&[], |under| &under.networks));
+        }
+        let found = &mut self.found;
+        (found.now_millis, found.guests, found.expected) = (now_millis, look.guests, look.expected);
+        (found.images, found.pinned_images) = (look.images, look.pinned_images);
+        found.set_going = self.busy.values().filter_map(Step::sets_going).collect();
+        let Some(assignment) = self.assignment.clone() else { return Vec::new() };
+        let wishes = Wishes::of(&assignment);
+        self.tidy(&wishes);
+        for wish in &assignment.vms {
+            // A VM that is off as wished has not switched itself off.
+            if wish.power == Power::Stopped {
+                self.memory(wish).wished_off = true;
+            }
+            // The disk of a guest that was seen is never made anew.
+            if self.found.guest(wish).is_some_and(|guest| guest.epoch == wish.epoch) {
+                self.memory(wish).ran = true;
+            }
+        }
+        self.copied_at_millis.retain(|vm, _| wishes.backs_up(*vm));
+        self.found.backups.extract_if(.., |vm, _| !wishes.backs_up(*vm)).map(|(_, report)| report).collect()
+    }
+
+    fn tidy(&mut self, wishes: &Wishes) {
+        let found = &mut self.found;
+        let now = found.now_millis;
+        let up = |vm: &VmId| found.guests.get(vm).is_some_and(|guest| guest.power.is_on());
+        found.failures.retain(|subject, failure| {
+            let recovered =
+                matches!(subject, Subject::Vm(vm) if up(vm)) && now > failure.not_before_millis + RECOVERED_MILLIS;
+            !recovered && now < failure.not_before_millis + FORGET_MILLIS
+        });
+        found.answered.retain(|vm, _| wishes.vms.contains_key(vm));
+        found.rehearsals.retain(|image, report| wishes.rehearsals.contains(&(*image, report.epoch)));
+        found.moves_failed.retain(|vm, (epoch, _)| wishes.moves(*vm, *epoch));
+        found.memories.retain(|vm, _| wishes.vms.contains_key(vm) || found.guests.contains_key(vm));
+        for (vm, memory) in &mut found.memories {
+            if !(up(vm) && wishes.vms.get(vm).is_some_and(|wish| is_going_down(wish, memory))) {
+                (memory.pressed_first_millis, memory.pressed_last_millis) = (None, None);
+            }
+        }
+    }
+
+    /// Chooses the steps that the last look calls for, and remembers them as begun. A host that `shuts_down` only reports.
+    pub fn turn(&mut self, shuts_down: bool) -> Turn {
+        let Some(assignment) = self.assignment.clone() else { return Turn { calm: true, ..Turn::default() } };
+        let todo = if shuts_down { last_words(&assignment, &self.found) } else { steps(&assignment, &self.found) };
+        let mut turn = Turn { calm: !shuts_down && todo.is_empty() && !self.waits(), ..Turn::default() };
+        let wishes = Wishes::of(&assignment);
+        for step in todo {
+            match (step.subject(), step) {
+                (_, Step::Report(report)) => turn.begin.push(Step::Report(self.note_report(&wishes, report))),
+                (Some(subject), step) if self.busy.contains_key(&subject) => turn.blocked.push(step),
+                // The disk of a guest that is off is locked while it is copied, and its owner should not wait hours for that.
+                // The start waits only once, because a backup locks nothing after the copying.
+                (_, Step::Start { vm, .. }) if self.copying.remove(&vm) => turn.cancel.push(Subject::Backup(vm)),
+                (Some(subject), step) if has_room(&self.busy, &step, &assignment) => {
+                    self.note_intent(&wishes, subject, &step);
+                    turn.begin.push(step);
+                }
+                _ => {}
+            }
+        }
+        turn
+    }
+
+    /// Returns true while a step, the pause after a failure or a guest's shutdown is under way.
+    fn waits(&self) -> bool {
+        let found = &self.found;
+        !self.busy.is_empty()
+            || found.failures.values().any(|failure| found.now_millis < failure.not_before_millis)
+            || found.memories.values().any(|memory| memory.pressed_first_millis.is_some())
+    }
+
+    /// Remembers a report as told. Returns it as it is sent: that of a backup says the present age of the copy.
+    fn note_report(&mut self, wishes: &Wishes, mut report: Report) -> Report {
+        self.found.told.insert(report.topic(), report.clone());
+        if let Report::Vm(report) = &report
+            && let Some(wish) = wishes.vms.get(&report.vm)
+        {
+            self.found.answered.insert(wish.vm, wish.power);
+            if matches!(report.phase, Phase::Running | Phase::Suspended | Phase::Stopped | Phase::Interrupted) {
+                self.memory(wish).existed = true;
+            }
+        }
+        if let Report::Backup(BackupReport { vm, outcome: Ok(made), .. }) = &mut report
+            && let Some(at) = self.copied_at_millis.get(vm)
+        {
+            made.age_millis = self.found.now_millis.saturating_sub(*at);
+        }
+        report
+    }
+
+    fn note_intent(&mut self, wishes: &Wishes, subject: Subject, step: &Step) {
+        self.busy.insert(subject, step.clone());
+        let (Subject::Vm(vm) | Subject::Backup(vm)) = subject else { return };
+        let Some(wish) = wishes.vms.get(&vm) else { return };
+        match step {
+            Step::MakeDisk(_) | Step::Start { .. } => {
+                let memory = self.memory(wish);
+                (memory.begun, memory.removed) = (true, false);
+                if let Step::Start { reboots, .. } = step {
+                    (memory.rebooted, memory.wished_off) = (*reboots, false);
+                }
+            }
+            Step::Migrate { epoch, .. } => {
+                self.memory(wish).leaving = Some(*epoch);
+                self.found.leaving.insert(vm);
+            }
+            Step::BackUp { .. } => drop(self.copying.insert(vm)),
+            // Creates the memory that is changed when the step is done.
+            Step::PressPower(_) | Step::Reset { .. } | Step::Remove(_) => drop(self.memory(wish)),
+            _ => {}
+        }
+    }
+
+    /// Returns the memory of this placement, which replaces that of an earlier one.
+    fn memory(&mut self, wish: &VmWish) -> &mut Memory {
+        let known = self.found.memory(wish);
+        self.found.memories.entry(wish.vm).insert_entry(known).into_mut()
+    }
+}
+
+/// An assignment, indexed.
+struct Wishes<'a> {
+    vms: BTreeMap<VmId, &'a VmWish>,
+    images: BTreeSet<Digest>,
+    /// Each backup with the epoch of its rehearsal.
+    rehearsals: BTreeSet<(ImageId, u64)>,
+}
+
+impl<'a> Wishes<'a> {
+    fn of(assignment: &'a Assignment) -> Self {
+        Self {
+            vms: assignment.vms.iter().map(|wish| (wish.vm, wish)).collect(),
+            images: assignment.images.iter().map(|wish| wish.digest).collect(),
+            rehearsals: assignment.rehearsals.iter().map(|wish| (wish.image, wish.epoch)).collect(),
+        }
+    }
+
+    fn moves(&self, vm: VmId, epoch: u64) -> bool {
+        self.vms.get(&vm).and_then(|wish| wish.moves.as_ref()).is_some_and(|end| end.epoch == epoch)
+    }
+
+    fn backs_up(&self, vm: VmId) -> bool {
+        self.vms.get(&vm).is_some_and(|wish| wish.backup.is_some())
+    }
+
+    fn asks_for(&self, report: &Report) -> bool {
+        match report {
+            Report::Vm(report) => self.vms.contains_key(&report.vm),
+            Report::Image(report) => self.images.contains(&report.digest),
+            Report::Backup(report) => self.backs_up(report.vm),
+            Report::Rehearsal(report) => self.rehearsals.contains(&(report.image, report.epoch)),
+            Report::Move(report) => self.moves(report.vm, report.epoch),
+        }
+    }
+}

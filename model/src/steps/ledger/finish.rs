@@ -1,0 +1,135 @@
+//! The end of a step: what a success changes, and how long a failure pauses its subject.
+
+use super::Ledger;
+use crate::{
+    Verdict, VmId,
+    command::{BackupMade, BackupReport, RehearsalReport},
+    steps::{Failure, Step, Subject},
+};
+
+/// Pause after the first failure; it doubles with each one that follows.
+const FIRST_PAUSE_MILLIS: u64 = 1_000;
+const LONGEST_PAUSE_MILLIS: u64 = 60_000;
+
+/// The result of a step that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Done {
+    Nothing,
+    /// A backup is in the image store. It has the disk as it was at `at_millis`.
+    Copied {
+        made: BackupMade,
+        at_millis: u64,
+    },
+    Rehearsed(RehearsalReport),
+}
+
+/// Reason why a step was not done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    pub kind: FaultKind,
+    pub reason: String,
+}
+
+/// Says whether another try can help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultKind {
+    /// The step itself did not fail: a daemon restarts, or another transfer is under way. Tried again, and not counted.
+    NotNow,
+    Transient,
+    Permanent,
+}
+
+impl Ledger {
+    /// Records the end of a step that [`Ledger::turn`] began. A failed backup or rehearsal is reported, not tried again.
+    pub fn finish(&mut self, step: &Step, result: Result<Done, Fault>, now_millis: u64) {
+        let Some(subject) = step.subject() else { return };
+        self.busy.remove(&subject);
+        match *step {
+            Step::BackUp { vm, .. } => drop(self.copying.remove(&vm)),
+            Step::Migrate { vm, epoch } => self.note_departure(vm, epoch, result.as_ref().err()),
+            _ => {}
+        }
+        let count = self.found.failures.get(&subject).map_or(0, |failure| failure.count);
+        match (step, result) {
+            (_, Err(Fault { kind: FaultKind::NotNow, reason })) => {
+                return self.note_failure(subject, count, false, reason, now_millis);
+            }
+            (&Step::BackUp { vm, number, .. }, Ok(Done::Copied { made, at_millis })) => {
+                self.copied_at_millis.insert(vm, at_millis);
+                self.note_backup(vm, number, Ok(made));
+            }
+            (&Step::BackUp { vm, number, .. }, Err(fault)) => self.note_backup(vm, number, Err(fault.reason)),
+            (_, Ok(Done::Rehearsed(report))) => drop(self.found.rehearsals.insert(report.image, report)),
+            // A rehearsal that could not be carried out says nothing about the backup.
+            (&Step::Rehearse { image, epoch }, Err(Fault { reason, .. })) => {
+                let report = RehearsalReport { image, epoch, verdict: Verdict::Unknown, took_millis: 0, reason };
+                self.found.rehearsals.insert(image, report);
+            }
+            (_, Err(Fault { kind, reason })) => {
+                return self.note_failure(subject, count + 1, kind == FaultKind::Permanent, reason, now_millis);
+            }
+            (_, Ok(_)) => {}
+        }
+        self.note_success(subject, step, now_millis);
+    }
+
+    /// Records the end of a move. After `NotNow`, when nothing was begun, it may be tried again; otherwise a move is tried once.
+    fn note_departure(&mut self, vm: VmId, epoch: u64, fault: Option<&Fault>) {
+        self.found.leaving.remove(&vm);
+        match (fault, self.found.memories.get_mut(&vm)) {
+            (Some(fault), Some(memory)) if fault.kind == FaultKind::NotNow => memory.leaving = None,
+            (Some(fault), _) => drop(self.found.moves_failed.insert(vm, (epoch, fault.reason.clone()))),
+            (None, _) => {}
+        }
+    }
+
+    fn note_backup(&mut self, vm: VmId, number: u32, outcome: Result<BackupMade, String>) {
+        if let Some(&epoch) = self.seen.epochs.get(&vm) {
+            self.found.backups.insert(vm, BackupReport { vm, epoch, number, outcome });
+        }
+    }
+
+    fn note_success(&mut self, subject: Subject, step: &Step, now: u64) {
+        // Removing a machine does not cure its failure, and a start after a crash does not prove that the guest stays
+        // up.
+        if !matches!(step, Step::Remove(_)) {
+            let failed = self.found.failures.remove(&subject);
+            if matches!(step, Step::Start { after_crash: true, .. }) {
+                let crashes = failed.map_or(0, |failure| failure.count) + 1;
+                let reason = format!("its guest crashed, or was killed, {crashes} times in a row");
+                self.note_failure(subject, crashes, false, reason, now);
+            }
+        }
+        match step {
+            // The assignment may have changed since the step began.
+            Step::EnsureNetwork(wish) => {
+                let wished = self.assignment.iter().any(|assignment| assignment.networks.contains(wish));
+                self.found.networks.insert(wish.vni, wished);
+            }
+            Step::RemoveNetwork(vni) => drop(self.found.networks.remove(vni)),
+            _ => {}
+        }
+        let Subject::Vm(vm) = subject else { return };
+        let Some(memory) = self.found.memories.get_mut(&vm) else { return };
+        match step {
+            Step::MakeDisk(_) | Step::CheckDisk(_) => memory.disk_made = true,
+            Step::Reset { reboots, .. } => memory.rebooted = *reboots,
+            Step::CancelMigration(_) => memory.leaving = None,
+            Step::Remove(_) => {
+                (memory.removed, memory.begun, memory.disk_made, memory.ran) = (true, false, false, false);
+            }
+            Step::PressPower(_) => {
+                memory.pressed_first_millis.get_or_insert(now);
+                memory.pressed_last_millis = Some(now);
+            }
+            _ => {}
+        }
+    }
+
+    fn note_failure(&mut self, subject: Subject, count: u32, permanent: bool, reason: String, now: u64) {
+        let pause = FIRST_PAUSE_MILLIS << count.saturating_sub(1).min(10);
+        let not_before_millis = now + pause.min(LONGEST_PAUSE_MILLIS);
+        let generation = self.seen.generation;
+        self.found.failures.insert(subject, Failure { count, not_before_millis, permanent, generation, reason });
+    }
+}

@@ -1,0 +1,72 @@
+//! The rules by which an executor remembers.
+
+use super::*;
+use crate::{BackupWish, Consistency, command::BackupMade};
+
+fn obeying(vm: VmWish) -> Ledger {
+    let mut ledger = Ledger::default();
+    ledger.obey(&wish(vec![vm]).into()).unwrap();
+    ledger
+}
+
+fn look(Observed { guests, networks, images, .. }: Observed) -> Look {
+    Look { guests, networks: Some(networks), images, ..Look::default() }
+}
+
+fn turn(ledger: &mut Ledger, found: Observed, now_millis: u64) -> Vec<Step> {
+    let under = ledger.assignment().cloned();
+    ledger.see(look(found), under.as_deref(), now_millis);
+    ledger.turn(false).begin
+}
+
+#[test]
+fn pauses_double_and_the_third_failure_is_reported_once() {
+    let mut ledger = obeying(vm(1, 7, Power::Suspended));
+    let mut begun = Vec::new();
+    for now in (0..20_000).step_by(500) {
+        for step in turn(&mut ledger, with(ready(), 7, FoundPower::Running), now) {
+            let kind = if now == 0 { FaultKind::NotNow } else { FaultKind::Transient };
+            ledger.finish(&step, Err(Fault { kind, reason: "no luck".into() }), now);
+            begun.push(format!("{now}: {step}"));
+        }
+        ledger.begin_session();
+    }
+    assert_eq!(begun[..4], [0, 1000, 2000, 4000].map(|at| format!("{at}: suspend vm-1")), "the first does not count");
+    assert_eq!(begun[4..], ["4500: report vm-1 epoch 7 Failed rebooted 0: no luck"]);
+}
+
+#[test]
+fn a_backup_is_reported_once_a_session_with_its_present_age() {
+    let backup = Some(BackupWish { number: 1, parent: None });
+    let mut ledger = obeying(VmWish { backup, ..vm(1, 7, Power::Running) });
+    let running = || with(ready(), 7, FoundPower::Running);
+    let step = turn(&mut ledger, running(), 100).pop().unwrap();
+    let (digest, consistency) = (Digest([2; 32]), Consistency::Frozen);
+    let made = BackupMade { digest, size_bytes: 1, virtual_bytes: 1, age_millis: 0, consistency, parent: None };
+    ledger.finish(&step, Ok(Done::Copied { made, at_millis: 100 }), 200);
+    let age = |ledger: &mut Ledger, now| match turn(ledger, running(), now).pop()? {
+        Step::Report(Report::Backup(report)) => Some(report.outcome.unwrap().age_millis),
+        other => panic!("{other}"),
+    };
+    assert_eq!((age(&mut ledger, 300), age(&mut ledger, 400)), (Some(200), None));
+    ledger.begin_session();
+    assert_eq!(age(&mut ledger, 900), Some(800));
+}
+
+#[test]
+fn a_network_of_which_more_is_wished_is_not_whole_before_it_was_seen_again() {
+    let is_whole = |ledger: &Ledger| ledger.found().networks == ready().networks;
+    let mut ledger = obeying(vm(1, 7, Power::Running));
+    turn(&mut ledger, ready(), 0);
+    let narrower = wish(vec![vm(1, 7, Power::Stopped)]);
+    ledger.obey(&narrower.clone().into()).unwrap();
+    assert!(is_whole(&ledger), "nothing else is wished of it");
+    let mut wider = narrower.clone();
+    wider.networks[0].peers.push(Ipv4Addr::new(192, 0, 2, 7).into());
+    ledger.obey(&wider.clone().into()).unwrap();
+    assert!(!is_whole(&ledger));
+    ledger.see(look(ready()), Some(&narrower), 1);
+    assert!(!is_whole(&ledger), "that look began before");
+    ledger.see(look(ready()), Some(&wider), 2);
+    assert!(is_whole(&ledger));
+}

@@ -1,0 +1,152 @@
+//! A small world in which the ledger and its steps must always come to rest.
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// A host that does what it is told, except that the first few steps fail.
+struct World {
+    ledger: Ledger,
+    /// The host as it is; the fields of memories stay empty.
+    found: Observed,
+    wish: Assignment,
+    failures_left: u32,
+    kept_aside: Vec<(VmId, u64)>,
+    resets: BTreeMap<VmId, u32>,
+}
+
+impl World {
+    /// Looks, acts on everything, and lets time pass; false when there was nothing to do.
+    fn round(&mut self) -> bool {
+        self.found.now_millis += 5_000;
+        self.ledger.obey(&self.wish.clone().into()).unwrap();
+        let Observed { now_millis, guests, networks, images, .. } = self.found.clone();
+        self.ledger.see(
+            Look { guests, networks: Some(networks), images, ..Look::default() },
+            Some(&self.wish),
+            now_millis,
+        );
+        let turn = self.ledger.turn(false);
+        for step in &turn.begin {
+            let result = if step.subject().is_some() && self.failures_left > 0 {
+                self.failures_left -= 1;
+                Err(Fault { kind: FaultKind::Transient, reason: "no luck".into() })
+            } else {
+                self.act(step);
+                Ok(Done::Nothing)
+            };
+            self.ledger.finish(step, result, now_millis);
+        }
+        !turn.calm
+    }
+
+    fn act(&mut self, step: &Step) {
+        let (found, epochs) = (&mut self.found, &self.ledger.seen().epochs);
+        match step {
+            Step::FetchImage(image) => drop(found.images.insert(image.digest, 0)),
+            Step::EnsureNetwork(network) => drop(found.networks.insert(network.vni, true)),
+            Step::RemoveNetwork(network) => {
+                assert!(found.guests.keys().all(|vm| epochs.contains_key(vm)), "a guest may be plugged into it");
+                found.networks.remove(network);
+            }
+            Step::MakeDisk(vm) => assert!(!found.guests.contains_key(vm), "a machine that has run gets no blank disk"),
+            Step::Start { vm, .. } => {
+                assert!(found.images.contains_key(&image(1).digest) && found.networks.get(&100) == Some(&true));
+                assert!(self.ledger.found().memories[vm].disk_made, "a guest needs a disk");
+                found.guests.insert(*vm, FoundGuest { epoch: epochs[vm], power: FoundPower::Running });
+            }
+            Step::Suspend(vm) | Step::FinishMigration { vm, run: false } => self.power(*vm, FoundPower::Suspended),
+            Step::Resume(vm) | Step::FinishMigration { vm, run: true } => self.power(*vm, FoundPower::Running),
+            // Guests with an odd number ignore the button.
+            Step::PressPower(vm) if vm.0 % 2 == 0 => self.power(*vm, FoundPower::OffByGuest),
+            Step::PressPower(_) | Step::CheckDisk(_) => {}
+            Step::PowerOff(vm) | Step::CancelMigration(vm) => self.power(*vm, FoundPower::OffByAgent),
+            Step::Reset { vm, .. } => *self.resets.entry(*vm).or_default() += 1,
+            Step::Remove(vm) => drop(found.guests.remove(vm)),
+            Step::Quarantine { vm, epoch } => {
+                found.guests.remove(vm);
+                self.kept_aside.push((*vm, *epoch));
+            }
+            Step::Report(Report::Vm(report)) => self.hear(report),
+            _ => panic!("nobody asked for this: {step}"),
+        }
+    }
+
+    /// The quorum's part: try again what failed, and take a guest's own end as the owner's will.
+    fn hear(&mut self, report: &VmReport) {
+        let wish = self.wish.vms.iter_mut().find(|wish| wish.vm == report.vm).unwrap();
+        match report.phase {
+            Phase::Failed => wish.attempt += 1,
+            Phase::Stopped => wish.power = Power::Stopped,
+            Phase::Suspended if !report.retry => wish.power = Power::Suspended,
+            _ => {}
+        }
+    }
+
+    fn power(&mut self, vm: VmId, power: FoundPower) {
+        self.found.guests.get_mut(&vm).expect("it is told to a guest that is here").power = power;
+    }
+
+    /// The host is what the assignment says.
+    fn check_wish(&self) {
+        for wish in &self.wish.vms {
+            let guest = self.found.guests.get(&wish.vm);
+            assert!(guest.is_none_or(|guest| guest.epoch == wish.epoch));
+            let power = guest.map(|guest| guest.power);
+            let good = match wish.power {
+                Power::Running => power == Some(FoundPower::Running),
+                Power::Suspended => matches!(power, Some(FoundPower::Suspended | FoundPower::Asleep)),
+                Power::Stopped => !power.is_some_and(FoundPower::is_on),
+                Power::Absent | Power::Arriving => power.is_none(),
+            };
+            assert!(good, "{} is {power:?}, wished {:?}", wish.vm, wish.power);
+            assert_ne!(self.ledger.found().told_of(wish.vm).map(|told| told.phase), Some(Phase::Failed));
+        }
+        for vm in self.found.guests.keys() {
+            assert!(self.wish.vms.iter().any(|wish| wish.vm == *vm), "{vm} is in no wish");
+        }
+        let wanted: Vec<u32> = self.wish.networks.iter().map(|network| network.vni).collect();
+        assert_eq!(self.found.networks.keys().copied().collect::<Vec<_>>(), wanted);
+    }
+}
+
+fn power() -> impl Strategy<Value = Power> {
+    prop_oneof![Just(Power::Running), Just(Power::Suspended), Just(Power::Stopped), Just(Power::Absent)]
+}
+
+fn found_power() -> impl Strategy<Value = FoundPower> {
+    use FoundPower::{Arrived, Asleep, Crashed, Moved, OffByAgent, OffByGuest, Running, Suspended};
+    let on = prop_oneof![Just(Running), Just(Suspended), Just(Asleep), Just(Arrived)];
+    prop_oneof![on, Just(Moved), Just(OffByGuest), Just(OffByAgent), Just(Crashed)]
+}
+
+proptest! {
+    #[test]
+    fn the_steps_come_to_rest_at_the_wish(
+        wishes in proptest::collection::btree_map(0u64..6, (2u64..4, power(), 0u32..3, 0u64..40_000), 0..6),
+        guests in proptest::collection::btree_map(0u64..6, (1u64..4, found_power()), 0..6),
+        networks in proptest::collection::btree_map(prop_oneof![Just(100u32), Just(999)], any::<bool>(), 0..3),
+        failures_left in 0u32..30,
+    ) {
+        let mut vms = Vec::new();
+        for (id, (epoch, power, reboots, grace)) in wishes {
+            // `accept` refuses a wish that is older than a guest.
+            let epoch = guests.get(&id).map_or(epoch, |(found, _)| epoch.max(*found));
+            vms.push(VmWish { reboots, stop_grace_millis: grace, ..vm(id, epoch, power) });
+        }
+        let guests: BTreeMap<_, _> =
+            guests.into_iter().map(|(id, (epoch, power))| (VmId(id), FoundGuest { epoch, power })).collect();
+        let unwished: BTreeSet<_> = guests.iter().filter(|(id, guest)| {
+            vms.iter().find(|wish| wish.vm == **id).is_none_or(|wish| wish.power != Power::Absent && wish.epoch > guest.epoch)
+        }).map(|(id, guest)| (*id, guest.epoch)).collect();
+        let found = Observed { now_millis: 1, guests, networks, ..Observed::default() };
+        let wish = answered(wish(vms), &found);
+        let mut world = World { ledger: Ledger::default(), found, wish, failures_left, kept_aside: vec![], resets: BTreeMap::new() };
+        let rested = (0..600).any(|_| !world.round());
+        prop_assert!(rested, "still busy: {:?}", steps(&world.wish, world.ledger.found()));
+        prop_assert_eq!(steps(&world.wish, world.ledger.found()), vec![]);
+        world.check_wish();
+        prop_assert_eq!(world.kept_aside.into_iter().collect::<BTreeSet<_>>(), unwished, "exactly the unwished are kept aside");
+        prop_assert!(world.resets.values().all(|n| *n <= 1));
+    }
+}
