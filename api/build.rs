@@ -21,6 +21,7 @@ const PRINTED: &[&str] = &[
     "ListImagesReply",
     "ExplainVmReply",
     "NodeVerdict",
+    "FailedCheck",
     "Balancer",
     "BalancerServer",
     "Scaling",

@@ -7,7 +7,8 @@ use model::{
     Balancer, Capacity, Flavor, FloatingIp, HypervisorKind, Image, ImageFormat, Migration, MigrationStage, Network,
     Node, NodeId, Outside, Placement, Quota, Rehearsal, Rehearsed, ReplicaState, SecurityGroup, Sender, Server, State,
     Telemetry, Tenant, Traffic, Vm, VmId,
-    apply::Verdict,
+    placement::Failed,
+    plan::Verdict,
     plan::moves::{Goes, Left, Suggestion},
 };
 
@@ -163,10 +164,13 @@ pub(crate) fn suggestion(state: &State, next: &Suggestion) -> proto::Suggestion 
 }
 
 pub(crate) fn verdict(verdict: Verdict<'_>) -> proto::NodeVerdict {
+    let failed = |Failed { check, reason, remedy }| proto::FailedCheck { check: check.into(), reason, remedy };
     proto::NodeVerdict {
         node: verdict.node.name.clone(),
         is_here: verdict.is_here,
-        refusal: verdict.refusal.unwrap_or_default(),
+        is_best: verdict.is_best,
+        load_permille: verdict.load_permille,
+        failed: verdict.failed.into_iter().map(failed).collect(),
         free_vcpus: verdict.free.vcpus,
         free_memory_bytes: verdict.free.memory_bytes,
         free_disk_bytes: verdict.free.disk_bytes,

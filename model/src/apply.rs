@@ -34,7 +34,6 @@ mod user;
 mod vm;
 
 pub use check::{MAX_USER_DATA_BYTES, ssh_keys};
-pub use placement::Verdict;
 
 /// The result of an entry: a reply or a refusal.
 pub type Applied = Result<Reply, Rejection>;

@@ -29,6 +29,7 @@ pub mod news;
 pub mod noun;
 pub mod owned;
 pub mod permit;
+pub mod placement;
 pub mod plan;
 pub mod quantity;
 pub mod setting;

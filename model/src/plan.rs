@@ -6,15 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    BalancerCommand, Capacity, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, Recovery,
-    ReplicaState, State, Telemetry, Timestamp, Vm, VmCommand, setting, telemetry::Fitness,
+    BalancerCommand, Capacity, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, ReplicaState,
+    State, Telemetry, Timestamp, Vm, VmCommand, placement::Need, setting, telemetry::Fitness,
 };
 
+mod explain;
 mod idlest;
 mod invoice;
 pub mod moves;
 mod rehearsal;
 
+pub use explain::{Verdict, explain};
 use idlest::Idlest;
 
 /// Limits what one planner proposes at once: enough to keep the log busy, few enough to re-plan on fresh facts soon.
@@ -164,18 +166,18 @@ fn due(state: &State, now: Timestamp) -> Vec<Command> {
 /// Places each waiting VM on the idlest node with room, the tenants in turns; or records why there is none.
 fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
     // A VM that found no room in this plan shows that its like find none later in it: room only shrinks.
-    let mut refused: BTreeMap<(Capacity, Recovery, Option<&str>), String> = BTreeMap::new();
+    let mut refused: BTreeMap<Need, String> = BTreeMap::new();
     let mut commands = Vec::new();
     let mut served = state.index.unplaced.served(state.cluster().last_served);
     for _ in 0..LOOKED_AT {
         let Some((id, kind)) = served.next().filter(|_| commands.len() < PLACED) else { break };
         let Some(vm) = state.vms().get(&id) else { continue };
-        let need = (vm.size, vm.recovery, state.bridge_of(vm));
+        let need = state.need(vm);
         let elsewhere = state.may_be_elsewhere(id);
         let found = match (&elsewhere, refused.get(&need)) {
             (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),
             (None, None) => {
-                let room = |node: &Node, extra: Capacity| state.may_hold(node, vm, vm.size.plus(extra));
+                let room = |node: &Node, extra: Capacity| state.may_hold(node, need, extra);
                 idlest.with_room(vm.size, room).inspect_err(|reason| drop(refused.insert(need, reason.clone())))
             }
         };
@@ -185,8 +187,8 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
                 commands.push(Command::Vm(VmCommand::Place { vm: id, node }));
             }
             Err(reason) if reason != vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),
-            // Skips all other VMs of this kind. Their size is the same, and so is the recorded reason, which would name a
-            // bridge that a host lacks.
+            // Skips all other VMs of this kind. Their needs differ at most in the bridge, which the recorded reason would name
+            // if it mattered.
             Err(_) if elsewhere.is_none() => served.close(kind),
             Err(_) => {}
         }

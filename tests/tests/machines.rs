@@ -313,7 +313,7 @@ async fn what_finds_no_room_is_pending_and_placed_when_there_is_room() {
     .await;
     assert!(waiting.node.is_empty());
     let told = stage.trefoil_ok(&["vm", "explain", "second"]);
-    assert_eq!(told["nodes"][0]["refusal"], "too little memory", "{told}");
+    assert_eq!(told["nodes"][0]["failed"][0]["reason"], "too little memory", "{told}");
     delete(&stage, "first").await;
     stage.vm_is("second", "running").await;
 

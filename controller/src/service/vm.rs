@@ -150,7 +150,8 @@ impl Service {
         caller.must_see_all()?;
         let look = |state: &State| {
             let vm = name::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
-            let nodes = state.verdicts(vm).into_iter().map(view::verdict).collect();
+            let verdicts = self.core.hear(|ears| model::plan::explain(state, ears, vm));
+            let nodes = verdicts.into_iter().map(view::verdict).collect();
             Ok((self.core.hear(|ears| view::vm(state, ears, vm)), nodes))
         };
         let (found, read_at) = self.core.read(body.stale.into(), look).await?;

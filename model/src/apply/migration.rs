@@ -75,16 +75,9 @@ impl State {
 
     /// Checks that the VM may move to this host. `extra`: what else is about to be promised there.
     pub(crate) fn may_move_to(&self, vm: &Vm, to: NodeId, extra: Capacity) -> Result<(), Rejection> {
-        let placement = self.may_leave(vm)?;
+        self.may_leave(vm)?;
         let host = self.nodes.get(&to).ok_or_else(|| check::missing(Noun::Node, to))?;
-        let refuse = |reason: &str| Err(Rejection::NoRoom { node: host.name.clone(), reason: reason.into() });
-        if placement.node == to {
-            return refuse("the machine is there already");
-        }
-        if self.nodes.get(&placement.node).is_some_and(|source| source.hypervisor != host.hypervisor) {
-            return refuse("its guests run in another way than those of the machine's node");
-        }
-        self.may_hold(host, vm, vm.size.plus(extra))
+        self.may_hold(host, self.need(vm), extra)
     }
 
     pub(super) fn report_move(&mut self, m: Moment, node: NodeId, report: &MoveReport) {

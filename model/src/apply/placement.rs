@@ -1,19 +1,7 @@
 //! Planners' proposals about VMs. Everything that a planner assumed is checked again here.
 
 use super::{Applied, Moment, check};
-use crate::{
-    Capacity, Node, NodeId, NodeState, Noun, Phase, Placement, Recovery, Rejection, Reply, State, Status, Vm, VmId,
-    Wanted, setting,
-};
-
-/// The answer to whether a VM could go to a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict<'a> {
-    pub node: &'a Node,
-    pub is_here: bool,
-    pub refusal: Option<String>,
-    pub free: Capacity,
-}
+use crate::{Capacity, NodeId, Noun, Phase, Placement, Rejection, Reply, State, Status, VmId, Wanted, setting};
 
 impl State {
     pub(super) fn place_vm(&mut self, m: Moment, id: VmId, node: NodeId) -> Applied {
@@ -25,7 +13,7 @@ impl State {
             return Err(Rejection::Halted(why));
         }
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
-        self.may_hold(host, vm, vm.size)?;
+        self.may_hold(host, self.need(vm), Capacity::default())?;
         let mut vm = vm.clone();
         vm.placement = Some(Placement { node, epoch: m.index });
         vm.phase = None;
@@ -38,68 +26,6 @@ impl State {
         self.cluster_mut(|cluster| cluster.last_served = vm.tenant);
         self.put_vm(vm);
         Ok(Reply::Node(node))
-    }
-
-    /// Checks that the VM may go to this node. `size`: the VM's own, plus what else is about to go there.
-    pub(crate) fn may_hold(&self, node: &Node, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
-        self.has_room(node, size)?;
-        if node.clock_drifts && vm.recovery == Recovery::Exclusive {
-            return Err(Rejection::NoRoom { node: node.name.clone(), reason: "its clock drifts".into() });
-        }
-        match self.bridge_of(vm) {
-            Some(bridge) if !node.bridges.iter().any(|name| name == bridge) => {
-                Err(Rejection::NoRoom { node: node.name.clone(), reason: format!("it has no bridge '{bridge}'") })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the bridge that a host must have for this VM.
-    pub(crate) fn bridge_of(&self, vm: &Vm) -> Option<&str> {
-        let network = self.networks.get(&vm.nics.first()?.network)?;
-        network.outside.bridge().map(|bridge| bridge.device.as_str())
-    }
-
-    /// Checks that the node takes VMs and has room for this size.
-    pub(crate) fn has_room(&self, node: &Node, size: Capacity) -> Result<(), Rejection> {
-        let refuse = |reason: &str| Err(Rejection::NoRoom { node: node.name.clone(), reason: reason.into() });
-        if node.state != NodeState::Up {
-            return refuse("it is not up");
-        }
-        if node.cordoned {
-            return refuse("it is cordoned");
-        }
-        if node.maintenance {
-            return refuse("it is in maintenance");
-        }
-        if node.shut_down {
-            return refuse("it is being shut down");
-        }
-        let room = self.promisable(node).minus(self.reserved(node.id));
-        if size.vcpus > room.vcpus {
-            return refuse("too few vCPUs");
-        }
-        if size.memory_bytes > room.memory_bytes {
-            return refuse("too little memory");
-        }
-        if size.disk_bytes > room.disk_bytes {
-            return refuse("too little disk");
-        }
-        Ok(())
-    }
-
-    /// Lists for each node whether the VM could go there now, and what may still be promised on it.
-    pub fn verdicts(&self, vm: &Vm) -> Vec<Verdict<'_>> {
-        let verdict = |node| {
-            let refusal = match self.may_hold(node, vm, vm.size) {
-                Err(Rejection::NoRoom { reason, .. }) => Some(reason),
-                Err(other) => Some(other.to_string()),
-                Ok(()) => None,
-            };
-            let is_here = vm.placement.is_some_and(|placement| placement.node == node.id);
-            Verdict { node, is_here, refusal, free: self.promisable(node).minus(self.reserved(node.id)) }
-        };
-        self.nodes.values().map(verdict).collect()
     }
 
     pub(super) fn defer_vm(&mut self, id: VmId, reason: &str) -> Applied {

@@ -174,7 +174,7 @@ impl State {
         let more = size.minus(vm.size);
         self.within_quota(self.visible_tenant(m, vm.tenant)?, 0, more)?;
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
-        if let Some(node) = host.filter(|node| !more.fits_in(self.promisable(node).minus(self.reserved(node.id)))) {
+        if let Some(node) = host.filter(|node| !more.fits_in(self.free(node))) {
             let reason = match more.disk_bytes {
                 0 => format!("{} needs {} vCPUs and {} bytes of memory more", vm.name, more.vcpus, more.memory_bytes),
                 bytes => format!("{} needs {} of disk more", vm.name, size_text(bytes)),

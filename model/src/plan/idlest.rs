@@ -9,7 +9,9 @@ use std::{
 };
 
 use super::share;
-use crate::{Capacity, Node, NodeId, NodeState, Rejection, State, Telemetry, setting, telemetry::Heard};
+use crate::{
+    Capacity, Node, NodeId, Rejection, State, Telemetry, placement::takes_machines, setting, telemetry::Heard,
+};
 
 /// Difference in load, for each unit of weight, below which nodes count as equally idle. The one with fewest VMs is then
 /// taken: samples of use vary by as much on an idle host, and following them would pile VMs up.
@@ -89,6 +91,12 @@ impl<'a> Idlest<'a> {
         room: impl Fn(&Node, Capacity) -> Result<(), Rejection>,
     ) -> Option<NodeId> {
         self.ranked.get_or_insert_with(|| Ranked::of(self.state, self.telemetry)).idlest(size, &room)
+    }
+
+    /// Returns the node's weighted load, in thousandths; `None` before the first question, and for a node that takes no VM.
+    pub fn load_permille(&self, node: NodeId) -> Option<u64> {
+        let ranked = self.ranked.as_ref()?;
+        Some(ranked.seats[ranked.place_of(node)?].load / ranked.weights.iter().sum::<u64>().max(1))
     }
 
     /// Records that this plan gives `size` to `node`.
@@ -221,11 +229,6 @@ impl Seat<'_> {
         let load = |n: usize| self.used[n].saturating_add(share(soon[n], room[n])).max(share(promised[n], room[n]));
         (0..3).map(|n| load(n).saturating_mul(weights[n])).fold(0, u64::saturating_add)
     }
-}
-
-/// Returns whether a node may be given any VM; `State::has_room` says why not.
-pub(super) fn takes_machines(node: &Node) -> bool {
-    node.state == NodeState::Up && !node.cordoned && !node.may_be_away()
 }
 
 fn used_permille(heard: Option<&Heard>) -> [u64; 3] {

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Idlest, idlest::takes_machines, share};
+use super::{Idlest, share};
 use crate::{
-    Capacity, Command, Node, NodeId, NodeState, Recovery, Rejection, State, Status, Telemetry, Timestamp, Vm,
-    VmCommand, setting,
+    Capacity, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand,
+    placement::{Need, takes_machines},
+    setting,
 };
 
 /// A move that failed is tried again after this time, twice as long after each further failure: whatever ailed it is
@@ -66,12 +67,12 @@ pub(super) fn drain(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<C
     for node in state.nodes().values().filter(|node| node.draining && node.state == NodeState::Up) {
         let mut under_way = state.vms_on_node(node.id).filter(|vm| vm.is_moving()).count();
         // A VM that found no room in this plan shows that its like find none later in it: room only shrinks.
-        let mut refused: BTreeSet<(Capacity, Recovery)> = BTreeSet::new();
+        let mut refused: BTreeSet<Need> = BTreeSet::new();
         for vm in state.vms_on_node(node.id) {
             if under_way >= most {
                 break;
             }
-            let need = (vm.size, vm.recovery);
+            let need = state.need(vm);
             if state.may_leave(vm).is_err() || pause_ends(vm) > now || refused.contains(&need) {
                 continue;
             }

@@ -10,16 +10,13 @@ use std::{
     ops::Bound,
 };
 
-use crate::{Capacity, Recovery, TenantId, Vm, VmId};
+use crate::{TenantId, Vm, VmId, placement::Need};
 
 /// Sorts by priority, then age.
 type Turn = (Reverse<u8>, VmId);
 
-/// The needs that decide whether a host has room for a VM.
-pub(crate) type Need = (Capacity, Recovery);
-
 /// The needs of a VM, and the recorded reason why it waits.
-pub(crate) type Kind = (Need, String);
+pub(crate) type Kind = (Need<'static>, String);
 
 type Lines = BTreeMap<Kind, BTreeSet<Turn>>;
 
@@ -50,7 +47,7 @@ impl Queue {
 }
 
 fn kind_of(vm: &Vm) -> Kind {
-    ((vm.size, vm.recovery), vm.reason.clone())
+    (Need::of(vm), vm.reason.clone())
 }
 
 type Range<'a> = btree_map::Range<'a, TenantId, Lines>;

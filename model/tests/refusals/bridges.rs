@@ -23,13 +23,17 @@ fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
 impl Cloud {
     /// Makes a machine in the network on a bridge.
     fn desk(&mut self, name: &str) -> Applied {
+        self.create_in(OFFICE, name)
+    }
+
+    fn create_in(&mut self, network: NetworkId, name: &str) -> Applied {
         self.apply(Command::Vm(VmCommand::Create {
             groups: vec![],
             tenant: TenantId(1),
             name: name.into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: OFFICE,
+            network,
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::default(),
@@ -103,4 +107,38 @@ fn machines_go_to_hosts_that_have_the_bridge_and_get_addresses_of_the_pool() {
     let refused = cloud.apply(Command::FloatingIp(floating));
     assert!(matches!(refused, Err(Rejection::Invalid { field, .. }) if field == "vm"), "it has an address already");
     model::invariant::check(&cloud.state).unwrap();
+}
+
+#[test]
+fn a_machine_that_no_other_host_has_the_bridge_for_keeps_no_other_on_a_drained_node() {
+    let mut cloud = Cloud::new();
+    cloud.attach_with(NodeId(2), &["vmbr0"]);
+    cloud.done(office("office", "vmbr0", 254, (100, 102)));
+    assert!(cloud.desk("stays").is_ok() && cloud.create_in(NetworkId(1), "goes").is_ok());
+    let node = NodeId(2);
+    for vm in [VmId(2), VmId(3)] {
+        cloud.done(Command::Vm(VmCommand::Place { vm, node }));
+        let (epoch, phase, reason) = (cloud.index, Phase::Running, String::new());
+        let reports = vec![Report::Vm(VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false })];
+        cloud.done(Command::Host(HostCommand::Report { node, incarnation: 2, reports }));
+    }
+    cloud.done(Command::Node(NodeCommand::Drain { node }));
+    let planned = plan::work(&cloud.state, &Telemetry::default(), cloud.state.now());
+    assert_eq!(planned[0], Command::Vm(VmCommand::Migrate { vm: VmId(3), to: NODE }));
+}
+
+#[test]
+fn every_check_that_a_node_fails_is_explained_and_the_first_one_refuses() {
+    let mut cloud = Cloud::new();
+    cloud.attach_with(NodeId(2), &["vmbr0"]);
+    cloud.done(office("office", "vmbr0", 254, (100, 102)));
+    cloud.desk("one").unwrap();
+    cloud.done(Command::Node(NodeCommand::Cordon { node: NODE, cordoned: true }));
+    let refused = cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node: NODE }));
+    let verdicts = plan::explain(&cloud.state, &Telemetry::default(), cloud.state.vms().get(&VmId(2)).unwrap());
+    let failed = &verdicts[0].failed;
+    assert_eq!(failed.iter().map(|failed| failed.check).collect::<Vec<_>>(), ["cordon", "bridge"]);
+    assert_eq!(failed[0].remedy, "trefoil node uncordon alpha");
+    assert_eq!(refused, Err(Rejection::NoRoom { node: "alpha".into(), reason: failed[0].reason.clone() }));
+    assert!(verdicts[1].is_best && verdicts[1].failed.is_empty() && !verdicts[0].is_best);
 }

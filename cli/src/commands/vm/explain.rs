@@ -22,42 +22,63 @@ fn table(reply: &ExplainVmReply) -> String {
     let vm = reply.vm.clone().unwrap_or_default();
     let needs = [format!("{} vCPUs", vm.vcpus), size_text(vm.memory_bytes), size_text(vm.disk_bytes)].join(", ");
     let why = if vm.reason.is_empty() { String::new() } else { format!(": {}", vm.reason) };
-    let row = |node: &NodeVerdict| {
-        let verdict = match (node.is_here, node.refusal.as_str()) {
-            (true, _) => "it is here".to_owned(),
-            (false, "") => "it would fit".to_owned(),
-            (false, refusal) => refusal.to_owned(),
-        };
-        let free = [node.free_vcpus.to_string(), size_text(node.free_memory_bytes), size_text(node.free_disk_bytes)];
-        [vec![node.node.clone()], free.to_vec(), vec![verdict]].concat()
+    let header = &["NODE", ">LOAD", ">FREE VCPUS", ">MEMORY", ">DISK", "VERDICT"];
+    let nodes = Rows::new(header, reply.nodes.iter().map(row)).render(None);
+    format!("'{}' is {}{why}\nit needs {needs}\n\n{nodes}\n\n{}", vm.name, vm.status, advice(&reply.nodes))
+}
+
+fn row(node: &NodeVerdict) -> Vec<String> {
+    let verdict = match &node.failed[..] {
+        _ if node.is_here => "it is here".to_owned(),
+        [] if node.is_best => "it would go here next".to_owned(),
+        [] => "it would fit".to_owned(),
+        failed => failed.iter().map(|failed| failed.reason.as_str()).collect::<Vec<_>>().join("; "),
     };
-    let nodes =
-        Rows::new(&["NODE", ">FREE VCPUS", ">MEMORY", ">DISK", "VERDICT"], reply.nodes.iter().map(row)).render(None);
-    format!("'{}' is {}{why}\nit needs {needs}\n\n{nodes}", vm.name, vm.status)
+    let load = node.load_permille.map_or("-".into(), |load| format!("{} %", load / 10));
+    let (memory, disk) = (size_text(node.free_memory_bytes), size_text(node.free_disk_bytes));
+    vec![node.node.clone(), load, node.free_vcpus.to_string(), memory, disk, verdict]
+}
+
+/// Says how a node is chosen or, when none would take the machine, what has to change on the one that fails the fewest checks.
+fn advice(nodes: &[NodeVerdict]) -> String {
+    match nodes.iter().filter(|node| !node.is_here).min_by_key(|node| node.failed.len()) {
+Some(node) if !node.failed.is_empty() => {
+let remedies: String = node.failed.iter().map(|failed| format!("\n  {}", failed.remedy)).collect();
+format!("{} would take it after this:{remedies}", node.node)
+}
+_ => "A machine goes to the least loaded node that it fits; of nearly equal ones, to that with the fewest machines.".into(),
+}
 }
 
 #[cfg(test)]
 mod tests {
-    use api::proto::Vm;
+    use api::proto::{FailedCheck, Vm};
 
     use super::*;
 
     #[test]
     fn each_node_has_its_reason() {
-        let node = |name: &str, is_here, refusal: &str| NodeVerdict {
+        let failed = |reason: &&str| FailedCheck {
+            check: String::new(),
+            reason: (*reason).into(),
+            remedy: format!("mend {reason}"),
+        };
+        let node = |name: &str, is_here, reasons: &[&str]| NodeVerdict {
             node: name.into(),
             is_here,
-            refusal: refusal.into(),
+            failed: reasons.iter().map(failed).collect(),
             free_vcpus: 3,
             free_memory_bytes: 1 << 30,
-            free_disk_bytes: 0,
+            ..NodeVerdict::default()
         };
         let vm = Vm { name: "web".into(), status: "running".into(), vcpus: 1, ..Vm::default() };
-        let nodes = vec![node("h1", true, "too few vCPUs"), node("h2", false, ""), node("h3", false, "it is cordoned")];
+        let nodes = vec![node("h1", true, &[]), node("h2", false, &[]), node("h3", false, &["a", "b"])];
+        assert!(advice(&nodes).contains("least loaded"));
+        assert_eq!(advice(&nodes[2..]), "h3 would take it after this:\n  mend a\n  mend b");
         let text = table(&ExplainVmReply { vm: Some(vm), nodes, read_at: None });
         let ends: Vec<&str> =
-            text.lines().skip(4).map(|line| line.rsplit("  ").next().unwrap_or_default().trim()).collect();
+            text.lines().skip(4).take(3).map(|line| line.rsplit("  ").next().unwrap_or_default().trim()).collect();
         assert!(text.starts_with("'web' is running\nit needs 1 vCPUs"), "{text}");
-        assert_eq!(ends, ["it is here", "it would fit", "it is cordoned"], "{text}");
+        assert_eq!(ends, ["it is here", "it would fit", "a; b"], "{text}");
     }
 }

@@ -1,0 +1,170 @@
+//! The checks that a node must pass to be given a VM: one list for `apply`, the planners and `vm explain`.
+//!
+//! A check sees a VM only through its [`Need`]. So VMs of equal need get equal answers, and a planner asks once for all of them.
+//! Deliberately not here: the choice among the nodes that pass (`plan::idlest`).
+
+use crate::{Capacity, HypervisorKind, Node, NodeId, NodeState, Recovery, Rejection, State, Vm, amount::size_text};
+
+/// Everything about a VM that decides where it may go.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Need<'a> {
+    pub size: Capacity,
+    /// The VM is stopped when its host's lease ends.
+    pub exclusive: bool,
+    /// The bridge of the hosts that the VM's network is on.
+    pub bridge: Option<&'a str>,
+    /// The node that the VM would move from.
+    pub source: Option<(NodeId, HypervisorKind)>,
+}
+
+impl Need<'_> {
+    /// Returns the need of a guest that asks for nothing but room.
+    pub fn room(size: Capacity) -> Self {
+        Self { size, ..Self::default() }
+    }
+
+    /// Returns the part of a VM's need that its own row says.
+    pub fn of(vm: &Vm) -> Self {
+        Self { size: vm.size, exclusive: vm.recovery == Recovery::Exclusive, bridge: None, source: None }
+    }
+}
+
+/// A check that a node fails.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failed {
+    /// The name of the check, which stays the same between versions.
+    pub check: &'static str,
+    pub reason: String,
+    /// The change after which the node would pass.
+    pub remedy: String,
+}
+
+struct Question<'a> {
+    node: &'a Node,
+    need: Need<'a>,
+    /// The capacity that may still be promised on the node.
+    free: Capacity,
+}
+
+impl Question<'_> {
+    fn lacking(&self) -> Capacity {
+        self.need.size.minus(self.free)
+    }
+}
+
+struct Check {
+    name: &'static str,
+    passes: fn(&Question) -> bool,
+    /// Names no node and no amount: equal reasons are counted together, and a reason that changes costs a log entry.
+    reason: fn(&Need) -> String,
+    remedy: fn(&Question) -> String,
+}
+
+/// A refusal has the reason of the first check that fails.
+const CHECKS: &[Check] = &[
+    Check {
+        name: "other-node",
+        passes: |it| it.need.source.is_none_or(|(source, _)| source != it.node.id),
+        reason: |_| "the machine is there already".into(),
+        remedy: |_| "choose another node".into(),
+    },
+    Check {
+        name: "hypervisor",
+        passes: |it| it.need.source.is_none_or(|(_, hypervisor)| hypervisor == it.node.hypervisor),
+        reason: |_| "its guests run in another way than those of the machine's node".into(),
+        remedy: |_| "give both nodes the same hypervisor".into(),
+    },
+    Check {
+        name: "up",
+        passes: |it| it.node.state == NodeState::Up,
+        reason: |_| "it is not up".into(),
+        remedy: |_| "start its agent, or mend its way to the controllers".into(),
+    },
+    Check {
+        name: "cordon",
+        passes: |it| !it.node.cordoned,
+        reason: |_| "it is cordoned".into(),
+        remedy: |it| format!("trefoil node uncordon {}", it.node.name),
+    },
+    Check {
+        name: "maintenance",
+        passes: |it| !it.node.maintenance,
+        reason: |_| "it is in maintenance".into(),
+        remedy: |it| format!("trefoil node maintenance {} --over", it.node.name),
+    },
+    Check {
+        name: "shutdown",
+        passes: |it| !it.node.shut_down,
+        reason: |_| "it is being shut down".into(),
+        remedy: |_| "boot it again".into(),
+    },
+    Check {
+        name: "vcpus",
+        passes: |it| it.need.size.vcpus <= it.free.vcpus,
+        reason: |_| "too few vCPUs".into(),
+        remedy: |it| format!("free {} of its vCPUs", it.lacking().vcpus),
+    },
+    Check {
+        name: "memory",
+        passes: |it| it.need.size.memory_bytes <= it.free.memory_bytes,
+        reason: |_| "too little memory".into(),
+        remedy: |it| format!("free {} of its memory", size_text(it.lacking().memory_bytes)),
+    },
+    Check {
+        name: "disk",
+        passes: |it| it.need.size.disk_bytes <= it.free.disk_bytes,
+        reason: |_| "too little disk".into(),
+        remedy: |it| format!("free {} of its disk", size_text(it.lacking().disk_bytes)),
+    },
+    Check {
+        name: "clock",
+        passes: |it| !(it.node.clock_drifts && it.need.exclusive),
+        reason: |_| "its clock drifts".into(),
+        remedy: |_| "mend its clock, or choose another recovery than 'exclusive'".into(),
+    },
+    Check {
+        name: "bridge",
+        passes: |it| it.need.bridge.is_none_or(|bridge| it.node.bridges.iter().any(|name| name == bridge)),
+        reason: |need| format!("it has no bridge '{}'", need.bridge.unwrap_or_default()),
+        remedy: |_| "set the bridge up, and restart its agent".into(),
+    },
+];
+
+/// Returns whether a node may be given any VM: it passes all checks for one that needs nothing.
+pub(crate) fn takes_machines(node: &Node) -> bool {
+    let question = Question { node, need: Need::default(), free: Capacity::default() };
+    CHECKS.iter().all(|check| (check.passes)(&question))
+}
+
+impl State {
+    /// Returns what the VM needs of its first node or, when it has one, of the next.
+    pub(crate) fn need(&self, vm: &Vm) -> Need<'_> {
+        let network = vm.nics.first().and_then(|nic| self.networks.get(&nic.network));
+        let bridge = network.and_then(|network| network.outside.bridge()).map(|bridge| bridge.device.as_str());
+        let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
+        Need { bridge, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) }
+    }
+
+    /// Returns the capacity that may still be promised on a node.
+    pub(crate) fn free(&self, node: &Node) -> Capacity {
+        self.promisable(node).minus(self.reserved(node.id))
+    }
+
+    /// Checks that the node meets the need. `extra`: what else is about to be promised there.
+    pub(crate) fn may_hold(&self, node: &Node, need: Need, extra: Capacity) -> Result<(), Rejection> {
+        let question = Question { node, need, free: self.free(node).minus(extra) };
+        let failed = CHECKS.iter().find(|check| !(check.passes)(&question));
+        failed.map_or(Ok(()), |check| Err(Rejection::NoRoom { node: node.name.clone(), reason: (check.reason)(&need) }))
+    }
+
+    /// Lists every check that the node fails.
+    pub(crate) fn failed_checks(&self, node: &Node, need: Need) -> Vec<Failed> {
+        let question = Question { node, need, free: self.free(node) };
+        let failed = |check: &Check| Failed {
+            check: check.name,
+            reason: (check.reason)(&need),
+            remedy: (check.remedy)(&question),
+        };
+        CHECKS.iter().filter(|check| !(check.passes)(&question)).map(failed).collect()
+    }
+}
