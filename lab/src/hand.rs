@@ -5,6 +5,7 @@ use std::{os::unix::process::CommandExt, process::Command, time::Duration};
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use cli::output::{self, Format};
+use nodeagent::{membership::cluster_of, network::CloudTag};
 use serde_json::json;
 
 use super::{
@@ -82,8 +83,8 @@ pub struct TenantExec {
     placement: Placement,
     /// h1, h2 ...
     host: String,
-    /// The network's VNI, as `trefoil network list --output json` shows it
-    vni: u32,
+    /// The network's id, such as net-1
+    network: String,
     /// The command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
@@ -116,7 +117,11 @@ pub async fn lab(command: LabCommand, format: Format) -> Result<()> {
         LabCommand::TenantExec(exec) => {
             let mut cloud = Cloud::load(&exec.placement.dir)?;
             act::host_of(&mut cloud, &exec.host)?;
-            let way = ["nsenter".into(), format!("--net=/run/netns/tf-{}", exec.vni), "--".into()];
+            let network = exec.network.parse().ok();
+            let network =
+                network.with_context(|| format!("network is '{}', but must be an id, such as net-1", exec.network))?;
+            let namespace = CloudTag::of(&cluster_of(&cloud.data(&exec.host))?).namespace(network);
+            let way = ["nsenter".into(), format!("--net=/run/netns/{namespace}"), "--".into()];
             become_command(&mut cloud, &exec.host, &way, &exec.command)
         }
         LabCommand::HostInit(args) => init::host_init(args).await,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Balancer, Capacity, Check, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId,
     Node, NodeId, Outside, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm, VmId, Wanted,
+    setting,
 };
 
 mod told;
@@ -96,7 +97,7 @@ pub struct VmWish {
     pub name: String,
     pub size: Capacity,
     pub image: ImageWish,
-    pub nics: Vec<NicWish>,
+    pub nics: Vec<NicRef>,
     pub ssh_keys: Vec<String>,
     pub user_data: String,
     /// True when the owner deleted the VM: its disks that were set aside go, too.
@@ -152,12 +153,11 @@ pub struct MoveEnd {
     pub epoch: u64,
 }
 
+/// Names a network card. The card itself is in the wish for its network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct NicWish {
+pub struct NicRef {
     pub network: NetworkId,
-    pub vni: u32,
     pub mac: Mac,
-    pub ip: Ipv4Addr,
 }
 
 /// Bytes that the host should hold.
@@ -204,17 +204,19 @@ impl ImageWish {
 pub struct NetworkWish {
     pub network: NetworkId,
     pub vni: u32,
+    /// The UDP port of the cloud's tunnels.
+    pub tunnel_port: u16,
     pub range: Cidr,
     /// Underlay addresses of the other hosts with a machine in this network.
     pub peers: Vec<IpAddr>,
-    /// The machines on this host, and those that may arrive.
-    pub leases: Vec<Lease>,
+    /// The cards of the VMs on this host, and of those that may arrive.
+    pub nics: Vec<NicWish>,
     pub outside: Outside,
     /// Name of the network: its VMs are known as `MACHINE.NAME.internal`.
     pub name: String,
     /// Names of all VMs in the network, also of those on other hosts.
     pub names: Vec<Named>,
-    /// Addresses of the security groups that the leases' rules name.
+    /// Addresses of the security groups that the cards' rules name.
     pub groups: BTreeMap<SecurityGroupId, Vec<Ipv4Addr>>,
 }
 
@@ -232,10 +234,14 @@ pub struct Named {
     pub hostname: String,
 }
 
+/// A network card of a VM on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Lease {
+pub struct NicWish {
     pub mac: Mac,
+    /// The address that DHCP gives.
     pub ip: Ipv4Addr,
+    /// The addresses that the guest may send from. The host drops packets from any other.
+    pub allowed_ips: Vec<Ipv4Addr>,
     pub hostname: String,
     /// The floating IP that the host answers for, and leads to the VM.
     pub floating: Option<Ipv4Addr>,
@@ -250,13 +256,13 @@ impl State {
     pub fn assignment(&self, id: NodeId) -> Option<Assignment> {
         let node = self.nodes().get(&id)?;
         let vms = self.wished_vms(id);
-        let networks = self.leases(node, &vms).into_iter();
+        let networks = self.nics(node, &vms).into_iter();
         Some(Assignment {
             cluster: self.cluster().id.clone(),
             node: id,
             incarnation: node.incarnation,
             generation: node.generation,
-            networks: networks.filter_map(|(network, leases)| self.network_wish(node, network, leases)).collect(),
+            networks: networks.filter_map(|(network, nics)| self.network_wish(node, network, nics)).collect(),
             vms: self.vm_wishes(node, &vms),
             images: self.replica_wishes(node),
             rehearsals: self.rehearsal_wishes(node),
@@ -324,10 +330,6 @@ impl State {
             Some(migration) if !own => (migration.other.epoch, Power::Absent, None),
             _ => (placement.epoch, power(vm), None),
         };
-        let nic_wish = |nic: &crate::Nic| {
-            let network = self.networks().get(&nic.network)?;
-            Some(NicWish { network: nic.network, vni: network.vni, mac: nic.mac, ip: nic.ip })
-        };
         Some(VmWish {
             vm: vm.id,
             epoch,
@@ -347,7 +349,7 @@ impl State {
             name: vm.name.clone(),
             size: vm.size,
             image: self.image_wish(node, image),
-            nics: vm.nics.iter().filter_map(nic_wish).collect(),
+            nics: vm.nics.iter().map(|nic| NicRef { network: nic.network, mac: nic.mac }).collect(),
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
             password_hash: vm.password_hash.clone(),
@@ -416,9 +418,9 @@ impl State {
         here.map(|upload| upload.digest).collect()
     }
 
-    /// Groups the DHCP leases of the host's VMs by network.
-    pub(crate) fn leases(&self, node: &Node, vms: &[&Vm]) -> BTreeMap<NetworkId, Vec<Lease>> {
-        let mut leases: BTreeMap<NetworkId, Vec<Lease>> = BTreeMap::new();
+    /// Groups the network cards of the host's VMs by network.
+    pub(crate) fn nics(&self, node: &Node, vms: &[&Vm]) -> BTreeMap<NetworkId, Vec<NicWish>> {
+        let mut nics: BTreeMap<NetworkId, Vec<NicWish>> = BTreeMap::new();
         // Include VMs that are being deleted: they run, and keep their addresses, until they are gone.
         for vm in vms {
             let own = vm.placement.is_some_and(|placement| placement.node == node.id);
@@ -427,25 +429,27 @@ impl State {
             for (number, nic) in vm.nics.iter().enumerate().filter(|_| own || vm.is_moving()) {
                 let floating = self.floating_ip_of(vm.id).filter(|_| own && number == 0).map(|row| row.ip);
                 let (hostname, lets_in) = (vm.name.clone(), self.lets_in(vm));
-                let lease = Lease { mac: nic.mac, ip: nic.ip, hostname, floating, lets_in, arriving: !own };
-                leases.entry(nic.network).or_default().push(lease);
+                let (mac, ip) = (nic.mac, nic.ip);
+                let wish = NicWish { mac, ip, allowed_ips: vec![ip], hostname, floating, lets_in, arriving: !own };
+                nics.entry(nic.network).or_default().push(wish);
             }
         }
-        leases
+        nics
     }
 
-    pub(crate) fn network_wish(&self, node: &Node, id: NetworkId, leases: Vec<Lease>) -> Option<NetworkWish> {
+    pub(crate) fn network_wish(&self, node: &Node, id: NetworkId, nics: Vec<NicWish>) -> Option<NetworkWish> {
         let network = self.networks().get(&id)?;
         // Lost hosts are left out: their VMs may be elsewhere by now.
         let others = self.members(id).filter(|host| *host != node.id);
         let peers = others.filter_map(|host| self.index.underlays.get(&host)).copied().collect();
-        let groups = self.named_groups(id, &leases);
+        let groups = self.named_groups(id, &nics);
         Some(NetworkWish {
             network: id,
             vni: network.vni,
+            tunnel_port: u16::try_from(self.setting(setting::TUNNEL_PORT)).ok()?,
             range: network.range,
             peers,
-            leases,
+            nics,
             outside: network.outside.clone(),
             name: network.name.clone(),
             names: self.names_in(id).map(|(ip, name)| Named { ip, hostname: name.into() }).collect(),

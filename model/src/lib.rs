@@ -42,7 +42,9 @@ pub mod value;
 
 pub use access::Right;
 pub use apply::Applied;
-pub use assignment::{Assignment, BackupWish, ImageWish, Leaving, MoveEnd, NetworkWish, NicWish, Power, VmWish, Why};
+pub use assignment::{
+    Assignment, BackupWish, ImageWish, Leaving, MoveEnd, NetworkWish, NicRef, NicWish, Power, VmWish, Why,
+};
 pub use command::{
     Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
     InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Report, Request,

@@ -96,17 +96,17 @@ impl State {
     pub fn news(&self, id: NodeId, known: &mut Known) -> Option<News> {
         let node = self.nodes().get(&id)?;
         let vms = self.wished_vms(id);
-        let mut leases = self.leases(node, &vms);
+        let mut nics = self.nics(node, &vms);
         // Compare hashes, so that the hundreds of tunnels of an unchanged network are not looked up.
-        let networks = leases.iter().map(|(network, leases)| {
+        let networks = nics.iter().map(|(network, nics)| {
             let members: Vec<NodeId> = self.members(*network).collect();
             let names: Vec<_> = self.names_in(*network).collect();
-            let groups = self.named_groups(*network, leases);
-            (*network, hash((leases, self.index.underlays_hash, members, names, groups)))
+            let groups = self.named_groups(*network, nics);
+            (*network, hash((nics, self.index.underlays_hash, members, names, groups)))
         });
         let (gone, new) = known.networks.renew(networks.collect());
-        leases.retain(|network, _| new.contains(network));
-        let networks = leases.into_iter().filter_map(|(network, leases)| self.network_wish(node, network, leases));
+        nics.retain(|network, _| new.contains(network));
+        let networks = nics.into_iter().filter_map(|(network, nics)| self.network_wish(node, network, nics));
         Some(News {
             cluster: self.cluster().id.clone(),
             node: id,

@@ -45,6 +45,7 @@ pub const NODE_RETURN: &str = "node-return-millis";
 pub const PAUSE_WINDOW: &str = "recovery-pause-window-millis";
 pub const PAUSE_SHARE: &str = "recovery-pause-share-permille";
 pub const PAUSE_COUNT: &str = "recovery-pause-count";
+pub const TUNNEL_PORT: &str = "tunnel-port";
 pub const VNI_LAST: &str = "vni-last";
 pub const TENANT_CHANGES: &str = "tenant-changes";
 pub const TENANT_PARAMETERS: &str = "tenant-parameters";
@@ -136,6 +137,13 @@ pub const SETTINGS: &[Setting] = &[
         LAST_VNI as u64,
         "the highest VNI of a network, the lowest is 4096; keep far more than networks are made between two backups",
     ),
+    setting(
+        TUNNEL_PORT,
+        TUNNEL_PORTS.0,
+        TUNNEL_PORTS.0,
+        TUNNEL_PORTS.1,
+        "the UDP port of tunnels; clouds that share a host need one each; set it before the first network is made",
+    ),
     // Tools that change a cloud by plan make some tens of changes a second; three controllers on slow disks take some thousands.
     setting(
         TENANT_CHANGES,
@@ -172,6 +180,10 @@ pub const SETTINGS: &[Setting] = &[
         "how many replies are kept of each tenant, and of operators; the oldest go first, none within 40 seconds",
     ),
 ];
+
+/// The first and the last port that a cloud's tunnels may have; IANA gave the first to VXLAN. They are few because hosts let no
+/// guest send to any of them.
+pub const TUNNEL_PORTS: (u64, u64) = (4789, 4799);
 
 /// Settings that decide the weights of present use.
 pub const BILLED_BY: &[&str] =

@@ -29,7 +29,7 @@ use std::{
 };
 
 use crate::{
-    Assignment, Digest, ImageId, ImageWish, Phase, Power, VmId, VmWish,
+    Assignment, Digest, ImageId, ImageWish, NetworkId, Phase, Power, VmId, VmWish,
     command::{BackupReport, ImageReport, RehearsalReport, Report, Topic, VmReport},
 };
 
@@ -62,8 +62,8 @@ pub struct Observed {
     pub now_millis: u64,
     /// Every guest of this cloud.
     pub guests: BTreeMap<VmId, FoundGuest>,
-    /// Every network of this cloud by VNI, and whether it is as the assignment wants it.
-    pub networks: BTreeMap<u32, bool>,
+    /// Every network of this cloud by id, and whether it is as the assignment wants it.
+    pub networks: BTreeMap<NetworkId, bool>,
     /// Verified blobs, and for how long nobody has used or written them.
     pub images: BTreeMap<Digest, u64>,
     /// Blobs that must stay whatever the assignment says: disks that were kept aside stand on them.
@@ -299,10 +299,10 @@ impl Observed {
         let up = self.guest(wish).is_some_and(|guest| guest.power.is_on());
         let starts = !up && matches!(wish.power, Power::Running | Power::Suspended | Power::Arriving);
         let image = self.first_missing(&wish.image).filter(|_| starts).map(|image| Subject::Image(image.digest));
-        let networks = wish.nics.iter().filter(|nic| starts && self.networks.get(&nic.vni) != Some(&true));
+        let networks = wish.nics.iter().filter(|nic| starts && self.networks.get(&nic.network) != Some(&true));
         iter::once(Subject::Vm(wish.vm))
             .chain(image)
-            .chain(networks.map(|nic| Subject::Network(nic.vni)))
+            .chain(networks.map(|nic| Subject::Network(nic.network)))
             .filter_map(|subject| self.failures.get(&subject))
             .find(|failure| failure.is_news())
     }
@@ -323,8 +323,8 @@ impl Failure {
 
 fn networks(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     for network in &wish.networks {
-        let complete = found.networks.get(&network.vni) == Some(&true);
-        if !complete && found.may_try(Subject::Network(network.vni), wish.generation) {
+        let complete = found.networks.get(&network.network) == Some(&true);
+        if !complete && found.may_try(Subject::Network(network.network), wish.generation) {
             out.push(Step::EnsureNetwork(network.clone()));
         }
     }
@@ -407,7 +407,7 @@ fn start(wish: &VmWish, found: &Observed, memory: Memory, after_crash: bool) -> 
     if !memory.disk_made {
         return Next::Do(if memory.ran { Step::CheckDisk(wish.vm) } else { Step::MakeDisk(wish.vm) });
     }
-    if wish.nics.iter().any(|nic| found.networks.get(&nic.vni) != Some(&true)) {
+    if wish.nics.iter().any(|nic| found.networks.get(&nic.network) != Some(&true)) {
         return Next::Wait;
     }
     Next::Do(Step::Start { vm: wish.vm, reboots: wish.reboots, after_crash })
@@ -420,15 +420,15 @@ pub fn strays(wish: &Assignment, found: &Observed) -> BTreeMap<VmId, u64> {
     found.guests.iter().filter(|(vm, _)| !wished.contains(vm)).map(|(vm, guest)| (*vm, guest.epoch)).collect()
 }
 
-fn wished_vnis(wish: &Assignment) -> BTreeSet<u32> {
-    let plugged = wish.vms.iter().filter(|vm| vm.power != Power::Absent).flat_map(|vm| &vm.nics).map(|nic| nic.vni);
-    wish.networks.iter().map(|network| network.vni).chain(plugged).collect()
+fn wished_networks(wish: &Assignment) -> BTreeSet<NetworkId> {
+    let plugged = wish.vms.iter().filter(|vm| vm.power != Power::Absent).flat_map(|vm| &vm.nics).map(|nic| nic.network);
+    wish.networks.iter().map(|network| network.network).chain(plugged).collect()
 }
 
 /// Returns whether nothing is left of any unwished network. Holds only while no network is being made.
 pub fn is_swept(wish: &Assignment, found: &Observed) -> bool {
-    let vnis = wished_vnis(wish);
-    found.networks.keys().all(|vni| vnis.contains(vni))
+    let networks = wished_networks(wish);
+    found.networks.keys().all(|id| networks.contains(id))
 }
 
 /// Removes what is here and in no wish. Networks go last: a guest that is still here may be plugged into one of them.
@@ -444,10 +444,10 @@ fn leftovers(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
         .guests
         .iter()
         .all(|(vm, guest)| wished.get(vm).is_some_and(|wish| wish.power != Power::Absent && wish.epoch == guest.epoch));
-    let vnis = wished_vnis(wish);
-    for vni in found.networks.keys() {
-        if all_wanted && !vnis.contains(vni) && found.may_try(Subject::Network(*vni), wish.generation) {
-            out.push(Step::RemoveNetwork(*vni));
+    let networks = wished_networks(wish);
+    for id in found.networks.keys() {
+        if all_wanted && !networks.contains(id) && found.may_try(Subject::Network(*id), wish.generation) {
+            out.push(Step::RemoveNetwork(*id));
         }
     }
     let bases = wish.vms.iter().map(|vm| &vm.image);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::{
-    Balancer, NetworkId, Outside, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm, assignment::Lease,
+    Balancer, NetworkId, Outside, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm, assignment::NicWish,
 };
 
 /// Somebody who calls a VM.
@@ -63,9 +63,9 @@ impl State {
     pub(crate) fn named_groups(
         &self,
         network: NetworkId,
-        leases: &[Lease],
+        nics: &[NicWish],
     ) -> BTreeMap<SecurityGroupId, Vec<Ipv4Addr>> {
-        let from = leases.iter().flat_map(|lease| &lease.lets_in).map(|rule| rule.from);
+        let from = nics.iter().flat_map(|nic| &nic.lets_in).map(|rule| rule.from);
         let group = |from| if let Sender::Group(id) = from { Some((id, Vec::new())) } else { None };
         let mut named: BTreeMap<_, Vec<Ipv4Addr>> = from.filter_map(group).collect();
         if named.is_empty() {

@@ -53,7 +53,7 @@ use crate::{
     lease::Leases,
     membership::{DataDir, Membership, controllers_of},
     metadata,
-    network::{Network, linux::LinuxNetwork, simulated::SimulatedNetwork},
+    network::{CloudTag, Network, linux::LinuxNetwork, simulated::SimulatedNetwork},
     outbox::Outbox,
     relay::{self, Arrivals},
     session::{Heard, Introduction, Session},
@@ -187,7 +187,9 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
     let member = dir.membership()?;
     let hypervisor = open_hypervisor(&config, &member).await?;
     let network: Arc<dyn Network> = match config.hypervisor {
-        HypervisorChoice::Libvirt { .. } => Arc::new(LinuxNetwork::open(config.underlay).await?),
+        HypervisorChoice::Libvirt { .. } => {
+            Arc::new(LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?)
+        }
         HypervisorChoice::Simulated { .. } => Arc::new(SimulatedNetwork::new()),
     };
     run_in(config, dir, member, hypervisor, network, shutdown).await

@@ -20,7 +20,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use model::{Assignment, VmWish, assignment::Lease};
+use model::{Assignment, NetworkId, NicWish, VmWish};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, watch},
@@ -42,7 +42,7 @@ const LONGEST_TOKEN_SECONDS: u64 = 21_600;
 
 /// What a guest asks.
 struct Asked<'a> {
-    network: u32,
+    network: NetworkId,
     from: Ipv4Addr,
     method: &'a Method,
     path: &'a str,
@@ -68,20 +68,23 @@ pub async fn serve(host: Arc<Host>, mut assignments: watch::Receiver<Option<Arc<
     getrandom::fill(&mut key).map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
     let service = Arc::new(Service { view: host.view.clone(), assignment: assignments.clone(), key });
     // Each door with the namespace that it is in.
-    let mut doors: BTreeMap<u32, (u64, JoinSet<()>)> = BTreeMap::new();
+    let mut doors: BTreeMap<NetworkId, (u64, JoinSet<()>)> = BTreeMap::new();
     loop {
         let assignment = assignments.borrow_and_update().clone();
-        let wished: Vec<u32> = assignment.iter().flat_map(|all| &all.networks).map(|network| network.vni).collect();
-        doors.retain(|vni, _| wished.contains(vni));
-        for vni in wished {
-            match host.network.listen(vni, doors.get(&vni).map(|(place, _)| *place)).await {
+        let wished: Vec<NetworkId> =
+            assignment.iter().flat_map(|all| &all.networks).map(|network| network.network).collect();
+        doors.retain(|id, _| wished.contains(id));
+        for id in wished {
+            match host.network.listen(id, doors.get(&id).map(|(place, _)| *place)).await {
                 Ok(Some((place, listener))) => {
                     let mut door = JoinSet::new();
-                    door.spawn(attend(listener, vni, service.clone()));
-                    doors.insert(vni, (place, door));
+                    door.spawn(attend(listener, id, service.clone()));
+                    doors.insert(id, (place, door));
                 }
                 Ok(None) => {}
-                Err(error) => tracing::warn!(vni, %error, "guests of a network cannot ask for their metadata"),
+                Err(error) => {
+                    tracing::warn!(network = %id, %error, "guests of a network cannot ask for their metadata")
+                }
             }
         }
         tokio::select! {
@@ -91,7 +94,7 @@ pub async fn serve(host: Arc<Host>, mut assignments: watch::Receiver<Option<Arc<
     }
 }
 
-async fn attend(listener: TcpListener, network: u32, service: Arc<Service>) {
+async fn attend(listener: TcpListener, network: NetworkId, service: Arc<Service>) {
     // No more addresses come than the network has guests on this host.
     let mut places: HashMap<Ipv4Addr, Arc<Semaphore>> = HashMap::new();
     loop {
@@ -107,14 +110,14 @@ async fn attend(listener: TcpListener, network: u32, service: Arc<Service>) {
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(network, %error, "a guest's connection could not be taken");
+                tracing::debug!(%network, %error, "a guest's connection could not be taken");
                 sleep(PAUSE).await;
             }
         }
     }
 }
 
-async fn talk(stream: TcpStream, network: u32, from: Ipv4Addr, service: Arc<Service>) {
+async fn talk(stream: TcpStream, network: NetworkId, from: Ipv4Addr, service: Arc<Service>) {
     let answer = |request: Request<Incoming>| {
         let service = service.clone();
         async move {
@@ -206,15 +209,15 @@ fn same(a: &str, b: &str) -> bool {
 }
 
 /// Finds the guest that asks, with its lease.
-fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a VmWish, &'a Lease)> {
-    let network = assignment.networks.iter().find(|network| network.vni == asked.network)?;
-    let lease = network.leases.iter().find(|lease| lease.ip == asked.from)?;
+fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a VmWish, &'a NicWish)> {
+    let network = assignment.networks.iter().find(|network| network.network == asked.network)?;
+    let lease = network.nics.iter().find(|lease| lease.ip == asked.from)?;
     let has_it = |vm: &&VmWish| vm.nics.iter().any(|nic| nic.mac == lease.mac);
     Some((assignment.vms.iter().find(has_it)?, lease))
 }
 
 /// Returns the text at a path, by the names that EC2 gave them; `None` when there is none.
-fn metadata(vm: &VmWish, lease: &Lease, path: &str) -> Option<String> {
+fn metadata(vm: &VmWish, lease: &NicWish, path: &str) -> Option<String> {
     let (version, path) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     let is_version = version == "latest" || version.split('-').all(|part| part.parse::<u16>().is_ok());
     let path = is_version.then(|| path.trim_end_matches('/'))?;
@@ -251,7 +254,7 @@ fn metadata(vm: &VmWish, lease: &Lease, path: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::{NicWish, assignment::DirectorWish};
+    use model::{NicRef, assignment::DirectorWish};
 
     use super::*;
     use crate::network::contract;
@@ -259,8 +262,8 @@ mod tests {
     /// A guest of network 5 at 10.0.0.11 that directs a load balancer.
     fn service() -> Service {
         let network = contract::wish(5, &[11, 12], &[]);
-        let lease = &network.leases[0];
-        let nic = NicWish { network: network.network, vni: 5, mac: lease.mac, ip: lease.ip };
+        let lease = &network.nics[0];
+        let nic = NicRef { network: network.network, mac: lease.mac };
         let director = DirectorWish { ports: [(80, 80)].into(), check: model::Check::Tcp, servers: BTreeMap::new() };
         let vm = VmWish {
             nics: vec![nic],
@@ -277,7 +280,8 @@ mod tests {
     fn ask(service: &Service, from: u8, method: Method, path: &str, headers: &[(&'static str, &str)]) -> (u16, String) {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
         let from = [10, 0, 0, from].into();
-        let asked = Asked { network: 5, from, method: &method, path, headers: &headers, body: "IP Virtual Server" };
+        let asked =
+            Asked { network: NetworkId(5), from, method: &method, path, headers: &headers, body: "IP Virtual Server" };
         let (status, text) = service.answer(&asked);
         (status.as_u16(), text)
     }

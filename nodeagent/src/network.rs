@@ -5,13 +5,16 @@
 
 use std::{future::Future, net::IpAddr, pin::Pin};
 
-use model::{Mac, assignment::NetworkWish};
+use model::{NetworkId, assignment::NetworkWish};
 use tokio::net::TcpListener;
 
 #[cfg(test)]
 pub mod contract;
 pub mod linux;
 pub mod simulated;
+mod tag;
+
+pub use tag::{CloudTag, TAP_PREFIX};
 
 /// Bytes that VXLAN adds to each packet: outer IP header, UDP 8, VXLAN 8, inner Ethernet 14. The MTU inside is the
 /// underlay's minus this.
@@ -20,20 +23,10 @@ pub fn vxlan_overhead(underlay: IpAddr) -> u32 {
     ip_header + 8 + 8 + 14
 }
 
-/// Prefix of the names of all guests' taps, and of nothing else on a host.
-pub const TAP_PREFIX: &str = "tfn";
-
-/// Names the tap of a guest's network card, before it is there. A device's name has at most 15 bytes, so the first byte
-/// of the MAC is left out: the quorum gives all MACs the same.
-pub fn tap(mac: Mac) -> String {
-    let [_, a, b, c, d, e] = mac.0;
-    format!("{TAP_PREFIX}{a:02x}{b:02x}{c:02x}{d:02x}{e:02x}")
-}
-
 /// A network that was found on this host, in a form that compares with what is wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundNetwork {
-    pub vni: u32,
+    pub network: NetworkId,
     /// True when bridge, tunnel, isolation rules and DHCP server are all there, with these peers and leases.
     pub complete: bool,
 }
@@ -48,20 +41,20 @@ pub type Result<T> = std::result::Result<T, NetworkError>;
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 pub trait Network: Send + Sync {
-    /// The bridge that guests of network `vni` join: its name is a pure function of the VNI.
-    fn bridge(&self, vni: u32) -> String;
-    /// MTU inside network `vni`.
-    fn mtu(&self, vni: u32) -> u32;
+    /// The bridge that guests of the network join: its name follows from the ids of cloud and network.
+    fn bridge(&self, network: NetworkId) -> String;
+    /// MTU inside the network.
+    fn mtu(&self, network: NetworkId) -> u32;
     /// Names of the bridges that operators have set up on this host, sorted.
     fn bridges(&self) -> Pending<'_, Vec<String>>;
-    /// The networks of Trefoil on this host. `wanted` says what complete means for each.
+    /// The networks of this cloud on this host. `wanted` says what complete means for each.
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>>;
     /// Make the network as wished: everything that is missing is made, everything wrong is mended, nothing right is
     /// touched.
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, local: IpAddr) -> Pending<'a, ()>;
     /// Opens the port at which the network's guests ask for their metadata, and tells the place that it is in. `None` when there is nothing
     /// to open: the network is not there, or still at the place `known`.
-    fn listen(&self, vni: u32, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>>;
+    fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>>;
     /// Remove every trace of the network.
-    fn remove(&self, vni: u32) -> Pending<'_, ()>;
+    fn remove(&self, network: NetworkId) -> Pending<'_, ()>;
 }

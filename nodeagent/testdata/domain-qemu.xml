@@ -38,7 +38,7 @@
     <interface type="bridge">
       <mac address="02:54:00:00:01:04"/>
       <source bridge="tfbr100"/>
-      <target dev="tfn5400000104"/>
+      <target dev="tfnzxxw00000104"/>
       <model type="virtio"/>
       <mtu size="1450"/>
       <rom enabled="no"/>

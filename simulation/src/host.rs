@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    Assignment, Capacity, Digest, NetworkId, NodeId, VmId,
+    Assignment, Capacity, Digest, NetworkId, NodeId, VmId, VmWish,
     permit::{Permit, Verdict},
     steps::{FoundGuest, FoundPower, Step},
 };
@@ -50,8 +50,8 @@ pub struct Host {
     /// The whole machine stands still, guests too; its BOOTTIME goes on.
     pub frozen_until: u64,
     pub guests: BTreeMap<VmId, Guest>,
-    /// The network that each VNI was made for.
-    pub networks: BTreeMap<u32, NetworkId>,
+    /// The VNI of each network that was made.
+    pub networks: BTreeMap<NetworkId, u32>,
     pub images: BTreeSet<Digest>,
     /// The permit that agent and guard share; lost with the power.
     pub page: Permit,
@@ -192,8 +192,8 @@ impl Host {
         match &operation.step {
             Step::FetchImage(image) => drop(self.images.insert(image.digest)),
             Step::DropImage(digest) => drop(self.images.remove(digest)),
-            Step::EnsureNetwork(wish) => drop(self.networks.insert(wish.vni, wish.network)),
-            Step::RemoveNetwork(vni) => drop(self.networks.remove(vni)),
+            Step::EnsureNetwork(wish) => drop(self.networks.insert(wish.network, wish.vni)),
+            Step::RemoveNetwork(network) => drop(self.networks.remove(network)),
             Step::MakeDisk(_) | Step::CheckDisk(_) => {}
             // Nobody asks for backups or rehearsals here, and reports never come this far.
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
@@ -224,7 +224,7 @@ impl Host {
                     written: disk.map_or(0, |disk| disk.written),
                     exclusive: model::permit::is_exclusive(wish),
                     size: wish.size,
-                    address: wish.nics.first().map(|nic| (nic.vni, nic.ip.into())),
+                    address: address(&operation.assignment, wish),
                 };
                 self.guests.insert(*vm, guest);
             }
@@ -354,4 +354,11 @@ impl Host {
         self.agent_starts_at = around.now + around.dice.between(500, 4000) * MILLI;
         (self.frozen_until, self.agent_hung_until) = (0, 0);
     }
+}
+
+/// Returns VNI and address of the VM's first card.
+fn address(assignment: &Assignment, wish: &VmWish) -> Option<(u32, u32)> {
+    let card = wish.nics.first()?;
+    let network = assignment.networks.iter().find(|network| network.network == card.network)?;
+    Some((network.vni, network.nics.iter().find(|nic| nic.mac == card.mac)?.ip.into()))
 }

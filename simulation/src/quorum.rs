@@ -248,7 +248,7 @@ fn addresses_have_one_host(state: &State, entry: &Entry) -> Result<(), String> {
             }
         }
         // A machine that may arrive asks its present host for its address.
-        let handed_out = wish.networks.iter().flat_map(|network| network.leases.iter().map(move |l| (network.vni, l)));
+        let handed_out = wish.networks.iter().flat_map(|network| network.nics.iter().map(move |l| (network.vni, l)));
         for lease in handed_out.filter(|(_, lease)| !lease.arriving).map(|(vni, lease)| (vni, lease.ip)) {
             if let Some(other) = leases.insert(lease, wish.node) {
                 return Err(format!("{} is handed out by {other} and by {}", lease.1, wish.node));

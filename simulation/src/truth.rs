@@ -76,7 +76,7 @@ fn good_clocks_are_believed(cloud: &Cloud) -> Result<(), String> {
 fn a_vni_is_of_one_network(cloud: &Cloud) -> Result<(), String> {
     let mut made: BTreeMap<u32, (NodeId, NetworkId)> = BTreeMap::new();
     for (id, host) in &cloud.hosts {
-        for (vni, network) in &host.networks {
+        for (network, vni) in &host.networks {
             let (other, first) = *made.entry(*vni).or_insert((*id, *network));
             if first != *network {
                 return Err(format!("VNI {vni} is {first}'s on {other} and {network}'s on {id}"));

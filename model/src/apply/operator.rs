@@ -83,6 +83,14 @@ impl State {
     pub(super) fn set_setting(&mut self, m: Moment, name: &str, value: u64) -> Applied {
         let setting = setting::find(name).ok_or_else(|| check::missing(Noun::Setting, name))?;
         check::between(setting.name, value, setting.min, setting.max)?;
+        // Hosts would change over one by one, and not hear each other meanwhile.
+        if name == setting::TUNNEL_PORT && value != self.setting(name) && !self.networks.is_empty() {
+            return Err(check::invalid(
+                setting.name,
+                value,
+                format!("{} while the cloud has networks", self.setting(name)),
+            ));
+        }
         self.settings.put(name.into(), value);
         if setting::BILLED_BY.contains(&setting.name) {
             self.weigh_anew(m.now);

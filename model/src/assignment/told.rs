@@ -49,7 +49,7 @@ impl fmt::Display for VmWish {
             backup.parent.map_or(Ok(()), |parent| write!(f, " since {:.8}", parent.to_string()))?;
         }
         write!(f, ", reboots {}, grace {} ms, from {}", self.reboots, self.stop_grace_millis, self.image)?;
-        self.nics.iter().try_for_each(|nic| write!(f, ", {} {} in {}", nic.mac, nic.ip, nic.network))
+        self.nics.iter().try_for_each(|nic| write!(f, ", {} in {}", nic.mac, nic.network))
     }
 }
 
@@ -62,10 +62,10 @@ impl fmt::Display for NetworkWish {
             Outside::Bridge(bridge) => write!(f, ", on {}", bridge.device)?,
         }
         self.peers.iter().try_for_each(|peer| write!(f, ", peer {peer}"))?;
-        self.leases.iter().try_for_each(|lease| {
-            write!(f, ", {} {} for {}", lease.mac, lease.ip, lease.hostname)?;
-            f.write_str(if lease.arriving { " (arriving)" } else { "" })?;
-            lease.floating.iter().try_for_each(|floating| write!(f, ", outside {floating}"))
+        self.nics.iter().try_for_each(|nic| {
+            write!(f, ", {} {} for {}", nic.mac, nic.ip, nic.hostname)?;
+            f.write_str(if nic.arriving { " (arriving)" } else { "" })?;
+            nic.floating.iter().try_for_each(|floating| write!(f, ", outside {floating}"))
         })
     }
 }

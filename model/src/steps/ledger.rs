@@ -19,7 +19,7 @@ use super::{
     steps,
 };
 use crate::{
-    Assignment, Digest, ImageId, NetworkWish, Phase, Power, VmId, VmWish,
+    Assignment, Digest, ImageId, NetworkId, NetworkWish, Phase, Power, VmId, VmWish,
     command::{BackupReport, Report, Topic},
 };
 
@@ -50,7 +50,7 @@ pub struct Ledger {
 pub struct Look {
     pub guests: BTreeMap<VmId, FoundGuest>,
     /// `None` when the networks were not looked at: they then count as the last look or step left them.
-    pub networks: Option<BTreeMap<u32, bool>>,
+    pub networks: Option<BTreeMap<NetworkId, bool>>,
     pub images: BTreeMap<Digest, u64>,
     pub pinned_images: BTreeSet<Digest>,
     pub expected: BTreeMap<VmId, u64>,
@@ -137,7 +137,7 @@ impl Ledger {
 
     /// Forgets earlier failures of a VM that is asked for anew.
     fn forgive(&mut self, wish: &VmWish) {
-        let networks = wish.nics.iter().map(|nic| Subject::Network(nic.vni));
+        let networks = wish.nics.iter().map(|nic| Subject::Network(nic.network));
         for subject in wish.image.digests().map(Subject::Image).chain(networks).chain([Subject::Vm(wish.vm)]) {
             self.found.failures.remove(&subject);
         }
@@ -147,7 +147,7 @@ impl Ledger {
     fn doubt_networks(&mut self, before: &[NetworkWish]) {
         let wished = self.assignment.iter().flat_map(|assignment| &assignment.networks);
         for wish in wished.filter(|wish| !before.contains(wish)) {
-            self.found.networks.entry(wish.vni).and_modify(|complete| *complete = false);
+            self.found.networks.entry(wish.network).and_modify(|complete| *complete = false);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Digest, ImageId, ImageWish, NetworkWish, Report, VmId};
+use crate::{Digest, ImageId, ImageWish, NetworkId, NetworkWish, Report, VmId};
 
 /// A step. Each prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum Step {
     /// Make the network as wished, or mend it.
     EnsureNetwork(NetworkWish),
     /// Remove a network that nobody wants.
-    RemoveNetwork(u32),
+    RemoveNetwork(NetworkId),
     /// Make the overlay and the seed.
     MakeDisk(VmId),
     /// See that the disk of a machine that has run is there.
@@ -78,8 +78,8 @@ impl Step {
         match self {
             Self::FetchImage(image) => Some(Subject::Image(image.digest)),
             Self::DropImage(digest) => Some(Subject::Image(*digest)),
-            Self::EnsureNetwork(network) => Some(Subject::Network(network.vni)),
-            Self::RemoveNetwork(vni) => Some(Subject::Network(*vni)),
+            Self::EnsureNetwork(network) => Some(Subject::Network(network.network)),
+            Self::RemoveNetwork(id) => Some(Subject::Network(*id)),
             Self::MakeDisk(vm)
             | Self::CheckDisk(vm)
             | Self::Start { vm, .. }
@@ -129,7 +129,7 @@ impl fmt::Display for Step {
             Self::FetchImage(image) => write!(f, "fetch image {}", image.digest),
             Self::DropImage(digest) => write!(f, "drop image {digest}"),
             Self::EnsureNetwork(wish) => write!(f, "ensure network {} vni {}", wish.network, wish.vni),
-            Self::RemoveNetwork(vni) => write!(f, "remove network vni {vni}"),
+            Self::RemoveNetwork(id) => write!(f, "remove network {id}"),
             Self::MakeDisk(vm) => write!(f, "make disk {vm}"),
             Self::CheckDisk(vm) => write!(f, "check disk {vm}"),
             Self::Start { vm, after_crash: false, .. } => write!(f, "start {vm}"),
@@ -160,7 +160,7 @@ impl fmt::Display for Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Vm(VmId),
-    Network(u32),
+    Network(NetworkId),
     Image(Digest),
     /// Separate from `Vm`: the owner's wishes do not wait for a copy of the disk.
     Backup(VmId),

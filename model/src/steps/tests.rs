@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use super::*;
 use crate::{
-    Capacity, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicWish, NodeId, Outside, Recovery, Why,
+    Capacity, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicRef, NodeId, Outside, Recovery, Why,
 };
 
 mod backup;
@@ -42,7 +42,7 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> VmWish {
         name: "web".into(),
         size: Capacity::default(),
         image: image(1),
-        nics: vec![NicWish { network: NetworkId(1), vni: 100, mac: Mac::default(), ip: Ipv4Addr::LOCALHOST }],
+        nics: vec![NicRef { network: NetworkId(1), mac: Mac::default() }],
         ssh_keys: vec![],
         user_data: String::new(),
         deleted: false,
@@ -53,8 +53,8 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> VmWish {
 
 fn network(vni: u32) -> NetworkWish {
     let (network, range, name) = (NetworkId(1), "10.0.0.0/24".parse().unwrap(), "lan".into());
-    let (peers, leases, names, groups) = (vec![], vec![], vec![], BTreeMap::new());
-    NetworkWish { network, vni, range, peers, leases, outside: Outside::Nat, name, names, groups }
+    let (peers, nics, names, groups) = (vec![], vec![], vec![], BTreeMap::new());
+    NetworkWish { network, vni, tunnel_port: 4789, range, peers, nics, outside: Outside::Nat, name, names, groups }
 }
 
 pub(super) fn wish(vms: Vec<VmWish>) -> Assignment {
@@ -85,7 +85,7 @@ fn answered(wish: Assignment, found: &Observed) -> Assignment {
 fn ready() -> Observed {
     Observed {
         now_millis: 1_000_000,
-        networks: [(100, true)].into(),
+        networks: [(NetworkId(1), true)].into(),
         images: [(image(1).digest, 0)].into(),
         ..Observed::default()
     }
@@ -131,7 +131,7 @@ fn a_new_machine_gets_its_image_and_network_then_a_disk_then_starts() {
     check(&wish, &ready(), &["make disk vm-1"]);
     let made = remembering(ready(), Memory { epoch: 7, disk_made: true, ..Memory::default() });
     check(&wish, &made, &["start vm-1"]);
-    let bare = Observed { networks: [(100, false)].into(), ..made };
+    let bare = Observed { networks: [(NetworkId(1), false)].into(), ..made };
     check(&wish, &bare, &["ensure network net-1 vni 100"]);
     let started = remembering(with(ready(), 7, FoundPower::Running), Memory { epoch: 7, ..Memory::default() });
     check(&wish, &started, &["report vm-1 epoch 7 Running rebooted 0"]);
@@ -247,7 +247,7 @@ fn a_machine_fails_with_the_reason_of_what_it_waits_for() {
     let wish = wish(vec![vm(1, 7, Power::Running)]);
     for (subject, missing) in [
         (Subject::Image(image(1).digest), Observed { images: BTreeMap::new(), ..ready() }),
-        (Subject::Network(100), Observed { networks: BTreeMap::new(), ..ready() }),
+        (Subject::Network(NetworkId(1)), Observed { networks: BTreeMap::new(), ..ready() }),
     ] {
         let found = failing(missing, subject, FAILURES_BEFORE_REPORT, false);
         let lines: Vec<String> = steps(&wish, &found).iter().map(ToString::to_string).collect();

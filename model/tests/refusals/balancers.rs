@@ -44,8 +44,8 @@ impl Cloud {
     }
 
     fn lets_in(&self, node: NodeId) -> Vec<String> {
-        let leases = self.state.assignment(node).unwrap().networks.remove(0).leases;
-        leases.iter().flat_map(|lease| &lease.lets_in).map(|rule| self.state.rule_text(rule)).collect()
+        let nics = self.state.assignment(node).unwrap().networks.remove(0).nics;
+        nics.iter().flat_map(|nic| &nic.lets_in).map(|rule| self.state.rule_text(rule)).collect()
     }
 }
 

@@ -19,8 +19,8 @@ impl Cloud {
     /// What the host of the machine answers for.
     fn answered(&self) -> Vec<String> {
         let networks = self.state.assignment(NODE).unwrap().networks;
-        let leases = networks.iter().flat_map(|network| &network.leases);
-        leases.filter_map(|lease| lease.floating).map(|ip| ip.to_string()).collect()
+        let nics = networks.iter().flat_map(|network| &network.nics);
+        nics.filter_map(|nic| nic.floating).map(|ip| ip.to_string()).collect()
     }
 }
 

@@ -47,7 +47,7 @@ impl Cloud {
     /// The rules that the host enforces for the machine, and the addresses of the groups in them.
     fn enforced(&self, node: NodeId) -> (Vec<String>, BTreeMap<SecurityGroupId, Vec<std::net::Ipv4Addr>>) {
         let network = self.state.assignment(node).unwrap().networks.remove(0);
-        let rules = network.leases[0].lets_in.iter().map(|rule| self.state.rule_text(rule)).collect();
+        let rules = network.nics[0].lets_in.iter().map(|rule| self.state.rule_text(rule)).collect();
         (rules, network.groups)
     }
 

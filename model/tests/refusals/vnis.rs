@@ -78,3 +78,13 @@ fn networks_that_no_host_ever_had_use_up_nothing() {
     }
     assert_eq!(given, [4097, 4098, 4099, 4097, 4098, 4099, 4097], "round and round, the longest unused first");
 }
+
+#[test]
+fn the_port_of_tunnels_stays_while_there_are_networks() {
+    let mut cloud = Cloud::new();
+    let set = |value| Command::Cloud(CloudCommand::SetSetting { name: setting::TUNNEL_PORT.into(), value });
+    let refused = cloud.apply(set(4790)).unwrap_err().to_string();
+    assert!(refused.contains("4789 while the cloud has networks"), "{refused}");
+    cloud.done(set(4789));
+    assert_eq!(cloud.state.assignment(NODE).unwrap().networks[0].tunnel_port, 4789);
+}

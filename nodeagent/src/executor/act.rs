@@ -72,7 +72,7 @@ async fn perform(
         Step::EnsureNetwork(wish) => {
             host.network.ensure(&wish, host.underlay).await.map_err(|error| fault(FaultKind::Transient, error))
         }
-        Step::RemoveNetwork(vni) => host.network.remove(vni).await.map_err(|error| fault(FaultKind::Transient, error)),
+        Step::RemoveNetwork(id) => host.network.remove(id).await.map_err(|error| fault(FaultKind::Transient, error)),
         Step::MakeDisk(vm) => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.make_disk(spec)).await,
         Step::CheckDisk(vm) => hypervisor(host, move |hypervisor| hypervisor.check_disk(vm)).await,
         Step::Start { vm, .. } => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.start(spec)).await,
@@ -232,11 +232,11 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
     let wish = assignment.vms.iter().find(|wish| wish.vm == vm);
     let wish = wish.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer has it"))?;
     let base = base(host, &wish.image)?;
-    let nic = |nic: &model::NicWish| GuestNic {
+    let nic = |nic: &model::NicRef| GuestNic {
         network: nic.network,
         mac: nic.mac,
-        bridge: host.network.bridge(nic.vni),
-        mtu: host.network.mtu(nic.vni),
+        bridge: host.network.bridge(nic.network),
+        mtu: host.network.mtu(nic.network),
     };
     Ok(GuestSpec {
         cluster: assignment.cluster.clone(),

@@ -57,7 +57,7 @@ pub async fn look(
         looked.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
     let all_networks = networks.as_ref().is_some_and(Result::is_ok);
     let networks = networks.map(|networks| match networks {
-        Ok(found) => found.into_iter().map(|network| (network.vni, network.complete)).collect(),
+        Ok(found) => found.into_iter().map(|found| (found.network, found.complete)).collect(),
         Err(error) => {
             // Goes on as if there were none: making a network that exists changes nothing, and none is removed.
             tracing::warn!(%error, "the networks of this host cannot be seen");
@@ -145,6 +145,6 @@ fn stage(wish: &VmWish, found: &Observed) -> Stage {
     if !found.memory(wish).disk_made {
         return Stage::MakeDisk;
     }
-    let plugged = wish.nics.iter().all(|nic| found.networks.get(&nic.vni) == Some(&true));
+    let plugged = wish.nics.iter().all(|nic| found.networks.get(&nic.network) == Some(&true));
     if plugged { Stage::Start } else { Stage::PlugNetwork }
 }

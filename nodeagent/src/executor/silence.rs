@@ -31,8 +31,8 @@ impl Executor {
 /// The assignment without the floating IPs of these cards.
 pub fn without(silent: &BTreeSet<Mac>, mut new: Arc<Assignment>) -> Arc<Assignment> {
     if !silent.is_empty() {
-        let leases = Arc::make_mut(&mut new).networks.iter_mut().flat_map(|network| &mut network.leases);
-        leases.filter(|lease| silent.contains(&lease.mac)).for_each(|lease| lease.floating = None);
+        let nics = Arc::make_mut(&mut new).networks.iter_mut().flat_map(|network| &mut network.nics);
+        nics.filter(|nic| silent.contains(&nic.mac)).for_each(|nic| nic.floating = None);
     }
     new
 }

@@ -12,7 +12,7 @@ use api::{
     tls::{CertificateAuthority, RecoveryKey},
 };
 use model::{
-    Capacity, Digest, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicWish, NodeId, Outside, Phase,
+    Capacity, Digest, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicRef, NodeId, Outside, Phase,
     Power, VmId, VmWish, Why,
     command::{RehearsalReport, Report, VmReport},
     telemetry::NodeStatus,
@@ -230,10 +230,11 @@ fn network() -> NetworkWish {
     NetworkWish {
         network: NetworkId(1),
         vni: 100,
+        tunnel_port: 4789,
         range: "10.0.0.0/24".parse().unwrap(),
         outside: Outside::Nat,
         peers: vec![],
-        leases: vec![],
+        nics: vec![],
         name: "lan".into(),
         names: vec![],
         groups: Default::default(),
@@ -256,7 +257,7 @@ fn vm(epoch: u64, power: Power) -> VmWish {
             parents: vec![],
             firmware: Default::default(),
         },
-        nics: vec![NicWish { network: NetworkId(1), vni: 100, mac: MAC, ip: [10, 0, 0, 2].into() }],
+        nics: vec![NicRef { network: NetworkId(1), mac: MAC }],
         ..contract::vm(VmId(1), "web")
     }
 }

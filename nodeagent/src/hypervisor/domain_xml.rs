@@ -18,7 +18,7 @@ use quick_xml::{
 };
 
 use super::{GuestNic, GuestSpec};
-use crate::network::tap;
+use crate::network::CloudTag;
 
 /// Namespace of the mark inside a domain's `<metadata>`. The number rises when the mark changes its meaning.
 pub const MARK_NAMESPACE: &str = "urn:trefoil:guest:1";
@@ -272,7 +272,7 @@ fn lifecycle(w: &mut Xml) -> io::Result<()> {
 fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     file_disk(w, "qcow2", &paths.disk, (DISK, "virtio"), false)?;
     file_disk(w, "raw", &paths.seed, (SEED, "virtio"), true)?;
-    spec.nics.iter().try_for_each(|nic| interface(w, nic))?;
+    spec.nics.iter().try_for_each(|nic| interface(w, CloudTag::of(&spec.cluster), nic))?;
     element(w, "serial", &[("type", "unix")], |w| {
         leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
         leaf(w, "log", &[("file", &paths.console.to_string_lossy()), ("append", "on")])?;
@@ -298,11 +298,11 @@ fn file_disk(w: &mut Xml, format: &str, file: &Path, target: (&str, &str), read_
 }
 
 /// No option ROM: nothing here boots from the network, and the BIOS need not look.
-fn interface(w: &mut Xml, nic: &GuestNic) -> io::Result<()> {
+fn interface(w: &mut Xml, cloud: CloudTag, nic: &GuestNic) -> io::Result<()> {
     element(w, "interface", &[("type", "bridge")], |w| {
         leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
         leaf(w, "source", &[("bridge", &nic.bridge)])?;
-        leaf(w, "target", &[("dev", &tap(nic.mac))])?;
+        leaf(w, "target", &[("dev", &cloud.tap(nic.mac))])?;
         leaf(w, "model", &[("type", "virtio")])?;
         leaf(w, "mtu", &[("size", &nic.mtu.to_string())])?;
         leaf(w, "rom", &[("enabled", "no")])

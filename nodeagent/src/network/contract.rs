@@ -9,29 +9,31 @@ use std::{
 use model::{
     Assignment, Capacity, Digest, ImageFormat, ImageWish, Mac, NetworkId, NodeId, Outside, Power, Recovery, RequestId,
     Rule, Sender, Traffic, VmId, VmWish,
-    assignment::{Lease, NetworkWish},
+    assignment::{NetworkWish, NicWish},
 };
 
 use super::{FoundNetwork, Network};
 
-/// A network 10.0.0.0/24 with the machines `10.0.0.LAST` on this host, which answer pings. Two of them differ in nothing but the VNI,
+/// A network 10.0.0.0/24 with the machines `10.0.0.LAST` on this host, which answer pings. Two of them differ in nothing but id and VNI,
 /// as the networks of two tenants may.
-pub fn wish(vni: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
-    let lease = |&last: &u8| Lease {
-        mac: mac(vni, last),
+pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
+    let lease = |&last: &u8| NicWish {
+        mac: mac(id, last),
         ip: [10, 0, 0, last].into(),
-        hostname: format!("n{vni}-m{last}"),
+        allowed_ips: vec![[10, 0, 0, last].into()],
+        hostname: format!("n{id}-m{last}"),
         floating: None,
         lets_in: vec![Rule { traffic: Traffic::Icmp, from: Sender::Anyone }],
         arriving: false,
     };
     NetworkWish {
-        network: NetworkId(vni.into()),
-        vni,
+        network: NetworkId(id.into()),
+        vni: id + 4095,
+        tunnel_port: 4789,
         range: "10.0.0.0/24".parse().expect("a good range"),
         outside: Outside::Isolated,
         peers: peers.to_vec(),
-        leases: lasts.iter().map(lease).collect(),
+        nics: lasts.iter().map(lease).collect(),
         name: "lan".into(),
         names: vec![],
         groups: Default::default(),
@@ -90,20 +92,23 @@ pub fn assignment() -> Assignment {
     }
 }
 
-pub fn mac(vni: u32, last: u8) -> Mac {
-    let [_, _, a, b] = vni.to_be_bytes();
+pub fn mac(id: u32, last: u8) -> Mac {
+    let [_, _, a, b] = id.to_be_bytes();
     Mac([2, 0x54, 0, a, b, last])
 }
 
 /// `delete_bridge` is what an operator does by hand, behind the implementation's back.
-pub async fn check(network: &dyn Network, local: IpAddr, delete_bridge: impl Fn(u32)) {
+pub async fn check(network: &dyn Network, local: IpAddr, delete_bridge: impl Fn(u64)) {
     let peer = IpAddr::from([10, 77, 0, 99]);
     let found = async |wanted: &[NetworkWish]| network.found(wanted).await.expect("a look at the networks");
-    let complete = |vni| FoundNetwork { vni, complete: true };
-    let lacking = |vni| FoundNetwork { vni, complete: false };
+    let complete = |id| FoundNetwork { network: NetworkId(id), complete: true };
+    let lacking = |id| FoundNetwork { network: NetworkId(id), complete: false };
 
-    assert!((1..=15).contains(&network.bridge(16_777_215).len()), "the bridge of the highest VNI has a device's name");
-    assert!((1..1500).contains(&network.mtu(1)), "the tunnel's header fits in the underlay's packets");
+    assert!(
+        (1..=15).contains(&network.bridge(NetworkId(4_000_000_000)).len()),
+        "the bridge of a late network has a device's name"
+    );
+    assert!((1..1500).contains(&network.mtu(NetworkId(1))), "the tunnel's header fits in the underlay's packets");
 
     let (a, b) = (wish(1001, &[11, 12], &[peer]), wish(1002, &[11, 12], &[]));
     assert_eq!(found(&[a.clone(), b.clone()]).await, [], "a new host has no networks");
@@ -133,9 +138,9 @@ pub async fn check(network: &dyn Network, local: IpAddr, delete_bridge: impl Fn(
     network.ensure(&a, local).await.expect("it is mended");
     assert_eq!(found(&[a.clone(), b.clone()]).await, [complete(1001), complete(1002)]);
 
-    network.remove(1001).await.expect("it is removed");
-    network.remove(1001).await.expect("what is gone is removed again");
+    network.remove(NetworkId(1001)).await.expect("it is removed");
+    network.remove(NetworkId(1001)).await.expect("what is gone is removed again");
     assert_eq!(found(&[a, b]).await, [complete(1002)]);
-    network.remove(1002).await.expect("the other is removed");
+    network.remove(NetworkId(1002)).await.expect("the other is removed");
     assert_eq!(found(&[]).await, [], "nothing is left");
 }

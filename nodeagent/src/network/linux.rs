@@ -6,8 +6,9 @@
 //!      ┌─┴────────┴─┐   and lets in what its security groups say: `guard`
 //!      │ bridge tfb5│   no DHCP and nothing of the gateway's crosses tfx5
 //!      └─────┬──────┘
-//!           tfx5        VXLAN 5, one flood entry a peer host; packets of other hosts are dropped
+//!           tfx5        VXLAN, one flood entry a peer host; packets of other hosts are dropped
 //! ```
+//! The real names have the cloud's tag before the network's number, as in `tfbwxyz5`.
 //! From the namespace a cable leads out, when the network is not isolated: `exit`. A network on a bridge of the host has a
 //! cable to that bridge in the place of the tunnel.
 //!
@@ -18,17 +19,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
+    fs::{self, File, TryLockError},
     future::Future,
+    io,
     net::IpAddr,
+    os::unix::fs::OpenOptionsExt,
     path::PathBuf,
     time::Duration,
 };
 
-use model::{Outside, assignment::NetworkWish};
+use model::{NetworkId, Outside, assignment::NetworkWish};
 use rtnetlink::packet_route::link::InfoKind;
 use tokio::{net::TcpListener, sync::Mutex};
 
-use super::{FoundNetwork, Network, NetworkError, Pending, Result, vxlan_overhead};
+use super::{CloudTag, FoundNetwork, Network, NetworkError, Pending, Result, vxlan_overhead};
 use namespace::Namespace;
 use netlink::{Link, Netlink};
 
@@ -51,20 +55,28 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Files of the running DHCP servers, a directory a network. World-readable: dnsmasq gives up its rights.
 const RUN_DIR: &str = "/run/trefoil/network";
 
+/// Prefixes of a network's devices: bridge, tunnel, cable, gateway and exit.
+const DEVICES: [&str; 5] = ["tfb", "tfx", "tfw", "tfg", exit::PREFIX];
+
+/// Pause between two tries for the lock, which another agent holds for some tens of milliseconds.
+const LOCK_POLL: Duration = Duration::from_millis(5);
+
+/// The networks of one cloud on this host.
 pub struct LinuxNetwork {
+    cloud: CloudTag,
     netlink: Netlink,
     local: IpAddr,
     mtu: u32,
     /// Lets one caller work at a time: two at once would both find a part missing and make it twice.
     turn: Mutex<()>,
     /// MTU of each network on a bridge of this host: that of the bridge.
-    bridged: std::sync::Mutex<BTreeMap<u32, u32>>,
+    bridged: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
 }
 
 impl LinuxNetwork {
     /// # Errors
     /// When the kernel refuses a netlink socket, or no device of this host has the address `local`.
-    pub async fn open(local: IpAddr) -> Result<Self> {
+    pub async fn open(cloud: CloudTag, local: IpAddr) -> Result<Self> {
         let netlink = Netlink::open().map_err(failed("open a netlink socket"))?;
         let holders = netlink.addresses().await?;
         let links = netlink.links().await?;
@@ -72,12 +84,15 @@ impl LinuxNetwork {
         let underlay = links.iter().find(|link| Some(link.index) == holder);
         let underlay = underlay.ok_or_else(|| failed("find the underlay")(format!("no device has {local}")))?;
         let mtu = underlay.mtu.saturating_sub(vxlan_overhead(local));
-        Ok(Self { netlink, local, mtu, turn: Mutex::new(()), bridged: std::sync::Mutex::default() })
+        Ok(Self { cloud, netlink, local, mtu, turn: Mutex::new(()), bridged: std::sync::Mutex::default() })
     }
 
     async fn make(&self, wish: &NetworkWish, local: IpAddr) -> Result<()> {
-        let names = Names::of(wish.vni);
-        let mtu = self.mtu_of(wish, &self.netlink.links().await?);
+        let names = Names::of(self.cloud, wish.network);
+        let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
+        let links = self.netlink.links().await?;
+        segment::check_port(&links, &names, wish)?;
+        let mtu = self.mtu_of(wish, &links);
         segment::Bridge { netlink: &self.netlink, names: &names, mtu }.ensure().await?;
         let outwards = async {
             // The rules come before the tunnel, so that not one packet crosses it that must not.
@@ -103,7 +118,7 @@ impl LinuxNetwork {
     }
 
     async fn is_complete(&self, wish: &NetworkWish, links: &[Link], guards: &guard::Standing) -> Result<bool> {
-        let names = Names::of(wish.vni);
+        let names = Names::of(self.cloud, wish.network);
         let netlink = &self.netlink;
         let mtu = self.mtu_of(wish, links);
         let tunnel = segment::Tunnel { netlink, names: &names, mtu, local: self.local, wish };
@@ -135,32 +150,34 @@ impl LinuxNetwork {
         let on = wish.outside.bridge().and_then(|to| segment::find(links, &to.device)).map(|link| link.mtu);
         let mut bridged = self.bridged.lock().expect("nothing panics while it holds the MTUs");
         match on {
-            Some(mtu) => bridged.insert(wish.vni, mtu),
-            None => bridged.remove(&wish.vni),
+            Some(mtu) => bridged.insert(wish.network, mtu),
+            None => bridged.remove(&wish.network),
         };
         on.unwrap_or(self.mtu)
     }
 
     async fn look(&self, wanted: &[NetworkWish]) -> Result<Vec<FoundNetwork>> {
         let links = self.netlink.links().await?;
-        let guards = guard::standing().await?;
-        let mut vnis: BTreeSet<u32> = links.iter().filter_map(|link| Names::vni_of_device(&link.name)).collect();
-        vnis.extend(Namespace::names().iter().filter_map(|name| Names::vni_of_namespace(name)));
-        vnis.extend(guards.vnis());
-        vnis.extend(dhcp::vnis());
+        let guards = guard::standing(self.cloud).await?;
+        let of_device = |link: &Link| DEVICES.iter().find_map(|prefix| self.cloud.network(prefix, &link.name));
+        let mut networks: BTreeSet<NetworkId> = links.iter().filter_map(of_device).collect();
+        networks.extend(Namespace::names().iter().filter_map(|name| self.cloud.network("tf-", name)));
+        networks.extend(guards.networks());
+        networks.extend(dhcp::networks(self.cloud));
         let mut found = Vec::new();
-        for vni in vnis {
-            let complete = match wanted.iter().find(|wish| wish.vni == vni) {
+        for network in networks {
+            let complete = match wanted.iter().find(|wish| wish.network == network) {
                 Some(wish) => self.is_complete(wish, &links, &guards).await?,
                 None => false,
             };
-            found.push(FoundNetwork { vni, complete });
+            found.push(FoundNetwork { network, complete });
         }
         Ok(found)
     }
 
-    async fn unmake(&self, vni: u32) -> Result<()> {
-        let names = Names::of(vni);
+    async fn unmake(&self, network: NetworkId) -> Result<()> {
+        let names = Names::of(self.cloud, network);
+        let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
         dhcp::remove(&names).await?;
         exit::unplug(&self.netlink, &names).await?;
         for link in self.netlink.links().await?.iter().filter(|link| names.devices().contains(&link.name.as_str())) {
@@ -168,7 +185,7 @@ impl LinuxNetwork {
         }
         Namespace::remove(&names.namespace).map_err(failed(format!("remove the namespace {}", names.namespace)))?;
         guard::remove(&names).await?;
-        exit::close_after_the_last(&self.netlink).await
+        exit::close_after_the_last(&self.netlink, self.cloud).await
     }
 
     /// Lets one caller work at a time, and each for a bounded time.
@@ -180,17 +197,17 @@ impl LinuxNetwork {
 }
 
 impl Network for LinuxNetwork {
-    fn bridge(&self, vni: u32) -> String {
-        Names::of(vni).bridge
+    fn bridge(&self, network: NetworkId) -> String {
+        Names::of(self.cloud, network).bridge
     }
-    fn mtu(&self, vni: u32) -> u32 {
+    fn mtu(&self, network: NetworkId) -> u32 {
         let bridged = self.bridged.lock().expect("nothing panics while it holds the MTUs");
-        bridged.get(&vni).copied().unwrap_or(self.mtu)
+        bridged.get(&network).copied().unwrap_or(self.mtu)
     }
     fn bridges(&self) -> Pending<'_, Vec<String>> {
         Box::pin(async {
             let theirs =
-                |link: &Link| link.kind == Some(InfoKind::Bridge) && Names::vni_of_device(&link.name).is_none();
+                |link: &Link| link.kind == Some(InfoKind::Bridge) && CloudTag::in_name("tfb", &link.name).is_none();
             let links = self.netlink.links().await?;
             let mut bridges: Vec<String> = links.into_iter().filter(theirs).map(|link| link.name).collect();
             bridges.sort();
@@ -201,19 +218,20 @@ impl Network for LinuxNetwork {
         Box::pin(self.in_turn("look for networks".into(), self.look(wanted)))
     }
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, local: IpAddr) -> Pending<'a, ()> {
-        Box::pin(self.in_turn(format!("make network {}", wish.vni), self.make(wish, local)))
+        Box::pin(self.in_turn(format!("make network {}", wish.network), self.make(wish, local)))
     }
-    fn listen(&self, vni: u32, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
-        Box::pin(gateway::listen(vni, known))
+    fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
+        Box::pin(gateway::listen(Names::of(self.cloud, network), known))
     }
-    fn remove(&self, vni: u32) -> Pending<'_, ()> {
-        Box::pin(self.in_turn(format!("remove network {vni}"), self.unmake(vni)))
+    fn remove(&self, network: NetworkId) -> Pending<'_, ()> {
+        Box::pin(self.in_turn(format!("remove network {network}"), self.unmake(network)))
     }
 }
 
-/// Names of everything that belongs to one network. A device name has at most 15 bytes; a VNI has at most 8 digits.
+/// Names of everything that belongs to one network.
 struct Names {
-    vni: u32,
+    cloud: CloudTag,
+    network: NetworkId,
     bridge: String,
     /// The port that leads to other hosts: a tunnel, or a cable to a bridge of the host.
     tunnel: String,
@@ -226,45 +244,39 @@ struct Names {
 }
 
 impl Names {
-    fn of(vni: u32) -> Self {
-        Self {
-            vni,
-            bridge: format!("tfb{vni}"),
-            tunnel: format!("tfx{vni}"),
-            cable: format!("tfw{vni}"),
-            gateway: format!("tfg{vni}"),
-            exit: format!("{}{vni}", exit::PREFIX),
-            namespace: format!("tf-{vni}"),
-            directory: PathBuf::from(RUN_DIR).join(vni.to_string()),
-        }
+    fn of(cloud: CloudTag, network: NetworkId) -> Self {
+        let [bridge, tunnel, cable, gateway, exit] = DEVICES.map(|prefix| cloud.name(prefix, network));
+        let (namespace, directory) = (cloud.namespace(network), PathBuf::from(RUN_DIR).join(cloud.name("", network)));
+        Self { cloud, network, bridge, tunnel, cable, gateway, exit, namespace, directory }
     }
     fn devices(&self) -> [&str; 5] {
         [&self.bridge, &self.tunnel, &self.cable, &self.gateway, &self.exit]
     }
-    fn vni_of_device(name: &str) -> Option<u32> {
-        ["tfb", "tfx", "tfw", "tfg", exit::PREFIX].iter().find_map(|prefix| vni_after(prefix, name))
-    }
-    fn vni_of_namespace(name: &str) -> Option<u32> {
-        vni_after("tf-", name)
-    }
     /// The gateway's address on Ethernet: the same on every host, so that a machine that moves keeps its neighbour.
     /// Guests have `02:54:`, so it is nobody else's.
     fn gateway_mac(&self) -> [u8; 6] {
-        let [_, a, b, c] = self.vni.to_be_bytes();
-        [0x0a, 0x54, 0, a, b, c]
+        let [.., a, b, c, d] = self.network.0.to_be_bytes();
+        [0x0a, 0x54, a, b, c, d]
     }
     /// Returns the MAC address of the other end of the gateway's cable, on the bridge.
     fn gateway_port_mac(&self) -> [u8; 6] {
-        let [_, a, b, c] = self.vni.to_be_bytes();
-        [0x0e, 0x54, 0, a, b, c]
+        let [.., a, b, c, d] = self.network.0.to_be_bytes();
+        [0x0e, 0x54, a, b, c, d]
     }
 }
 
-/// The number after `prefix`, written as we write it: a device of somebody else is never taken for ours.
-fn vni_after(prefix: &str, name: &str) -> Option<u32> {
-    let digits = name.strip_prefix(prefix)?;
-    let vni: u32 = digits.parse().ok()?;
-    (vni.to_string() == digits).then_some(vni)
+/// Waits until no agent of another cloud changes this host's networks. They share the addresses of the ways out, and the
+/// switches for forwarding. The lock ends with the file.
+async fn lock_host() -> io::Result<File> {
+    fs::create_dir_all(RUN_DIR)?;
+    let file = File::options().append(true).create(true).mode(0o600).open(PathBuf::from(RUN_DIR).join(".lock"))?;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(LOCK_POLL).await,
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
 }
 
 fn failed<E: Display>(what: impl Into<String>) -> impl FnOnce(E) -> NetworkError {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::ready, net::IpAddr, sync::Mutex};
 
-use model::assignment::NetworkWish;
+use model::{NetworkId, NetworkWish};
 use tokio::net::TcpListener;
 
 use super::{FoundNetwork, Network, Pending, vxlan_overhead};
@@ -15,7 +15,7 @@ const BRIDGE: &str = "vmbr0";
 
 #[derive(Default)]
 pub struct SimulatedNetwork {
-    made: Mutex<BTreeMap<u32, Made>>,
+    made: Mutex<BTreeMap<NetworkId, Made>>,
 }
 
 struct Made {
@@ -30,44 +30,44 @@ impl SimulatedNetwork {
     }
 
     /// Does what an operator's `ip link delete` does to a real bridge.
-    pub fn delete_bridge(&self, vni: u32) {
-        if let Some(made) = self.made().get_mut(&vni) {
+    pub fn delete_bridge(&self, network: NetworkId) {
+        if let Some(made) = self.made().get_mut(&network) {
             made.whole = false;
         }
     }
 
-    fn made(&self) -> std::sync::MutexGuard<'_, BTreeMap<u32, Made>> {
+    fn made(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkId, Made>> {
         self.made.lock().expect("nothing panics while it holds the simulated networks")
     }
 }
 
 impl Network for SimulatedNetwork {
-    fn bridge(&self, vni: u32) -> String {
-        format!("tfb{vni}")
+    fn bridge(&self, network: NetworkId) -> String {
+        format!("tfb{}", network.0)
     }
-    fn mtu(&self, _vni: u32) -> u32 {
+    fn mtu(&self, _network: NetworkId) -> u32 {
         UNDERLAY_MTU - vxlan_overhead(IpAddr::from([0, 0, 0, 0]))
     }
     fn bridges(&self) -> Pending<'_, Vec<String>> {
         Box::pin(ready(Ok(vec![BRIDGE.into()])))
     }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {
-        let look = |(&vni, made): (&u32, &Made)| {
-            let complete = made.whole && wanted.iter().any(|wish| wish.vni == vni && same(wish, &made.wish));
-            FoundNetwork { vni, complete }
+        let look = |(&network, made): (&NetworkId, &Made)| {
+            let complete = made.whole && wanted.iter().any(|wish| wish.network == network && same(wish, &made.wish));
+            FoundNetwork { network, complete }
         };
         let found = self.made().iter().map(look).collect();
         Box::pin(ready(Ok(found)))
     }
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, _local: IpAddr) -> Pending<'a, ()> {
-        self.made().insert(wish.vni, Made { wish: wish.clone(), whole: true });
+        self.made().insert(wish.network, Made { wish: wish.clone(), whole: true });
         Box::pin(ready(Ok(())))
     }
-    fn listen(&self, _vni: u32, _known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
+    fn listen(&self, _network: NetworkId, _known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
         Box::pin(ready(Ok(None)))
     }
-    fn remove(&self, vni: u32) -> Pending<'_, ()> {
-        self.made().remove(&vni);
+    fn remove(&self, network: NetworkId) -> Pending<'_, ()> {
+        self.made().remove(&network);
         Box::pin(ready(Ok(())))
     }
 }
@@ -77,7 +77,7 @@ fn same(a: &NetworkWish, b: &NetworkWish) -> bool {
     let sorted = |wish: &NetworkWish| {
         let mut wish = wish.clone();
         wish.peers.sort();
-        wish.leases.sort_by_key(|lease| lease.mac);
+        wish.nics.sort_by_key(|nic| nic.mac);
         wish
     };
     sorted(a) == sorted(b)
@@ -91,6 +91,6 @@ mod tests {
     #[tokio::test]
     async fn keeps_the_contract() {
         let network = SimulatedNetwork::new();
-        contract::check(&network, IpAddr::from([10, 77, 0, 11]), |vni| network.delete_bridge(vni)).await;
+        contract::check(&network, IpAddr::from([10, 77, 0, 11]), |id| network.delete_bridge(NetworkId(id))).await;
     }
 }

@@ -38,7 +38,7 @@ pub fn story(cloud: &Cloud, guests: &[Guest]) -> Result<String> {
 
     let fail = "(sleep 1; killall httpd; sleep 15; httpd -h /www) >/dev/null 2>&1 &";
     let url = format!("http://{}/cgi-bin/sh", two.ip);
-    cloud.http(&two.node, two.tenant.vni, &url, Some(fail), Duration::from_secs(15));
+    cloud.http(&two.node, &two.tenant.network, &url, Some(fail), Duration::from_secs(15));
     let failed = Instant::now();
     in_use(cloud, one, &[&one.name], CHANGE)?;
     let out = failed.elapsed();

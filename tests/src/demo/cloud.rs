@@ -121,9 +121,9 @@ impl Cloud {
     }
 
     /// Sends an HTTP request to a guest from a tenant's network on a host; returns the body of the answer, `None` without one.
-    pub fn http(&self, host: &str, vni: u64, url: &str, post: Option<&str>, patience: Duration) -> Option<String> {
-        let (vni, seconds) = (vni.to_string(), patience.as_secs().to_string());
-        let mut arguments = vec!["lab", "tenant-exec", host, &vni, "curl", "-sSf", "-m", &seconds, url];
+    pub fn http(&self, host: &str, network: &str, url: &str, post: Option<&str>, patience: Duration) -> Option<String> {
+        let seconds = patience.as_secs().to_string();
+        let mut arguments = vec!["lab", "tenant-exec", host, network, "curl", "-sSf", "-m", &seconds, url];
         if let Some(body) = post {
             arguments.extend(["--data-binary", body]);
         }

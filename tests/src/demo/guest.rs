@@ -17,6 +17,8 @@ const ANSWER: Duration = Duration::from_secs(15);
 pub struct Tenant {
     pub name: &'static str,
     pub vni: u64,
+    /// The id of the tenant's network.
+    pub network: String,
 }
 
 #[derive(Clone)]
@@ -47,7 +49,8 @@ impl Tenant {
         cloud.ask(&["tenant", "create", name])?;
         let network = cloud.ask(&["network", "create", "blue", "--range", range, "--tenant", name])?;
         cloud.ask(&["security-group", "create", "default", "--in", "tcp/80", "--tenant", name])?;
-        Ok(Self { name, vni: network["vni"].as_u64().context("the network has no VNI")? })
+        let id = network["id"].as_str().context("the network has no id")?;
+        Ok(Self { name, network: id.into(), vni: network["vni"].as_u64().context("the network has no VNI")? })
     }
 
     /// Returns the arguments that create a machine here and wait until it runs.
@@ -114,7 +117,7 @@ impl Guest {
     /// Returns the guest's report about itself, asked from its network on its own host; `None` while it does not answer.
     pub fn info(&self, cloud: &Cloud) -> Option<Info> {
         let url = format!("http://{}/cgi-bin/info", self.ip);
-        parse(&cloud.http(&self.node, self.tenant.vni, &url, None, ANSWER)?)
+        parse(&cloud.http(&self.node, &self.tenant.network, &url, None, ANSWER)?)
     }
 
     /// # Errors
@@ -141,7 +144,7 @@ impl Guest {
     pub fn fetches(&self, cloud: &Cloud, from: &str) -> Result<String> {
         let script = format!("timeout 8 wget -q -O - {from}; echo");
         let url = format!("http://{}/cgi-bin/sh", self.ip);
-        let heard = cloud.http(&self.node, self.tenant.vni, &url, Some(&script), ANSWER * 2);
+        let heard = cloud.http(&self.node, &self.tenant.network, &url, Some(&script), ANSWER * 2);
         let heard = heard.with_context(|| format!("{} could not be asked to fetch {from}", self.name))?;
         let said = heard.strip_suffix("rc=0\n").or_else(|| heard.strip_suffix("rc=0"));
         Ok(said.with_context(|| format!("{} could not ask: {heard}", self.name))?.to_owned())

@@ -63,8 +63,7 @@ pub fn live(cloud: &Cloud, guest: &Guest, to: &str) -> Result<(Guest, String)> {
 /// Returns when the machine answered a ping in its network on this host. HTTP is too slow a clock: an emulated guest takes
 /// longer to answer than it stands still.
 fn heard(cloud: &Cloud, guest: &Guest, host: &str, over: &AtomicBool) -> Vec<Instant> {
-    let vni = guest.tenant.vni.to_string();
-    let ping = ["lab", "tenant-exec", host, &vni, "ping", "-n", "-q", "-c", "1", "-W", "1", &guest.ip];
+    let ping = ["lab", "tenant-exec", host, &guest.tenant.network, "ping", "-n", "-q", "-c", "1", "-W", "1", &guest.ip];
     let mut heard = Vec::new();
     while !over.load(Ordering::Relaxed) {
         if cloud.run(&ping).is_ok() {

@@ -290,7 +290,7 @@ fn suspend(cloud: &Cloud, guest: &Guest) -> Result<String> {
     guest.tell(cloud, "suspend")?;
     status_is(cloud, guest, "suspended")?;
     let url = format!("http://{}/cgi-bin/info", guest.ip);
-    let heard = cloud.http(&guest.node, guest.tenant.vni, &url, None, Duration::from_secs(3));
+    let heard = cloud.http(&guest.node, &guest.tenant.network, &url, None, Duration::from_secs(3));
     ensure!(heard.is_none(), "a suspended machine answered");
     Ok(format!("{} counted to {}, then was silent", guest.name, before.counter))
 }

@@ -104,9 +104,9 @@ impl Ledger {
             // The assignment may have changed since the step began.
             Step::EnsureNetwork(wish) => {
                 let wished = self.assignment.iter().any(|assignment| assignment.networks.contains(wish));
-                self.found.networks.insert(wish.vni, wished);
+                self.found.networks.insert(wish.network, wished);
             }
-            Step::RemoveNetwork(vni) => drop(self.found.networks.remove(vni)),
+            Step::RemoveNetwork(id) => drop(self.found.networks.remove(id)),
             _ => {}
         }
         let Subject::Vm(vm) = subject else { return };

@@ -6,7 +6,7 @@ use super::*;
 fn a_guest_in_no_wish_is_kept_aside_and_its_networks_go_after_it() {
     let found = with(ready(), 6, FoundPower::Running);
     check(&answered(wish(vec![]), &found), &found, &["quarantine vm-1 epoch 6"]);
-    check(&wish(vec![]), &ready(), &["remove network vni 100"]);
+    check(&wish(vec![]), &ready(), &["remove network net-1"]);
 }
 
 #[test]

@@ -44,14 +44,16 @@ impl World {
         let (found, epochs) = (&mut self.found, &self.ledger.seen().epochs);
         match step {
             Step::FetchImage(image) => drop(found.images.insert(image.digest, 0)),
-            Step::EnsureNetwork(network) => drop(found.networks.insert(network.vni, true)),
+            Step::EnsureNetwork(network) => drop(found.networks.insert(network.network, true)),
             Step::RemoveNetwork(network) => {
                 assert!(found.guests.keys().all(|vm| epochs.contains_key(vm)), "a guest may be plugged into it");
                 found.networks.remove(network);
             }
             Step::MakeDisk(vm) => assert!(!found.guests.contains_key(vm), "a machine that has run gets no blank disk"),
             Step::Start { vm, .. } => {
-                assert!(found.images.contains_key(&image(1).digest) && found.networks.get(&100) == Some(&true));
+                assert!(
+                    found.images.contains_key(&image(1).digest) && found.networks.get(&NetworkId(1)) == Some(&true)
+                );
                 assert!(self.ledger.found().memories[vm].disk_made, "a guest needs a disk");
                 found.guests.insert(*vm, FoundGuest { epoch: epochs[vm], power: FoundPower::Running });
             }
@@ -105,7 +107,7 @@ impl World {
         for vm in self.found.guests.keys() {
             assert!(self.wish.vms.iter().any(|wish| wish.vm == *vm), "{vm} is in no wish");
         }
-        let wanted: Vec<u32> = self.wish.networks.iter().map(|network| network.vni).collect();
+        let wanted: Vec<NetworkId> = self.wish.networks.iter().map(|network| network.network).collect();
         assert_eq!(self.found.networks.keys().copied().collect::<Vec<_>>(), wanted);
     }
 }
@@ -125,7 +127,7 @@ proptest! {
     fn the_steps_come_to_rest_at_the_wish(
         wishes in proptest::collection::btree_map(0u64..6, (2u64..4, power(), 0u32..3, 0u64..40_000), 0..6),
         guests in proptest::collection::btree_map(0u64..6, (1u64..4, found_power()), 0..6),
-        networks in proptest::collection::btree_map(prop_oneof![Just(100u32), Just(999)], any::<bool>(), 0..3),
+        networks in proptest::collection::btree_map(prop_oneof![Just(NetworkId(1)), Just(NetworkId(9))], any::<bool>(), 0..3),
         failures_left in 0u32..30,
     ) {
         let mut vms = Vec::new();

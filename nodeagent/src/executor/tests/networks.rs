@@ -7,7 +7,7 @@ async fn a_network_that_was_broken_by_hand_is_mended() {
     let world = World::new();
     world.wish(1, vec![vm(7, Power::Running)]);
     world.until_reported(7, Phase::Running).await;
-    world.network.delete_bridge(100);
+    world.network.delete_bridge(NetworkId(1));
     let wanted = [network()];
     let begun = Instant::now();
     while !world.network.found(&wanted).await.unwrap()[0].complete {
@@ -24,18 +24,19 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
     let floating = Some([192, 0, 2, 9].into());
     let wished = |recovery| {
         let mut wished = (*assignment(1, vec![VmWish { recovery, ..vm(7, Power::Running) }])).clone();
-        let lease = model::assignment::Lease {
+        let lease = model::assignment::NicWish {
             mac: MAC,
             ip: [10, 0, 0, 2].into(),
+            allowed_ips: vec![[10, 0, 0, 2].into()],
             hostname: "web".into(),
             floating,
             lets_in: vec![],
             arriving: false,
         };
-        wished.networks[0].leases = vec![lease];
+        wished.networks[0].nics = vec![lease];
         Arc::new(wished)
     };
-    let answered = |executor: &Executor| executor.ledger.assignment().unwrap().networks[0].leases[0].floating;
+    let answered = |executor: &Executor| executor.ledger.assignment().unwrap().networks[0].nics[0].floating;
     let exclusive = wished(model::Recovery::Exclusive);
     // A lease that ended long ago.
     world.leases.granted(1, 1);

@@ -18,7 +18,7 @@ use std::{
 };
 
 use model::{
-    Outside,
+    NetworkId, Outside,
     assignment::{Named, NetworkWish},
 };
 use nix::{
@@ -29,7 +29,7 @@ use nix::{
 use tokio::process::{Child, Command};
 
 use super::{
-    super::Result,
+    super::{CloudTag, Result},
     Names, RUN_DIR, failed,
     gateway::{self, INSIDE, Inside},
 };
@@ -56,7 +56,7 @@ impl Server<'_> {
     }
 
     pub async fn ensure(&self, inside: &Inside) -> Result<()> {
-        let what = || format!("serve leases in network {}", self.names.vni);
+        let what = || format!("serve leases in network {}", self.names.network);
         if self.is_right(inside) {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Server<'_> {
     }
 
     async fn start(&self, inside: &Inside) -> Result<()> {
-        let what = || format!("start dnsmasq in network {}", self.names.vni);
+        let what = || format!("start dnsmasq in network {}", self.names.network);
         let argument = argument(self.names);
         let spawn = move || -> io::Result<Child> {
             let mut command = Command::new("dnsmasq");
@@ -120,7 +120,7 @@ impl Server<'_> {
         // dnsmasq goes to the background when it serves; until then it tells here what is wrong.
         let output = child.wait_with_output().await.map_err(failed(what()))?;
         if output.status.success() {
-            tracing::debug!(vni = self.names.vni, "dnsmasq started");
+            tracing::debug!(network = %self.names.network, "dnsmasq started");
             return Ok(());
         }
         Err(failed(what())(String::from_utf8_lossy(&output.stderr).trim().to_string()))
@@ -137,9 +137,9 @@ impl Server<'_> {
 }
 
 /// Returns the networks that have files left in the directory of running servers.
-pub fn vnis() -> Vec<u32> {
+pub fn networks(cloud: CloudTag) -> Vec<NetworkId> {
     let entries = fs::read_dir(RUN_DIR).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    entries.filter_map(|entry| cloud.network("", entry.file_name().to_str()?)).collect()
 }
 
 /// Stop the server and remove its files.
@@ -156,7 +156,7 @@ pub async fn remove(names: &Names) -> Result<()> {
 /// `place` goes into a comment, so that the text changes with the cable: a server listens to its old cable, and must be
 /// started again.
 fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) -> String {
-    let (vni, range, directory) = (wish.vni, wish.range, directory.display());
+    let (network, range, directory) = (wish.network, wish.range, directory.display());
     let here = wish.host_address();
     let (servers, router, asked) = match &wish.outside {
         Outside::Isolated => (vec![], None, vec![here]),
@@ -180,7 +180,7 @@ fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) ->
     let (router, asked) = (values(router.as_slice()), values(&asked));
     let domain = domain(wish);
     format!(
-        "# Trefoil network {vni}, {place}
+        "# Trefoil network {network}, {place}
 {servers}local=/{domain}/
 domain={domain}
 hostsdir={directory}/names
@@ -242,7 +242,7 @@ struct Leases {
 
 impl Leases {
     fn of(wish: &NetworkWish) -> Self {
-        let mut leases = wish.leases.clone();
+        let mut leases = wish.nics.clone();
         leases.sort_by_key(|lease| lease.mac);
         let (mut hosts, mut options) = (String::new(), String::new());
         for lease in leases {
@@ -290,7 +290,7 @@ async fn stop(names: &Names, inside: Option<&Inside>) -> Result<()> {
 }
 
 async fn end(server: Pid, names: &Names) -> Result<()> {
-    let what = || format!("stop dnsmasq of network {}", names.vni);
+    let what = || format!("stop dnsmasq of network {}", names.network);
     let mut signal = Signal::SIGTERM;
     let mut waited = Duration::ZERO;
     // A server loses its command line before its sockets are closed.
@@ -331,14 +331,15 @@ fn read(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use model::{Mac, assignment::Lease};
+    use model::{Mac, assignment::NicWish};
 
     use super::*;
 
     fn wish() -> NetworkWish {
-        let lease = |last: u8, hostname: &str| Lease {
+        let lease = |last: u8, hostname: &str| NicWish {
             mac: Mac([2, 0x54, 0, 0, 0, last]),
             ip: [10, 0, 0, 10 + last].into(),
+            allowed_ips: vec![[10, 0, 0, 10 + last].into()],
             hostname: hostname.into(),
             floating: None,
             lets_in: vec![],
@@ -347,10 +348,11 @@ mod tests {
         NetworkWish {
             network: model::NetworkId(1),
             vni: 5,
+            tunnel_port: 4789,
             range: "10.0.0.0/24".parse().unwrap(),
             outside: Outside::Isolated,
             peers: vec![],
-            leases: vec![lease(2, "ignore"), lease(1, "web-1"), lease(3, "bad,name\n")],
+            nics: vec![lease(2, "ignore"), lease(1, "web-1"), lease(3, "bad,name\n")],
             name: "lan".into(),
             names: vec![],
             groups: Default::default(),
@@ -361,7 +363,7 @@ mod tests {
     fn the_configuration_names_the_range_and_no_router() {
         let text = configuration(&wish(), 1450, Path::new("/run/x/5"), "interface 2 of namespace 77");
         assert!(text.starts_with(
-            "# Trefoil network 5, interface 2 of namespace 77\nlocal=/lan.internal/\ndomain=lan.internal\n"
+            "# Trefoil network net-1, interface 2 of namespace 77\nlocal=/lan.internal/\ndomain=lan.internal\n"
         ));
         assert!(text.contains("\ndhcp-range=10.0.0.0,static,255.255.255.0,12h\ndhcp-hostsfile=/run/x/5/hosts\n"));
         assert!(text.contains(

@@ -21,21 +21,21 @@ use std::{
     path::PathBuf,
 };
 
-use model::assignment::{Lease, NetworkWish};
+use model::{NetworkWish, NicWish, setting::TUNNEL_PORTS};
 use rtnetlink::{
     LinkMessageBuilder, LinkUnspec, LinkVeth,
     packet_route::link::{InfoData, InfoKind, InfoVeth},
 };
 
 use super::{
-    super::Result,
+    super::{CloudTag, Result},
     Names, failed,
     gateway::{self, Inside},
     guard,
     namespace::Namespace,
     netlink::{Held, Link, Netlink, ipv6_is_off, switch_ipv6_off},
     nft::{nft, nft_in},
-    segment::{VXLAN_PORT, expect, find},
+    segment::{expect, find},
     way_in,
 };
 
@@ -47,7 +47,6 @@ pub const PREFIX: &str = "tfe";
 const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 0);
 const POOL_PREFIX: u8 = 17;
 const PAIRS: u32 = 1 << (32 - POOL_PREFIX - 1);
-const TABLE: &str = "trefoil_exit";
 /// Limits the connections of one network on this host at a time: all share the kernel's table with the host itself.
 const MOST_CONNECTIONS: u32 = 20_000;
 
@@ -78,7 +77,7 @@ impl Exit<'_> {
         let uplinks = uplinks(&find_all(&self.netlink.links().await?), &held);
         let is_right = inner.addresses().await?.contains(&own)
             && inner.leads_out(host_ip).await?
-            && standing.exit.as_ref() == Some(&chain(&rules(&uplinks)))
+            && standing.exit.as_ref() == Some(&chain(self.wish.tunnel_port, &rules(self.names.cloud, &uplinks)))
             && uplinks.iter().all(|device| forwards(device));
         Ok(is_right.then_some(host_ip))
     }
@@ -86,7 +85,7 @@ impl Exit<'_> {
     /// Describes what the namespace and the host have to be told, and where. The file keeps what they were told last.
     fn told(&self, inside: &Inside, uplinks: &[String]) -> String {
         let inode = inside.namespace.inode().unwrap_or_default();
-        format!("namespace {inode}, answered for on {}\n{}", uplinks.join(" "), translate_once(&self.wish.leases))
+        format!("namespace {inode}, answered for on {}\n{}", uplinks.join(" "), translate_once(&self.wish.nics))
     }
 
     fn read(&self) -> String {
@@ -99,7 +98,7 @@ impl Exit<'_> {
 
     pub async fn ensure(&self, inside: &Inside) -> Result<()> {
         let links = self.netlink.links().await?;
-        let standing = guard::standing().await?;
+        let standing = guard::standing(self.names.cloud).await?;
         let host_ip = match self.host_end(&links, inside, &standing).await? {
             Some(host_ip) => host_ip,
             None => self.make(&links, inside).await?,
@@ -110,10 +109,10 @@ impl Exit<'_> {
         if self.read() == told {
             return Ok(());
         }
-        nft_in(&inside.namespace, translate_once(&self.wish.leases)).await?;
+        nft_in(&inside.namespace, translate_once(&self.wish.nics)).await?;
         let index = expect(&links, &self.names.exit)?.index;
-        way_in::lead_in(self.netlink, &self.wish.leases, index, other_end(host_ip), &uplinks).await?;
-        let what = || format!("remember the way out of network {}", self.names.vni);
+        way_in::lead_in(self.netlink, &self.wish.nics, index, other_end(host_ip), &uplinks).await?;
+        let what = || format!("remember the way out of network {}", self.names.network);
         fs::create_dir_all(&self.names.directory).map_err(failed(what()))?;
         fs::write(self.file(), told).map_err(failed(what()))
     }
@@ -126,7 +125,7 @@ impl Exit<'_> {
         let taken = self.taken(links).await?;
         let own = find(links, &self.names.exit).and_then(|link| taken.iter().find(|(index, _)| *index == link.index));
         let free = || (0..PAIRS).find(|pair| taken.iter().all(|(_, used)| used != pair));
-        let what = || format!("find addresses for the way out of network {}", self.names.vni);
+        let what = || format!("find addresses for the way out of network {}", self.names.network);
         let pair = own.map(|(_, pair)| *pair).or_else(free).ok_or_else(|| failed(what())("all are taken"))?;
         unplug(self.netlink, self.names).await?;
         let host_ip = Ipv4Addr::from(u32::from(POOL) + 2 * pair);
@@ -162,13 +161,13 @@ impl Exit<'_> {
     }
 
     async fn set_inside(&self, namespace: &Namespace, host_ip: Ipv4Addr) -> Result<()> {
-        let what = || format!("lead network {} out", self.names.vni);
+        let what = || format!("lead network {} out", self.names.network);
         namespace
             .within(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))
             .await
             .and_then(|set| set)
             .map_err(failed(what()))?;
-        nft_in(namespace, translate_once(&self.wish.leases)).await?;
+        nft_in(namespace, translate_once(&self.wish.nics)).await?;
         let inner = netlink_in(namespace).await?;
         let index = expect(&inner.links().await?, INSIDE)?.index;
         inner.add_address(&Held { index, ip: other_end(host_ip).into(), prefix: 31 }).await?;
@@ -184,7 +183,8 @@ impl Exit<'_> {
         self.netlink.add_address(&Held { index, ip: host_ip.into(), prefix: 31 }).await?;
         let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
         // The rules come first: nothing is forwarded without them.
-        nft(&["-f", "-"], Some(translate_again(&rules(&uplinks)))).await?;
+        let cloud = self.names.cloud;
+        nft(&["-f", "-"], Some(translate_again(cloud, self.wish.tunnel_port, &rules(cloud, &uplinks)))).await?;
         for device in uplinks.iter().chain([name]) {
             forward(device, true)?;
         }
@@ -204,23 +204,29 @@ pub async fn unplug(netlink: &Netlink, names: &Names) -> Result<()> {
     netlink.delete(link).await
 }
 
-/// Ends forwarding after the last network with a way out is gone: the host forwards no more than before.
-pub async fn close_after_the_last(netlink: &Netlink) -> Result<()> {
+/// Removes the cloud's rules after its last way out, and ends forwarding after the last of any cloud.
+pub async fn close_after_the_last(netlink: &Netlink, cloud: CloudTag) -> Result<()> {
     let links = netlink.links().await?;
-    if links.iter().any(|link| link.name.starts_with(PREFIX)) || guard::standing().await?.exit.is_none() {
+    let left: Vec<CloudTag> = links.iter().filter_map(|link| CloudTag::in_name(PREFIX, &link.name)).collect();
+    if left.contains(&cloud) || guard::standing(cloud).await?.exit.is_none() {
         return Ok(());
     }
-    if !is_router() {
+    if left.is_empty() && !is_router() {
         for device in uplinks(&find_all(&links), &netlink.addresses().await?) {
             forward(&device, false)?;
         }
     }
-    nft(&["-f", "-"], Some(format!("table inet {TABLE}\ndelete table inet {TABLE}\n"))).await.map(|_| ())
+    let table = table(cloud);
+    nft(&["-f", "-"], Some(format!("table inet {table}\ndelete table inet {table}\n"))).await.map(|_| ())
 }
 
 /// Returns the chain's name when it is the one of forwarded packets in this module's table.
-pub fn standing_chain(table: &str, chain: &str) -> Option<String> {
-    (table == TABLE && chain.starts_with("forward_")).then(|| chain.to_owned())
+pub fn standing_chain(cloud: CloudTag, in_table: &str, chain: &str) -> Option<String> {
+    (in_table == table(cloud) && chain.starts_with("forward_")).then(|| chain.to_owned())
+}
+
+fn table(cloud: CloudTag) -> String {
+    format!("trefoil_{cloud}_exit")
 }
 
 fn other_end(host: Ipv4Addr) -> Ipv4Addr {
@@ -262,9 +268,9 @@ fn switch(device: &str) -> String {
 }
 
 /// Returns the rules inside the network's namespace: the first translation, and the floating IPs.
-fn translate_once(leases: &[Lease]) -> String {
+fn translate_once(nics: &[NicWish]) -> String {
     let inside = gateway::INSIDE;
-    let way_in::Rules { prerouting, forward, postrouting } = way_in::rules(leases, INSIDE, inside);
+    let way_in::Rules { prerouting, forward, postrouting } = way_in::rules(nics, INSIDE, inside);
     format!(
         "table ip trefoil
 delete table ip trefoil
@@ -293,9 +299,10 @@ table ip trefoil {{
 
 /// Returns the rules for what the host forwards. No rule is for packets of all devices: where the kernel has
 /// `br_netfilter`, frames inside a bridge go through these rules too.
-fn rules(uplinks: &[String]) -> Vec<String> {
-    let from_guests = format!("iifname \"{PREFIX}*\"");
-    let to_guests = format!("oifname \"{PREFIX}*\"");
+fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
+    let from_guests = format!("iifname \"{PREFIX}{cloud}*\"");
+    let to_guests = format!("oifname \"{PREFIX}{cloud}*\"");
+    let (first, last) = TUNNEL_PORTS;
     let mut rules = vec![
         // A packet that belongs to no connection is not translated, and would leave under the guest's own address.
         format!("{from_guests} ct state invalid drop"),
@@ -306,9 +313,12 @@ fn rules(uplinks: &[String]) -> Vec<String> {
         // A full table of connections would cut off the host itself.
         format!("{to_guests} ct state new add @arrivals {{ oifname ct count over {MOST_CONNECTIONS} }} drop"),
         format!("{to_guests} accept"),
-        format!("{from_guests} udp dport {VXLAN_PORT} drop"),
+        // The packet would leave under the host's address, which the tunnels of every cloud on this host trust.
+        format!("{from_guests} udp dport {first}-{last} drop"),
         format!("{from_guests} ip daddr 169.254.0.0/16 drop"),
         format!("{from_guests} accept"),
+        // The table of another cloud decides what reaches its guests.
+        format!("oifname \"{PREFIX}*\" accept"),
     ];
     if !is_router() {
         // The host's devices forward for guests alone.
@@ -318,20 +328,20 @@ fn rules(uplinks: &[String]) -> Vec<String> {
 }
 
 /// Names the chain by a digest of the rules, as `guard` does.
-fn chain(rules: &[String]) -> String {
-    format!("forward_{}", &blake3::hash(rules.join("\n").as_bytes()).to_hex()[..16])
+fn chain(port: u16, rules: &[String]) -> String {
+    format!("forward_{port}_{}", &blake3::hash(rules.join("\n").as_bytes()).to_hex()[..16])
 }
 
 /// Returns the host's table, replaced in one transaction: the second translation. Translation has the kernel remember
 /// every connection. Tunnels are exempt, because the connections inside would each take a place of their own. So are
 /// frames on a bridge: where the kernel has `br_netfilter`, connections between guests of one network would be
 /// remembered too, and translated.
-fn translate_again(rules: &[String]) -> String {
-    let (chain, rules) = (chain(rules), rules.join("\n    "));
+fn translate_again(cloud: CloudTag, port: u16, rules: &[String]) -> String {
+    let (table, chain, rules) = (table(cloud), chain(port, rules), rules.join("\n    "));
     format!(
-        "table inet {TABLE}
-delete table inet {TABLE}
-table inet {TABLE} {{
+        "table inet {table}
+delete table inet {table}
+table inet {table} {{
   set flows {{
     type ifname
     size 65535
@@ -352,12 +362,12 @@ table inet {TABLE} {{
   }}
   chain tunnels_in {{
     type filter hook prerouting priority raw
-    udp dport {VXLAN_PORT} notrack
+    udp dport {port} notrack
     iifname \"tfb*\" notrack
   }}
   chain tunnels_out {{
     type filter hook output priority raw
-    udp dport {VXLAN_PORT} notrack
+    udp dport {port} notrack
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat
@@ -374,21 +384,22 @@ mod tests {
 
     #[test]
     fn what_the_host_forwards() {
-        let mut rules = rules(&["eth0".into()]);
+        let mut rules = rules(CloudTag(*b"test"), &["eth0".into()]);
         // Not on a machine that is a router already.
         rules.retain(|rule| rule != "iifname \"eth0\" drop");
         assert_eq!(
             rules,
             [
-                "iifname \"tfe*\" ct state invalid drop",
-                "iifname \"tfe*\" ct state new add @flows { iifname ct count over 20000 } drop",
-                "oifname \"tfe*\" ct state established,related accept",
-                "oifname \"tfe*\" ip daddr 169.254.0.0/16 drop",
-                "oifname \"tfe*\" ct state new add @arrivals { oifname ct count over 20000 } drop",
+                "iifname \"tfetest*\" ct state invalid drop",
+                "iifname \"tfetest*\" ct state new add @flows { iifname ct count over 20000 } drop",
+                "oifname \"tfetest*\" ct state established,related accept",
+                "oifname \"tfetest*\" ip daddr 169.254.0.0/16 drop",
+                "oifname \"tfetest*\" ct state new add @arrivals { oifname ct count over 20000 } drop",
+                "oifname \"tfetest*\" accept",
+                "iifname \"tfetest*\" udp dport 4789-4799 drop",
+                "iifname \"tfetest*\" ip daddr 169.254.0.0/16 drop",
+                "iifname \"tfetest*\" accept",
                 "oifname \"tfe*\" accept",
-                "iifname \"tfe*\" udp dport 4789 drop",
-                "iifname \"tfe*\" ip daddr 169.254.0.0/16 drop",
-                "iifname \"tfe*\" accept",
             ]
         );
     }

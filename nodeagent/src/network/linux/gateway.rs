@@ -158,9 +158,9 @@ impl Gateway<'_> {
 }
 
 /// Opens the port of the metadata service in the network's namespace, for guests alone. See [`super::super::Network::listen`].
-pub async fn listen(vni: u32, known: Option<u64>) -> Result<Option<(u64, TcpListener)>> {
-    let what = || format!("serve the metadata of network {vni}");
-    let Some(namespace) = Namespace::find(&Names::of(vni).namespace).map_err(failed(what()))? else { return Ok(None) };
+pub async fn listen(names: Names, known: Option<u64>) -> Result<Option<(u64, TcpListener)>> {
+    let what = || format!("serve the metadata of network {}", names.network);
+    let Some(namespace) = Namespace::find(&names.namespace).map_err(failed(what()))? else { return Ok(None) };
     let place = namespace.inode().map_err(failed(what()))?;
     if known == Some(place) {
         return Ok(None);

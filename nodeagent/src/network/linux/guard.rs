@@ -1,4 +1,4 @@
-//! The rules for what crosses this host's networks: one nft table for frames on bridges, one for tunnels.
+//! The rules for what crosses a cloud's networks on this host: one nft table for frames on bridges, one for tunnels.
 //!
 //! ```text
 //!   bridge  prerouting  own      from a guest's tap   under its own MAC and IP address, or not at all
@@ -35,21 +35,19 @@ use std::{
 };
 
 use model::{
-    Rule, Sender, Traffic,
-    assignment::{Lease, NetworkWish},
+    NetworkId, Rule, Sender, Traffic,
+    assignment::{NetworkWish, NicWish},
 };
 use serde_json::{Value, json};
 
 use super::{
-    super::{Result, TAP_PREFIX, tap},
+    super::{CloudTag, Result, TAP_PREFIX},
     Names, exit, failed,
     nft::nft,
-    segment::VXLAN_PORT,
 };
 
-const TABLE: &str = "trefoil";
 /// The number that stands in the names of what all networks share; no network has it.
-const SHARED: u32 = 0;
+const SHARED: u64 = 0;
 
 /// Maps and sets that all networks share, by family.
 const MAPS: &[(&str, &str)] = &[
@@ -66,7 +64,7 @@ const MAPS: &[(&str, &str)] = &[
 #[derive(Debug, PartialEq, Eq)]
 struct Piece {
     family: &'static str,
-    /// `KIND_VNI_KEY_DIGEST`. The sets of remembered connections have no digest: their content is the kernel's.
+    /// `KIND_NETWORK_KEY_DIGEST`. The sets of remembered connections have no digest: their content is the kernel's.
     name: String,
     /// Commands that make it.
     text: String,
@@ -74,43 +72,44 @@ struct Piece {
 
 /// What stands in the tables: family and name of each chain and set of ours.
 pub struct Standing {
+    table: String,
     pieces: BTreeSet<(String, String)>,
     /// The chain of all ways out, when there are any.
     pub exit: Option<String>,
 }
 
 impl Standing {
-    pub fn vnis(&self) -> impl Iterator<Item = u32> {
-        self.pieces.iter().filter_map(|(_, name)| vni_of(name)).filter(|vni| *vni != SHARED)
+    pub fn networks(&self) -> impl Iterator<Item = NetworkId> {
+        self.pieces.iter().filter_map(|(_, name)| id_of(name)).filter(|id| *id != SHARED).map(NetworkId)
     }
 
     pub fn holds(&self, names: &Names, wish: &NetworkWish) -> bool {
         let wanted = wanted(names, wish);
         let is_there = |piece: &Piece| self.pieces.contains(&(piece.family.to_owned(), piece.name.clone()));
-        wanted.iter().all(is_there) && self.of(&[names.vni, SHARED]).count() == wanted.len()
+        wanted.iter().all(is_there) && self.of(&[names.network.0, SHARED]).count() == wanted.len()
     }
 
-    fn of<'a>(&'a self, vnis: &'a [u32]) -> impl Iterator<Item = &'a (String, String)> {
-        self.pieces.iter().filter(|(_, name)| vni_of(name).is_some_and(|vni| vnis.contains(&vni)))
+    fn of<'a>(&'a self, ids: &'a [u64]) -> impl Iterator<Item = &'a (String, String)> {
+        self.pieces.iter().filter(|(_, name)| id_of(name).is_some_and(|id| ids.contains(&id)))
     }
 
     /// Returns the commands that remove what is not wanted of these networks, then make what is missing. nft carries out all or none.
-    fn change(&self, vnis: &[u32], wanted: &[Piece]) -> String {
+    fn change(&self, ids: &[u64], wanted: &[Piece]) -> String {
         let keep = |(family, name): &&(String, String)| {
             !wanted.iter().any(|piece| piece.family == family && piece.name == *name)
         };
-        let old: Vec<_> = self.of(vnis).filter(keep).collect();
-        let mut text = String::new();
+        let old: Vec<_> = self.of(ids).filter(keep).collect();
+        let (table, mut text) = (&self.table, String::new());
         // A chain goes after the element that leads to it, and a set after the rules that look into it.
         for (family, name) in &old {
             if let Some((map, key)) = element_of(name) {
-                let _ = writeln!(text, "delete element {family} {TABLE} {map} {{ {key} }}");
+                let _ = writeln!(text, "delete element {family} {table} {map} {{ {key} }}");
             }
         }
         for chains in [true, false] {
             for (family, name) in old.iter().filter(|(_, name)| is_chain(name) == chains) {
                 let kind = if chains { "chain" } else { "set" };
-                let _ = writeln!(text, "delete {kind} {family} {TABLE} {name}");
+                let _ = writeln!(text, "delete {kind} {family} {table} {name}");
             }
         }
         let is_new = |piece: &&Piece| !self.pieces.contains(&(piece.family.to_owned(), piece.name.clone()));
@@ -119,11 +118,15 @@ impl Standing {
     }
 }
 
+fn table(cloud: CloudTag) -> String {
+    format!("trefoil_{cloud}")
+}
+
 fn part(name: &str, number: usize) -> Option<&str> {
     name.split('_').nth(number)
 }
 
-fn vni_of(name: &str) -> Option<u32> {
+fn id_of(name: &str) -> Option<u64> {
     part(name, 1)?.parse().ok()
 }
 
@@ -141,8 +144,8 @@ fn element_of(name: &str) -> Option<(&str, String)> {
     }
 }
 
-pub async fn standing() -> Result<Standing> {
-    let mut standing = Standing { pieces: BTreeSet::new(), exit: None };
+pub async fn standing(cloud: CloudTag) -> Result<Standing> {
+    let mut standing = Standing { table: table(cloud), pieces: BTreeSet::new(), exit: None };
     let list = |what: &str, family: &str| json!({ "list": { what: { "family": family } } });
     // A single process lists all: each look at the host waits for it. Names alone, because a set can hold many connections.
     let lists = json!({ "nftables": [list("chains", "bridge"), list("sets", "bridge"), list("chains", "inet")] });
@@ -154,8 +157,8 @@ pub async fn standing() -> Result<Standing> {
             let item = if item["chain"].is_null() { &item["set"] } else { &item["chain"] };
             let text = |field: &str| item[field].as_str().unwrap_or_default().to_owned();
             let (family, table, name) = (text("family"), text("table"), text("name"));
-            standing.exit = standing.exit.or_else(|| exit::standing_chain(&table, &name));
-            if table == TABLE && vni_of(&name).is_some() {
+            standing.exit = standing.exit.or_else(|| exit::standing_chain(cloud, &table, &name));
+            if table == standing.table && id_of(&name).is_some() {
                 standing.pieces.insert((family, name));
             }
         }
@@ -164,55 +167,62 @@ pub async fn standing() -> Result<Standing> {
 }
 
 pub async fn ensure(names: &Names, wish: &NetworkWish) -> Result<()> {
-    let change = standing().await?.change(&[names.vni, SHARED], &wanted(names, wish));
-    if change.is_empty() { Ok(()) } else { nft(&["-f", "-"], Some(shared_maps() + &change)).await.map(|_| ()) }
+    let change = standing(names.cloud).await?.change(&[names.network.0, SHARED], &wanted(names, wish));
+    if change.is_empty() {
+        Ok(())
+    } else {
+        nft(&["-f", "-"], Some(shared_maps(&table(names.cloud)) + &change)).await.map(|_| ())
+    }
 }
 
 /// Removes the network's rules, and the tables with the last network.
 pub async fn remove(names: &Names) -> Result<()> {
-    let standing = standing().await?;
-    let is_last = standing.vnis().all(|vni| vni == names.vni);
+    let standing = standing(names.cloud).await?;
+    let (table, is_last) = (&standing.table, standing.networks().all(|network| network == names.network));
     let remove = match is_last {
         // Declares each table first, so that removing one that is not there succeeds.
         true => {
-            ["bridge", "inet"].map(|family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n")).concat()
+            ["bridge", "inet"].map(|family| format!("table {family} {table}\ndelete table {family} {table}\n")).concat()
         }
-        false => standing.change(&[names.vni], &[]),
+        false => standing.change(&[names.network.0], &[]),
     };
     if remove.is_empty() { Ok(()) } else { nft(&["-f", "-"], Some(remove)).await.map(|_| ()) }
 }
 
-fn shared_maps() -> String {
-    let mut text = String::from("add table bridge trefoil\nadd table inet trefoil\n");
+fn shared_maps(table: &str) -> String {
+    let mut text = format!("add table bridge {table}\nadd table inet {table}\n");
     for (family, map) in MAPS {
         let (kind, rest) = map.split_once(' ').expect("a map has a kind and a name");
-        let _ = writeln!(text, "add {kind} {family} {TABLE} {rest}");
+        let _ = writeln!(text, "add {kind} {family} {table} {rest}");
     }
     text
 }
 
 /// Returns everything that should stand for the network, with what all networks share.
 fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
-    let mut pieces = hooks();
-    pieces.push(chain("bridge", ("apart", names.vni, &names.tunnel), "jump", &kept_apart(names, wish)));
-    pieces.push(chain("inet", ("peers", names.vni, &names.vni.to_string()), "goto", &from_peers_only(&wish.peers)));
-    let groups = wish.groups.iter().map(|(group, members)| (*group, group_set(names.vni, group.0, members)));
+    let table = &table(names.cloud);
+    let mut pieces = hooks(table, wish.tunnel_port);
+    pieces.push(chain(names, "bridge", ("apart", &names.tunnel), "jump", &kept_apart(names, wish)));
+    if wish.outside.bridge().is_none() {
+        pieces.push(chain(names, "inet", ("peers", &wish.vni.to_string()), "goto", &from_peers_only(&wish.peers)));
+    }
+    let groups = wish.groups.iter().map(|(group, members)| (*group, group_set(names, group.0, members)));
     let groups: Vec<_> = groups.collect();
-    for lease in &wish.leases {
-        let tap = tap(lease.mac);
-        pieces.push(chain("bridge", ("own", names.vni, &tap), "goto", &under_its_own_addresses(lease)));
+    for nic in &wish.nics {
+        let tap = names.cloud.tap(nic.mac);
+        pieces.push(chain(names, "bridge", ("own", &tap), "goto", &under_its_own_addresses(nic)));
         let group = |id| groups.iter().find(|(group, _)| *group == id).map(|(_, set)| set.name.as_str());
-        let opened = Opened::of(names.vni, &tap);
-        pieces.extend(opened.sets());
-        pieces.push(chain("bridge", ("opens", names.vni, &tap), "jump", &opened.remember()));
+        let opened = Opened::of(names.network.0, &tap);
+        pieces.extend(opened.sets(table));
+        pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &opened.remember()));
         // Replies come first. So a connection is remembered when the rule that lets it in as well is removed.
         let mut rules = opened.replies();
-        rules.extend(lease.lets_in.iter().filter_map(|rule| let_in(rule, group)));
+        rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(opened.begun_elsewhere());
         rules.push("drop".into());
-        let mut admits = chain("bridge", ("admits", names.vni, &tap), "goto", &rules);
-        if lease.arriving {
-            let _ = writeln!(admits.text, "add element bridge {TABLE} arrived {{ \"{tap}\" }}");
+        let mut admits = chain(names, "bridge", ("admits", &tap), "goto", &rules);
+        if nic.arriving {
+            let _ = writeln!(admits.text, "add element bridge {table} arrived {{ \"{tap}\" }}");
         }
         pieces.push(admits);
     }
@@ -222,18 +232,19 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
 }
 
 /// Returns the chain, and the element of the map of its kind that leads to it by `verdict`.
-fn chain(family: &'static str, (kind, vni, key): (&str, u32, &str), verdict: &str, rules: &[String]) -> Piece {
-    let name = format!("{kind}_{vni}_{key}_{}", digest(&rules.join("\n")));
-    let mut text = format!("add chain {family} {TABLE} {name}\n");
-    add_rules(&mut text, family, &name, rules);
+fn chain(names: &Names, family: &'static str, (kind, key): (&str, &str), verdict: &str, rules: &[String]) -> Piece {
+    let (table, id) = (&table(names.cloud), names.network.0);
+    let name = format!("{kind}_{id}_{key}_{}", digest(&rules.join("\n")));
+    let mut text = format!("add chain {family} {table} {name}\n");
+    add_rules(&mut text, family, table, &name, rules);
     let (map, element) = element_of(&name).expect("a map leads to each of these chains");
-    let _ = writeln!(text, "add element {family} {TABLE} {map} {{ {element} : {verdict} {name} }}");
+    let _ = writeln!(text, "add element {family} {table} {map} {{ {element} : {verdict} {name} }}");
     Piece { family, name, text }
 }
 
-fn add_rules(text: &mut String, family: &str, chain: &str, rules: &[String]) {
+fn add_rules(text: &mut String, family: &str, table: &str, chain: &str, rules: &[String]) {
     for rule in rules {
-        let _ = writeln!(text, "add rule {family} {TABLE} {chain} {rule}");
+        let _ = writeln!(text, "add rule {family} {table} {chain} {rule}");
     }
 }
 
@@ -242,11 +253,11 @@ fn digest(text: &str) -> String {
 }
 
 /// Returns the chains where the kernel begins.
-fn hooks() -> Vec<Piece> {
+fn hooks(table: &str, port: u16) -> Vec<Piece> {
     let hook = |family, hook: &str, rules: &[String]| {
         let name = format!("hook_{SHARED}_{hook}_{}", digest(&rules.join("\n")));
-        let mut text = format!("add chain {family} {TABLE} {name} {{ type filter hook {hook} priority filter; }}\n");
-        add_rules(&mut text, family, &name, rules);
+        let mut text = format!("add chain {family} {table} {name} {{ type filter hook {hook} priority filter; }}\n");
+        add_rules(&mut text, family, table, &name, rules);
         Piece { family, name, text }
     };
     let gateway = "\"tfg*\"";
@@ -265,7 +276,7 @@ fn hooks() -> Vec<Piece> {
     // Matches the ports of the bridges, because not every kernel can name a frame's bridge (`meta ibrname`).
     let input = ["tfx", "tfg", TAP_PREFIX].map(|port| format!("iifname \"{port}*\" drop"));
     // RFC 7348: the network's number is 12 bytes into the UDP datagram, header included, and 3 bytes long.
-    let tunnels = [format!("udp dport {VXLAN_PORT} @th,96,24 vmap @peers")];
+    let tunnels = [format!("udp dport {port} @th,96,24 vmap @peers")];
     vec![
         hook("bridge", "prerouting", &["iifname vmap @own".into()]),
         hook("bridge", "forward", &forward),
@@ -276,7 +287,10 @@ fn hooks() -> Vec<Piece> {
 
 /// A guest without an address asks for one by DHCP, and looks by ARP whether somebody else has it (RFC 5227). Both come
 /// from 0.0.0.0, which is let through.
-fn under_its_own_addresses(Lease { mac, ip, .. }: &Lease) -> Vec<String> {
+fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<String> {
+    // nft knows no empty set. Nobody takes packets from the broadcast address.
+    let ips = allowed_ips.iter().map(ToString::to_string).reduce(|all, ip| format!("{all}, {ip}"));
+    let ips = format!("{{ {} }}", ips.unwrap_or_else(|| Ipv4Addr::BROADCAST.to_string()));
     vec![
         // The rules below do not see what is inside a VLAN tag, and the host may take the tag off.
         // 0x8035, RARP: by it a hypervisor tells all switches where a guest is that has moved.
@@ -286,9 +300,9 @@ fn under_its_own_addresses(Lease { mac, ip, .. }: &Lease) -> Vec<String> {
         // A guest is no router for its neighbours.
         "icmpv6 type nd-router-advert drop".into(),
         "arp saddr ip 0.0.0.0 accept".into(),
-        format!("arp saddr ip != {ip} drop"),
+        format!("arp saddr ip != {ips} drop"),
         "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".into(),
-        format!("ip saddr != {ip} drop"),
+        format!("ip saddr != {ips} drop"),
     ]
 }
 
@@ -316,12 +330,13 @@ fn from_peers_only(peers: &[IpAddr]) -> Vec<String> {
 }
 
 /// Returns the set of a security group's addresses in the network.
-fn group_set(vni: u32, group: u64, members: &[Ipv4Addr]) -> Piece {
+fn group_set(names: &Names, group: u64, members: &[Ipv4Addr]) -> Piece {
+    let (table, id) = (table(names.cloud), names.network.0);
     let members = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let name = format!("group_{vni}_{group}_{}", digest(&members));
-    let mut text = format!("add set bridge {TABLE} {name} {{ type ipv4_addr; }}\n");
+    let name = format!("group_{id}_{group}_{}", digest(&members));
+    let mut text = format!("add set bridge {table} {name} {{ type ipv4_addr; }}\n");
     if !members.is_empty() {
-        let _ = writeln!(text, "add element bridge {TABLE} {name} {{ {members} }}");
+        let _ = writeln!(text, "add element bridge {table} {name} {{ {members} }}");
     }
     Piece { family: "bridge", name, text }
 }
@@ -360,19 +375,19 @@ struct Opened {
 }
 
 impl Opened {
-    fn of(vni: u32, tap: &str) -> Self {
-        let name = |kind: &str| format!("{kind}_{vni}_{tap}");
+    fn of(id: u64, tap: &str) -> Self {
+        let name = |kind: &str| format!("{kind}_{id}_{tap}");
         Self { tcp: name("tcp"), ending: name("ending"), udp: name("udp"), earlier: name("earlier") }
     }
 
-    fn sets(&self) -> [Piece; 4] {
+    fn sets(&self, table: &str) -> [Piece; 4] {
         // Without a size the kernel begins with a small table, and lets it grow to 65,535 connections. With that size it would take
         // 2 MiB for each set at once.
         let kind = "type ipv4_addr . inet_service . inet_service; flags dynamic,timeout;";
         [&self.tcp, &self.ending, &self.udp, &self.earlier].map(|name| Piece {
             family: "bridge",
             name: name.clone(),
-            text: format!("add set bridge {TABLE} {name} {{ {kind} }}\n"),
+            text: format!("add set bridge {table} {name} {{ {kind} }}\n"),
         })
     }
 
@@ -412,69 +427,4 @@ impl Opened {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::network::contract;
-
-    fn standing(pieces: &[Piece]) -> Standing {
-        let pieces = pieces.iter().map(|piece| (piece.family.to_owned(), piece.name.clone())).collect();
-        Standing { pieces, exit: None }
-    }
-
-    #[test]
-    fn what_a_guest_may_not_send() {
-        let lease = &contract::wish(5, &[11], &[]).leases[0];
-        assert_eq!(
-            under_its_own_addresses(lease),
-            [
-                "ether type != { ip, arp, ip6, 0x8035 } drop",
-                "ether saddr != 02:54:00:00:05:0b drop",
-                "arp saddr ether != 02:54:00:00:05:0b drop",
-                "icmpv6 type nd-router-advert drop",
-                "arp saddr ip 0.0.0.0 accept",
-                "arp saddr ip != 10.0.0.11 drop",
-                "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept",
-                "ip saddr != 10.0.0.11 drop",
-            ]
-        );
-    }
-
-    #[test]
-    fn only_what_has_changed_is_told_to_the_kernel() {
-        let names = Names::of(5);
-        let mut wish = contract::wish(5, &[11, 12], &["fd00::12".parse().unwrap()]);
-        let before = wanted(&names, &wish);
-        assert!(standing(&before).holds(&names, &wish));
-        wish.leases[1].lets_in = vec![
-            Rule { traffic: Traffic::Icmp, from: Sender::Anyone },
-            Rule { traffic: Traffic::Tcp { first: 80, last: 81 }, from: Sender::Group(model::SecurityGroupId(4)) },
-        ];
-        wish.groups = [(model::SecurityGroupId(4), vec![[10, 0, 0, 11].into()])].into();
-        assert!(!standing(&before).holds(&names, &wish));
-        let change = standing(&before).change(&[5, SHARED], &wanted(&names, &wish));
-        // Without the digests.
-        let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
-        let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });
-        let text = parts.collect::<Vec<_>>().join("_");
-        // What remembers connections is the same for every guest.
-        let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout")).collect();
-        let tap = "tfn540000050c";
-        assert_eq!(
-            lines[..7],
-            [
-                format!("delete element bridge trefoil admits {{ \"{tap}\" }}"),
-                format!("delete chain bridge trefoil admits_5_{tap}_"),
-                "add set bridge trefoil group_5_4_ { type ipv4_addr; }".into(),
-                "add element bridge trefoil group_5_4_ { 10.0.0.11 }".into(),
-                format!("add chain bridge trefoil admits_5_{tap}_"),
-                format!("add rule bridge trefoil admits_5_{tap}_ icmp type echo-request accept"),
-                format!("add rule bridge trefoil admits_5_{tap}_ ip saddr @group_5_4_ tcp dport 80-81 accept"),
-            ]
-        );
-        assert_eq!(
-            lines.last(),
-            Some(&&*format!("add element bridge trefoil admits {{ \"{tap}\" : goto admits_5_{tap}_ }}"))
-        );
-        assert_eq!(standing(&before).change(&[5, SHARED], &before), "");
-    }
-}
+mod tests;

@@ -10,13 +10,10 @@ use rtnetlink::{
 };
 
 use super::{
-    super::Result,
+    super::{CloudTag, Result},
     Names, failed,
     netlink::{BridgeOptions, FLOOD, Forwarding, Link, Netlink, VxlanOptions, ipv6_is_off, switch_ipv6_off},
 };
-
-/// The port that IANA gave to VXLAN.
-pub const VXLAN_PORT: u16 = 4789;
 
 pub struct Bridge<'a> {
     pub netlink: &'a Netlink,
@@ -134,8 +131,8 @@ impl Tunnel<'_> {
 
     fn device(&self) -> LinkMessage {
         let device = LinkMessageBuilder::<LinkVxlan>::new(&self.names.tunnel)
-            .id(self.names.vni)
-            .port(VXLAN_PORT)
+            .id(self.wish.vni)
+            .port(self.wish.tunnel_port)
             .append_info_data(InfoVxlan::Learning(true))
             .mtu(self.mtu);
         match self.local {
@@ -145,7 +142,8 @@ impl Tunnel<'_> {
     }
 
     fn is_ours(&self, link: &Link) -> bool {
-        let wanted = VxlanOptions { vni: self.names.vni, local: Some(self.local), port: VXLAN_PORT, learning: true };
+        let wanted =
+            VxlanOptions { vni: self.wish.vni, local: Some(self.local), port: self.wish.tunnel_port, learning: true };
         link.kind == Some(InfoKind::Vxlan) && link.as_vxlan == wanted
     }
 
@@ -154,22 +152,24 @@ impl Tunnel<'_> {
     }
 }
 
+/// Refuses a network whose port another cloud uses on this host. Both clouds give out the same VNIs, so the rules of one would
+/// drop the packets of the other.
+pub fn check_port(links: &[Link], names: &Names, wish: &NetworkWish) -> Result<()> {
+    let port = wish.tunnel_port;
+    let theirs = |link: &&Link| CloudTag::in_name("tfx", &link.name).is_some_and(|cloud| cloud != names.cloud);
+    let taken = links.iter().filter(|link| link.as_vxlan.port == port).find(theirs);
+    let Some(link) = taken.filter(|_| wish.outside.bridge().is_none()) else { return Ok(()) };
+    let reason = format!("another cloud has it on this host ({}); the setting 'tunnel-port' must differ", link.name);
+    Err(failed(format!("use UDP port {port} for tunnels"))(reason))
+}
+
 /// The taps of this host's guests that are not ports of their bridge, because somebody deleted it.
 ///
-/// libvirt gives a tap the guest's MAC with the first byte `fe`. It switches the tap on only after it has joined the
-/// bridge itself, so one that is off is still libvirt's to plug.
+/// libvirt switches a tap on only after it has joined the bridge itself, so one that is off is still libvirt's to plug.
 pub fn stray_taps<'a>(links: &'a [Link], names: &Names, wish: &NetworkWish) -> Vec<&'a Link> {
     let bridge = find(links, &names.bridge).map(|link| link.index);
-    let taps: BTreeSet<Vec<u8>> = wish
-        .leases
-        .iter()
-        .map(|lease| {
-            let mut mac = lease.mac.0.to_vec();
-            mac[0] = 0xfe;
-            mac
-        })
-        .collect();
-    links.iter().filter(|link| link.up && taps.contains(&link.mac) && link.bridge != bridge).collect()
+    let taps: BTreeSet<String> = wish.nics.iter().map(|nic| names.cloud.tap(nic.mac)).collect();
+    links.iter().filter(|link| link.up && taps.contains(&link.name) && link.bridge != bridge).collect()
 }
 
 pub async fn adopt_taps(netlink: &Netlink, names: &Names, wish: &NetworkWish) -> Result<()> {

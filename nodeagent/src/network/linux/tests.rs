@@ -14,14 +14,11 @@ use model::{
     assignment::{Named, NetworkWish},
 };
 
-use super::LinuxNetwork;
-use crate::network::{
-    Network,
-    contract::{self, wish},
-};
-use hosts::{Guest, Host, lab};
+use crate::network::contract::{self, wish};
+use hosts::{CLOUD, Guest, lab, open};
 
 mod bridged;
+mod clouds;
 mod cost;
 mod groups;
 mod hosts;
@@ -32,8 +29,8 @@ fn keeps_the_contract() {
     let Some([host, _]) = lab() else { return };
     let local = host.underlay;
     host.run(move || async move {
-        let network = LinuxNetwork::open(local).await.expect("the networks of a host");
-        contract::check(&network, local, |vni| hosts::ip(&format!("link delete tfb{vni}"))).await;
+        let network = open(local).await;
+        contract::check(&network, local, |id| hosts::ip(&format!("link delete tfbtest{id}"))).await;
     });
     host.is_as_new();
 }
@@ -54,7 +51,7 @@ fn tenants_with_equal_ranges_do_not_meet_and_one_tenant_meets_itself_across_host
         let told = |name: &str| lease.get(name).cloned().unwrap_or_default();
         assert_eq!(told("ip"), format!("10.0.0.{last}"));
         assert_eq!((told("mtu"), told("serverid")), ("1450".into(), "10.0.0.1".into()));
-        assert_eq!(told("hostname"), format!("n{}-m{last}", guest.vni));
+        assert_eq!(told("hostname"), format!("n{}-m{last}", guest.id));
         assert_eq!((told("router"), told("dns")), (String::new(), "10.0.0.1".into()));
     }
     // Across hosts, and each meets the .12 of its own tenant.
@@ -91,7 +88,7 @@ fn guests_reach_what_is_outside_and_nobody_outside_reaches_them() {
         "echo nameserver {} >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf",
         two.underlay
     ));
-    let open = |vni| NetworkWish { outside: Outside::Nat, ..wish(vni, &[11], &[]) };
+    let open = |id| NetworkWish { outside: Outside::Nat, ..wish(id, &[11], &[]) };
     one.ensure(&[open(5), open(6), wish(7, &[11], &[])]);
     assert_eq!(one.complete(&[open(5), open(6), wish(7, &[11], &[])]), [(5, true), (6, true), (7, true)]);
     let (a, b, shut_in) = (Guest::plug(&one, 5, 11), Guest::plug(&one, 6, 11), Guest::plug(&one, 7, 11));
@@ -154,7 +151,7 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     let open = |lasts: &[u8], floating: Option<u8>| {
         let mut wish = NetworkWish { outside: Outside::Nat, ..wish(5, lasts, &[one.underlay, two.underlay]) };
         let lets_in = [Traffic::Icmp, Traffic::Tcp { first: 80, last: 81 }];
-        for lease in wish.leases.iter_mut().filter(|lease| Some(lease.ip.octets()[3]) == floating) {
+        for lease in wish.nics.iter_mut().filter(|lease| Some(lease.ip.octets()[3]) == floating) {
             lease.floating = Some(address);
             lease.lets_in = lets_in.map(|traffic| Rule { traffic, from: Sender::Anyone }).into();
         }
@@ -192,7 +189,7 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     until("a connection from outside is open", || said().lines().count() > 2);
     assert!(!said().contains("end"));
     let mut narrower = open(&[11, 12], Some(11));
-    narrower[0].leases[0].lets_in = vec![Rule { traffic: Traffic::Tcp { first: 80, last: 80 }, from: Sender::Anyone }];
+    narrower[0].nics[0].lets_in = vec![Rule { traffic: Traffic::Tcp { first: 80, last: 80 }, from: Sender::Anyone }];
     one.ensure(&narrower);
     until("the connection ends with the rule", || said().contains("end"));
     assert!(answers(80) && !answers(81));
@@ -223,9 +220,9 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
 fn machines_of_a_network_find_each_other_by_name() {
     let Some([one, two]) = lab() else { return };
     let named = |last: u8| Named { ip: [10, 0, 0, last].into(), hostname: format!("m{last}") };
-    let wishes = |vni: u32, lasts: &[u8], names: &[u8]| {
+    let wishes = |id: u32, lasts: &[u8], names: &[u8]| {
         let names = names.iter().map(|last| named(*last)).collect();
-        [NetworkWish { names, ..wish(vni, lasts, &[]) }]
+        [NetworkWish { names, ..wish(id, lasts, &[]) }]
     };
     one.ensure(&wishes(7, &[11], &[11]));
     one.ensure(&wishes(8, &[11], &[11]));
@@ -236,7 +233,7 @@ fn machines_of_a_network_find_each_other_by_name() {
     };
     assert!(!finds(&guest, "m12.lan.internal"), "it is not there yet");
     // A machine is made on another host; the server that gives leases runs on.
-    let server = || one.shell("cat /run/trefoil/network/7/pid");
+    let server = || one.shell("cat /run/trefoil/network/test7/pid");
     let before = server();
     let with_another = wishes(7, &[11], &[11, 12]);
     assert_eq!(one.complete(&with_another)[0], (7, false));
@@ -284,21 +281,21 @@ fn what_is_broken_by_hand_is_mended_with_the_guests_plugged_in() {
     assert!(!near.lease().is_empty() && !far.lease().is_empty());
     assert!(near.reaches(12));
     let damages: BTreeMap<&str, &str> = [
-        ("bridge", "ip link delete tfb7"),
-        ("tunnel", "ip link delete tfx7"),
-        ("a tunnel of another number", "ip link delete tfx7; ip link add tfx7 type vxlan id 8 dstport 4789 local 127.0.0.1"),
-        ("flood entry", "bridge fdb delete 00:00:00:00:00:00 dev tfx7 dst 10.77.0.12"),
-        ("a flood entry too many", "bridge fdb append 00:00:00:00:00:00 dev tfx7 dst 10.77.0.200"),
-        ("gateway's cable", "ip link delete tfg7"),
-        ("way out", "ip link delete tfe7"),
-        ("rules of the way out", "nft delete table inet trefoil_exit"),
-        ("route out", "ip -n tf-7 route delete default"),
-        ("gateway's address", "ip -n tf-7 address flush dev eth0"),
-        ("namespace", "ip netns delete tf-7"),
-        ("rules", "nft delete table bridge trefoil"),
-        ("rules for peers", "nft delete table inet trefoil"),
-        ("dhcp server", "kill -9 $(cat /run/trefoil/network/7/pid); while kill -0 $(cat /run/trefoil/network/7/pid) 2>/dev/null; do :; done"),
-        ("switched off", "ip link set tfb7 down; ip link set tfx7 down"),
+        ("bridge", "ip link delete tfbtest7"),
+        ("tunnel", "ip link delete tfxtest7"),
+        ("a tunnel of another number", "ip link delete tfxtest7; ip link add tfxtest7 type vxlan id 8 dstport 4789 local 127.0.0.1"),
+        ("flood entry", "bridge fdb delete 00:00:00:00:00:00 dev tfxtest7 dst 10.77.0.12"),
+        ("a flood entry too many", "bridge fdb append 00:00:00:00:00:00 dev tfxtest7 dst 10.77.0.200"),
+        ("gateway's cable", "ip link delete tfgtest7"),
+        ("way out", "ip link delete tfetest7"),
+        ("rules of the way out", "nft delete table inet trefoil_test_exit"),
+        ("route out", "ip -n tf-test7 route delete default"),
+        ("gateway's address", "ip -n tf-test7 address flush dev eth0"),
+        ("namespace", "ip netns delete tf-test7"),
+        ("rules", "nft delete table bridge trefoil_test"),
+        ("rules for peers", "nft delete table inet trefoil_test"),
+        ("dhcp server", "kill -9 $(cat /run/trefoil/network/test7/pid); while kill -0 $(cat /run/trefoil/network/test7/pid) 2>/dev/null; do :; done"),
+        ("switched off", "ip link set tfbtest7 down; ip link set tfxtest7 down"),
     ]
     .into();
     for (what, damage) in damages {
@@ -329,11 +326,11 @@ fn a_host_that_was_given_up_no_longer_answers_for_addresses_that_are_elsewhere()
     // The quorum has given the other host up; that one hears nothing of it, and its guest goes on.
     one.ensure(&wishes(&[11], &[]));
     assert!(!stale.reaches(11) && !near.reaches(12), "neither hears the other");
-    let learned = || one.shell("bridge fdb show dev tfx7");
+    let learned = || one.shell("bridge fdb show dev tfxtest7");
     let far = format!("dst {}", two.underlay);
     assert!(!learned().contains(&far), "nothing is learned from it: {}", learned());
     // Proves that the rules hold it off, and not something else.
-    one.shell("nft delete table inet trefoil");
+    one.shell("nft delete table inet trefoil_test");
     assert!(stale.reaches(11), "without them it would be heard");
     one.ensure(&wishes(&[11], &[]));
     assert!(!stale.reaches(11));
@@ -343,7 +340,7 @@ fn a_host_that_was_given_up_no_longer_answers_for_addresses_that_are_elsewhere()
     let moved = Guest::plug(&one, 7, 12);
     assert!(!moved.lease().is_empty());
     let chatter = "i=0; while [ $i -lt 200 ]; do busybox arping -q -c1 -w1 -U -I eth0 10.0.0.12; i=$((i+1)); done";
-    two.shell(&format!("ip netns exec guest7x12 sh -c '{chatter}' >/dev/null 2>&1 & echo $! >/run/chatter"));
+    two.shell(&format!("ip netns exec test7x12 sh -c '{chatter}' >/dev/null 2>&1 & echo $! >/run/chatter"));
     let before = moved.received();
     for _ in 0..10 {
         assert!(near.reaches(12), "the copy here answers");
@@ -375,6 +372,11 @@ fn a_guest_speaks_under_its_own_addresses_alone() {
     assert!(liar.does("ip address add 10.0.0.99/24 dev eth0"));
     let as_another = |last: u8| liar.does(&format!("busybox ping -c2 -W1 -I 10.0.0.99 10.0.0.{last}"));
     assert!(!as_another(12) && !as_another(13));
+    let mut wider = here.clone();
+    wider.nics[0].allowed_ips.push([10, 0, 0, 99].into());
+    one.ensure(&[wider]);
+    assert!(as_another(12) && as_another(13), "the address is on its list");
+    one.ensure(slice::from_ref(&here));
     // An address of another guest: whoever asks for it still finds its owner.
     let claims = "i=0; while [ $i -lt 20 ]; do busybox arping -q -c1 -w1 -U -I eth0 10.0.0.12; i=$((i+1)); done";
     assert!(liar.does("ip address add 10.0.0.12/24 dev eth0"));
@@ -389,7 +391,7 @@ fn a_guest_speaks_under_its_own_addresses_alone() {
     assert!(liar.reaches(12) && liar.reaches(13), "under its own it is heard again");
 
     // Proves that the rules hold it off, and not something else; then they are put back.
-    one.shell("nft delete table bridge trefoil");
+    one.shell("nft delete table bridge trefoil_test");
     assert!(as_another(12), "without them it would be heard");
     assert_eq!(one.complete(slice::from_ref(&here)), [(7, false)]);
     one.ensure(slice::from_ref(&here));
@@ -414,7 +416,7 @@ fn a_guest_reaches_no_address_of_its_host() {
     let address = one.underlay;
     let asks = || guest.does(&format!("busybox arping -c2 -w2 -I eth0 {address}"));
     assert!(guest.does(&format!("ip route add {address} dev eth0")));
-    let bridge = one.shell("ip -br link show tfb7 | awk '{ print $3 }'");
+    let bridge = one.shell("ip -br link show tfbtest7 | awk '{ print $3 }'");
     assert!(guest.does(&format!("ip neighbour add {address} lladdr {} dev eth0", bridge.trim())));
     let pinged = || one.shell("awk '/^Icmp: [0-9]/ { print $2 }' /proc/net/snmp");
     let is_heard = || {
@@ -425,7 +427,7 @@ fn a_guest_reaches_no_address_of_its_host() {
     assert!(!asks() && !is_heard());
     assert!(guest.reaches(12) && guest.reaches(1), "its network and the gateway are there");
     // Proves that the rules hold it off, and not something else; then they are put back.
-    one.shell("nft delete table bridge trefoil");
+    one.shell("nft delete table bridge trefoil_test");
     assert!(asks() && is_heard(), "without them it would be heard");
     one.ensure(slice::from_ref(&here));
     assert!(!asks() && !is_heard());
@@ -441,42 +443,9 @@ fn another_agent_finds_and_removes_what_the_last_one_left() {
     one.ensure(&[wish(8, &[11], &[]), wish(9, &[11], &[])]);
     // Each call opens the networks anew, as an agent does that was started again.
     assert_eq!(one.complete(&[wish(8, &[11], &[])]), [(8, true), (9, false)]);
-    one.shell("ip link add tfb12x type bridge; ip netns add other");
+    one.shell("ip link add tfbtest12x type bridge; ip netns add other");
     one.remove(&[8, 9]);
     assert_eq!(one.complete(&[]), [], "what is somebody else's is not ours");
-    one.shell("ip link delete tfb12x; ip netns delete other");
+    one.shell("ip link delete tfbtest12x; ip netns delete other");
     one.is_as_new();
-}
-
-impl Host {
-    fn ensure(&self, wishes: &[NetworkWish]) {
-        let (wishes, local) = (wishes.to_vec(), self.underlay);
-        self.run(move || async move {
-            let network = open(local).await;
-            for wish in &wishes {
-                network.ensure(wish, local).await.unwrap_or_else(|e| panic!("ensure network {}: {e}", wish.vni));
-            }
-        });
-    }
-
-    fn complete(&self, wishes: &[NetworkWish]) -> Vec<(u32, bool)> {
-        let (wishes, local) = (wishes.to_vec(), self.underlay);
-        self.run(move || async move {
-            let found = open(local).await.found(&wishes).await.expect("a look at the networks");
-            found.into_iter().map(|found| (found.vni, found.complete)).collect()
-        })
-    }
-
-    fn remove(&self, vnis: &[u32]) {
-        let (vnis, local) = (vnis.to_vec(), self.underlay);
-        self.run(move || async move {
-            for vni in vnis {
-                open(local).await.remove(vni).await.unwrap_or_else(|e| panic!("remove network {vni}: {e}"));
-            }
-        });
-    }
-}
-
-async fn open(local: IpAddr) -> LinuxNetwork {
-    LinuxNetwork::open(local).await.expect("the networks of a host")
 }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _, io, net::Ipv4Addr, os::fd::AsRawFd, time::Duration};
 
-use model::{Sender, assignment::Lease};
+use model::{Sender, assignment::NicWish};
 use nix::{
     ifaddrs::getifaddrs,
     sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket},
@@ -28,11 +28,11 @@ pub struct Rules {
 }
 
 /// `outside`: the cable by which the namespace reaches the host. `inside`: the one into the network.
-pub fn rules(leases: &[Lease], outside: &str, inside: &str) -> Rules {
+pub fn rules(nics: &[NicWish], outside: &str, inside: &str) -> Rules {
     let mut rules = Rules::default();
-    for (address, lease) in leases.iter().filter_map(|lease| Some((lease.floating?, lease))) {
-        let ip = lease.ip;
-        for rule in &lease.lets_in {
+    for (address, nic) in nics.iter().filter_map(|nic| Some((nic.floating?, nic))) {
+        let ip = nic.ip;
+        for rule in &nic.lets_in {
             let from = match rule.from {
                 Sender::Anyone => String::new(),
                 Sender::Range { first, prefix } => format!("ip saddr {first}/{prefix} "),
@@ -54,8 +54,8 @@ pub fn rules(leases: &[Lease], outside: &str, inside: &str) -> Rules {
 }
 
 /// Leads exactly these addresses to the device `index`, whose other end is `by`, and answers for them on the `uplinks`.
-pub async fn lead_in(netlink: &Netlink, leases: &[Lease], index: u32, by: Ipv4Addr, uplinks: &[String]) -> Result<()> {
-    let wanted: BTreeSet<Ipv4Addr> = leases.iter().filter_map(|lease| lease.floating).collect();
+pub async fn lead_in(netlink: &Netlink, nics: &[NicWish], index: u32, by: Ipv4Addr, uplinks: &[String]) -> Result<()> {
+    let wanted: BTreeSet<Ipv4Addr> = nics.iter().filter_map(|nic| nic.floating).collect();
     let led = netlink.led_to(index).await?;
     let links = netlink.links().await?;
     let doors: Vec<u32> = links.iter().filter(|link| uplinks.contains(&link.name)).map(|link| link.index).collect();

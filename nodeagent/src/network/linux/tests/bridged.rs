@@ -34,7 +34,7 @@ fn machines_join_the_network_of_a_bridge_that_the_host_has() {
     let local = one.underlay;
     let (bridges, mtu) = one.run(move || async move {
         let network = open(local).await;
-        (network.bridges().await.expect("the host's bridges"), network.mtu(7))
+        (network.bridges().await.expect("the host's bridges"), network.mtu(model::NetworkId(7)))
     });
     assert_eq!((bridges, mtu), (vec!["vmbr0".to_owned()], 1450), "an agent that has not looked yet");
 
@@ -52,7 +52,12 @@ fn machines_join_the_network_of_a_bridge_that_the_host_has() {
     assert!(router(11) && router(12), "others on the network reach them");
     assert!(!router(10), "each host answers its own machines alone");
 
-    for damage in ["ip link delete tfw7", "ip link set tfw7 nomaster", "ip link set tfx7 down", "ip link delete tfb7"] {
+    for damage in [
+        "ip link delete tfwtest7",
+        "ip link set tfwtest7 nomaster",
+        "ip link set tfxtest7 down",
+        "ip link delete tfbtest7",
+    ] {
         one.shell(damage);
         assert_eq!(one.complete(slice::from_ref(&wish)), [(7, false)], "after '{damage}'");
         one.ensure(slice::from_ref(&wish));

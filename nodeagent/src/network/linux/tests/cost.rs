@@ -18,19 +18,19 @@ const PACKETS: u32 = 20_000;
 const ROUNDS: usize = 11;
 
 /// A network with `count` machines on the host; the two that are measured are in each.
-fn guests(vni: u32, count: u8, traffic: Traffic) -> NetworkWish {
+fn guests(id: u32, count: u8, traffic: Traffic) -> NetworkWish {
     let lasts: Vec<u8> = (11..11 + count).collect();
-    let mut wish = wish(vni, &lasts, &[]);
-    wish.leases.iter_mut().for_each(|lease| lease.lets_in = vec![Rule { traffic, from: Sender::Anyone }]);
+    let mut wish = wish(id, &lasts, &[]);
+    wish.nics.iter_mut().for_each(|lease| lease.lets_in = vec![Rule { traffic, from: Sender::Anyone }]);
     wish
 }
 
 /// Replaces all rules on the host by those of these networks.
 fn rule(host: &Host, wishes: Vec<NetworkWish>) {
-    host.shell("for f in bridge inet; do nft add table $f trefoil; nft delete table $f trefoil; done");
+    host.shell("for f in bridge inet; do nft add table $f trefoil_test; nft delete table $f trefoil_test; done");
     host.run(move || async move {
         for wish in &wishes {
-            guard::ensure(&Names::of(wish.vni), wish).await.expect("the rules of a network");
+            guard::ensure(&Names::of(super::CLOUD, wish.network), wish).await.expect("the rules of a network");
         }
     });
 }
@@ -48,7 +48,7 @@ fn nanos_a_packet(host: &Host) -> u64 {
             (0..PACKETS).for_each(|_| drop(socket.send(&[0; 32])));
             (cpu() - before).as_nanos() as u64 / u64::from(PACKETS)
         };
-        let guest = Namespace::find("guest7x11").expect("the namespaces").expect("the first guest");
+        let guest = Namespace::find("test7x11").expect("the namespaces").expect("the first guest");
         guest.within(send).await.expect("a thread in the guest")
     })
 }
@@ -66,7 +66,7 @@ fn rules_cost() {
         ("3 guests that let all in", vec![guests(7, 3, Traffic::All)]),
         ("3 guests", vec![guests(7, 3, udp)]),
         ("240 guests of one network", vec![guests(7, 240, udp)]),
-        ("300 guests of 100 networks", (7..107).map(|vni| guests(vni, 3, udp)).collect()),
+        ("300 guests of 100 networks", (7..107).map(|id| guests(id, 3, udp)).collect()),
     ];
     let mut seen = vec![Vec::new(); cases.len()];
     let began = Instant::now();

@@ -14,8 +14,8 @@ fn rule(traffic: &str, from: Sender) -> Rule {
 /// A network whose machine 10.0.0.11 lets in exactly this, and the others nothing.
 fn closed(rules: &[Rule], members: &[u8], lasts: &[u8]) -> [NetworkWish; 1] {
     let mut wish = NetworkWish { outside: Outside::Nat, ..wish(7, lasts, &[]) };
-    wish.leases.iter_mut().for_each(|lease| lease.lets_in.clear());
-    wish.leases[0].lets_in = rules.to_vec();
+    wish.nics.iter_mut().for_each(|lease| lease.lets_in.clear());
+    wish.nics[0].lets_in = rules.to_vec();
     wish.groups = [(GROUP, members.iter().map(|last| [10, 0, 0, *last].into()).collect())].into();
     [wish]
 }
@@ -108,11 +108,11 @@ fn a_guest_lets_in_what_its_groups_say_and_the_replies_to_what_it_began() {
     drop(talk);
 
     let mut all = closed(&[rule("all", Sender::Anyone)], &[], &lasts);
-    all[0].leases[1].lets_in = all[0].leases[0].lets_in.clone();
+    all[0].nics[1].lets_in = all[0].nics[0].lets_in.clone();
     one.ensure(&all);
     let talk = Talk::begin(&server, 12, 80);
     assert!(talk.is_answered());
-    all[0].leases[0].lets_in.clear();
+    all[0].nics[0].lets_in.clear();
     one.ensure(&all);
     assert!(talk.is_answered() && !friend.opens(11, 81), "what the guest began goes on");
     drop(talk);
@@ -132,15 +132,15 @@ fn what_a_guest_has_begun_goes_on_when_it_comes_while_it_runs() {
     let talk = Talk::begin(&guest, 11, 80);
     assert!(talk.is_answered());
     // Its next host knows nothing of the connection.
-    let forget = "nft delete table bridge trefoil";
+    let forget = "nft delete table bridge trefoil_test";
     one.shell(forget);
     one.ensure(std::slice::from_ref(&wish));
     assert!(!talk.is_answered(), "a guest that was not moved began it under other rules");
     one.shell(forget);
-    wish.leases[1].arriving = true;
+    wish.nics[1].arriving = true;
     one.ensure(std::slice::from_ref(&wish));
     assert!(talk.is_answered());
-    wish.leases[1].arriving = false;
+    wish.nics[1].arriving = false;
     assert_eq!(one.complete(std::slice::from_ref(&wish)), [(7, true)]);
     drop(talk);
     one.remove(&[7]);

@@ -14,6 +14,7 @@ use std::{
     thread,
 };
 
+use model::{NetworkId, NetworkWish};
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
@@ -21,7 +22,10 @@ use nix::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::network::{contract, tap};
+use crate::network::{CloudTag, Network, contract, linux::LinuxNetwork};
+
+/// The cloud of all tests that need only one.
+pub const CLOUD: CloudTag = CloudTag(*b"test");
 
 type Job = Box<dyn FnOnce(&Runtime) + Send>;
 
@@ -106,6 +110,40 @@ impl Host {
         told.recv().expect("the host runs").unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
+    pub fn ensure(&self, wishes: &[NetworkWish]) {
+        wishes.iter().for_each(|wish| self.ensure_in(CLOUD, wish).expect("the network is made"));
+    }
+
+    pub fn ensure_in(&self, cloud: CloudTag, wish: &NetworkWish) -> Result<(), String> {
+        let (wish, local) = (wish.clone(), self.underlay);
+        self.run(
+            move || async move { open_in(cloud, local).await.ensure(&wish, local).await.map_err(|e| e.to_string()) },
+        )
+    }
+
+    pub fn complete(&self, wishes: &[NetworkWish]) -> Vec<(u64, bool)> {
+        self.complete_in(CLOUD, wishes)
+    }
+
+    pub fn complete_in(&self, cloud: CloudTag, wishes: &[NetworkWish]) -> Vec<(u64, bool)> {
+        let (wishes, local) = (wishes.to_vec(), self.underlay);
+        self.run(move || async move {
+            let found = open_in(cloud, local).await.found(&wishes).await.expect("a look at the networks");
+            found.into_iter().map(|found| (found.network.0, found.complete)).collect()
+        })
+    }
+
+    pub fn remove(&self, ids: &[u64]) {
+        ids.iter().for_each(|id| self.remove_in(CLOUD, *id));
+    }
+
+    pub fn remove_in(&self, cloud: CloudTag, id: u64) {
+        let local = self.underlay;
+        self.run(
+            move || async move { open_in(cloud, local).await.remove(NetworkId(id)).await.expect("it is removed") },
+        );
+    }
+
     /// Output of a shell script on the host, which must succeed.
     pub fn shell(&self, script: &str) -> String {
         let script = script.to_string();
@@ -113,9 +151,9 @@ impl Host {
     }
 
     /// Returns whether the gateway's MAC address was ever heard through the tunnel.
-    pub fn heard_a_gateway_over_the_tunnel(&self, vni: u32) -> bool {
-        let mac = self.shell(&format!("ip -n tf-{vni} -br link show eth0 | awk '{{print $3}}'"));
-        let entries = self.shell(&format!("bridge fdb show dev tfx{vni}"));
+    pub fn heard_a_gateway_over_the_tunnel(&self, id: u32) -> bool {
+        let mac = self.shell(&format!("ip -n tf-test{id} -br link show eth0 | awk '{{print $3}}'"));
+        let entries = self.shell(&format!("bridge fdb show dev tfxtest{id}"));
         entries.contains(mac.trim())
     }
 
@@ -141,21 +179,25 @@ impl Drop for Host {
 /// A namespace that behaves as a guest, with a cable that behaves as its tap.
 pub struct Guest<'a> {
     host: &'a Host,
-    pub vni: u32,
+    pub id: u32,
     last: u8,
     name: String,
 }
 
 impl<'a> Guest<'a> {
-    pub fn plug(host: &'a Host, vni: u32, last: u8) -> Self {
-        let guest = Self { host, vni, last, name: format!("guest{vni}x{last}") };
+    pub fn plug(host: &'a Host, id: u32, last: u8) -> Self {
+        Self::plug_in(CLOUD, host, id, last)
+    }
+
+    pub fn plug_in(cloud: CloudTag, host: &'a Host, id: u32, last: u8) -> Self {
+        let guest = Self { host, id, last, name: format!("{cloud}{id}x{last}") };
         let (name, mac) = (&guest.name, guest.mac());
-        let tap = tap(contract::mac(vni, last));
+        let tap = cloud.tap(contract::mac(id, last));
         let tap_mac = format!("fe{}", &mac[2..]);
         host.shell(&format!(
-            "ip netns add {name}; mtu=$(ip -o link show tfb{vni} | sed 's/.* mtu \\([0-9]*\\) .*/\\1/')
+            "ip netns add {name}; mtu=$(ip -o link show tfb{cloud}{id} | sed 's/.* mtu \\([0-9]*\\) .*/\\1/')
              ip link add {tap} address {tap_mac} mtu $mtu type veth peer name eth0 address {mac} mtu $mtu netns {name}
-             ip link set {tap} master tfb{vni}; ip link set {tap} up
+             ip link set {tap} master tfb{cloud}{id}; ip link set {tap} up
              ip -n {name} link set lo up; ip -n {name} link set eth0 up"
         ));
         guest
@@ -166,7 +208,7 @@ impl<'a> Guest<'a> {
     }
 
     pub fn mac(&self) -> String {
-        contract::mac(self.vni, self.last).to_string()
+        contract::mac(self.id, self.last).to_string()
     }
 
     /// Asks for a lease by DHCP, and takes the address. Returns what it was told; nothing when nobody answers within
@@ -261,6 +303,14 @@ impl Drop for Guest<'_> {
             self.host.shell(&format!("n={}; {end}; ip netns delete $n", self.name));
         }
     }
+}
+
+pub async fn open(local: IpAddr) -> LinuxNetwork {
+    open_in(CLOUD, local).await
+}
+
+pub async fn open_in(cloud: CloudTag, local: IpAddr) -> LinuxNetwork {
+    LinuxNetwork::open(cloud, local).await.expect("the networks of a host")
 }
 
 /// `ip` on the calling thread's host.

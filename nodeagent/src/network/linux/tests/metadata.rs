@@ -19,9 +19,15 @@ fn guests_reach_the_metadata_service_of_their_network_and_nobody_else_does() {
     assert!(guest.does("ip route add 169.254.169.254 via 10.0.0.1"));
     let served = one.run(move || async move {
         let network = open(local).await;
-        let (place, listener) = network.listen(7, None).await.expect("a namespace").expect("a port");
-        assert!(network.listen(7, Some(place)).await.expect("a namespace").is_none(), "it is open already");
-        assert!(network.listen(8, None).await.expect("no failure").is_none(), "there is no such network");
+        let (place, listener) = network.listen(model::NetworkId(7), None).await.expect("a namespace").expect("a port");
+        assert!(
+            network.listen(model::NetworkId(7), Some(place)).await.expect("a namespace").is_none(),
+            "it is open already"
+        );
+        assert!(
+            network.listen(model::NetworkId(8), None).await.expect("no failure").is_none(),
+            "there is no such network"
+        );
         listener.into_std().expect("a socket")
     });
     let connect = |address: &str| format!("timeout 2 bash -c ': </dev/tcp/{address}/80'");

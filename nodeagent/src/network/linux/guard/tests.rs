@@ -1,0 +1,66 @@
+//! The rules as text, without a kernel.
+
+use super::*;
+use crate::network::contract;
+
+fn standing(pieces: &[Piece]) -> Standing {
+    let pieces = pieces.iter().map(|piece| (piece.family.to_owned(), piece.name.clone())).collect();
+    Standing { table: "trefoil_test".into(), pieces, exit: None }
+}
+
+#[test]
+fn what_a_guest_may_not_send() {
+    let nic = &contract::wish(5, &[11], &[]).nics[0];
+    assert_eq!(
+        under_its_own_addresses(nic),
+        [
+            "ether type != { ip, arp, ip6, 0x8035 } drop",
+            "ether saddr != 02:54:00:00:05:0b drop",
+            "arp saddr ether != 02:54:00:00:05:0b drop",
+            "icmpv6 type nd-router-advert drop",
+            "arp saddr ip 0.0.0.0 accept",
+            "arp saddr ip != { 10.0.0.11 } drop",
+            "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept",
+            "ip saddr != { 10.0.0.11 } drop",
+        ]
+    );
+}
+
+#[test]
+fn only_what_has_changed_is_told_to_the_kernel() {
+    let names = Names::of(CloudTag(*b"test"), NetworkId(5));
+    let mut wish = contract::wish(5, &[11, 12], &["fd00::12".parse().unwrap()]);
+    let before = wanted(&names, &wish);
+    assert!(standing(&before).holds(&names, &wish));
+    wish.nics[1].lets_in = vec![
+        Rule { traffic: Traffic::Icmp, from: Sender::Anyone },
+        Rule { traffic: Traffic::Tcp { first: 80, last: 81 }, from: Sender::Group(model::SecurityGroupId(4)) },
+    ];
+    wish.groups = [(model::SecurityGroupId(4), vec![[10, 0, 0, 11].into()])].into();
+    assert!(!standing(&before).holds(&names, &wish));
+    let change = standing(&before).change(&[5, SHARED], &wanted(&names, &wish));
+    // Without the digests.
+    let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
+    let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });
+    let text = parts.collect::<Vec<_>>().join("_");
+    // What remembers connections is the same for every guest.
+    let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout")).collect();
+    let tap = "tfntest0000050c";
+    assert_eq!(
+        lines[..7],
+        [
+            format!("delete element bridge trefoil_test admits {{ \"{tap}\" }}"),
+            format!("delete chain bridge trefoil_test admits_5_{tap}_"),
+            "add set bridge trefoil_test group_5_4_ { type ipv4_addr; }".into(),
+            "add element bridge trefoil_test group_5_4_ { 10.0.0.11 }".into(),
+            format!("add chain bridge trefoil_test admits_5_{tap}_"),
+            format!("add rule bridge trefoil_test admits_5_{tap}_ icmp type echo-request accept"),
+            format!("add rule bridge trefoil_test admits_5_{tap}_ ip saddr @group_5_4_ tcp dport 80-81 accept"),
+        ]
+    );
+    assert_eq!(
+        lines.last(),
+        Some(&&*format!("add element bridge trefoil_test admits {{ \"{tap}\" : goto admits_5_{tap}_ }}"))
+    );
+    assert_eq!(standing(&before).change(&[5, SHARED], &before), "");
+}
