@@ -136,16 +136,13 @@ impl Gathered {
 
 impl Window {
     fn empty(state: &State, index: u64) -> Self {
-        let vms = state.vms().iter().map(|(id, vm)| ((Noun::Vm, id.to_string()), vm.tenant));
-        let images = state.images().iter().map(|(id, image)| ((Noun::Image, id.to_string()), image.tenant));
-        let networks = state.networks().iter().map(|(id, network)| ((Noun::Network, id.to_string()), network.tenant));
-        let owners = vms.chain(images).chain(networks).collect();
+        let owners = state.owners().collect();
         Self { after: index, upto: index, changes: VecDeque::new(), owners }
     }
 
     /// Remembers the owner of a resource, or fills it in when the resource is gone.
     fn settle_owner(&mut self, change: &mut Change) {
-        if !matches!(change.noun, Noun::Vm | Noun::Image | Noun::Network) {
+        if change.noun.names_its_owner() {
             return;
         }
         let key = (change.noun, change.id.clone());
@@ -167,6 +164,17 @@ mod tests {
 
     fn vm(owner: Owner, present: bool) -> Change {
         Change { noun: Noun::Vm, id: "vm-1".into(), owner, present }
+    }
+
+    #[test]
+    fn a_tenant_hears_of_the_deletion_of_each_kind_of_thing() {
+        let (mut window, acme) = (Window::empty(&State::default(), 0), Owner::Tenant(TenantId(1)));
+        for noun in [Noun::Vm, Noun::SecurityGroup, Noun::FloatingIp, Noun::Balancer] {
+            window.settle_owner(&mut Change { noun, ..vm(acme, true) });
+            let mut gone = Change { noun, ..vm(Owner::Gone, false) };
+            window.settle_owner(&mut gone);
+            assert_eq!(gone.owner, acme, "{noun}");
+        }
     }
 
     fn ids(read: &Changes) -> Vec<&str> {

@@ -68,6 +68,11 @@ impl Noun {
         }
     }
 
+    /// Returns whether the key of such a row tells its tenant, also when the row is gone.
+    pub const fn names_its_owner(self) -> bool {
+        matches!(self, Self::Parameter | Self::Tenant)
+    }
+
     /// Returns whether people choose the names of this kind, so that a missing one may come to exist. The other kinds have
     /// ids that the state mints: a missing id stays missing.
     pub(crate) const fn may_come_to_exist(self) -> bool {

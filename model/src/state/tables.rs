@@ -106,6 +106,17 @@ macro_rules! tables {
                 })*
             }
 
+            /// Iterates over kind, id and tenant of the things whose tenant only their row knows.
+            pub fn owners(&self) -> impl Iterator<Item = ((Noun, String), TenantId)> {
+                let mut owners = Vec::new();
+                $($($(for (key, row) in self.$table.iter().take_while(|_| !Noun::$Noun.names_its_owner()) {
+                    if let (id, Owner::Tenant(tenant)) = change::$whose(key, Some(row)) {
+                        owners.push(((Noun::$Noun, id), tenant));
+                    }
+                })?)?)*
+                owners.into_iter()
+            }
+
             /// Returns what changed since the last call, without encoding rows. Called after each entry, it tells what that
             /// entry changed.
             pub fn note_changes(&mut self) -> Vec<Change> {
