@@ -3,6 +3,8 @@ const PRINTED: &[&str] = &[
     "AuthorityReply",
     "Bill",
     "BillLine",
+    "Alert",
+    "ListAlertsReply",
     "Seller",
     "Credit",
     "Invoice",

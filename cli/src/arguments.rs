@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 
 use crate::{
     commands::{
-        audit, authority, backup, bill, flavor, floating_ip, image, invoice, lb, network, node, parameter, price,
-        quarantine, quorum, recovery, security_group, setting, tenant, token, user, vm, watch,
+        alert, audit, authority, backup, bill, flavor, floating_ip, image, invoice, lb, network, node, parameter,
+        price, quarantine, quorum, recovery, security_group, setting, tenant, token, user, vm, watch,
     },
     output::Format,
     quantity::duration,
@@ -88,6 +88,9 @@ pub enum Command {
     /// Who changed what, and when
     #[command(subcommand)]
     Audit(audit::AuditCommand),
+    /// What needs a person now
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Small key-value pairs of a tenant, with compare-and-set
     #[command(subcommand)]
     Parameter(parameter::ParameterCommand),

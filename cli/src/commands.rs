@@ -2,6 +2,7 @@
 
 #[cfg(feature = "agent")]
 pub mod agent;
+pub mod alert;
 pub mod audit;
 pub mod authority;
 pub mod backup;
@@ -52,6 +53,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Tenant(command) => tenant::run(command, &context()?).await,
         Command::User(command) => user::run(command, &context()?).await,
         Command::Token(command) => token::run(command, &context()?).await,
+        Command::Alert(command) => alert::run(command, &context()?).await,
         Command::Audit(command) => audit::run(command, &context()?).await,
         Command::Invoice(command) => invoice::run(command, &context()?).await,
         Command::Parameter(command) => parameter::run(command, &context()?).await,

@@ -34,6 +34,7 @@ pub(crate) struct Core {
     pub ears: Mutex<Telemetry>,
     pub probes: Probes,
     pub bells: Bells,
+    pub calls: crate::metrics::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
     /// Limits log lines about refused requests, by user: a refusal costs the caller nothing.
@@ -95,6 +96,7 @@ impl Core {
             ears: Mutex::default(),
             probes: Probes::default(),
             bells: Bells::default(),
+            calls: Default::default(),
             turns: Semaphore::new(turns()),
             refusals: Rate::default(),
             backoff: Backoff::default(),

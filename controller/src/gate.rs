@@ -13,7 +13,7 @@ use std::{
 
 use api::error::ApiError;
 use tonic::{
-    Code, Status,
+    Status,
     body::Body,
     codegen::{BoxFuture, Service, http},
     metadata::MetadataMap,
@@ -73,7 +73,8 @@ where
             let metadata = MetadataMap::from_headers(mem::take(request.headers_mut()));
             let caller = access::authenticate(&core, &metadata).await;
             *request.headers_mut() = metadata.into_headers();
-            let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+            let uri = request.uri().clone();
+            let method = uri.path().rsplit('/').next().unwrap_or_default();
             let caller = match caller.and_then(|caller| caller.must_reach(method).map(|()| caller)) {
                 Ok(caller) => caller,
                 Err(error) => return Ok(Status::from(error).into_http()),
@@ -83,9 +84,12 @@ where
             }
             request.extensions_mut().insert(caller.clone());
             request.extensions_mut().insert(core.clone());
+            let began = Instant::now();
             let response = inner.call(request).await?;
-            let refusal = Status::from_header_map(response.headers());
-            if let Some(cost) = refusal.and_then(cost_of).filter(|_| !caller.sees_all()) {
+            let refusal = Status::from_header_map(response.headers()).map(ApiError::from);
+            let code = refusal.as_ref().map_or("ok", |refusal| &refusal.code);
+            core.calls.note(method, code, began.elapsed());
+            if let Some(cost) = cost_of(code).filter(|_| !caller.sees_all()) {
                 core.backoff.charge(Instant::now(), caller.name, cost);
             }
             Ok(response)
@@ -94,11 +98,12 @@ where
 }
 
 /// Returns the back-off that a refusal earns.
-fn cost_of(refusal: Status) -> Option<Duration> {
-    if refusal.code() == Code::OutOfRange {
-        return Some(TOO_LARGE);
+fn cost_of(code: &str) -> Option<Duration> {
+    match code {
+        "too-large" => Some(TOO_LARGE),
+        "overloaded" | "quota-exceeded" => Some(OVER_LIMIT),
+        _ => None,
     }
-    matches!(ApiError::from(refusal).code.as_str(), "overloaded" | "quota-exceeded").then_some(OVER_LIMIT)
 }
 
 #[cfg(test)]

@@ -6,7 +6,14 @@
 //!
 //! Deliberately not here: images, which are bytes and not JSON, and the calls that repair a quorum.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use api::{
@@ -21,36 +28,44 @@ use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderValue},
-    server::conn::http1,
     service::service_fn,
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions, Value,
 };
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
-    Status,
+    Status, Streaming,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     metadata::MetadataMap,
 };
 
 use crate::{
-    access,
+    access, console,
     core::Core,
     gate::Gate,
+    metrics,
     service::{MAX_REQUEST_BYTES, Service},
 };
 
-/// A client that sends no headers, or begins no other request, for this long is gone.
+mod listen;
+mod openapi;
+
+pub(crate) use listen::listen;
+
+/// Time for a request to arrive, and for a connection to show a valid token.
 const IDLE: Duration = Duration::from_secs(30);
 const ROUTES: &str = include_str!("http/routes.txt");
 
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
 /// Fields of a message, and their texts.
-type Fields = Vec<(String, String)>;
+pub(crate) type Fields = Vec<(String, String)>;
 
 pub(crate) struct Api {
     core: Arc<Core>,
@@ -74,34 +89,64 @@ impl Api {
         Ok(Self { core: core.clone(), service: Gate::new(core.clone(), service(), service()), routes: routes()? })
     }
 
-    /// Serves one connection to its end.
-    pub async fn talk(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin) {
-        let answer = |request: Request<Incoming>| {
-            let api = self.clone();
-            async move { Ok::<_, Infallible>(api.answer(request).await) }
+    /// Serves one connection to its end. A stranger's connection ends soon, so that its place is free again.
+    pub async fn talk(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+        let known = Arc::new(AtomicBool::new(false));
+        let answer = {
+            let known = known.clone();
+            move |request: Request<Incoming>| {
+                let (api, known) = (self.clone(), known.clone());
+                async move { Ok::<_, Infallible>(api.answer(request, &known).await.unwrap_or_else(|error| refusal(&error))) }
+            }
         };
-        let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(IDLE);
-        if let Err(error) = server.serve_connection(TokioIo::new(stream), service_fn(answer)).await {
-            tracing::debug!(%error, "an HTTP connection broke off");
+        let mut server = auto::Builder::new(TokioExecutor::new());
+        server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
+        server.http2().timer(TokioTimer::new()).keep_alive_interval(IDLE);
+        let mut connection = std::pin::pin!(server.serve_connection(TokioIo::new(stream), service_fn(answer)));
+        // An error of the connection is the client's business.
+        if tokio::time::timeout(IDLE, &mut connection).await.is_ok() {
+            return;
+        }
+        if known.load(Ordering::Relaxed) {
+            drop(connection.await);
+        } else {
+            connection.as_mut().graceful_shutdown();
+            drop(tokio::time::timeout(IDLE / 6, connection).await);
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
-        let (head, body) = request.into_parts();
-        // Before the body is read, so that strangers cannot fill the memory.
-        if let Err(error) = access::authenticate(&self.core, &MetadataMap::from_headers(head.headers.clone())).await {
-            return refusal(&error);
+    async fn answer(&self, request: Request<Incoming>, known: &AtomicBool) -> Result<Response<Body>, ApiError> {
+        let (mut head, body) = request.into_parts();
+        console::take_session(&mut head)?;
+        let path = head.uri.path();
+        if path == "/healthz" || path == "/readyz" {
+            let is_fit = path == "/healthz" || self.core.linearize().await.is_ok();
+            return Ok(response(
+                if is_fit { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE },
+                "text/plain",
+                "",
+            ));
         }
-        let body = match Limited::new(body, MAX_REQUEST_BYTES).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(_) => {
-                return refusal(&ApiError::new(
-                    "too-large",
-                    format!("a request has at most {MAX_REQUEST_BYTES} bytes"),
-                ));
+        // Before the body is read, so that strangers cannot fill the memory.
+        let caller = access::authenticate(&self.core, &MetadataMap::from_headers(head.headers.clone())).await;
+        known.fetch_or(caller.is_ok(), Ordering::Relaxed);
+        if !path.starts_with("/v1/") && path != "/metrics" {
+            let most = if caller.is_ok() { MAX_REQUEST_BYTES } else { console::SIGN_IN_BYTES };
+            return Ok(console::answer(self, &head, whole(body, most).await).await);
+        }
+        let caller = caller?;
+        match path {
+            "/metrics" if caller.scope == model::Scope::Link => return Err(caller.forbidden()),
+            "/metrics" => {
+                caller.must_see_all()?;
+                return Ok(response(StatusCode::OK, metrics::MEDIA_TYPE, metrics::scrape(&self.core).await));
             }
-        };
+            "/v1/openapi.json" => {
+                return Ok(response(StatusCode::OK, "application/json", openapi::document(&self.routes).to_string()));
+            }
+            _ => {}
+        }
+        let body = whole(body, MAX_REQUEST_BYTES).await?;
         // A change needs an id, under which a retry is the same request. The answer names the one that was made up here.
         let id = head.headers.get(REQUEST_KEY).cloned();
         let id = id.or_else(|| HeaderValue::from_str(&new_request_id().to_string()).ok());
@@ -112,7 +157,36 @@ impl Api {
         if let Some(id) = id.filter(|_| head.method != Method::GET) {
             response.headers_mut().insert(REQUEST_KEY, id);
         }
-        response
+        Ok(response)
+    }
+
+    /// Finds a call that has a path and one reply.
+    pub fn method(&self, name: &str) -> Option<&MethodDescriptor> {
+        self.routes
+            .iter()
+            .map(|route| &route.method)
+            .find(|method| method.name() == name && !method.is_server_streaming())
+    }
+
+    /// Hands an encoded message to the gRPC service, through its gate. `token`: as in the header `authorization`.
+    pub async fn send(
+        &self,
+        method: &str,
+        token: Option<&HeaderValue>,
+        id: Option<&HeaderValue>,
+        message: Vec<u8>,
+    ) -> Result<Streaming<Bytes>, ApiError> {
+        let mut request = tonic::Request::new(stream::iter([Bytes::from(message)]));
+        for (key, value) in [(TOKEN_KEY, token), (REQUEST_KEY, id)] {
+            if let Some(value) = value.and_then(|value| value.to_str().ok()?.parse().ok()) {
+                request.metadata_mut().insert(key, value);
+            }
+        }
+        let mut client = Grpc::new(self.service.clone()).max_decoding_message_size(usize::MAX);
+        let Ok(()) = client.ready().await;
+        let path = format!("/trefoil.v1.Trefoil/{method}");
+        let path = path.parse().map_err(|_| ApiError::internal(format!("{path} is no path")))?;
+        Ok(client.streaming(request, path, Plain).await?.into_inner())
     }
 
     async fn call(
@@ -130,19 +204,8 @@ impl Api {
         if let Some(seen) = seen.filter(|_| method.is_server_streaming()) {
             fields.push(("after".into(), seen.into()));
         }
-        let message = Bytes::from(prost::Message::encode_to_vec(&message(method, body, fields)?));
-        let mut request = tonic::Request::new(stream::iter([message]));
-        let mut hand_on = |key: &'static str, value: Option<&HeaderValue>| {
-            let value = value.and_then(|value| value.to_str().ok()?.parse().ok());
-            value.map(|value| request.metadata_mut().insert(key, value));
-        };
-        hand_on(TOKEN_KEY, headers.get(TOKEN_KEY));
-        hand_on(REQUEST_KEY, id);
-        let mut client = Grpc::new(self.service.clone());
-        let Ok(()) = client.ready().await;
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let path = path.parse().map_err(|_| ApiError::internal(format!("{path} is no path")))?;
-        let mut replies = client.streaming(request, path, Plain).await?.into_inner();
+        let message = prost::Message::encode_to_vec(&message(method, body, fields)?);
+        let mut replies = self.send(method.name(), headers.get(TOKEN_KEY), id, message).await?;
         let shape = method.output();
         if !method.is_server_streaming() {
             let reply = replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))?;
@@ -185,6 +248,12 @@ impl Api {
         };
         Ok((&route.method, route.path.iter().zip(&parts).filter_map(field).collect()))
     }
+}
+
+async fn whole(body: Incoming, most: usize) -> Result<Bytes, ApiError> {
+    let read = tokio::time::timeout(IDLE, Limited::new(body, most).collect()).await;
+    let read = read.map_err(|_| ApiError::invalid("the body did not come in time"))?;
+    Ok(read.map_err(|_| ApiError::new("too-large", format!("a request has at most {most} bytes")))?.to_bytes())
 }
 
 fn routes() -> Result<Vec<Route>> {
@@ -234,16 +303,18 @@ fn message(method: &MethodDescriptor, body: &[u8], fields: Fields) -> Result<Dyn
     Ok(message)
 }
 
-fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
     let parts = query.split('&').filter(|part| !part.is_empty());
-    parts.map(|part| part.split_once('=').unwrap_or((part, "true"))).map(|(name, text)| (decoded(name), decoded(text)))
+    parts
+        .map(|part| part.split_once('=').unwrap_or((part, "true")))
+        .map(|(name, text)| (decoded(name), decoded(&text.replace('+', " "))))
 }
 
 fn decoded(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-fn read(shape: &MessageDescriptor, reply: Bytes) -> Result<DynamicMessage, ApiError> {
+pub(crate) fn read(shape: &MessageDescriptor, reply: Bytes) -> Result<DynamicMessage, ApiError> {
     let message = DynamicMessage::decode(shape.clone(), reply);
     message.map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
 }
@@ -257,8 +328,8 @@ fn text(message: &DynamicMessage) -> Result<String, ApiError> {
     String::from_utf8(json.into_inner()).map_err(|error| failed(&error))
 }
 
-fn response(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
-    let mut response = Response::new(Full::new(Bytes::from(text)).boxed_unsync());
+pub(crate) fn response(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Full::new(text.into()).boxed_unsync());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -269,14 +340,17 @@ fn told_of(error: &ApiError) -> String {
 }
 
 fn refusal(error: &ApiError) -> Response<Body> {
-    let status = match error.code.as_str() {
+    response(status_of(error), "application/json", told_of(error))
+}
+
+pub(crate) fn status_of(error: &ApiError) -> StatusCode {
+    match error.code.as_str() {
         "invalid-argument" => StatusCode::BAD_REQUEST,
         "unauthenticated" | "bad-join-token" => StatusCode::UNAUTHORIZED,
         "forbidden" => StatusCode::FORBIDDEN,
         "not-found" => StatusCode::NOT_FOUND,
-        "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition" => {
-            StatusCode::CONFLICT
-        }
+        "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition"
+        | "recovery-halted" | "level-too-low" => StatusCode::CONFLICT,
         "compacted" => StatusCode::GONE,
         "too-large" => StatusCode::PAYLOAD_TOO_LARGE,
         "quota-exceeded" | "no-room" | "no-address" => StatusCode::UNPROCESSABLE_ENTITY,
@@ -284,8 +358,7 @@ fn refusal(error: &ApiError) -> Response<Body> {
         "unavailable" | "no-quorum" => StatusCode::SERVICE_UNAVAILABLE,
         "timeout" => StatusCode::GATEWAY_TIMEOUT,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    response(status, "application/json", told_of(error))
+    }
 }
 
 /// Messages that are bytes already.
@@ -326,88 +399,4 @@ impl Decoder for Plain {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    use super::*;
-    use crate::fixture::Fixture;
-
-    /// Calls that are no JSON, or for a person at a controller's terminal.
-    const LEFT_OUT: [&str; 14] = [
-        "AddVoter",
-        "BackUpQuorum",
-        "DeleteSetAside",
-        "EndRebuilding",
-        "ExchangeAuthority",
-        "ExportImage",
-        "GetAuthority",
-        "ImportImage",
-        "ListSetAside",
-        "RemoveController",
-        "SaveSetAside",
-        "StreamVms",
-        "TransferLeader",
-        "UpgradeQuorum",
-    ];
-
-    #[test]
-    fn every_call_has_one_path_or_is_left_out() {
-        let routes = routes().unwrap();
-        let named: Vec<&str> = routes.iter().map(|route| route.method.name()).collect();
-        let service = routes[0].method.parent_service().clone();
-        for method in service.methods() {
-            let count = named.iter().filter(|name| **name == method.name()).count();
-            assert_eq!(count, usize::from(!LEFT_OUT.contains(&method.name())), "{}", method.name());
-        }
-        let places: BTreeSet<String> = routes.iter().map(|route| format!("{} {:?}", route.verb, route.path)).collect();
-        assert_eq!(places.len(), routes.len(), "two calls have one path");
-    }
-
-    /// Sends a request over a connection; returns the status line's number and the body.
-    async fn ask(api: &Arc<Api>, token: &str, verb: &str, path: &str, body: &str) -> (u16, serde_json::Value) {
-        let (mut near, far) = tokio::io::duplex(64 << 10);
-        let served = tokio::spawn(api.clone().talk(far));
-        let length = body.len();
-        let head =
-            format!("{verb} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\nauthorization: Bearer {token}\r\n");
-        near.write_all(format!("{head}content-length: {length}\r\n\r\n{body}").as_bytes()).await.unwrap();
-        let mut text = String::new();
-        near.read_to_string(&mut text).await.unwrap();
-        served.await.unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
-        let status = head.split(' ').nth(1).and_then(|number| number.parse().ok()).expect("a status");
-        assert_eq!(head.contains("trefoil-request: "), verb != "GET", "{head}");
-        (status, serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {text}")))
-    }
-
-    #[tokio::test]
-    async fn a_call_by_http_is_the_same_call() {
-        let cloud = Fixture::new().await;
-        let api = Arc::new(Api::new(&cloud.core).unwrap());
-        let ask = async |verb, path, body| ask(&api, &cloud.token, verb, path, body).await;
-        let (status, made) = ask("POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
-        assert_eq!((status, made["name"].as_str()), (200, Some("acme")), "{made}");
-        let network = r#"{"name":"blue","range":"10.0.0.0/24"}"#;
-        assert_eq!(ask("POST", "/v1/networks?tenant=acme", network).await.1["range"], "10.0.0.0/24");
-        let (status, listed) = ask("GET", "/v1/networks?tenant=acme&limit=5", "").await;
-        assert_eq!((status, &listed["networks"][0]["addresses_used"]), (200, &0.into()), "{listed}");
-        for (verb, path, body, status, code) in [
-            ("POST", "/v1/networks?tenant=acme", network, 409, "already-exists"),
-            ("GET", "/v1/vms/web?tenant=acme", "", 404, "not-found"),
-            ("GET", "/v1/nothing", "", 404, "not-found"),
-            ("DELETE", "/v1/vms", "", 400, "invalid-argument"),
-            ("GET", "/v1/networks?limit=many", "", 400, "invalid-argument"),
-            ("GET", "/v1/networks?colour=blue", "", 400, "invalid-argument"),
-            ("POST", "/v1/networks", r#"{"names":"x"}"#, 400, "invalid-argument"),
-            ("POST", "/v1/networks", "{", 400, "invalid-argument"),
-        ] {
-            let (seen, told) = ask(verb, path, body).await;
-            assert_eq!((seen, told["code"].as_str()), (status, Some(code)), "{verb} {path}: {told}");
-        }
-        assert_eq!(super::tests::ask(&api, "x", "GET", "/v1/vms", "").await.0, 401);
-        assert_eq!(super::tests::ask(&api, "x", "GET", "/v1/nothing", "").await.0, 401, "strangers learn nothing");
-        assert_eq!(ask("DELETE", "/v1/networks/blue?tenant=acme", "").await, (200, json!({})));
-    }
-}
+mod tests;

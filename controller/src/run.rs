@@ -18,14 +18,11 @@ use api::{
     session::MAX_FRAME_BYTES,
     tls::{self, CertificateAuthority, Credentials, Identity},
 };
-use futures::{Stream, StreamExt};
 use raft::Replica;
 use tokio::{
-    net::{TcpListener, TcpStream, UdpSocket, UnixListener},
+    net::{TcpListener, UdpSocket, UnixListener},
     runtime::{Handle, Runtime},
-    sync::Semaphore,
 };
-use tokio_rustls::server::TlsStream;
 use tonic::transport::{Server, server::Router};
 
 use crate::{
@@ -45,12 +42,11 @@ use crate::{
 
 pub struct RunArgs {
     pub data: PathBuf,
-    /// Address for HTTP/JSON; `None`: not served.
+    /// Address for the web console, HTTP/JSON and metrics; `None`: only `DATA/http.sock` serves them.
     pub http: Option<SocketAddr>,
+    /// PEM files with the certificate chain and the key for that address; `None`: the controller's own.
+    pub certificate: Option<(PathBuf, PathBuf)>,
 }
-
-/// Limits connections to the port for HTTP/JSON.
-const HTTP_CONNECTIONS: usize = 1024;
 
 /// Time for open calls to end when the controller stops.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -98,7 +94,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let tcp = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (TCP)"))?;
     let udp = UdpSocket::bind(listen).await.and_then(Ear::new);
     let udp = udp.with_context(|| format!("cannot listen on {listen} (UDP)"))?;
-    let unix = unix_listener(&args.data)?;
+    let unix = unix_listener(&args.data, "api.sock")?;
     let quorum = QuorumThreads::start()?;
     let opening = Replica::open(replica_config(&config, args.data.clone(), &credentials));
     let replica = quorum.handle().spawn(opening).await??;
@@ -116,11 +112,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let over_tcp = router(&core).serve_with_incoming_shutdown(others, until(stopped.clone()));
     let over_unix = router(&core).serve_with_incoming_shutdown(unix, until(stopped));
     let servers = tokio::spawn(async move { tokio::join!(over_tcp, over_unix, for_peers) });
-    if let Some(listen) = args.http {
-        let listener = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (HTTP)"))?;
-        let connections = tls::incoming(listener, tls::acceptor_for_people(&core.credentials)?);
-        tokio::spawn(serve_http(Arc::new(http::Api::new(&core)?), connections));
-    }
+    http::listen(&core, unix_listener(&args.data, "http.sock")?, &args).await?;
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
     tokio::spawn(hear::listen(core.clone(), udp, nonce));
     tokio::spawn(lead::lead(core.clone()));
@@ -146,20 +138,6 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     quorum.stop().await;
     tracing::info!("stopped");
     fenced.map_or(Ok(()), |fenced| bail!("{fenced}"))
-}
-
-/// Serves until the process ends: an answer takes no longer than a call.
-async fn serve_http(api: Arc<http::Api>, connections: impl Stream<Item = std::io::Result<TlsStream<TcpStream>>>) {
-    let mut connections = std::pin::pin!(connections);
-    let places = Arc::new(Semaphore::new(HTTP_CONNECTIONS));
-    while let Some(Ok(stream)) = connections.next().await {
-        let Ok(place) = places.clone().acquire_owned().await else { return };
-        let api = api.clone();
-        tokio::spawn(async move {
-            api.talk(stream).await;
-            drop(place);
-        });
-    }
 }
 
 /// Separate threads for consensus, so that requests of ten thousand hosts cannot delay its messages.
@@ -229,9 +207,9 @@ fn router(core: &Arc<Core>) -> Router {
         .add_service(core.replica.service())
 }
 
-/// Listens on `DATA/api.sock`. The socket needs the same tokens as the TCP port, so anybody on the machine may connect.
-fn unix_listener(data: &std::path::Path) -> Result<UnixListener> {
-    let path = data.join("api.sock");
+/// Listens on a socket in `DATA`. It needs the same tokens as the TCP port, so anybody on the machine may connect.
+fn unix_listener(data: &Path, name: &str) -> Result<UnixListener> {
+    let path = data.join(name);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(error).with_context(|| format!("cannot remove the old {}", path.display()));
@@ -282,7 +260,9 @@ mod tests {
         });
         let founded = founded.await.unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let running = tokio::spawn(run(RunArgs { data: data.clone(), http: None }, async { drop(stopped.await) }));
+        let running = tokio::spawn(run(RunArgs { data: data.clone(), http: None, certificate: None }, async {
+            drop(stopped.await)
+        }));
 
         let places = [listen.to_string(), format!("unix:{}", data.join("api.sock").display())];
         for (number, place) in places.into_iter().enumerate() {

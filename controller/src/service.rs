@@ -9,6 +9,7 @@ use tokio_stream::Stream;
 
 use crate::{access::Caller, call::Call, core::Core, name};
 
+pub(crate) mod alert;
 mod audit;
 mod balancer;
 mod bill;

@@ -380,8 +380,9 @@ pub(crate) fn quota_from(wire: Option<proto::Quota>) -> Quota {
     Quota { vms: wire.vms, size, networks: wire.networks, image_bytes: wire.image_bytes }
 }
 
-pub(crate) fn flavor(flavor: &Flavor) -> proto::Flavor {
+pub(crate) fn flavor(state: &State, flavor: &Flavor, now: model::Timestamp) -> proto::Flavor {
     proto::Flavor {
+        nano_per_hour: model::bill::running_price(state, flavor.weight_milli, now),
         name: flavor.name.clone(),
         vcpus: flavor.size.vcpus,
         memory_bytes: flavor.size.memory_bytes,

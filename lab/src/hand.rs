@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{
     act,
     cloud::{Cloud, Host, LabHypervisor, Placement},
+    console,
     homes::{HomesArgs, homes},
     init,
     process::ProcessId,
@@ -20,6 +21,11 @@ use super::{
 pub enum LabCommand {
     /// Lists controllers and hosts, with their processes
     Status(Placement),
+    /// Prints a link that signs in to the web console, once
+    Console(Placement),
+    /// Leads a port of loopback to the web console
+    #[command(hide = true)]
+    Forward(Placement),
     /// Kills a controller (c1) or the agent of a host (h1), as kill -9 does
     Kill(Target),
     /// Stops a controller or an agent gracefully
@@ -100,6 +106,11 @@ const POLITE: Duration = Duration::from_secs(30);
 pub async fn lab(command: LabCommand, format: Format) -> Result<()> {
     match command {
         LabCommand::Status(placement) => status(&Cloud::load(&placement.dir)?, format),
+        LabCommand::Console(placement) => {
+            let link = console::link(&Cloud::load(&placement.dir)?).await?;
+            Ok(output::print(format, &json!({ "link": link }), || link.clone())?)
+        }
+        LabCommand::Forward(placement) => console::forward(&Cloud::load(&placement.dir)?).await,
         LabCommand::Kill(target) => target.act(async |cloud, name| act::end(cloud, name, Duration::ZERO).await).await,
         LabCommand::Stop(target) => target.act(async |cloud, name| act::end(cloud, name, POLITE).await).await,
         LabCommand::Start(target) => target.act(act::start).await,

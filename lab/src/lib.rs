@@ -15,6 +15,7 @@
 
 pub mod act;
 mod cloud;
+pub mod console;
 mod down;
 pub mod drill;
 mod hand;

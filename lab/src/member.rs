@@ -230,7 +230,7 @@ async fn trefoil(cloud: &Cloud, place: &Place, words: Vec<String>) -> Result<Val
 }
 
 /// Returns the path of this program, which is the controllers and the agents too.
-fn program() -> Result<String> {
+pub(crate) fn program() -> Result<String> {
     let path: PathBuf = std::env::current_exe()?;
     path.into_os_string()
         .into_string()

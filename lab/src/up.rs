@@ -9,7 +9,7 @@ use nix::unistd::Uid;
 
 use super::{
     cloud::{Boot, Cloud, LabHypervisor, Placement},
-    host, member, outside,
+    console, host, member, outside,
     process::ProcessId,
     switch,
     telling::Telling,
@@ -76,13 +76,14 @@ pub async fn up(args: UpArgs) -> Result<Cloud> {
 }
 
 /// Returns instructions for the use of the cloud.
-pub fn how_to_use(cloud: &Cloud) -> String {
+pub fn how_to_use(cloud: &Cloud, link: &str) -> String {
     let config = cloud.client_config();
     let dir = cloud.dir.display();
     format!(
         "\nexport TREFOIL_CONFIG={} TREFOIL_DIR={dir}\n\ntrefoil quorum status        the controllers\n\
          trefoil node list            the hosts\ntrefoil lab status           its processes, and what can be broken\n\
-         trefoil down                 ends and removes it\n",
+         trefoil down                 ends and removes it\n\n\
+         The web console, by a link that works once (`trefoil lab console` makes another):\n{link}\n",
         config.display()
     )
 }
@@ -157,7 +158,7 @@ async fn start(cloud: &mut Cloud, internet: bool, telling: Telling) -> Result<()
     telling.step(&format!("{} controllers vote", cloud.controllers.len()));
     member::wait_for_nodes(cloud).await?;
     telling.step(&format!("{} hosts are up", cloud.hosts.len()));
-    Ok(())
+    console::start(cloud).await
 }
 
 async fn start_quorum(cloud: &Cloud, telling: Telling) -> Result<Vec<(u64, ProcessId)>> {

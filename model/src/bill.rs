@@ -181,6 +181,12 @@ pub(crate) fn amount(state: &State, weight_milli: u64, from: Timestamp, to: Time
     exact(&prices, weight_milli, from, to)
 }
 
+/// Returns what a running VM of this weight costs an hour at `now`, in nano-units.
+pub fn running_price(state: &State, weight_milli: u64, now: Timestamp) -> u64 {
+    let weight_milli = weight_milli * state.setting(crate::setting::BILL_RUNNING) / 1000;
+    u64::try_from(amount(state, weight_milli, now, now.plus_millis(1)) / 1000).unwrap_or(u64::MAX)
+}
+
 /// Charges each moment at the price in force then, so that a use that spans a price change is charged by both.
 fn exact(prices: &BTreeMap<Timestamp, u64>, weight_milli: u64, from: Timestamp, to: Timestamp) -> u128 {
     let mut sum = 0u128;

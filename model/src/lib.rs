@@ -12,6 +12,7 @@
 #![deny(clippy::float_arithmetic)]
 
 pub mod access;
+pub mod alert;
 pub mod amount;
 pub mod apply;
 pub mod archive;

@@ -16,6 +16,7 @@ use jepsen::verdict::skipped;
 
 pub mod guests;
 mod hostile;
+pub mod surfaces;
 pub mod trust;
 
 /// Parts that can be asked for by name.
@@ -25,6 +26,8 @@ pub enum Part {
     Guests,
     /// Stolen keys, wrong certificates, wrong clocks, and a tenant who means harm.
     Trust,
+    /// The web console in a real browser.
+    Surfaces,
 }
 
 impl Part {
@@ -32,6 +35,7 @@ impl Part {
         match self {
             Self::Guests => guests::lines(),
             Self::Trust => trust::lines(),
+            Self::Surfaces => surfaces::lines(),
         }
     }
 }

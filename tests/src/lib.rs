@@ -5,8 +5,10 @@
 
 pub mod accept;
 pub mod bench;
+pub mod browser;
 pub mod demo;
 pub mod machines;
 pub mod manual;
 pub mod stage;
 pub mod tree;
+pub mod up;

@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jepsen::cluster::{binary, free_port};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -18,58 +17,21 @@ use serde_json::Value;
 
 /// A named condition that is not true by then will not become true.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Ports that follow each other: three controllers, three hosts.
-const PORTS: u16 = 6;
 
-/// A cloud of `trefoil up`, removed at the end.
-struct Up {
-    binary: PathBuf,
-    dir: PathBuf,
-}
+/// A cloud to drill.
+struct Up(tests::up::Up);
 
-impl Drop for Up {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("logs were in {}", self.dir.display());
-        }
-        let _ = self.command(&["down"]).output();
+impl std::ops::Deref for Up {
+    type Target = tests::up::Up;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
 }
 
 impl Up {
     fn begin() -> Self {
-        let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
-        let up = Self { binary: binary().expect("the binary is built"), dir };
-        // Nobody holds the ports that follow a free one for us, so another place is tried when one is taken.
-        let mut said = String::new();
-        for _ in 0..20 {
-            let port = free_port().unwrap().clamp(1024, 60_000 - PORTS).to_string();
-            let output = up.run(&["up", "--hypervisor", "simulated", "--base-port", &port]);
-            if output.status.success() {
-                return up;
-            }
-            said = String::from_utf8_lossy(&output.stderr).into_owned();
-            up.run(&["down"]);
-        }
-        panic!("no cloud came up: {said}");
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.args(arguments).env("TREFOIL_DIR", &self.dir).env("TREFOIL_CONFIG", self.dir.join("client.toml"));
-        command.env("TREFOIL_TENANT", "acme").stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().expect("the binary runs")
-    }
-
-    fn ok(&self, arguments: &[&str]) -> Value {
-        let output = self.run(&[arguments, &["--output", "json"]].concat());
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "trefoil {}: {said}", arguments.join(" "));
-        serde_json::from_slice(&output.stdout).expect("the answer is JSON")
+        Self(tests::up::Up::begin())
     }
 
     /// The report of its last run, and the exit status.

@@ -22,7 +22,7 @@ async fn delete(stage: &Stage, name: &str) {
 }
 
 async fn create_flavor(stage: &Stage, name: &str, vcpus: u64, memory_bytes: u64) {
-    let body = Flavor { name: name.into(), vcpus, memory_bytes, disk_bytes: 0, weight_milli: 1000 };
+    let body = Flavor { name: name.into(), vcpus, memory_bytes, weight_milli: 1000, ..Default::default() };
     let call = |mut stub: Stub, request| async move { stub.create_flavor(request).await };
     stage.client.mutate(new_request_id(), body, call).await.expect("a flavor is created");
 }

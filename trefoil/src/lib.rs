@@ -79,7 +79,8 @@ async fn carry_out(Cli { global, command }: Cli, format: Format) -> Result<(), A
         #[cfg(feature = "lab")]
         Command::Up(args) => {
             let cloud = lab::up(args).await.map_err(commands::local)?;
-            output::print(format, &cloud, || lab::how_to_use(&cloud))
+            let link = lab::console::link(&cloud).await.map_err(commands::local)?;
+            output::print(format, &cloud, || lab::how_to_use(&cloud, &link))
         }
         #[cfg(feature = "lab")]
         Command::Down(args) => lab::down(args).await.map_err(commands::local),

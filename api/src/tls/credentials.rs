@@ -143,7 +143,7 @@ pub fn acceptor(credentials: &Credentials) -> Result<TlsAcceptor, TlsError> {
     Ok(Arc::new(config).into())
 }
 
-/// Makes the TLS side of a server for browsers and other programs of people: HTTP/1.1, and no certificate is asked for.
+/// Makes the TLS side of a server for browsers and other programs of people: HTTP/2 and 1.1, and no certificate is asked for.
 ///
 /// # Errors
 /// When the system's cryptography lacks a TLS version.
@@ -151,7 +151,7 @@ pub fn acceptor_for_people(credentials: &Credentials) -> Result<TlsAcceptor, Tls
     let versions = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let config = versions.map_err(|e| bad(&e))?.with_no_client_auth();
     let mut config = config.with_cert_resolver(Arc::new(credentials.clone()));
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config).into())
 }
 

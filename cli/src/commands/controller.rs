@@ -57,9 +57,15 @@ pub enum ControllerCommand {
         /// Data directory, created by init or join
         #[arg(long, value_name = "DIRECTORY")]
         data: PathBuf,
-        /// Also serve the API as HTTP/JSON at this address, such as [::]:7443
-        #[arg(long, value_name = "ADDRESS")]
+        /// Also serve the web console, HTTP/JSON and metrics over TLS at this address, such as [::]:7443
+        #[arg(long, env = "TREFOIL_HTTP", value_name = "ADDRESS")]
         http: Option<SocketAddr>,
+        /// Certificate chain for --http, PEM; it is read again when it changes [default: the controller's own]
+        #[arg(long, env = "TREFOIL_HTTP_CERTIFICATE", value_name = "FILE", requires_all = ["http", "http_key"])]
+        http_certificate: Option<PathBuf>,
+        /// Key of that certificate, PEM
+        #[arg(long, env = "TREFOIL_HTTP_KEY", value_name = "FILE", requires = "http_certificate")]
+        http_key: Option<PathBuf>,
         /// Log as JSON, one object per line
         #[arg(long)]
         log_json: bool,
@@ -142,9 +148,9 @@ pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
             init(place, operator, from_backup.zip(root), format).await
         }
         ControllerCommand::Join { place, token } => join(place, &token, format).await,
-        ControllerCommand::Run { data, http, .. } => {
+        ControllerCommand::Run { data, http, http_certificate, http_key, .. } => {
             become_owner(&data)?;
-            controller::run(RunArgs { data, http }, asked_to_end()?).await
+            controller::run(RunArgs { data, http, certificate: http_certificate.zip(http_key) }, asked_to_end()?).await
         }
         ControllerCommand::Dump { data, log, state, at } => {
             become_owner(&data)?;

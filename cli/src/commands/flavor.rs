@@ -51,6 +51,7 @@ pub async fn run(command: FlavorCommand, context: &Context) -> Result<(), ApiErr
     match command {
         FlavorCommand::Create(args) => {
             let body = Flavor {
+                nano_per_hour: 0,
                 name: args.name,
                 vcpus: args.vcpus,
                 memory_bytes: args.memory,

@@ -54,6 +54,9 @@ pub enum VmCommand {
         /// Only machines with this status: pending, creating, running, suspended, stopped, failed, ...
         #[arg(long)]
         status: Option<String>,
+        /// Only machines with this text in their name or address
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
     },
     /// Shows one machine, and what its guest agent says
     #[command(after_help = "Example:\n  trefoil vm show web --output json")]
@@ -225,7 +228,7 @@ pub struct MigrateArgs {
 pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> {
     match command {
         VmCommand::Create(args) => create(args, context).await,
-        VmCommand::List { node, status } => list(node, status, context).await,
+        VmCommand::List { node, status, search } => list(node, status, search, context).await,
         VmCommand::Show(target) => guest::show(target.vm, context).await,
         VmCommand::Explain(target) => explain::explain(target.vm, context).await,
         VmCommand::Delete { target, force, wait } => delete(target.vm, force, &wait, context).await,
@@ -268,11 +271,17 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
     }
 }
 
-async fn list(node: Option<String>, status: Option<String>, context: &Context) -> Result<(), ApiError> {
+async fn list(
+    node: Option<String>,
+    status: Option<String>,
+    search: Option<String>,
+    context: &Context,
+) -> Result<(), ApiError> {
     let asked = ListVmsRequest {
         tenant: context.tenant.clone(),
         node: node.unwrap_or_default(),
         status: status.unwrap_or_default(),
+        text: search.unwrap_or_default(),
         stale: context.stale,
         ..ListVmsRequest::default()
     };

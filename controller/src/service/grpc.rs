@@ -265,6 +265,9 @@ impl Trefoil for Service {
     async fn get_invoice(&self, request: Request<proto::NamedRef>) -> Answer<proto::Invoice> {
         self.answer(self.invoice_get(Call::of(request)?).await)
     }
+    async fn list_alerts(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListAlertsReply> {
+        self.answer(self.alert_list(Call::of(request)?).await)
+    }
     async fn list_audit(&self, request: Request<proto::ListAuditRequest>) -> Answer<proto::ListAuditReply> {
         self.answer(self.audit_list(Call::of(request)?).await)
     }

@@ -79,7 +79,8 @@ impl Service {
     }
 
     pub(super) async fn flavor_list(&self, _: Call<proto::ListRequest>) -> Result<proto::ListFlavorsReply, ApiError> {
-        let look = |state: &State| state.flavors().values().map(view::flavor).collect();
+        let now = self.core.replica.now();
+        let look = |state: &State| state.flavors().values().map(|row| view::flavor(state, row, now)).collect();
         let (flavors, _) = self.core.read(Freshness::Linearizable, look).await?;
         Ok(proto::ListFlavorsReply { flavors })
     }

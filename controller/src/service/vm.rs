@@ -287,10 +287,12 @@ async fn page_of_vms(
         let node = if asked.node.is_empty() { None } else { Some(name::node(state, &asked.node)?.id) };
         let all_tenants = caller.sees_all() && asked.tenant.is_empty();
         let tenant = if all_tenants { None } else { Some(name::tenant(state, caller, &asked.tenant)?.id) };
+        let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let fits = |vm: &Vm| {
             !vm.ghost
                 && tenant.is_none_or(|tenant| vm.tenant == tenant)
                 && (asked.status.is_empty() || vm.status().to_string() == asked.status)
+                && (vm.name.contains(&asked.text) || (may_be_address && has_address(state, vm, &asked.text)))
         };
         let rows: Box<dyn Iterator<Item = &Vm>> = match (node, tenant) {
             (Some(node), _) => Box::new(state.vms_on_node(node).filter(|vm| vm.id > after)),
@@ -306,6 +308,11 @@ async fn page_of_vms(
     };
     let (listed, read_at) = core.read(freshness, look).await?;
     listed.map(|(vms, next)| proto::ListVmsReply { vms, next, read_at: Some(read_at) })
+}
+
+fn has_address(state: &State, vm: &Vm, part: &str) -> bool {
+    let floating = state.floating_ip_of(vm.id).map(|row| row.ip);
+    vm.nics.iter().map(|nic| nic.ip).chain(floating).any(|ip| ip.to_string().contains(part))
 }
 
 fn priority(number: u32) -> Result<u8, ApiError> {

@@ -1,0 +1,94 @@
+// Keeps a page live: when the watch names something on it, the page is fetched again and laid over what is shown.
+// Every form and link works without this script.
+
+const byId = (id) => document.getElementById(id);
+const pause = (millis) => new Promise((done) => setTimeout(done, millis));
+// A page asks at most twice a second. It asks every five seconds anyway, because load and cost change without an event.
+const LEAST_MILLIS = 500;
+const ANYWAY_MILLIS = 5000;
+// The watch says something every five seconds, so a longer silence means that its controller is gone.
+const SILENCE_MILLIS = 8000;
+
+let events, silence, anyway, isWanted, isFetching;
+
+function tell(isLive) {
+  const label = byId("live");
+  if (label.classList.contains(isLive ? "good" : "bad")) return;
+  label.className = `status ${isLive ? "good" : "bad"}`;
+  label.textContent = isLive ? "live" : `not live since ${new Date().toISOString().slice(11, 16)} UTC: connecting`;
+}
+
+// What a person has typed, ticked or unfolded stays.
+const callbacks = {
+  beforeNodeMorphed: (shown) => !shown.hasAttribute?.("data-keep"),
+  beforeAttributeUpdated: (name) => name !== "open" && name !== "checked",
+};
+
+async function renew() {
+  isWanted = true;
+  if (isFetching) return;
+  isFetching = true;
+  clearTimeout(anyway);
+  while (isWanted && !document.hidden) {
+    isWanted = false;
+    try {
+      const answer = await fetch(location.href, { signal: AbortSignal.timeout(30000) });
+      if (answer.redirected) return location.assign(answer.url);
+      if (!answer.ok && answer.status !== 404) throw new Error(answer.statusText);
+      const page = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("page");
+      Idiomorph.morph(byId("page"), page, { callbacks });
+      tell(events.readyState === EventSource.OPEN);
+    } catch {
+      tell(false);
+    }
+    await pause(LEAST_MILLIS);
+  }
+  isFetching = false;
+  if (!document.hidden) anyway = setTimeout(renew, document.querySelector("progress") ? LEAST_MILLIS : ANYWAY_MILLIS);
+}
+
+// A hidden tab holds no connection: over HTTP/1.1 a browser has only six.
+function watch() {
+  events?.close();
+  clearTimeout(silence);
+  if (document.hidden) return;
+  const giveUpAfter = (millis) => {
+    clearTimeout(silence);
+    silence = setTimeout(() => { tell(false); watch(); }, millis);
+  };
+  giveUpAfter(SILENCE_MILLIS);
+  events = new EventSource("/v1/events");
+  events.onopen = renew;
+  events.onerror = () => { events.close(); tell(false); giveUpAfter(1000); };
+  events.onmessage = ({ data }) => {
+    giveUpAfter(SILENCE_MILLIS);
+    const watched = byId("page").dataset.watched.split(" ");
+    if (JSON.parse(data).events.some(({ kind, id }) => watched.includes(kind) || watched.includes(id))) renew();
+  };
+}
+
+if (byId("page")) {
+  watch();
+  anyway = setTimeout(renew, ANYWAY_MILLIS);
+  document.addEventListener("visibilitychange", () => { watch(); renew(); });
+  document.addEventListener("input", ({ target }) => target.type === "checkbox" || target.form?.setAttribute("data-keep", ""));
+  document.addEventListener("keydown", (key) => {
+    if (key.key !== "/" || key.target.matches("input, textarea, select")) return;
+    key.preventDefault();
+    byId("search").focus();
+  });
+  byId("copy")?.addEventListener("click", async () => {
+    await navigator.clipboard.writeText(byId("secret").value);
+    byId("copy").textContent = "Copied";
+  });
+}
+
+// A sign-in link has its token after the `#`, which reaches no server's log.
+// It only fills the field: another site must not sign a visitor in to an account of its choice.
+function fillIn() {
+  if (!byId("login") || !location.hash) return;
+  byId("token").value = location.hash.slice(1);
+  history.replaceState(null, "", location.pathname + location.search);
+}
+fillIn();
+addEventListener("hashchange", fillIn);

@@ -1,0 +1,141 @@
+//! The web console: HTML from the server, kept live by one small script (ADR 0056).
+//!
+//! ```text
+//!   GET  /vms ──► session ──► page: calls of the public API ──► frame ──► HTML
+//!   POST /vms ──► session ──► form: one call of the public API ─┬─ done ─────► 303, then as GET
+//!                                                               └─ refused ──► the page, with the sentence at its field
+//! ```
+//! The console has no rights of its own: each call carries the visitor's token through the gate.
+
+use api::{client::TOKEN_KEY, error::ApiError, proto};
+use bytes::Bytes;
+use hyper::{
+    Method, Response, StatusCode,
+    header::{self, HeaderName, HeaderValue},
+    http::request::Parts,
+};
+use maud::html;
+
+use crate::http::{self, Api, Body};
+
+mod form;
+mod frame;
+mod hosts;
+mod images;
+mod money;
+mod networks;
+mod overview;
+mod people;
+mod session;
+mod visit;
+mod vms;
+mod widget;
+
+use frame::Page;
+pub(crate) use session::{SIGN_IN_BYTES, take_session};
+use visit::Visit;
+
+/// Nothing is loaded from elsewhere, nothing inline runs, and no other site frames a page.
+const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'";
+
+/// Name, media type and content of each file below `/assets/`.
+const ASSETS: [(&str, &str, &str); 8] = [
+    ("console.css", "text/css", include_str!("../assets/console.css")),
+    ("console.js", "text/javascript", include_str!("../assets/console.js")),
+    ("serial.js", "text/javascript", include_str!("../assets/serial.js")),
+    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+    ("idiomorph.js", "text/javascript", include_str!("../assets/vendor/idiomorph.min.js")),
+    ("xterm.js", "text/javascript", include_str!("../assets/vendor/xterm.mjs")),
+    ("xterm.css", "text/css", include_str!("../assets/vendor/xterm.css")),
+    ("addon-fit.js", "text/javascript", include_str!("../assets/vendor/addon-fit.mjs")),
+];
+
+/// Answers a request for a page or a file of the console.
+pub(crate) async fn answer(api: &Api, head: &Parts, body: Result<Bytes, ApiError>) -> Response<Body> {
+    let path = head.uri.path();
+    if let Some((_, kind, text)) = ASSETS.iter().find(|(name, ..)| path.strip_prefix("/assets/") == Some(name)) {
+        return with(http::response(StatusCode::OK, kind, *text), header::CACHE_CONTROL, "max-age=300");
+    }
+    let mut visit = Visit::new(api, &head.uri, head.headers.get(TOKEN_KEY).cloned());
+    let is_post = head.method == Method::POST;
+    match body {
+        Ok(body) if is_post => visit.form = http::pairs(&String::from_utf8_lossy(&body)).collect(),
+        Ok(_) => {}
+        Err(error) => visit.refusals.push(error),
+    }
+    let response =
+        if path == "/login" { session::sign_in(visit, is_post).await } else { signed_in(visit, is_post).await };
+    // The terminal emulator writes styles of its own.
+    let more = if path.ends_with("/console") { "; style-src 'self' 'unsafe-inline'" } else { "" };
+    let response = with(response, header::CONTENT_SECURITY_POLICY, &format!("{POLICY}{more}"));
+    with(with(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff"), header::CACHE_CONTROL, "no-store")
+}
+
+async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
+    visit.user = match visit.read("GetCaller", proto::Done {}).await {
+        Ok(user) => user,
+        Err(error) if error.is_retryable() => return session::page(&visit, Some(&error)),
+        Err(_) => return see_other(&format!("/login?then={}", visit::encoded(&visit.here()))),
+    };
+    if is_post && visit.path == "/logout" {
+        return session::sign_out(&visit).await;
+    }
+    if is_post
+        && visit.refusals.is_empty()
+        && let Some(then) = form::submit(&mut visit).await
+    {
+        return see_other(&then);
+    }
+    let any_age = Some(proto::Consistency { stale: true });
+    let tenants =
+        visit.read("ListTenants", proto::ListRequest { limit: 1000, consistency: any_age, ..Default::default() });
+    visit.tenants = tenants.await.map(|reply: proto::ListTenantsReply| reply.tenants).unwrap_or_default();
+    route(&visit).await.unwrap_or_else(|error| {
+        let title = if error.code == "not-found" { "Not found" } else { "Cannot show this page" };
+        let page = Page::new(title, html! { p { (widget::sentence(&error.message)) } });
+        frame::respond(http::status_of(&error), frame::around(&visit, &page))
+    })
+}
+
+async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
+    let parts: Vec<&str> = visit.path.split('/').skip(1).collect();
+    let page = match parts[..] {
+        ["vms", "new"] | ["bill"] if visit.tenant().is_none() => frame::choose_tenant(visit),
+        [""] => overview::page(visit).await?,
+        ["vms"] => vms::list(visit).await?,
+        ["vms", "new"] => vms::new(visit).await?,
+        ["vms", vm] => vms::show(visit, vm).await?,
+        ["vms", vm, "console"] => return vms::serial(visit, vm).await,
+        ["images"] => images::images(visit).await?,
+        ["backups"] => images::backups(visit).await?,
+        ["networks"] => networks::networks(visit).await?,
+        ["security-groups"] => networks::groups(visit).await?,
+        ["floating-ips"] => networks::floating_ips(visit).await?,
+        ["load-balancers"] => networks::balancers(visit).await?,
+        ["load-balancers", balancer] => networks::balancer(visit, balancer).await?,
+        ["bill"] => money::bill(visit).await?,
+        ["bill", invoice] => money::invoice(visit, invoice).await?,
+        ["bill", invoice, kind @ ("csv" | "focus")] => return money::download(visit, invoice, kind).await,
+        ["activity"] => people::activity(visit).await?,
+        ["access"] => people::access(visit).await?,
+        ["tenants"] => people::tenants(visit).await?,
+        ["nodes"] => hosts::list(visit).await?,
+        ["nodes", node] => hosts::show(visit, node).await?,
+        ["quorum"] => hosts::quorum(visit).await?,
+        ["settings"] => hosts::settings(visit).await?,
+        _ => return Err(ApiError::not_found("there is no such page")),
+    };
+    Ok(frame::respond(visit.refusals.first().map_or(StatusCode::OK, http::status_of), frame::around(visit, &page)))
+}
+
+/// Sends the browser on, to a place on this server only.
+fn see_other(place: &str) -> Response<Body> {
+    let is_own =
+        place.starts_with('/') && !place.starts_with("//") && place.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');
+    with(http::response(StatusCode::SEE_OTHER, "text/plain", ""), header::LOCATION, if is_own { place } else { "/" })
+}
+
+fn with(mut response: Response<Body>, name: HeaderName, value: &str) -> Response<Body> {
+    response.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
+    response
+}

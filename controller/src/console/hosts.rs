@@ -1,0 +1,126 @@
+//! Pages for operators: hosts, the quorum, and settings.
+
+use api::{error::ApiError, proto, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    visit::ROWS,
+    widget::{count, facts, pager, share, status, table},
+};
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (nodes, next) = visit.list("ListNodes", ROWS, |page: proto::ListNodesReply| (page.nodes, page.next)).await?;
+    let rows = html! { @for node in &nodes {
+        tr id=(node.id) {
+            td { a href=(visit.link(&format!("/nodes/{}", node.id))) { (node.name) } }
+            td { (state(node)) }
+            td.number { (node.vms) }
+            td.number { (node.cpu_permille / 10) " %" }
+            td { (share("vCPUs", node.reserved_vcpus, node.promisable_vcpus, count)) }
+            td { (share("Memory", node.reserved_memory_bytes, node.promisable_memory_bytes, size_text)) }
+            td { (share("Disk", node.reserved_disk_bytes, node.promisable_disk_bytes, size_text)) }
+        }
+    } };
+    let titles = ["Name", "State", ">Machines", ">CPU load", "vCPUs promised", "Memory promised", "Disk promised"];
+    Ok(Page::new("Nodes", html! { (table("nodes", &titles, rows)) (pager(visit, &next)) })
+        .watching("node")
+        .command("node list"))
+}
+
+fn state(node: &proto::Node) -> Markup {
+    let marks = [
+        (node.cordoned, "cordoned"),
+        (node.draining, "draining"),
+        (node.maintenance, "in maintenance"),
+        (node.clock_drifts, "clock drifts"),
+    ];
+    let marks: Vec<_> = marks.into_iter().filter_map(|(is, word)| is.then_some(word)).collect();
+    html! { (status(&node.state)) small { (marks.join(", ")) } }
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let drain: proto::DrainStatus = visit.read("GetDrain", visit.named(name)).await?;
+    let node = drain.node.unwrap_or_default();
+    let button = |label, action: &str| form::button(label, &node.name, &format!("{action}&name={}", node.id));
+    let rows = html! { @for vm in drain.left.iter().take(ROWS) {
+        tr id=(vm.id) {
+            td { a href={ "/vms/" (vm.id) } { (vm.name) } small { (vm.tenant) } }
+            td { (status(&vm.status)) @if node.draining { small { (vm.why) } } }
+        }
+    } };
+    let used = |used, of| format!("{} of {} in use", size_text(used), size_text(of));
+    let body = html! {
+        p { (state(&node)) }
+        @if visit.is_operator() {
+            .row {
+                @if !node.draining { (button("Drain", "DrainNode?")) }
+                @if node.cordoned { (button("Uncordon", "CordonNode?cordoned=false")) } @else { (button("Cordon", "CordonNode?cordoned=true")) }
+                @if node.maintenance { (button("End maintenance", "MaintainNode?maintenance=false")) }
+                @else { (button("Begin maintenance", "MaintainNode?maintenance=true")) }
+            }
+            p.faint { "A cordoned node gets no new machines. Draining also moves its machines away. In maintenance it may be off." }
+        }
+        (facts(&[
+            ("Address", node.address.clone()),
+            ("Hypervisor", node.hypervisor.clone()),
+            ("CPUs", format!("{}, {} % in use", node.vcpus, node.cpu_permille / 10)),
+            ("Memory", used(node.memory_used_bytes, node.memory_bytes)),
+            ("Disk", used(node.disk_used_bytes, node.disk_bytes)),
+            ("Watchdog", if node.watchdog { "yes" } else { "no" }.into()),
+            ("Bridges", node.bridges.join(", ")),
+        ]))
+        h2 { "Machines on it" }
+        (table("machines", &["Name", "Status"], rows))
+        @if drain.left.len() > ROWS { p { a href={ "/vms?node=" (node.name) } { "All " (node.vms) " machines" } } }
+    };
+    Ok(Page::new(&node.name, body).watching(&node.id).command(&format!("node show {}", node.name)))
+}
+
+pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let quorum: proto::QuorumStatusReply = visit.read("QuorumStatus", proto::QuorumStatusRequest {}).await?;
+    let recovery: proto::RecoveryStatus = visit.read("GetRecovery", proto::RecoveryRequest { stale: true }).await?;
+    let rows = html! { @for row in &quorum.controllers {
+        tr {
+            td { (row.name) small { "controller-" (row.id) } }
+            td { (status(&row.role)) }
+            td { (row.address) }
+            td.number { (row.applied_index) }
+            td { (row.version) }
+        }
+    } };
+    let (label, paused) = if recovery.automatic == "active" {
+        ("Pause automatic recovery", true)
+    } else {
+        ("Resume automatic recovery", false)
+    };
+    let body = html! {
+        (table("controllers", &["Name", "Role", "Address", ">Applied", "Version"], rows))
+        (facts(&[
+            ("Cloud", quorum.cluster.clone()),
+            ("Answered by", format!("controller-{}", quorum.answered_by)),
+            ("Term", count(quorum.term)),
+            ("States", if quorum.hashes_agree { "agree" } else { "differ" }.into()),
+            ("Automatic recovery", recovery.automatic.clone()),
+        ]))
+        @if visit.is_operator() { (form::button(label, "", &format!("PauseRecovery?paused={paused}"))) }
+    };
+    Ok(Page::new("Quorum", body).watching("controller").command("quorum status"))
+}
+
+pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let proto::ListSettingsReply { settings } = visit.read("ListSettings", visit.listing()).await?;
+    let rows = html! { @for row in &settings {
+        @let form = Form::new(visit, &row.name);
+        @let field = form.text("value", &row.name, &count(row.value), &format!("{} to {}", row.min, row.max));
+        tr {
+            td { code { (row.name) } small { (row.about) } }
+            td.number { (row.value) }
+            td.number { (row.default_value) }
+            td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetSetting?name={}", row.name))) } }
+        }
+    } };
+    let body = table("settings", &["Setting", ">Value", ">Default", "Actions"], rows);
+    Ok(Page::new("Settings", body).watching("setting").command("setting list"))
+}

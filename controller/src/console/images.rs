@@ -1,0 +1,76 @@
+//! Pages of images and backups.
+
+use api::{error::ApiError, proto, size_text};
+use maud::html;
+
+use super::{
+    Page, Visit, form,
+    visit::{ROWS, Rows},
+    widget::{owner, pager, status, table, time},
+};
+
+/// Reads up to `most` images that fit. The API lists images and backups together.
+pub(super) async fn fitting(
+    visit: &Visit<'_>,
+    most: usize,
+    fits: impl Fn(&proto::Image) -> bool,
+) -> Result<Rows<proto::Image>, ApiError> {
+    let ask = |after, _| proto::ListRequest { after, limit: 1000, ..visit.listing() };
+    let split = |page: proto::ListImagesReply| (page.images.into_iter().filter(&fits).collect(), page.next);
+    let (mut images, mut next) = visit.rows("ListImages", most, ask, split).await?;
+    if images.len() > most {
+        images.truncate(most);
+        next = images[most - 1].id.clone();
+    }
+    Ok((images, next))
+}
+
+pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (images, next) = fitting(visit, ROWS, |image| image.backup_of.is_empty()).await?;
+    let rows = html! { @for image in &images {
+        tr id=(image.id) {
+            td { (image.name) (owner(visit, &image.tenant)) }
+            td.number { (size_text(image.size_bytes)) }
+            td.number { (size_text(image.virtual_bytes)) }
+            td { (image.replicas.join(", ")) }
+            td { (time(image.created_at_millis)) }
+            td { (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id))) }
+        }
+    } };
+    let body = html! {
+        p { "Images are imported on the command line: " code { "trefoil image import FILE --name NAME" } }
+        (table("images", &["Name", ">File", ">Disk", "Copies on", "Imported", "Actions"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Images", body).watching("image").command("image list"))
+}
+
+pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let fits =
+        |image: &proto::Image| !image.backup_of.is_empty() && ["", &image.backup_of].contains(&visit.asked("of"));
+    let (backups, next) = fitting(visit, ROWS, fits).await?;
+    let rows = html! { @for backup in &backups {
+        tr id=(backup.id) {
+            td { (backup.name) (owner(visit, &backup.tenant)) }
+            td { (time(backup.taken_at_millis)) }
+            td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
+            td { (backup.replicas.join(", ")) }
+            td {
+                @if backup.rehearsal.is_some() { (status("booting")) }
+                @else if let Some(last) = &backup.rehearsed { (status(&last.verdict)) small { (last.reason) } }
+                @else { "never" }
+            }
+            td { @if visit.may_change() { .row {
+                a.button href={ "/vms/new?tenant=" (backup.tenant) "&image=" (backup.name) "&like=" (backup.backup_of) } { "Restore as new" }
+                (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}&limit_millis=5m", backup.id)))
+                (form::delete(visit, &backup.id, &backup.name, &format!("DeleteImage?name={}", backup.id)))
+            } } }
+        }
+    } };
+    let body = html! {
+        p { "Back a machine up on its own page. A rehearsal boots a backup without a network, to see that it works." }
+        (table("backups", &["Name", "Taken", ">Size", "Copies on", "Rehearsed", "Actions"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Backups", body).watching("image").command("backup list"))
+}

@@ -1,0 +1,98 @@
+//! Pages of the bill and of invoices.
+
+use api::{error::ApiError, proto, quantity::duration_text};
+use hyper::{Response, StatusCode, header::CONTENT_DISPOSITION};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    visit::ROWS,
+    widget::{facts, money, pager, table, time},
+    with,
+};
+use crate::http::{self, Body};
+
+pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let asked = proto::GetBillRequest { tenant: visit.asked("tenant").into(), ..Default::default() };
+    let bill: proto::Bill = visit.read("GetBill", asked).await?;
+    let proto::ListInvoicesReply { invoices } = visit.read("ListInvoices", visit.listing()).await?;
+    let rows = html! { @for invoice in invoices.iter().rev() {
+        tr {
+            td { a href=(visit.link(&format!("/bill/{}", invoice.id))) { (invoice.id) } }
+            td { (time(invoice.from_millis)) }
+            td { (time(invoice.to_millis)) }
+            td.number { (invoice.payable) " " (bill.currency) }
+            td { (downloads(visit, invoice)) }
+        }
+    } };
+    let body = html! {
+        dl.cards { div { dt { "Use of " (bill.tenant) " that is not invoiced yet" } dd { (money(bill.total_nano)) " " (bill.currency) } } }
+        (lines(visit, &bill.lines, &bill.credits))
+        h2 { "Invoices" }
+        (table("invoices", &["Invoice", "From", "To", ">Payable", "Download"], rows))
+    };
+    Ok(Page::new("Bill", body).command("bill show"))
+}
+
+pub(super) async fn invoice(visit: &Visit<'_>, id: &str) -> Result<Page, ApiError> {
+    let invoice: proto::Invoice = visit.read("GetInvoice", visit.named(id)).await?;
+    let seller = invoice.seller.clone().unwrap_or_default();
+    let body = html! {
+        (facts(&[
+            ("Seller", seller.name),
+            ("Tenant", invoice.tenant.clone()),
+            ("Period", format!("{} to {}", time(invoice.from_millis), time(invoice.to_millis))),
+            ("Payable", format!("{} {}", invoice.payable, seller.currency)),
+        ]))
+        p { (downloads(visit, &invoice)) }
+        (lines(visit, &invoice.lines, &invoice.credits))
+    };
+    Ok(Page::new(&invoice.id, body).command(&format!("invoice show {}", invoice.id)))
+}
+
+pub(super) async fn download(visit: &Visit<'_>, id: &str, kind: &str) -> Result<Response<Body>, ApiError> {
+    let invoice: proto::Invoice = visit.read("GetInvoice", visit.named(id)).await?;
+    let (write, end): (fn(&_) -> _, _) =
+        if kind == "focus" { (api::invoice::focus, "-focus") } else { (api::invoice::csv, "") };
+    let name = format!("attachment; filename={}{end}.csv", invoice.id);
+    let text = tokio::task::spawn_blocking(move || write(&invoice)).await;
+    let text = text.map_err(|_| ApiError::internal("an invoice was not written"))?;
+    Ok(with(http::response(StatusCode::OK, "text/csv; charset=utf-8", text), CONTENT_DISPOSITION, &name))
+}
+
+fn downloads(visit: &Visit, invoice: &proto::Invoice) -> Markup {
+    html! { span.row { @for kind in ["csv", "focus"] {
+        a href=(visit.link(&format!("/bill/{}/{kind}", invoice.id))) { (kind.to_uppercase()) span.unseen { " of " (invoice.id) } }
+    } } }
+}
+
+/// Draws a row for each resource, or for each line of the one that the query names as `of`.
+fn lines(visit: &Visit, lines: &[proto::BillLine], credits: &[proto::Credit]) -> Markup {
+    let (of, skipped) = (visit.asked("of"), visit.asked("after").parse().unwrap_or(0_usize));
+    let groups = lines.chunk_by(|one, other| of.is_empty() && one.resource == other.resource);
+    let groups: Vec<_> =
+        groups.filter(|group| ["", &group[0].resource].contains(&of)).skip(skipped).take(ROWS + 1).collect();
+    let rows = html! { @for group in groups.iter().take(ROWS) {
+        @let line = &group[0];
+        tr {
+            td { a href=(visit.link(&format!("{}?of={}", visit.path, line.resource))) { (line.name) } small { (line.resource) } }
+            @if !of.is_empty() {
+                td { (line.status) }
+                td { (time(line.from_millis)) }
+                td.number { (money(line.exact.parse().unwrap_or(0_i128) / 1000 / i128::from(line.millis.max(1)))) }
+            }
+            td.number { (duration_text(group.iter().map(|line| line.millis).sum())) }
+            td.number { (money(group.iter().map(|line| i128::from(line.nano)).sum::<i128>())) }
+        }
+    } };
+    let titles: &[_] = if of.is_empty() {
+        &["Resource", ">Time", ">Amount"]
+    } else {
+        &["Resource", "Status", "From", ">An hour", ">Time", ">Amount"]
+    };
+    html! {
+        (table("use", titles, rows))
+        (pager(visit, &if groups.len() > ROWS { (skipped + ROWS).to_string() } else { String::new() }))
+        @for credit in credits { p { "Credit of " (money(credit.nano)) ": " (credit.reason) } }
+    }
+}

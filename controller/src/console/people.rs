@@ -1,0 +1,146 @@
+//! Pages of tenants, of users and their tokens, and of what they did.
+
+use api::{error::ApiError, proto, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    visit::ROWS,
+    widget::{count, owner, pager, share, table, time},
+};
+
+const LIFETIMES: [(&str, &str); 5] =
+    [("1d", "In a day"), ("7d", "In a week"), ("90d", "In 90 days"), ("365d", "In a year"), ("", "Never")];
+
+pub(super) async fn activity(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let [tenant, by, on] = ["tenant", "by", "on"].map(|name| visit.asked(name).trim().to_owned());
+    let asked = proto::ListAuditRequest { tenant, by, on, ..Default::default() };
+    let ask = |after, limit| proto::ListAuditRequest { after, limit, ..asked.clone() };
+    let (found, next) =
+        visit.rows("ListAudit", ROWS, ask, |page: proto::ListAuditReply| (page.records, page.next)).await?;
+    let body = html! {
+        form #filter .row {
+            input type="hidden" name="tenant" value=(asked.tenant);
+            label { "User " input name="by" value=(asked.by); }
+            label { "Name or id " input name="on" value=(asked.on); }
+            button { "Filter" }
+        }
+        (records(visit, &found))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Activity", body).command("audit list"))
+}
+
+pub(super) fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
+    let rows = html! { @for record in records {
+        tr id={ "record-" (record.index) } {
+            td { (time(record.at_millis)) }
+            td { (record.user) }
+            td { (record.action) }
+            td { (record.name) (owner(visit, &record.tenant)) }
+            td {
+                @if record.refusal.is_empty() { "done" } @else { span.refusal { "refused: " (record.refusal) } }
+                small { (record.changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")) }
+            }
+        }
+    } };
+    table("changes", &["Time", "User", "Action", "On", "Result"], rows)
+}
+
+pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let proto::ListUsersReply { mut users } = visit.read("ListUsers", visit.listing()).await?;
+    users.retain(|user| {
+        user.name.as_str() > visit.asked("after") && ["", &user.tenant].contains(&visit.asked("tenant"))
+    });
+    let next = if users.len() > ROWS { &users[ROWS - 1].name } else { "" };
+    let manages = visit.is_operator() || visit.user.role == "admin";
+    let rows = html! { @for user in users.iter().take(ROWS) {
+        @let is_self = user.name == visit.user.name;
+        tr id={ "user-" (user.name) } {
+            td { (user.name) (owner(visit, &user.tenant)) }
+            td { (user.role) }
+            td { (time(user.expires_at_millis)) }
+            td { @for token in &user.tokens {
+                @let form = Form::new(visit, &format!("revoke-{}/{}", user.name, token.name));
+                @let about = format!("{}{}: {}, expires {}", token.name, if token.in_use { " (in use)" } else { "" }, token.scope, time(token.expires_at_millis));
+                @if manages || is_self {
+                    (form.folded(&about, html! {}, &format!("Revoke {}", token.name), &format!("DeleteToken?user={}&name={}", user.name, token.name)))
+                } @else { p { (about) } }
+            } }
+            td { @if manages && !is_self { (form::delete(visit, &user.name, &user.name, &format!("DeleteUser?name={}", user.name))) } }
+        }
+    } };
+    let [user, token] = ["new-user", "new-token"].map(|id| Form::new(visit, id));
+    let roles = [
+        ("reader", "Reader: sees everything of the tenant"),
+        ("member", "Member: also changes it"),
+        ("admin", "Admin: also manages its users"),
+    ];
+    let of_user = html! {
+        (user.tenant())
+        (user.text("name", "User name", "", ""))
+        (user.choice("role", "Role", "", roles))
+        (user.choice("valid_millis", "Access ends", "", LIFETIMES))
+    };
+    let of_token = html! {
+        (token.text("name", "Token name", "", "What it is for, such as ci."))
+        (token.choice("scope", "Scope", "", [("read", "Read only"), ("all", "All my rights")]))
+        (token.choice("valid_millis", "Expires", "90d", LIFETIMES))
+    };
+    let body = html! {
+        @if manages { (user.folded("New user", of_user, "Create user", "CreateUser")) }
+        (token.folded("New token for myself", of_token, "Create token", "CreateToken"))
+        (table("users", &["User", "Role", "Expires", "Tokens", "Actions"], rows))
+        (pager(visit, next))
+    };
+    Ok(Page::new("Access", body).watching("user").command("token list"))
+}
+
+pub(super) async fn tenants(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (tenants, next) =
+        visit.list("ListTenants", ROWS, |page: proto::ListTenantsReply| (page.tenants, page.next)).await?;
+    let rows = html! { @for row in &tenants {
+        @let (used, limit) = (row.used.unwrap_or_default(), row.quota.unwrap_or_default());
+        @let form = Form::new(visit, &format!("quota-{}", row.id));
+        tr id=(row.id) {
+            td { a href={ "/?tenant=" (row.name) } { (row.name) } }
+            td { (share("Machines", used.vms, limit.vms, count)) }
+            td { (share("vCPUs", used.vcpus, limit.vcpus, count)) }
+            td { (share("Memory", used.memory_bytes, limit.memory_bytes, size_text)) }
+            td { (share("Disk", used.disk_bytes, limit.disk_bytes, size_text)) }
+            td { @if visit.is_operator() {
+                (form.folded("Change quota", quota(&form, limit), "Save quota", &format!("SetQuota?name={}", row.name)))
+                (form::delete(visit, &row.id, &row.name, &format!("DeleteTenant?name={}", row.id)))
+            } }
+        }
+    } };
+    let form = Form::new(visit, "new");
+    let body = html! {
+        @if visit.is_operator() { (form.folded("New tenant", form.text("name", "Name", "", "It begins without limits."), "Create tenant", "CreateTenant")) }
+        (table("tenants", &["Name", "Machines", "vCPUs", "Memory", "Disk", "Actions"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Tenants", body).watching("tenant").command("tenant list"))
+}
+
+fn quota(form: &Form, limit: proto::Quota) -> Markup {
+    let fields = [
+        ("vms", "Machines", limit.vms),
+        ("vcpus", "vCPUs", limit.vcpus),
+        ("memory_bytes", "Memory", limit.memory_bytes),
+        ("disk_bytes", "Disk", limit.disk_bytes),
+        ("networks", "Networks", limit.networks),
+        ("image_bytes", "Images", limit.image_bytes),
+    ];
+    // A rounded size would change the quota when the form is sent as it is.
+    let exact = |name: &str, value| match size_text(value) {
+        _ if value == u64::MAX => "unlimited".into(),
+        text if name.ends_with("_bytes") && api::quantity::size(&text) == Ok(value) => text,
+        _ => count(value),
+    };
+    html! {
+        small { "A number, a size such as 64GiB, or 'unlimited'. Empty is 0." }
+        @for (name, label, value) in fields { (form.text(&format!("quota.{name}"), label, &exact(name, value), "")) }
+    }
+}

@@ -1,0 +1,163 @@
+//! One request for a page: who asks, what the address and the form say, and calls of the API in that user's name.
+
+use api::{RequestId, error::ApiError, proto};
+use bytes::Bytes;
+use hyper::{Uri, header::HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use prost::Message;
+
+use crate::http::{self, Api, Fields};
+
+/// Rows of a page, whatever the cloud holds.
+pub(super) const ROWS: usize = 50;
+/// Limits the calls that fill one page. Each looks at some thousand rows; the next page goes on where the last ended.
+const MOST_CALLS: usize = 64;
+
+pub(super) struct Visit<'a> {
+    pub api: &'a Api,
+    pub token: Option<HeaderValue>,
+    pub path: &'a str,
+    query: Fields,
+    pub user: proto::User,
+    /// The tenants that the user sees.
+    pub tenants: Vec<proto::Tenant>,
+    /// The form that was sent and refused, and why.
+    pub form: Fields,
+    pub refusals: Vec<ApiError>,
+    /// Label and text of a secret that the form has made.
+    pub secret: Option<(String, String)>,
+}
+
+/// Some rows of a list, and the cursor of the next; it is empty at the end.
+pub(super) type Rows<T> = (Vec<T>, String);
+
+impl<'a> Visit<'a> {
+    pub fn new(api: &'a Api, uri: &'a Uri, token: Option<HeaderValue>) -> Self {
+        let query = http::pairs(uri.query().unwrap_or_default()).collect();
+        let (user, tenants, form, refusals) = Default::default();
+        Self { api, token, path: uri.path(), query, user, tenants, form, refusals, secret: None }
+    }
+
+    /// Returns a value of the address's query; empty when there is none.
+    pub fn asked(&self, name: &str) -> &str {
+        find(&self.query, name).unwrap_or_default()
+    }
+
+    /// Returns a value of the form that was sent.
+    pub fn sent(&self, name: &str) -> Option<&str> {
+        find(&self.form, name)
+    }
+
+    /// Returns the one tenant that the page is about: the chosen one, or the only one that the user sees.
+    pub fn tenant(&self) -> Option<&str> {
+        match (self.asked("tenant"), &self.tenants[..]) {
+            ("", [only]) => Some(&only.name),
+            ("", _) => None,
+            (chosen, _) => Some(chosen),
+        }
+    }
+
+    pub fn sees_all(&self) -> bool {
+        self.user.tenant.is_empty()
+    }
+
+    pub fn is_operator(&self) -> bool {
+        self.user.role == "operator"
+    }
+
+    /// Decides only which buttons are shown; the API decides what is done.
+    pub fn may_change(&self) -> bool {
+        ["operator", "admin", "member"].contains(&self.user.role.as_str())
+    }
+
+    /// Returns the address of another page, for the same tenant.
+    pub fn link(&self, place: &str) -> String {
+        match self.asked("tenant") {
+            "" => place.into(),
+            tenant => format!("{place}{}tenant={}", if place.contains('?') { '&' } else { '?' }, encoded(tenant)),
+        }
+    }
+
+    pub fn here(&self) -> String {
+        self.here_with("", "")
+    }
+
+    /// Returns the address of this page with one value of its query replaced.
+    pub fn here_with(&self, name: &str, value: &str) -> String {
+        let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(|pair| pair.0 != name);
+        let pairs = kept.chain([(name, value)]).filter(|pair| !pair.1.is_empty());
+        let query: Vec<_> = pairs.map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
+        format!("{}{}{}", self.path, if query.is_empty() { "" } else { "?" }, query.join("&"))
+    }
+
+    pub fn named(&self, name: &str) -> proto::NamedRef {
+        proto::NamedRef { tenant: self.asked("tenant").into(), name: name.into(), stale: false }
+    }
+
+    pub fn listing(&self) -> proto::ListRequest {
+        proto::ListRequest { tenant: self.asked("tenant").into(), ..Default::default() }
+    }
+
+    pub async fn read<R: Message + Default>(&self, method: &str, body: impl Message) -> Result<R, ApiError> {
+        decoded(self.call(method, None, body.encode_to_vec()).await?)
+    }
+
+    pub async fn change<R: Message + Default>(
+        &self,
+        method: &str,
+        id: RequestId,
+        body: impl Message,
+    ) -> Result<R, ApiError> {
+        decoded(self.call(method, Some(id), body.encode_to_vec()).await?)
+    }
+
+    pub async fn call(&self, method: &str, id: Option<RequestId>, body: Vec<u8>) -> Result<Bytes, ApiError> {
+        let id = id.and_then(|id| HeaderValue::from_str(&id.to_string()).ok());
+        let mut replies = self.api.send(method, self.token.as_ref(), id.as_ref(), body).await?;
+        replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))
+    }
+
+    /// Reads up to `most` rows from the page's cursor on. `ask` makes a request of a cursor and a limit.
+    pub async fn rows<B: Message, R: Message + Default, T>(
+        &self,
+        method: &str,
+        most: usize,
+        ask: impl Fn(String, u32) -> B,
+        split: impl Fn(R) -> Rows<T>,
+    ) -> Result<Rows<T>, ApiError> {
+        let (mut rows, mut next) = (Vec::new(), self.asked("after").to_owned());
+        for _ in 0..MOST_CALLS {
+            let reply = self.read(method, ask(next, (most - rows.len()) as u32)).await?;
+            let (more, after) = split(reply);
+            rows.extend(more);
+            next = after;
+            if next.is_empty() || rows.len() >= most {
+                break;
+            }
+        }
+        Ok((rows, next))
+    }
+
+    /// Reads up to `most` rows of a call that takes a `ListRequest`.
+    pub async fn list<R: Message + Default, T>(
+        &self,
+        method: &str,
+        most: usize,
+        split: impl Fn(R) -> Rows<T>,
+    ) -> Result<Rows<T>, ApiError> {
+        self.rows(method, most, |after, limit| proto::ListRequest { after, limit, ..self.listing() }, split).await
+    }
+}
+
+pub(super) fn encoded(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+fn find<'a>(fields: &'a Fields, name: &str) -> Option<&'a str> {
+    fields.iter().find(|pair| pair.0 == name).map(|pair| pair.1.as_str())
+}
+
+fn decoded<R: Message + Default>(reply: Bytes) -> Result<R, ApiError> {
+    R::decode(reply).map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
+}

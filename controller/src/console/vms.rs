@@ -1,0 +1,237 @@
+//! Pages of machines: the list, a new one, one of them, and its serial console.
+
+use api::{error::ApiError, proto, quantity::duration_text, size_text};
+use hyper::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    frame, images, people,
+    visit::ROWS,
+    widget::{facts, money, owner, pager, status, table, time},
+};
+use crate::http::Body;
+
+/// Limits the images and networks that a form offers.
+const CHOICES: usize = 500;
+const HOURS_A_MONTH: i128 = 730;
+const START: &str = "SetVmPower?wanted=running";
+const STOP: &str = "SetVmPower?wanted=stopped&grace_millis=60s";
+const REBOOT: &str = "RebootVm?grace_millis=60s";
+const BACK_UP: &str = "BackUpVm?full=false";
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let [tenant, node, wanted, text] =
+        ["tenant", "node", "status", "text"].map(|name| visit.asked(name).trim().to_lowercase());
+    let asked = proto::ListVmsRequest { tenant, node, status: wanted, text, ..Default::default() };
+    let ask = |after, limit| proto::ListVmsRequest { after, limit, ..asked.clone() };
+    let (vms, next) = visit.rows("ListVms", ROWS, ask, |page: proto::ListVmsReply| (page.vms, page.next)).await?;
+    let rows = html! { @for vm in &vms {
+        tr id=(vm.id) {
+            td {
+                @if visit.may_change() {
+                    input id={ "tick-" (vm.id) } type="checkbox" name="_each" value={ (vm.id) " " (vm.name) } aria-label={ "Select " (vm.name) };
+                }
+                a href=(visit.link(&format!("/vms/{}", vm.id))) { (vm.name) } (owner(visit, &vm.tenant))
+            }
+            td { (state(vm)) }
+            td { @for nic in &vm.nics { (nic.ip) " " } small { (vm.floating_ip) } }
+            td { (vm.flavor) }
+            td { (vm.node) }
+            td { (time(vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis))) }
+        }
+    } };
+    let body = html! {
+        p.row {
+            @if visit.may_change() { a.button.primary href=(visit.link("/vms/new")) { "New machine" } }
+            @for (word, text) in [("", "All"), ("running", "Running"), ("stopped", "Stopped"), ("pending", "Pending"), ("failed", "Failed")] {
+                a.tab href=(visit.link(&format!("/vms?status={word}"))) aria-current=[(asked.status == word).then_some("true")] { (text) }
+            }
+        }
+        (Form::new(visit, "ticked").around(html! {
+            (table("machines", &["Name", "Status", "Address", "Flavor", "Node", "Safe backup"], rows))
+            @if visit.may_change() && !vms.is_empty() {
+                p.row.ticked {
+                    span.faint { "Selected machines:" }
+                    @for (label, action) in [("Start", START), ("Stop", STOP), ("Reboot", REBOOT), ("Back up", BACK_UP)] {
+                        button name="_do" value=(action) { (label) }
+                    }
+                }
+            }
+        }))
+        (pager(visit, &next))
+    };
+    // New machines come last, so only the last page has to look at all of them.
+    let watched = if next.is_empty() { vec!["vm"] } else { vms.iter().map(|vm| vm.id.as_str()).collect() };
+    Ok(Page::new("Machines", body).watching(&watched.join(" ")).command("vm list"))
+}
+
+fn state(vm: &proto::Vm) -> Markup {
+    html! {
+        (status(&vm.status))
+        @if let Some(progress) = &vm.progress {
+            progress max="100" value=(progress.percent) aria-label=(progress.step) {} small { (progress.step) }
+        }
+        @if !vm.reason.is_empty() { small { (vm.reason) } }
+    }
+}
+
+/// The form for a new machine. The query may name an `image`, such as a backup, and a machine that it is to be `like`.
+pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let like = if visit.asked("like").is_empty() { None } else { get(visit, visit.asked("like")).await.ok() };
+    let name = like.as_ref().map(|vm| format!("{}-restored", vm.name)).unwrap_or_default();
+    let like = like.unwrap_or_default();
+    let (images, _) =
+        images::fitting(visit, CHOICES, |image| image.backup_of.is_empty() || image.name == visit.asked("image"))
+            .await?;
+    let (networks, _) =
+        visit.list("ListNetworks", CHOICES, |page: proto::ListNetworksReply| (page.networks, page.next)).await?;
+    let flavors = flavors(visit).await?;
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.tenant())
+        (form.text("name", "Name", &name, "Lower-case letters, digits and dashes. It becomes the host name."))
+        (form.choice("image", "Image", visit.asked("image"), images.iter().map(|row| (&row.name, &row.name))))
+        (form.choice("flavor", "Flavor", &like.flavor, flavors))
+        @let network = like.nics.first().map_or("", |nic| &nic.network);
+        (form.choice("network", "Network", network, networks.iter().map(|row| (&row.name, format!("{} ({})", row.name, row.range)))))
+        (form.lines("ssh_keys", "SSH keys", "Public keys, one a line."))
+        details open[form.was_refused()] {
+            summary { "More" }
+            (form.text("security_groups", "Security groups", &like.security_groups.join(", "), "Names, by commas. Empty: the group 'default'."))
+            (form.lines("user_data", "User data", "For cloud-init."))
+        }
+        p { button.primary name="_do" value="CreateVm?_then=/vms/{id}" { "Create machine" } }
+    };
+    let body = html! {
+        @if images.is_empty() { p.notice { "A machine needs an image. " a href=(visit.link("/images")) { "Import one" } "." } }
+        @if networks.is_empty() { p.notice { "A machine needs a network. " a href=(visit.link("/networks")) { "Create one" } "." } }
+        @if !images.is_empty() && !networks.is_empty() { (form.around(fields)) }
+    };
+    Ok(Page::new("New machine", body)
+        .watching("image network")
+        .command("vm create NAME --image IMAGE --flavor FLAVOR --network NETWORK"))
+}
+
+/// Returns the name of each flavor and a text with its size and its price while it runs, the cheapest first.
+async fn flavors(visit: &Visit<'_>) -> Result<Vec<(String, String)>, ApiError> {
+    let proto::ListFlavorsReply { mut flavors } = visit.read("ListFlavors", visit.listing()).await?;
+    flavors.sort_by_key(|flavor| flavor.weight_milli);
+    let text = |row: &proto::Flavor| {
+        let month = money(i128::from(row.nano_per_hour) * HOURS_A_MONTH);
+        format!("{}: {} vCPU, {}, costs {month} a month", row.name, row.vcpus, size_text(row.memory_bytes))
+    };
+    Ok(flavors.iter().map(|row| (row.name.clone(), text(row))).collect())
+}
+
+async fn get(visit: &Visit<'_>, vm: &str) -> Result<proto::Vm, ApiError> {
+    visit.read("GetVm", proto::GetVmRequest { tenant: visit.asked("tenant").into(), vm: vm.into(), stale: false }).await
+}
+
+pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> {
+    let vm = get(visit, vm).await?;
+    let asked =
+        proto::ListAuditRequest { tenant: vm.tenant.clone(), on: vm.id.clone(), limit: 10, ..Default::default() };
+    let history: proto::ListAuditReply = visit.read("ListAudit", asked).await?;
+    let (flavors, backups) = (flavors(visit).await?, vm.backups.clone().unwrap_or_default());
+    let safe = match backups.safe_at_millis {
+        0 => "none: its data is on one host only".into(),
+        at => format!("of {}", time(at)),
+    };
+    let usage = |used: &proto::VmUsage| {
+        let (memory, disk) = (size_text(used.memory_used_bytes), size_text(used.disk_used_bytes));
+        format!("{memory} of memory, {disk} of disk, {} of CPU time", duration_text(used.cpu_time_millis))
+    };
+    let body = html! {
+        p { (state(&vm)) }
+        @if visit.may_change() { (buttons(visit, &vm)) }
+        (facts(&[
+            ("Address", vm.nics.iter().map(|nic| format!("{} in {}", nic.ip, nic.network)).collect::<Vec<_>>().join(", ")),
+            ("Floating IP", vm.floating_ip.clone()),
+            ("Security groups", if vm.security_groups.is_empty() { "none: it lets nothing in".into() } else { vm.security_groups.join(", ") }),
+            ("Flavor", format!("{}: {} vCPU, {} of memory, {} of disk", vm.flavor, vm.vcpus, size_text(vm.memory_bytes), size_text(vm.disk_bytes))),
+            ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
+            ("Image", vm.image.clone()),
+            ("Node", vm.node.clone()),
+            ("Last move failed", vm.move_failure.clone()),
+            ("Recovery", vm.recovery.clone()),
+            ("Safe backup", if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") }),
+            ("Last backup failed", backups.reason.clone()),
+            ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
+        ]))
+        p.row {
+            a href={ "/backups?tenant=" (vm.tenant) "&of=" (vm.id) } { "Its backups" }
+            a href={ "/bill?tenant=" (vm.tenant) "&of=" (vm.id) } { "Its cost" }
+            a href={ "/activity?tenant=" (vm.tenant) "&on=" (vm.id) } { "Its whole history" }
+        }
+        @if visit.may_change() { (changes(visit, &vm, flavors)) }
+        h2 { "Recent changes" }
+        (people::records(visit, &history.records))
+    };
+    Ok(Page::new(&vm.name, body).watching(&vm.id).command(&format!("vm show {}", vm.name)))
+}
+
+/// Draws the buttons that make sense in the machine's status.
+fn buttons(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let all = [
+        ("Start", START, &["stopped", "failed"][..]),
+        ("Resume", START, &["suspended"]),
+        ("Stop", STOP, &["running", "suspended"]),
+        ("Reboot", REBOOT, &["running"]),
+        ("Suspend", "SetVmPower?wanted=suspended", &["running"]),
+        ("Back up", BACK_UP, &["running", "stopped", "suspended"]),
+        ("Migrate", "MigrateVm?to=", if visit.is_operator() { &["running", "stopped"] } else { &[] }),
+    ];
+    html! {
+        .row {
+            @if !vm.node.is_empty() { a.button href={ "/vms/" (vm.id) "/console" } { "Console" } }
+            @for (label, action, statuses) in all {
+                @if statuses.contains(&vm.status.as_str()) { (form::button(label, &vm.name, &format!("{action}&vm={}", vm.id))) }
+            }
+        }
+    }
+}
+
+fn changes(visit: &Visit, vm: &proto::Vm, flavors: Vec<(String, String)>) -> Markup {
+    let (it, backups) = (format!("vm={}&tenant={}", vm.id, vm.tenant), vm.backups.clone().unwrap_or_default());
+    let [resize, groups, schedule, login] = ["resize", "groups", "schedule", "password"].map(|id| Form::new(visit, id));
+    let every = match backups.every_millis {
+        millis if millis % 3_600_000 == 0 => format!("{}h", millis / 3_600_000),
+        millis => format!("{}s", millis / 1000),
+    };
+    let when = html! {
+        (schedule.text("every_millis", "Every", &every, "Such as 6h or 1d; 0: only on demand."))
+        (schedule.text("keep", "Keep", &backups.keep.to_string(), "Number of backups; 0: all."))
+    };
+    let names = groups.text("security_groups", "Security groups", &vm.security_groups.join(", "), "Names, by commas.");
+    html! {
+        @let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
+        (login.folded("Set a password", user, "Make password", &format!("SetVmPassword?{it}")))
+        (resize.folded("Change flavor", resize.choice("flavor", "Flavor", &vm.flavor, flavors), "Resize", &format!("ResizeVm?{it}")))
+        (groups.folded("Change security groups", names, "Save groups", &format!("SetVmSecurityGroups?{it}")))
+        (schedule.folded("Schedule backups", when, "Save schedule", &format!("SetVmBackup?{it}&full_every={}", backups.full_every)))
+        (form::delete(visit, &vm.id, &vm.name, &format!("DeleteVm?{it}&_then=/vms")))
+    }
+}
+
+/// The serial console, which fills the window.
+pub(super) async fn serial(visit: &Visit<'_>, vm: &str) -> Result<Response<Body>, ApiError> {
+    if !visit.may_change() {
+        return Err(ApiError::forbidden("a console needs the role member, admin or operator"));
+    }
+    let vm = get(visit, vm).await?;
+    let body = html! {
+        link rel="stylesheet" href="/assets/xterm.css";
+        main.serial {
+            .row {
+                h1 { "Console of " a #back href={ "/vms/" (vm.id) } { (vm.name) } }
+                span #line role="status" { "connecting" }
+                span.faint { "Ctrl+] leaves the terminal. Ctrl+Shift+V pastes." }
+            }
+            div #terminal data-vm=(vm.id) {}
+        }
+        script type="module" src="/assets/serial.js" {}
+    };
+    Ok(frame::respond(StatusCode::OK, frame::document(&format!("{} console", vm.name), &body)))
+}

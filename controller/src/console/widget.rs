@@ -1,0 +1,78 @@
+//! Small parts that several pages have.
+
+use api::{invoice::decimal, moment::moment_text};
+use maud::{Markup, html};
+
+use super::Visit;
+
+/// Draws a table with a column for each title. A title that begins with `>` is of numbers.
+pub(super) fn table(name: &str, titles: &[&str], rows: Markup) -> Markup {
+    html! {
+        @if rows.0.is_empty() { p.none { "No " (name) "." } } @else {
+            .scroll role="region" aria-label=(name) tabindex="0" {
+                table {
+                    thead { tr { @for title in titles { th.number[title.starts_with('>')] { (title.trim_start_matches('>')) } } } }
+                    tbody { (rows) }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn pager(visit: &Visit, next: &str) -> Markup {
+    html! {
+        p.row {
+            @if !visit.asked("after").is_empty() { a href=(visit.here_with("after", "")) { "First page" } }
+            @if !next.is_empty() { a href=(visit.here_with("after", next)) rel="next" { "Next page" } }
+        }
+    }
+}
+
+/// Draws names and values; those without a value are left out.
+pub(super) fn facts(pairs: &[(&str, String)]) -> Markup {
+    html! { dl.facts { @for (name, value) in pairs { @if !value.is_empty() { dt { (name) } dd { (value) } } } } }
+}
+
+/// Draws a status as a word, with a colour beside it.
+pub(super) fn status(word: &str) -> Markup {
+    let class = match word {
+        "running" | "up" | "in" | "leader" | "voter" | "ok" => "good",
+        "failed" | "lost" | "interrupted" | "out" | "unreachable" | "silent" | "agent-away" => "bad",
+        "stopped" | "suspended" => "rest",
+        _ => "busy",
+    };
+    html! { span.status.(class) { (word) } }
+}
+
+/// Draws how much of a limit is used; `u64::MAX` is no limit.
+pub(super) fn share(what: &str, used: u64, limit: u64, text: fn(u64) -> String) -> Markup {
+    html! {
+        (text(used))
+        @if limit != u64::MAX { span.faint { " of " (text(limit)) } meter value=(used) max=(limit) aria-label=(what) {} }
+    }
+}
+
+pub(super) fn count(number: u64) -> String {
+    number.to_string()
+}
+
+/// Names a row's tenant on a page that shows several.
+pub(super) fn owner(visit: &Visit, tenant: &str) -> Markup {
+    html! { @if visit.tenant().is_none() { small { (tenant) } } }
+}
+
+/// Writes a time; 0 is never.
+pub(super) fn time(millis: u64) -> String {
+    if millis == 0 { "never".into() } else { moment_text(millis) }
+}
+
+/// Writes 10^-9 units with at most four decimals, rounded half up.
+pub(super) fn money(nano: impl Into<i128>) -> String {
+    decimal((nano.into() + 50_000) / 100_000, 4, 2)
+}
+
+/// Turns a message of the API into a sentence.
+pub(super) fn sentence(message: &str) -> String {
+    let mut letters = message.chars();
+    letters.next().map(|first| format!("{}{}.", first.to_uppercase(), letters.as_str())).unwrap_or_default()
+}

@@ -1,0 +1,142 @@
+//! HTTP/JSON against a controller in this process.
+
+use std::collections::BTreeSet;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+use crate::fixture::Fixture;
+
+/// Calls that are no JSON, or for a person at a controller's terminal.
+const LEFT_OUT: [&str; 14] = [
+    "AddVoter",
+    "BackUpQuorum",
+    "DeleteSetAside",
+    "EndRebuilding",
+    "ExchangeAuthority",
+    "ExportImage",
+    "GetAuthority",
+    "ImportImage",
+    "ListSetAside",
+    "RemoveController",
+    "SaveSetAside",
+    "StreamVms",
+    "TransferLeader",
+    "UpgradeQuorum",
+];
+
+#[test]
+fn every_call_has_one_path_or_is_left_out() {
+    let routes = routes().unwrap();
+    let named: Vec<&str> = routes.iter().map(|route| route.method.name()).collect();
+    let service = routes[0].method.parent_service().clone();
+    for method in service.methods() {
+        let count = named.iter().filter(|name| **name == method.name()).count();
+        assert_eq!(count, usize::from(!LEFT_OUT.contains(&method.name())), "{}", method.name());
+    }
+    let places: BTreeSet<String> = routes.iter().map(|route| format!("{} {:?}", route.verb, route.path)).collect();
+    assert_eq!(places.len(), routes.len(), "two calls have one path");
+}
+
+/// Sends a request over a connection; returns the whole answer.
+async fn raw(api: &Arc<Api>, line: &str, headers: &str, body: &str) -> String {
+    let (mut near, far) = tokio::io::duplex(64 << 10);
+    let served = tokio::spawn(api.clone().talk(far));
+    let head =
+        format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\ncontent-length: {}", body.len());
+    near.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    let mut text = String::new();
+    near.read_to_string(&mut text).await.unwrap();
+    served.await.unwrap();
+    text
+}
+
+/// Makes a call; returns the status line's number and the body.
+async fn ask(api: &Arc<Api>, token: &str, verb: &str, path: &str, body: &str) -> (u16, serde_json::Value) {
+    let text = raw(api, &format!("{verb} {path}"), &format!("authorization: Bearer {token}"), body).await;
+    let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+    let status = head.split(' ').nth(1).and_then(|number| number.parse().ok()).expect("a status");
+    assert_eq!(head.contains("trefoil-request: "), verb != "GET", "{head}");
+    (status, serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {text}")))
+}
+
+#[tokio::test]
+async fn a_call_by_http_is_the_same_call() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api::new(&cloud.core).unwrap());
+    let ask = async |verb, path, body| ask(&api, &cloud.token, verb, path, body).await;
+    let (status, made) = ask("POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
+    assert_eq!((status, made["name"].as_str()), (200, Some("acme")), "{made}");
+    let network = r#"{"name":"blue","range":"10.0.0.0/24"}"#;
+    assert_eq!(ask("POST", "/v1/networks?tenant=acme", network).await.1["range"], "10.0.0.0/24");
+    let (status, listed) = ask("GET", "/v1/networks?tenant=acme&limit=5", "").await;
+    assert_eq!((status, &listed["networks"][0]["addresses_used"]), (200, &0.into()), "{listed}");
+    for (verb, path, body, status, code) in [
+        ("POST", "/v1/networks?tenant=acme", network, 409, "already-exists"),
+        ("GET", "/v1/vms/web?tenant=acme", "", 404, "not-found"),
+        ("GET", "/v1/nothing", "", 404, "not-found"),
+        ("DELETE", "/v1/vms", "", 400, "invalid-argument"),
+        ("GET", "/v1/networks?limit=many", "", 400, "invalid-argument"),
+        ("GET", "/v1/networks?colour=blue", "", 400, "invalid-argument"),
+        ("POST", "/v1/networks", r#"{"names":"x"}"#, 400, "invalid-argument"),
+        ("POST", "/v1/networks", "{", 400, "invalid-argument"),
+    ] {
+        let (seen, told) = ask(verb, path, body).await;
+        assert_eq!((seen, told["code"].as_str()), (status, Some(code)), "{verb} {path}: {told}");
+    }
+    assert_eq!(super::tests::ask(&api, "x", "GET", "/v1/vms", "").await.0, 401);
+    assert_eq!(super::tests::ask(&api, "x", "GET", "/v1/nothing", "").await.0, 401, "strangers learn nothing");
+    assert_eq!(ask("DELETE", "/v1/networks/blue?tenant=acme", "").await, (200, json!({})));
+}
+
+#[tokio::test]
+async fn a_session_acts_only_for_pages_of_the_console() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api::new(&cloud.core).unwrap());
+    let answer =
+        raw(&api, "POST /login?then=https://example.org", "origin: https://x", &format!("token={}", cloud.token)).await;
+    assert!(
+        answer.contains("location: /\r\n") && answer.contains("HttpOnly") && !answer.contains(&cloud.token),
+        "{answer}"
+    );
+    let cookie = answer.split("set-").nth(1).unwrap().split(';').next().unwrap();
+    let form = "_do=CreateTenant&name=acme&_request=1";
+    for (line, from, body, status) in [
+        ("POST /tenants", "sec-fetch-site: same-site", form, 403),
+        ("POST /v1/tenants", "origin: https://example.org", r#"{"name":"acme"}"#, 403),
+        ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
+        // The same form again counts once; a new one is refused.
+        ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
+        ("POST /tenants", "origin: https://x", "_do=CreateTenant&name=acme&_request=2", 409),
+        ("POST /logout", "origin: https://x", "", 303),
+    ] {
+        let answer = raw(&api, line, &format!("{cookie}\r\n{from}"), body).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{line} {from}: {answer}");
+    }
+    assert!(raw(&api, "GET /v1/vms", cookie, "").await.starts_with("HTTP/1.1 401"));
+}
+
+#[tokio::test]
+async fn monitors_get_metrics_and_programs_a_description() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api::new(&cloud.core).unwrap());
+    ask(&api, &cloud.token, "POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
+    let scrape = async |path, body| {
+        let made = ask(&api, &cloud.token, "POST", path, body).await.1;
+        raw(&api, "GET /metrics", &format!("authorization: Bearer {}", made["token"].as_str().unwrap()), "").await
+    };
+    assert!(scrape("/v1/users", r#"{"name":"ann","role":"admin"}"#).await.starts_with("HTTP/1.1 403"));
+    let metrics = scrape("/v1/tokens", r#"{"name":"prometheus","scope":"metrics"}"#).await;
+    for line in [
+        "trefoil_raft_leader 1",
+        r#"trefoil_alerts{kind="no-quorum"} 0.0"#,
+        r#"trefoil_call_duration_seconds_count{method="CreateTenant",code="ok"} 1"#,
+    ] {
+        assert!(metrics.lines().any(|seen| seen == line), "{line} in {metrics}");
+    }
+    assert!(raw(&api, "GET /readyz", "accept: */*", "").await.starts_with("HTTP/1.1 200"));
+    let document = ask(&api, &cloud.token, "GET", "/v1/openapi.json", "").await.1;
+    let close = &document["paths"]["/v1/invoices"]["post"];
+    assert!(close["description"].as_str().unwrap().contains("never changes"), "{close}");
+    assert_eq!(document["components"]["schemas"]["Invoice"]["properties"]["lines"]["type"], "array");
+}

@@ -1,0 +1,147 @@
+//! Metrics for Prometheus. Only the durations of calls are kept; all else is read from the state at each scrape.
+//!
+//! No metric has a label for each machine: a large cloud would swamp its monitor.
+
+use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
+
+use model::{Capacity, NodeState, State, Status, Telemetry, alert};
+use prometheus_client::{
+    encoding::text::encode,
+    metrics::{
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
+};
+
+use crate::{
+    core::Core,
+    service::alert::{each_vm, of_cloud},
+};
+
+pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+type Labels = Vec<(&'static str, String)>;
+
+/// Durations of the calls that this controller has answered.
+pub(crate) struct Calls(Family<[(&'static str, String); 2], Histogram>);
+
+impl Default for Calls {
+    fn default() -> Self {
+        // From half a millisecond to eight seconds.
+        Self(Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.0005, 4.0, 8))))
+    }
+}
+
+impl Calls {
+    /// Counts a call. One of an unknown method is left out, because its caller chose the name.
+    pub fn note(&self, method: &str, code: &str, took: Duration) {
+        if code != "unimplemented" {
+            self.0.get_or_create(&[("method", method.into()), ("code", code.into())]).observe(took.as_secs_f64());
+        }
+    }
+}
+
+/// Returns all metrics in the OpenMetrics text format.
+pub(crate) async fn scrape(core: &Core) -> String {
+    let mut all = Gauges(Registry::with_prefix("trefoil"));
+    all.0.register("call_duration_seconds", "Time until a call of the API was answered", core.calls.0.clone());
+    let status = core.replica.status();
+    for (name, help, value) in [
+        ("raft_leader", "1 when this controller leads", u64::from(core.replica.is_leader())),
+        ("raft_term", "Term of Raft; it rises with each election", status.term),
+        ("log_committed_index", "Last log entry that a majority has", status.committed),
+        ("log_applied_index", "Last log entry in this controller's state", status.applied),
+    ] {
+        all.0.register(name, help, prometheus_client::metrics::gauge::ConstGauge::new(value));
+    }
+    let mut alerts: BTreeMap<&str, u64> = alert::KINDS.map(|kind| (kind, 0)).into();
+    let mut vms = Status::ALL.map(|status| (status, 0));
+    let mut count = |alert: alert::Alert| *alerts.entry(alert.kind).or_default() += 1;
+    of_cloud(core).await.into_iter().for_each(&mut count);
+    each_vm(core, None, |vm| {
+        let status = vm.status();
+        vms.iter_mut().filter(|(of, _)| *of == status).for_each(|(_, count)| *count += 1);
+        alert::of_vm(vm).into_iter().for_each(&mut count);
+    })
+    .await;
+    all.counts("alerts", "Conditions that need a person, as 'trefoil alert list' has them", "kind", alerts);
+    all.counts("vms", "Machines", "status", vms);
+    core.replica.read(|state| all.of_state(state));
+    core.replica.read(|state| core.hear(|ears| all.of_heartbeats(state, ears)));
+    let mut text = String::new();
+    encode(&mut text, &all.0).expect("a string takes everything");
+    text
+}
+
+struct Gauges(Registry);
+
+impl Gauges {
+    fn of_state(&mut self, state: &State) {
+        let (nodes, tenants) = (state.nodes(), state.tenants());
+        let states = [NodeState::Joined, NodeState::Up, NodeState::AgentAway, NodeState::Silent, NodeState::Lost];
+        self.counts(
+            "nodes",
+            "Hosts",
+            "state",
+            states.map(|of| (of, nodes.values().filter(|node| node.state == of).count() as u64)),
+        );
+        self.sizes("node", "promisable", nodes.values().map(|node| (&node.name, state.promisable(node))).collect());
+        self.sizes("node", "promised", nodes.values().map(|node| (&node.name, state.reserved(node.id))).collect());
+        self.sizes("tenant", "used", tenants.values().map(|row| (&row.name, state.usage(row.id).size)).collect());
+        self.sizes("tenant", "quota", tenants.values().map(|row| (&row.name, row.quota.size)).collect());
+        self.counts(
+            "tenant_used_vms",
+            "Machines of a tenant",
+            "tenant",
+            tenants.values().map(|row| (&row.name, state.usage(row.id).vms)),
+        );
+    }
+
+    fn of_heartbeats(&mut self, state: &State, ears: &Telemetry) {
+        let up = || state.nodes().values().filter(|node| node.state == NodeState::Up);
+        let heard = || up().filter_map(|node| Some((&node.name, &ears.nodes.get(&node.id)?.status)));
+        let busy = heard().map(|(name, status)| (name, f64::from(status.cpu_permille) / 1000.0));
+        self.add("node_used_cpu_ratio", "Busy part of a host's CPUs", "node", busy);
+        self.counts(
+            "node_used_memory_bytes",
+            "Memory in use",
+            "node",
+            heard().map(|(name, of)| (name, of.memory_used_bytes)),
+        );
+        self.counts(
+            "node_used_disk_bytes",
+            "Disk in use",
+            "node",
+            heard().map(|(name, of)| (name, of.disk_used_bytes)),
+        );
+    }
+
+    fn sizes(&mut self, noun: &'static str, what: &str, rows: Vec<(&String, Capacity)>) {
+        for (at, unit) in ["vcpus", "memory_bytes", "disk_bytes"].into_iter().enumerate() {
+            let values = rows.iter().map(|(name, size)| (name, [size.vcpus, size.memory_bytes, size.disk_bytes][at]));
+            self.counts(&format!("{noun}_{what}_{unit}"), &format!("A {noun}'s {unit}: {what}"), noun, values);
+        }
+    }
+
+    /// Adds whole numbers. `u64::MAX` stands for no limit, and is left out.
+    fn counts(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (impl ToString, u64)>,
+    ) {
+        let limited = values.into_iter().filter(|(_, value)| *value != u64::MAX);
+        self.add(name, help, label, limited.map(|(of, value)| (of, value as f64)));
+    }
+
+    fn add(&mut self, name: &str, help: &str, label: &'static str, values: impl Iterator<Item = (impl ToString, f64)>) {
+        let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (of, value) in values {
+            family.get_or_create(&vec![(label, of.to_string())]).set(value);
+        }
+        self.0.register(name, help, family);
+    }
+}

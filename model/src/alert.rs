@@ -1,0 +1,94 @@
+//! Alerts: conditions that need a person. They are derived from the state, so each ends when its cause does.
+
+use crate::{AutoRecovery, Node, NodeState, State, Status, Vm};
+
+/// Every kind of alert. The controller adds the first three, which are about the quorum.
+pub const KINDS: [&str; 14] = [
+    "no-quorum",
+    "controller-unreachable",
+    "states-differ",
+    "recovery-paused",
+    "rebuilding",
+    "node-lost",
+    "node-silent",
+    "agent-away",
+    "clock-drifts",
+    "vm-failed",
+    "vm-lost",
+    "vm-interrupted",
+    "vm-waiting",
+    "backup-failed",
+];
+
+/// A condition that needs a person.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Alert {
+    /// One of [`KINDS`].
+    pub kind: &'static str,
+    /// Id of the VM or host; empty for the whole cloud.
+    pub id: String,
+    pub what: String,
+    pub remedy: String,
+}
+
+impl Alert {
+    /// Makes an alert about the whole cloud.
+    pub fn new(kind: &'static str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
+        debug_assert!(KINDS.contains(&kind), "{kind}");
+        Self { kind, id: String::new(), what: what.into(), remedy: remedy.into() }
+    }
+}
+
+/// Returns the alerts about the cloud and its hosts. Looks at every host.
+pub fn of_cloud(state: &State) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    if let AutoRecovery::PausedByLosses { lost, .. } = state.cluster().auto_recovery {
+        let what = format!("Automatic recovery is paused, because {lost} nodes were lost at once.");
+        alerts.push(Alert::new("recovery-paused", what, "Check the network, then run 'trefoil recovery resume'."));
+    }
+    if state.quorum().rebuilding.is_some() {
+        let what = "The quorum was rebuilt, and waits for hosts or has found unknown machines.";
+        alerts.push(Alert::new("rebuilding", what, "'trefoil recovery status' lists them."));
+    }
+    alerts.extend(state.nodes().values().filter_map(of_node));
+    alerts
+}
+
+fn of_node(node: &Node) -> Option<Alert> {
+    let (kind, what, remedy) = match node.state {
+        _ if node.maintenance => return None,
+        NodeState::Lost => {
+            ("node-lost", "is lost", "Bring it back. 'trefoil recovery status' lists what waits for it.")
+        }
+        NodeState::Silent => ("node-silent", "sends no heartbeats", "Check its power and its network."),
+        NodeState::AgentAway => {
+            ("agent-away", "runs its guests without an agent", "Run 'systemctl restart trefoil-agent' on it.")
+        }
+        _ if node.clock_drifts => ("clock-drifts", "has a clock that drifts", "Check its clock source and NTP."),
+        NodeState::Up | NodeState::Joined => return None,
+    };
+    Some(Alert { id: node.id.to_string(), ..Alert::new(kind, format!("Node {} {what}.", node.name), remedy) })
+}
+
+/// Returns the alert about a VM, if there is one.
+pub fn of_vm(vm: &Vm) -> Option<Alert> {
+    let (kind, what, remedy) = match vm.status() {
+        Status::Failed => ("vm-failed", "has failed", "Remove the cause, then start it again."),
+        Status::Lost => ("vm-lost", "waits for its host", "Wait, or give its disk up with 'trefoil vm recover'."),
+        Status::Interrupted => {
+            ("vm-interrupted", "stands still", "It goes on when an operator has made room on its host's disk.")
+        }
+        Status::Pending if !vm.reason.is_empty() => (
+            "vm-waiting",
+            "cannot start yet",
+            "It starts by itself when a host has room. A smaller flavor may fit now.",
+        ),
+        _ if !vm.backups.reason.is_empty() => {
+            ("backup-failed", "was not backed up", "Remove the cause, then back it up again.")
+        }
+        _ => return None,
+    };
+    let reason = if kind == "backup-failed" { &vm.backups.reason } else { &vm.reason };
+    let what = format!("Machine {} {what}{}{reason}.", vm.name, if reason.is_empty() { "" } else { ": " });
+    Some(Alert { id: vm.id.to_string(), ..Alert::new(kind, what, remedy) })
+}

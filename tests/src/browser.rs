@@ -1,0 +1,144 @@
+//! A real Chromium, driven over WebDriver. Things are found as a screen reader finds them: by role and name.
+
+use std::{
+    os::unix::process::CommandExt,
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::{Pid, Uid},
+};
+use serde_json::{Value, json};
+
+use crate::stage::PATIENCE;
+
+/// The key of an element's id, and the Enter key (W3C WebDriver, sections 12 and 17).
+const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+pub const ENTER: &str = "\u{e007}";
+/// Preselects the visible controls that mention a name; the browser is then asked for the role and the name of each.
+const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input, select, textarea, summary')].filter((e) => \
+    e.checkVisibility() && [e.textContent, e.ariaLabel, e.labels?.[0]?.textContent].some((text) => text?.includes(arguments[0])))";
+
+/// Each method waits until it can be done, and panics with the page's text when that takes too long.
+pub struct Browser {
+    driver: Child,
+    session: String,
+}
+
+impl Browser {
+    /// Starts a browser with its files in `folder`; `None` when `chromedriver` is not installed.
+    pub fn start(folder: &Path) -> Option<Self> {
+        let port = jepsen::cluster::free_port().expect("a port is free");
+        let mut driver = Command::new("chromedriver");
+        driver.arg(format!("--port={port}")).env("TMPDIR", folder).stdout(Stdio::null()).process_group(0);
+        let mut browser = Self { driver: driver.spawn().ok()?, session: format!("http://127.0.0.1:{port}/session") };
+        let mut args = vec!["--headless", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,860"];
+        args.extend([
+            "--disable-component-update",
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+        ]);
+        args.extend(Uid::effective().is_root().then_some("--no-sandbox"));
+        let wish = json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": { "args": args } } } });
+        let made = browser.until("a browser", || browser.ask("", Some(wish.clone())));
+        browser.session += &format!("/{}", made["sessionId"].as_str().expect("a session"));
+        Some(browser)
+    }
+
+    pub fn open(&self, url: &str) {
+        self.until(url, || self.ask("/url", Some(json!({ "url": url }))));
+    }
+
+    /// Runs JavaScript in the page; returns its result, that of a promise too.
+    pub fn run(&self, script: &str) -> Value {
+        self.until(script, || self.script(script, ""))
+    }
+
+    /// Allows or forbids the scripts of pages.
+    pub fn allow_scripts(&self, allow: bool) {
+        let order = json!({ "cmd": "Emulation.setScriptExecutionDisabled", "params": { "value": !allow } });
+        self.ask("/goog/cdp/execute", Some(order)).expect("Chromium takes it");
+    }
+
+    pub fn click(&self, role: &str, name: &str) {
+        self.until(name, || self.ask(&format!("{}/click", self.find(role, name)?), Some(json!({}))));
+    }
+
+    /// Presses keys on a control.
+    pub fn keys(&self, role: &str, name: &str, text: &str) {
+        self.until(name, || self.ask(&format!("{}/value", self.find(role, name)?), Some(json!({ "text": text }))));
+    }
+
+    /// Returns a property of a control, such as `value`.
+    pub fn property(&self, role: &str, name: &str, property: &str) -> String {
+        let value = self.until(name, || self.ask(&format!("{}/property/{property}", self.find(role, name)?), None));
+        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    }
+
+    /// Returns the visible text, with single spaces between its words.
+    pub fn text(&self) -> String {
+        let text = self.script("return document.body.innerText", "").unwrap_or_default();
+        text.as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    pub fn sees(&self, text: &str) {
+        self.until(text, || if self.text().contains(text) { Ok(()) } else { Err("it is not there".into()) });
+    }
+
+    /// Returns the window as a PNG file, in base64.
+    pub fn picture(&self) -> String {
+        self.ask("/screenshot", None).expect("a picture").as_str().expect("base64").into()
+    }
+
+    fn find(&self, role: &str, name: &str) -> Result<String, String> {
+        let mut seen = Vec::new();
+        for element in self.script(CANDIDATES, name)?.as_array().into_iter().flatten() {
+            let path = format!("/element/{}", element[ELEMENT].as_str().unwrap_or_default());
+            let found =
+                (self.ask(&format!("{path}/computedrole"), None)?, self.ask(&format!("{path}/computedlabel"), None)?);
+            if found.0 == role && found.1.as_str().map(str::trim) == Some(name) {
+                return Ok(path);
+            }
+            seen.push(found);
+        }
+        Err(format!("no such {role} among {seen:?}"))
+    }
+
+    fn script(&self, script: &str, argument: &str) -> Result<Value, String> {
+        self.ask("/execute/sync", Some(json!({ "script": script, "args": [argument] })))
+    }
+
+    fn ask(&self, path: &str, body: Option<Value>) -> Result<Value, String> {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--noproxy", "*", "--max-time", "120", &format!("{}{path}", self.session)]);
+        curl.args(body.iter().flat_map(|body| ["--json".into(), body.to_string()]));
+        let mut answer: Value =
+            serde_json::from_slice(&curl.output().expect("curl runs").stdout).map_err(|_| "no answer")?;
+        let value = answer["value"].take();
+        if value.get("error").is_some() { Err(value["message"].to_string()) } else { Ok(value) }
+    }
+
+    fn until<T>(&self, what: &str, ask: impl Fn() -> Result<T, String>) -> T {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match ask() {
+                Ok(answer) => return answer,
+                Err(why) => {
+                    assert!(Instant::now() < deadline, "waited in vain for '{what}': {why}; the page: {}", self.text())
+                }
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        // The group is the driver's own, and holds the browser.
+        let _ = killpg(Pid::from_raw(self.driver.id().cast_signed()), Signal::SIGKILL);
+        let _ = self.driver.wait();
+    }
+}

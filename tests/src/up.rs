@@ -1,0 +1,72 @@
+//! A cloud of `trefoil up` with simulated hosts.
+
+use std::{
+    path::PathBuf,
+    process::{Command, Output, Stdio},
+};
+
+use jepsen::cluster::{binary, free_port};
+use serde_json::Value;
+
+/// Ports that follow each other: three controllers, three hosts.
+const PORTS: u16 = 6;
+
+/// A cloud of `trefoil up`, removed at the end.
+pub struct Up {
+    pub binary: PathBuf,
+    pub dir: PathBuf,
+}
+
+impl Drop for Up {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("logs were in {}", self.dir.display());
+        }
+        let _ = self.command(&["down"]).output();
+    }
+}
+
+impl Up {
+    /// Starts three controllers and three hosts. A process has one such cloud at a time.
+    pub fn begin() -> Self {
+        let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
+        let up = Self { binary: binary().expect("the binary is built"), dir };
+        // Nobody holds the ports that follow a free one for us, so another place is tried when one is taken.
+        let mut said = String::new();
+        for _ in 0..20 {
+            let port = free_port().unwrap().clamp(1024, 60_000 - PORTS).to_string();
+            let output = up.run(&["up", "--hypervisor", "simulated", "--base-port", &port]);
+            if output.status.success() {
+                return up;
+            }
+            said = String::from_utf8_lossy(&output.stderr).into_owned();
+            up.run(&["down"]);
+        }
+        panic!("no cloud came up: {said}");
+    }
+
+    /// Prepares the command line as the operator, in the tenant `acme`.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(arguments).env("TREFOIL_DIR", &self.dir).env("TREFOIL_CONFIG", self.dir.join("client.toml"));
+        command.env("TREFOIL_TENANT", "acme").stdin(Stdio::null());
+        command
+    }
+
+    pub fn run(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("the binary runs")
+    }
+
+    /// Runs the command line, which must end well; returns the answer.
+    pub fn ok(&self, arguments: &[&str]) -> Value {
+        let output = self.run(&[arguments, &["--output", "json"]].concat());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "trefoil {}: {said}", arguments.join(" "));
+        serde_json::from_slice(&output.stdout).expect("the answer is JSON")
+    }
+
+    /// Does the same as `ok` for words between spaces.
+    pub fn typed(&self, line: &str) -> Value {
+        self.ok(&line.split(' ').collect::<Vec<_>>())
+    }
+}
