@@ -11,12 +11,12 @@ CARGO_FLAGS := --release --locked --workspace
 PREFIX ?= /usr/local
 UNITS ?= /etc/systemd/system
 
-.PHONY: help deps build install demo accept check test test-long simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
+.PHONY: help deps build install package picture demo accept check test test-long simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
 
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=trust|guests ONLY=part of a line)'
+	@echo '              (PART=trust|surfaces|guests ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check and test; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, and three machines with systemd, installed by the manual (root)'
@@ -33,6 +33,8 @@ help:
 	@echo 'make upgrade  this version and a later one, with more fields, take turns on every controller and host under load'
 	@echo 'make build    the binaries, in $(CARGO_TARGET_DIR)/release'
 	@echo 'make install  what was built, its units, user and directories (root; PREFIX=$(PREFIX) UNITS=$(UNITS) DESTDIR=)'
+	@echo 'make package  the Debian packages trefoil and trefoil-host'
+	@echo "make picture  the README's picture of the web console"
 	@echo 'make fmt      write the source in the one format'
 	@echo 'make deps     say which Debian packages are missing; as root, install them (FOR=build or FOR=demo)'
 
@@ -60,6 +62,14 @@ ifeq ($(DESTDIR),)
 	install -d -m 0711 -o trefoil -g trefoil /var/lib/trefoil/controller
 	test ! -d /run/systemd/system || systemctl daemon-reload
 endif
+
+package: build
+	@packaging/debian/build $(CARGO_TARGET_DIR)/package
+
+picture: build
+	@scripts/deps test
+	TREFOIL_PICTURE=$(CARGO_TARGET_DIR)/picture $(CARGO_TARGET_DIR)/release/accept --part surfaces --only Twelve
+	base64 -d $(CARGO_TARGET_DIR)/picture >docs/console.png
 
 demo:
 	@scripts/deps demo && scripts/rocksdb
