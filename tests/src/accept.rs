@@ -16,6 +16,7 @@ use jepsen::verdict::skipped;
 
 pub mod guests;
 mod hostile;
+pub mod house;
 pub mod surfaces;
 pub mod trust;
 
@@ -26,6 +27,8 @@ pub enum Part {
     Guests,
     /// Stolen keys, wrong certificates, wrong clocks, and a tenant who means harm.
     Trust,
+    /// Placement that explains itself, and two clouds on one host.
+    House,
     /// The web console in a real browser.
     Surfaces,
 }
@@ -35,6 +38,7 @@ impl Part {
         match self {
             Self::Guests => guests::lines(),
             Self::Trust => trust::lines(),
+            Self::House => house::lines(),
             Self::Surfaces => surfaces::lines(),
         }
     }

@@ -12,8 +12,25 @@ mod guest;
 mod moving;
 mod quorum;
 mod recovery;
-mod story;
+pub(crate) mod story;
 mod teller;
+
+/// Returns why this machine cannot carry real hosts, if it cannot.
+pub fn obstacle() -> Option<String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Some("hosts with libvirt take root".into());
+    }
+    let tools =
+        ["libvirtd", "qemu-system-x86_64", "qemu-img", "ip", "nft", "dnsmasq", "curl", "virsh", "syslinux", "mcopy"];
+    let installed = |tool: &str| {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        std::env::split_paths(&path)
+            .chain(["/usr/sbin".into(), "/sbin".into()])
+            .any(|folder| folder.join(tool).is_file())
+    };
+    let missing: Vec<&str> = tools.into_iter().filter(|tool| !installed(tool)).collect();
+    (!missing.is_empty()).then(|| format!("not installed: {} (`make deps` installs them)", missing.join(", ")))
+}
 
 /// Runs the demonstration and prints each step; true when every step was verified.
 pub fn tell(cloud: &Cloud, keep: bool) -> bool {

@@ -3,23 +3,7 @@
 use std::process::Command;
 
 use jepsen::{cluster::binary, verdict::skipped};
-
-/// Why this machine cannot carry real hosts, if it cannot.
-fn obstacle() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("hosts with libvirt take root".into());
-    }
-    let tools =
-        ["libvirtd", "qemu-system-x86_64", "qemu-img", "ip", "nft", "dnsmasq", "curl", "virsh", "syslinux", "mcopy"];
-    let installed = |tool: &str| {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path)
-            .chain(["/usr/sbin".into(), "/sbin".into()])
-            .any(|folder| folder.join(tool).is_file())
-    };
-    let missing: Vec<&str> = tools.into_iter().filter(|tool| !installed(tool)).collect();
-    (!missing.is_empty()).then(|| format!("not installed: {} (`make deps` installs them)", missing.join(", ")))
-}
+use tests::demo::obstacle;
 
 #[test]
 fn the_demonstration_is_true() {

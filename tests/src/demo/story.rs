@@ -89,7 +89,7 @@ pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
 }
 
 /// Builds an image; returns its path.
-pub(super) fn build_image(options: &[&str]) -> Result<String> {
+pub(crate) fn build_image(options: &[&str]) -> Result<String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../image/build.sh").canonicalize()?;
     let output = Command::new(&script).args(options).output().with_context(|| script.display().to_string())?;
     let printed = finish("image/build.sh", &output)?;

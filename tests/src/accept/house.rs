@@ -1,0 +1,96 @@
+//! Tests of the structure: placement does what it explains, reports outlive their session, and clouds share a host.
+
+use futures::FutureExt;
+use serde_json::Value;
+
+use super::{Line, Seen};
+use crate::stage::{Stage, until};
+
+mod two_clouds;
+
+pub fn lines() -> Vec<Line> {
+    vec![
+        Line {
+            what: "A waiting machine, explained",
+            bar: "each failed check is named; after the command that it suggests, the machine runs on that node",
+            attempt: || explained().boxed_local(),
+        },
+        Line {
+            what: "Reports of all five kinds, while the leader is changed",
+            bar: "each arrives: the machine is backed up, copied, rehearsed and moved, and never runs twice",
+            attempt: || reported().boxed_local(),
+        },
+        Line {
+            what: "Two clouds on one host with libvirt, with equal ids, VNIs, MACs and addresses",
+            bar: "each network has its own guest; one goes on without a boot when the other's is deleted",
+            attempt: || two_clouds::attempt().boxed_local(),
+        },
+    ]
+}
+
+fn ask(stage: &Stage, line: &str) -> Value {
+    stage.trefoil_ok(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn each<'a>(rows: &'a Value, field: &str) -> Vec<&'a str> {
+    rows.as_array().expect("a list").iter().map(|row| row[field].as_str().expect("a text")).collect()
+}
+
+async fn explained() -> Seen {
+    let stage = Stage::furnished(2).await;
+    for node in each(&ask(&stage, "node list")["nodes"], "name") {
+        ask(&stage, &format!("node cordon {node}"));
+    }
+    ask(&stage, "node maintenance node-1");
+    stage.create_vm("web", "tiny").await.expect("a machine is made");
+    let nodes = ask(&stage, "vm explain web")["nodes"].take();
+    assert_eq!(each(&nodes[0]["failed"], "check"), ["cordon", "maintenance"]);
+    assert_eq!(each(&nodes[1]["failed"], "check"), ["cordon"]);
+    let text = String::from_utf8(stage.trefoil(&["vm", "explain", "web"]).stdout).expect("text");
+    let remedy = text.lines().last().and_then(|line| line.trim().strip_prefix("trefoil ")).expect("a command");
+    ask(&stage, remedy);
+    let web = stage.vm_is("web", "running").await;
+    assert_eq!(ask(&stage, "vm explain web")["nodes"][1]["is_here"], true);
+    stage.strike().await;
+    Seen::Reached(format!("3 failed checks on 2 nodes; after '{remedy}' it runs on {}", web.node))
+}
+
+async fn reported() -> Seen {
+    let mut stage = Stage::furnished(2).await;
+    stage.create_vm("web", "tiny").await.expect("a machine is made");
+    change_leader(&mut stage).await;
+    let before = stage.vm_is("web", "running").await;
+    ask(&stage, "backup create web --no-wait");
+    change_leader(&mut stage).await;
+    let backup = backup_that(&stage, "is on both hosts", |image| {
+        image["replicas"].as_array().is_some_and(|good| good.len() == 2)
+    })
+    .await;
+    ask(&stage, &format!("backup rehearse {} --no-wait", backup["id"].as_str().expect("an id")));
+    change_leader(&mut stage).await;
+    backup_that(&stage, "has booted", |image| image["rehearsed"]["verdict"] == "ok").await;
+    ask(&stage, "vm migrate web --no-wait");
+    change_leader(&mut stage).await;
+    let after = stage.vm_is("web", "running").await;
+    assert_ne!(before.node, after.node);
+    assert_eq!(stage.running()[&after.id].len(), 1);
+    stage.strike().await;
+    Seen::Reached(format!("4 changes of the leader; 2 copies, booted, moved from {} to {}", before.node, after.node))
+}
+
+/// Hands the leadership on, which ends the sessions of all hosts.
+async fn change_leader(stage: &mut Stage) {
+    let status = ask(stage, "quorum status");
+    let voter =
+        status["controllers"].as_array().expect("a list").iter().find(|it| it["role"] == "voter").expect("a follower");
+    ask(stage, &format!("quorum transfer {}", voter["id"]));
+    stage.settled().await;
+}
+
+async fn backup_that(stage: &Stage, what: &str, is: impl Fn(&Value) -> bool) -> Value {
+    until(&format!("the backup {what}"), async || {
+        let image = ask(stage, "backup list")[0].clone();
+        if is(&image) { Ok(image) } else { Err(image.to_string()) }
+    })
+    .await
+}
