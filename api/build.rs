@@ -1,87 +1,13 @@
-/// What the CLI prints as JSON. Messages that carry bytes are not among them.
-const PRINTED: &[&str] = &[
-    "AuthorityReply",
-    "Bill",
-    "BillLine",
-    "Alert",
-    "ListAlertsReply",
-    "Seller",
-    "Credit",
-    "Invoice",
-    "ListInvoicesReply",
-    "ListAuditReply",
-    "AuditRecord",
-    "AuditChange",
-    "Token",
-    "ControllerStatus",
-    "CreateUserReply",
-    "Guest",
-    "Login",
-    "Image",
-    "ImageNeeds",
-    "IssueJoinTokenReply",
-    "ListImagesReply",
-    "ExplainVmReply",
-    "NodeVerdict",
-    "FailedCheck",
-    "Balancer",
-    "BalancerServer",
-    "Scaling",
-    "ListBalancersReply",
-    "FloatingIp",
-    "SecurityGroup",
-    "ListSecurityGroupsReply",
-    "ExplainTrafficReply",
-    "ListFloatingIpsReply",
-    "FloatingPool",
-    "ListNetworksReply",
-    "ListNodesReply",
-    "ListPricesReply",
-    "ListSetAsideReply",
-    "ListSettingsReply",
-    "ListParametersReply",
-    "ListFlavorsReply",
-    "ListTenantsReply",
-    "ListUsersReply",
-    "ListVmsReply",
-    "DrainStatus",
-    "Left",
-    "Loss",
-    "LostNode",
-    "Migration",
-    "HostBridge",
-    "Network",
-    "Nic",
-    "Node",
-    "Orphan",
-    "Price",
-    "Probe",
-    "Progress",
-    "BrokenRule",
-    "QuorumCheckReply",
-    "QuorumStatusReply",
-    "Quota",
-    "ReadAt",
-    "RecoveryStatus",
-    "Rebuilding",
-    "Rehearsal",
-    "Rehearsed",
-    "SetAside",
-    "Setting",
-    "SuggestMovesReply",
-    "Suggestion",
-    "SuspectNode",
-    "Parameter",
-    "Flavor",
-    "Tenant",
-    "UnaskedNode",
-    "UpgradeQuorumReply",
-    "User",
-    "Vm",
-    "VmBackups",
-    "VmUsage",
-    "Waiting",
-];
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+
+/// Returns whether the message can be printed as JSON: it carries no bytes, at any depth. No message contains itself.
+fn is_printed(message: &MessageDescriptor) -> bool {
+    message.fields().all(|field| match field.kind() {
+        Kind::Bytes => false,
+        Kind::Message(inner) => is_printed(&inner),
+        _ => true,
+    })
+}
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -90,8 +16,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let mut servers =
         tonic_prost_build::configure().bytes(".").build_client(false).codec_path("crate::codec::ServerCodec");
-    for message in PRINTED {
-        servers = servers.type_attribute(format!(".trefoil.v1.{message}"), "#[derive(serde::Serialize)]");
+    for message in DescriptorPool::from_file_descriptor_set(descriptors.clone())?.all_messages().filter(is_printed) {
+        servers = servers.type_attribute(format!(".{}", message.full_name()), "#[derive(serde::Serialize)]");
     }
     servers.compile_fds(descriptors.clone())?;
     let folder = out.join("clients");

@@ -1,4 +1,4 @@
-//! Runs the commands, one file per noun. A command makes at most one change, under one request id.
+//! Lists the nouns and runs their commands, one file per noun. A command makes at most one change, under one request id.
 
 #[cfg(feature = "agent")]
 pub mod agent;
@@ -30,12 +30,116 @@ pub mod vm;
 pub mod watch;
 
 use api::error::ApiError;
+use clap::Subcommand;
 
-use crate::{
-    arguments::{Command, Global},
-    context::Context,
-    output::Format,
-};
+use crate::{arguments::Global, context::Context, output::Format};
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Virtual machines
+    #[command(subcommand)]
+    Vm(vm::VmCommand),
+    /// Backups of machines, and restores from them
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Disk images
+    #[command(subcommand)]
+    Image(image::ImageCommand),
+    /// Tenant networks
+    #[command(subcommand)]
+    Network(network::NetworkCommand),
+    /// Load balancers: one address for several machines
+    #[command(subcommand)]
+    Lb(lb::LbCommand),
+    /// Rules for the traffic that machines let in
+    #[command(subcommand)]
+    SecurityGroup(security_group::SecurityGroupCommand),
+    /// Addresses that make machines reachable from outside
+    #[command(subcommand)]
+    FloatingIp(floating_ip::FloatingIpCommand),
+    /// Hosts that run machines
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    /// Machine sizes: CPUs, memory and disk
+    #[command(subcommand)]
+    Flavor(flavor::FlavorCommand),
+    /// Customers and their quotas
+    #[command(subcommand)]
+    Tenant(tenant::TenantCommand),
+    /// Users and their roles
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Tokens with fewer rights or an end
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Who changed what, and when
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
+    /// What needs a person now
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
+    /// Small key-value pairs of a tenant, with compare-and-set
+    #[command(subcommand)]
+    Parameter(parameter::ParameterCommand),
+    /// Bills of tenants
+    #[command(subcommand)]
+    Bill(bill::BillCommand),
+    /// Closed periods of bills, and credits
+    #[command(subcommand)]
+    Invoice(invoice::InvoiceCommand),
+    /// The price book
+    #[command(subcommand)]
+    Price(price::PriceCommand),
+    /// Settings that operators can change while the cloud runs
+    #[command(subcommand)]
+    Setting(setting::SettingCommand),
+    /// Lost nodes, waiting machines and automatic recovery
+    #[command(subcommand)]
+    Recovery(recovery::RecoveryCommand),
+    /// Disks that nodes set aside
+    #[command(subcommand)]
+    Quarantine(quarantine::QuarantineCommand),
+    /// Prints one line per change until interrupted
+    #[command(after_help = watch::EXAMPLE)]
+    Watch(watch::WatchArgs),
+    /// The controllers: status, members, backup and recovery
+    #[command(subcommand)]
+    Quorum(quorum::QuorumCommand),
+    /// The certificate authority of controllers and hosts
+    #[command(subcommand)]
+    Authority(authority::AuthorityCommand),
+    /// Sets up or runs a controller on this machine
+    #[cfg(feature = "controller")]
+    #[command(subcommand)]
+    Controller(controller::ControllerCommand),
+    /// Sets up or runs the agent of this host
+    #[cfg(feature = "agent")]
+    #[command(subcommand)]
+    Agent(agent::AgentCommand),
+}
+
+impl Command {
+    /// Returns true for commands that run a service, not a client: they get worker threads, and logging is on.
+    pub fn is_server(&self) -> bool {
+        match self {
+            #[cfg(feature = "controller")]
+            Self::Controller(command) => command.is_server(),
+            #[cfg(feature = "agent")]
+            Self::Agent(command) => command.is_server(),
+            _ => false,
+        }
+    }
+
+    pub fn logs_json(&self) -> bool {
+        match self {
+            #[cfg(feature = "controller")]
+            Self::Controller(command) => command.logs_json(),
+            #[cfg(feature = "agent")]
+            Self::Agent(command) => command.logs_json(),
+            _ => false,
+        }
+    }
+}
 
 /// # Errors
 /// What went wrong, as the person is told it.

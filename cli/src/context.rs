@@ -102,4 +102,27 @@ macro_rules! change {
     };
 }
 
-pub(crate) use {change, read};
+/// `list!(context, list_networks, networks)`: one reply with the rows of all pages. Labels a stale one; returns on an error.
+macro_rules! list {
+    ($context:expr, $method:ident, $rows:ident) => {{
+        let mut last = None;
+        let rows = $crate::context::all_pages(async |after| {
+            let page = last.insert($crate::context::read!($context, $method, $context.page(after))?);
+            Ok((std::mem::take(&mut page.$rows), std::mem::take(&mut page.next)))
+        });
+        let (rows, mut reply) = (rows.await?, last.unwrap_or_default());
+        reply.$rows = rows;
+        $crate::output::label($context.format, reply.read_at.as_ref());
+        reply
+    }};
+}
+
+/// `delete!(context, delete_network, name)`: deletes the tenant's thing of this name or id, and says so.
+macro_rules! delete {
+    ($context:expr, $method:ident, $name:ident) => {
+        $crate::context::change!($context, $method, $context.named($name.clone()))
+            .and_then(|_| $context.print(&serde_json::json!({ "deleted": $name }), || format!("deleted {}", $name)))
+    };
+}
+
+pub(crate) use {change, delete, list, read};

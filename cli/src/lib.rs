@@ -1,6 +1,6 @@
 //! The client: nouns and verbs for people and scripts, and the entry points of controller and agent.
 //!
-//! `arguments` defines the command line, `commands` carries out each noun, `config` finds endpoints and secrets, `context` has
+//! `arguments` has the options of every command, `commands` each noun, `config` finds endpoints and secrets, `context` has
 //! what every command shares. `output`, `moment` and `quantity` turn values into text and back, `wait` follows a machine until
 //! it is what was asked for, `image_file` inspects a file before its upload.
 //!

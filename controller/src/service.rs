@@ -66,6 +66,18 @@ impl Service {
         shown.ok_or_else(|| ApiError::not_found(format!("{noun} '{id}' was made by this request and deleted since")))
     }
 
+    /// Runs a change, and returns the row that it created or changed.
+    async fn changed<B: Message, T: Owned, S>(
+        &self,
+        method: &str,
+        call: Call<B>,
+        command: impl Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+        view: impl FnOnce(&State, &T) -> S,
+    ) -> Result<S, ApiError> {
+        let (_, index, reply) = self.change(method, &call, command).await?;
+        self.shown(index, &reply, view).await
+    }
+
     /// Returns a page of tenants' resources that the caller may see, and the cursor of the next page.
     async fn page_of<T: Owned, S>(
         &self,

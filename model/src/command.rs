@@ -92,6 +92,28 @@ pub enum Command {
     Invoice(InvoiceCommand),
 }
 
+impl Command {
+    /// Returns the level that the command needs, by its variant and by the fields that are set.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Vm(_)
+            | Self::Network(_)
+            | Self::FloatingIp(_)
+            | Self::SecurityGroup(_)
+            | Self::Balancer(_)
+            | Self::Image(_)
+            | Self::Parameter(_)
+            | Self::Tenant(_)
+            | Self::User(_)
+            | Self::Invoice(_)
+            | Self::Flavor(_)
+            | Self::Node(_)
+            | Self::Cloud(_)
+            | Self::Host(_) => 1,
+        }
+    }
+}
+
 /// The reply to an accepted command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {

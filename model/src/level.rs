@@ -12,31 +12,7 @@
 //! A new optional field at the end of a row, command or message needs no level to be read (see [`crate::format`]). It needs one
 //! to be *set*, where a version that does not know it would do something else.
 
-use crate::Command;
-
 /// The lowest level that this version can work at: its predecessor's.
 pub const OLDEST: u32 = 1;
 /// The highest level that this version knows.
 pub const LATEST: u32 = 1;
-
-impl Command {
-    /// Returns the level that the command needs, by its variant and by the fields that are set.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Vm(_)
-            | Self::Network(_)
-            | Self::FloatingIp(_)
-            | Self::SecurityGroup(_)
-            | Self::Balancer(_)
-            | Self::Image(_)
-            | Self::Parameter(_)
-            | Self::Tenant(_)
-            | Self::User(_)
-            | Self::Invoice(_)
-            | Self::Flavor(_)
-            | Self::Node(_)
-            | Self::Cloud(_)
-            | Self::Host(_) => 1,
-        }
-    }
-}

@@ -30,7 +30,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     #[command(flatten)]
-    Cloud(Box<cli::arguments::Command>),
+    Cloud(Box<cli::commands::Command>),
     /// Starts a whole cloud on this machine
     #[cfg(feature = "lab")]
     #[command(after_help = "Example:\n  trefoil up --hypervisor simulated")]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Command as Clap;
-use cli::arguments::Command as Noun;
+use cli::commands::Command as Noun;
 
 use super::*;
 

@@ -2,14 +2,13 @@
 
 use api::{
     error::ApiError,
-    proto::{FloatingIp, FloatingIpRequest, FloatingPool, ListFloatingIpsReply},
+    proto::{FloatingIp, FloatingIpRequest, FloatingPool},
 };
 use clap::Subcommand;
-use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
-    output::{self, Rows},
+    context::{Context, change, delete, list, read},
+    output::Rows,
 };
 
 #[derive(Debug, Subcommand)]
@@ -64,10 +63,7 @@ pub async fn run(command: FloatingIpCommand, context: &Context) -> Result<(), Ap
             let body = FloatingIpRequest { tenant, floating_ip, vm: vm.unwrap_or_default() };
             print(context, &change!(context, set_floating_ip, body)?)
         }
-        FloatingIpCommand::Delete { floating_ip } => {
-            change!(context, delete_floating_ip, context.named(floating_ip.clone()))?;
-            context.print(&json!({ "deleted": floating_ip }), || format!("deleted {floating_ip}"))
-        }
+        FloatingIpCommand::Delete { floating_ip } => delete!(context, delete_floating_ip, floating_ip),
         FloatingIpCommand::Pool { ranges } if ranges.is_empty() => {
             let pool = read!(context, get_floating_pool, context.page(String::new()))?;
             context.print(&pool, || if pool.ranges.is_empty() { "none".into() } else { pool.ranges.join("\n") })
@@ -92,15 +88,7 @@ fn print(context: &Context, row: &FloatingIp) -> Result<(), ApiError> {
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let floating_ips = all_pages(async |after| {
-        let page = read!(context, list_floating_ips, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.floating_ips, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListFloatingIpsReply { floating_ips, next: String::new(), read_at };
+    let reply = list!(context, list_floating_ips, floating_ips);
     let row = |row: &FloatingIp| {
         vec![row.id.clone(), row.address.clone(), row.vm.clone(), row.open.join(","), row.node.clone()]
     };

@@ -8,17 +8,17 @@ use std::{
 use api::{
     Firmware,
     error::ApiError,
-    proto::{Image, ImageNeeds, ImportImageHeader, ListImagesReply},
+    proto::{Image, ImageNeeds, ImportImageHeader},
 };
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
+    context::{Context, delete, list, read},
     image_file::{self, ImageFormat, VendorDigest},
     moment::moment_text,
-    output::{self, Rows, details},
+    output::{Rows, details},
     quantity::{size, size_text},
 };
 
@@ -87,10 +87,7 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
             context.print(&image, || describe(&image))
         }
         ImageCommand::Export { image, file } => export(image, &file, context).await,
-        ImageCommand::Delete { image } => {
-            change!(context, delete_image, context.named(image.clone()))?;
-            context.print(&json!({ "deleted": image }), || format!("deleted {image}"))
-        }
+        ImageCommand::Delete { image } => delete!(context, delete_image, image),
     }
 }
 
@@ -164,15 +161,7 @@ async fn export(name: String, file: &Path, context: &Context) -> Result<(), ApiE
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let images = all_pages(async |after| {
-        let page = read!(context, list_images, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.images, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListImagesReply { images, next: String::new(), read_at };
+    let reply = list!(context, list_images, images);
     context.print(&reply, || table(&reply.images).render(None))
 }
 

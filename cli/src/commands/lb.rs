@@ -5,15 +5,14 @@ use std::{path::PathBuf, time::Duration};
 use api::{
     error::ApiError,
     proto::{
-        Balancer, BalancerRequest, BalancerServer, BalancerServerRequest, ListBalancersReply, NamedRef,
-        ScaleBalancerRequest, Scaling,
+        Balancer, BalancerRequest, BalancerServer, BalancerServerRequest, NamedRef, ScaleBalancerRequest, Scaling,
     },
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
+    context::{Context, change, delete, list, read},
     output::{self, Rows},
     quantity::{duration, duration_text},
 };
@@ -209,10 +208,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
             print(context, &change!(context, scale_balancer, body)?)
         }
         LbCommand::Autoscale { window } => autoscale::run(window, context).await,
-        LbCommand::Delete(Named { lb }) => {
-            change!(context, delete_balancer, context.named(lb.clone()))?;
-            context.print(&json!({ "deleted": lb }), || format!("deleted {lb}"))
-        }
+        LbCommand::Delete(Named { lb }) => delete!(context, delete_balancer, lb),
         LbCommand::Image { image } => {
             change!(context, set_balancer_image, context.named(image.clone()))?;
             context.print(&json!({ "image": image }), || format!("load balancers are made from '{image}'"))
@@ -262,15 +258,7 @@ fn scaling_text(scaling: &Scaling) -> String {
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let balancers = all_pages(async |after| {
-        let page = read!(context, list_balancers, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.balancers, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListBalancersReply { balancers, next: String::new(), read_at };
+    let reply = list!(context, list_balancers, balancers);
     let row = |lb: &Balancer| {
         vec![
             lb.id.clone(),

@@ -2,14 +2,13 @@
 
 use api::{
     error::ApiError,
-    proto::{CreateNetworkRequest, ExplainTrafficRequest, HostBridge, ListNetworksReply, Network},
+    proto::{CreateNetworkRequest, ExplainTrafficRequest, HostBridge, Network},
 };
 use clap::Subcommand;
-use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
-    output::{self, Rows},
+    context::{Context, change, delete, list, read},
+    output::Rows,
 };
 
 #[derive(Debug, Subcommand)]
@@ -80,23 +79,12 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
                 format!("{}: {}{remedy}", if told.reaches { "yes" } else { "no" }, told.why)
             })
         }
-        NetworkCommand::Delete { network } => {
-            change!(context, delete_network, context.named(network.clone()))?;
-            context.print(&json!({ "deleted": network }), || format!("deleted {network}"))
-        }
+        NetworkCommand::Delete { network } => delete!(context, delete_network, network),
     }
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let networks = all_pages(async |after| {
-        let page = read!(context, list_networks, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.networks, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListNetworksReply { networks, next: String::new(), read_at };
+    let reply = list!(context, list_networks, networks);
     let row = |network: &Network| {
         let used = format!("{} of {}", network.addresses_used, network.addresses_total);
         let out = match &network.bridge {

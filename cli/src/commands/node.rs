@@ -2,15 +2,15 @@
 
 use api::{
     error::ApiError,
-    proto::{CordonNodeRequest, ListNodesReply, MaintainNodeRequest, Node, Probe, RemoveNodeRequest},
+    proto::{CordonNodeRequest, MaintainNodeRequest, Node, Probe, RemoveNodeRequest},
 };
 use clap::Subcommand;
 use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
+    context::{Context, change, list, read},
     moment::moment_text,
-    output::{self, Rows, details},
+    output::{Rows, details},
     quantity::{duration_text, size_text},
     wait::WaitArgs,
 };
@@ -111,15 +111,7 @@ async fn cordon(name: String, cordoned: bool, context: &Context) -> Result<(), A
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let nodes = all_pages(async |after| {
-        let page = read!(context, list_nodes, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.nodes, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListNodesReply { nodes, next: String::new(), read_at };
+    let reply = list!(context, list_nodes, nodes);
     context.print(&reply, || table(&reply.nodes).render(None))
 }
 

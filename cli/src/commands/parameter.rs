@@ -2,13 +2,13 @@
 
 use api::{
     error::ApiError,
-    proto::{DeleteParameterRequest, GetParameterRequest, ListParametersReply, Parameter, SetParameterRequest},
+    proto::{DeleteParameterRequest, GetParameterRequest, Parameter, SetParameterRequest},
 };
 use clap::Subcommand;
 use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
+    context::{Context, change, list, read},
     output::{self, Rows, printable},
 };
 
@@ -67,15 +67,7 @@ pub async fn run(command: ParameterCommand, context: &Context) -> Result<(), Api
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let parameters = all_pages(async |after| {
-        let page = read!(context, list_parameters, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.parameters, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListParametersReply { parameters, next: String::new(), read_at };
+    let reply = list!(context, list_parameters, parameters);
     let row =
         |parameter: &Parameter| vec![parameter.key.clone(), parameter.value.clone(), parameter.version.to_string()];
     context.print(&reply, || Rows::new(&["KEY", "VALUE", ">VERSION"], reply.parameters.iter().map(row)).render(None))

@@ -2,14 +2,13 @@
 
 use api::{
     error::ApiError,
-    proto::{ListSecurityGroupsReply, SecurityGroup, SecurityGroupRequest},
+    proto::{SecurityGroup, SecurityGroupRequest},
 };
 use clap::Subcommand;
-use serde_json::json;
 
 use crate::{
-    context::{Context, all_pages, change, read},
-    output::{self, Rows},
+    context::{Context, change, delete, list},
+    output::Rows,
 };
 
 const RULE: &str = "\
@@ -65,10 +64,7 @@ pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(),
             let body = SecurityGroupRequest { tenant, name: group, add, remove };
             print(context, &change!(context, set_security_group, body)?)
         }
-        SecurityGroupCommand::Delete { group } => {
-            change!(context, delete_security_group, context.named(group.clone()))?;
-            context.print(&json!({ "deleted": group }), || format!("deleted {group}"))
-        }
+        SecurityGroupCommand::Delete { group } => delete!(context, delete_security_group, group),
     }
 }
 
@@ -80,15 +76,7 @@ fn print(context: &Context, group: &SecurityGroup) -> Result<(), ApiError> {
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {
-    let mut read_at = None;
-    let security_groups = all_pages(async |after| {
-        let page = read!(context, list_security_groups, context.page(after))?;
-        read_at = page.read_at;
-        Ok((page.security_groups, page.next))
-    })
-    .await?;
-    output::label(context.format, read_at.as_ref());
-    let reply = ListSecurityGroupsReply { security_groups, next: String::new(), read_at };
+    let reply = list!(context, list_security_groups, security_groups);
     let row = |group: &SecurityGroup| vec![group.id.clone(), group.name.clone(), group.rules.join(", ")];
     context.print(&reply, || {
         Rows::new(&["ID", "NAME", "LETS IN"], reply.security_groups.iter().map(row))

@@ -13,45 +13,39 @@ impl Service {
         &self,
         call: Call<proto::BalancerRequest>,
     ) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("CreateBalancer", &call, create).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("CreateBalancer", call, create, view::balancer).await
     }
 
     pub(super) async fn balancer_set(&self, call: Call<proto::BalancerRequest>) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("SetBalancer", &call, set).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("SetBalancer", call, set, view::balancer).await
     }
 
     pub(super) async fn balancer_join(
         &self,
         call: Call<proto::BalancerServerRequest>,
     ) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("JoinBalancer", &call, join).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("JoinBalancer", call, join, view::balancer).await
     }
 
     pub(super) async fn balancer_leave(
         &self,
         call: Call<proto::BalancerServerRequest>,
     ) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("LeaveBalancer", &call, leave).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("LeaveBalancer", call, leave, view::balancer).await
     }
 
     pub(super) async fn balancer_scale(
         &self,
         call: Call<proto::ScaleBalancerRequest>,
     ) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("ScaleBalancer", &call, scale).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("ScaleBalancer", call, scale, view::balancer).await
     }
 
     pub(super) async fn balancer_grow(
         &self,
         call: Call<proto::GrowBalancerRequest>,
     ) -> Result<proto::Balancer, ApiError> {
-        let (_, index, reply) = self.change("GrowBalancer", &call, grow).await?;
-        self.shown(index, &reply, view::balancer).await
+        self.changed("GrowBalancer", call, grow, view::balancer).await
     }
 
     pub(super) async fn balancer_list(

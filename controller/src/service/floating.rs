@@ -13,16 +13,14 @@ impl Service {
         &self,
         call: Call<proto::FloatingIpRequest>,
     ) -> Result<proto::FloatingIp, ApiError> {
-        let (_, index, reply) = self.change("CreateFloatingIp", &call, create).await?;
-        self.shown(index, &reply, view::floating_ip).await
+        self.changed("CreateFloatingIp", call, create, view::floating_ip).await
     }
 
     pub(super) async fn floating_ip_set(
         &self,
         call: Call<proto::FloatingIpRequest>,
     ) -> Result<proto::FloatingIp, ApiError> {
-        let (_, index, reply) = self.change("SetFloatingIp", &call, set).await?;
-        self.shown(index, &reply, view::floating_ip).await
+        self.changed("SetFloatingIp", call, set, view::floating_ip).await
     }
 
     pub(super) async fn floating_ip_list(

@@ -11,8 +11,7 @@ impl Service {
         &self,
         call: Call<proto::CreateNetworkRequest>,
     ) -> Result<proto::Network, ApiError> {
-        let (_, index, reply) = self.change("CreateNetwork", &call, create).await?;
-        self.shown(index, &reply, view::network).await
+        self.changed("CreateNetwork", call, create, view::network).await
     }
 
     pub(super) async fn network_list(

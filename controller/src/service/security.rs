@@ -18,16 +18,14 @@ impl Service {
         &self,
         call: Call<proto::SecurityGroupRequest>,
     ) -> Result<proto::SecurityGroup, ApiError> {
-        let (_, index, reply) = self.change("CreateSecurityGroup", &call, create).await?;
-        self.shown(index, &reply, view::security_group).await
+        self.changed("CreateSecurityGroup", call, create, view::security_group).await
     }
 
     pub(super) async fn security_group_set(
         &self,
         call: Call<proto::SecurityGroupRequest>,
     ) -> Result<proto::SecurityGroup, ApiError> {
-        let (_, index, reply) = self.change("SetSecurityGroup", &call, set).await?;
-        self.shown(index, &reply, view::security_group).await
+        self.changed("SetSecurityGroup", call, set, view::security_group).await
     }
 
     pub(super) async fn security_group_list(
