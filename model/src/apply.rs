@@ -21,6 +21,7 @@ mod migration;
 mod network;
 mod node;
 mod operator;
+mod owned;
 mod parameter;
 mod placement;
 mod quorum;

@@ -4,15 +4,22 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
+/// `id!(NetworkId, "net")`: declares the type of an id with its prefix.
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub struct $name(pub u64);
 
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 write!(f, concat!($prefix, "-{}"), self.0)
+            }
+        }
+
+        impl $crate::state::Key for $name {
+            fn text(&self) -> String {
+                self.to_string()
             }
         }
 
@@ -28,7 +35,7 @@ macro_rules! id {
             }
         }
 
-        impl FromStr for $name {
+        impl std::str::FromStr for $name {
             type Err = ();
             /// Accepts exactly what `Display` writes.
             fn from_str(s: &str) -> Result<Self, ()> {
@@ -41,6 +48,7 @@ macro_rules! id {
         }
     };
 }
+pub(crate) use id;
 
 id!(
     /// A customer: owns machines, networks and images, and gets the bill.
@@ -65,10 +73,6 @@ id!(
 id!(
     /// A load balancer.
     BalancerId, "lb"
-);
-id!(
-    /// A named set of rules for the traffic that machines let in.
-    SecurityGroupId, "sg"
 );
 id!(
     /// A disk image in the replicated store.

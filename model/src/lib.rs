@@ -52,8 +52,7 @@ pub use command::{
     SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
 };
 pub use id::{
-    BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, SecurityGroupId,
-    TenantId, VmId,
+    BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, TenantId, VmId,
 };
 pub use news::{Known, News};
 pub use noun::*;

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, TenantId, Timestamp, VmId};
+use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp, VmId};
 
 pub use balancer::{Balancer, Check, Scaling, Server};
 pub use floating::FloatingIp;
@@ -17,7 +17,7 @@ pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
-pub use security::{Rule, SecurityGroup, Sender, Traffic};
+pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
 pub use upload::Upload;
 pub use user::{Role, Scope, Token, User};
 pub use vm::{Backups, DiskSource, Loss, Nic, Phase, Placement, Recovery, Status, Vm, Wanted};
@@ -56,11 +56,12 @@ pub struct Cluster {
     /// The tenant of the VM that was placed last: the next free place is another tenant's.
     pub last_served: TenantId,
     pub auto_recovery: AutoRecovery,
-    pub last_floating_ip: u64,
     /// Addresses of the outside that floating IPs are given from, as ranges, first and last.
     pub floating_pool: Vec<(Ipv4Addr, Ipv4Addr)>,
-    pub last_security_group: u64,
-    pub last_balancer: u64,
+    /// Number of things ever made, of each kind that has no counter of its own here.
+    pub made: BTreeMap<Noun, u64>,
+    /// Ids of each such kind that rebuildings have skipped.
+    pub ids_left_out: u64,
     /// The image that directors of load balancers are made from.
     pub director_image: Option<ImageId>,
     pub last_invoice: u64,

@@ -2,9 +2,11 @@
 
 use std::{fmt, str::FromStr};
 
+use serde::{Serialize, de::DeserializeOwned};
+
 use crate::{
-    Balancer, BalancerId, FloatingIp, FloatingIpId, Image, ImageId, Network, NetworkId, Noun, Reply, SecurityGroup,
-    SecurityGroupId, State, TenantId, Vm, VmId, table::Table,
+    Balancer, BalancerId, FloatingIp, FloatingIpId, Image, ImageId, Network, NetworkId, Noun, Reply, State, TenantId,
+    Vm, VmId, table::Table,
 };
 
 pub trait Owned: Sized + 'static {
@@ -48,89 +50,48 @@ impl Owned for Vm {
     }
 }
 
-impl Owned for Network {
-    type Id = NetworkId;
-    const NOUN: Noun = Noun::Network;
-
-    fn table(state: &State) -> &Table<NetworkId, Self> {
-        state.networks()
-    }
-    fn id(&self) -> NetworkId {
-        self.id
-    }
-    fn tenant(&self) -> TenantId {
-        self.tenant
-    }
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-    fn replied(reply: &Reply) -> Option<NetworkId> {
-        if let Reply::Network(id) = reply { Some(*id) } else { None }
-    }
+/// The table of a kind, to be changed.
+pub(crate) trait Stored: Owned<Id: Serialize + DeserializeOwned> + Clone + Serialize + DeserializeOwned {
+    fn table_mut(state: &mut State) -> &mut Table<Self::Id, Self>;
 }
 
-impl Owned for Image {
-    type Id = ImageId;
-    const NOUN: Noun = Noun::Image;
+/// `owned!(Network, NetworkId, networks)`: implements both traits for a row with the fields `id`, `tenant` and `name`, whose
+/// `Noun` and `Reply` are named like its type.
+macro_rules! owned {
+    ($Row:ident, $Id:ty, $table:ident) => {
+        impl $crate::Owned for $Row {
+            type Id = $Id;
+            const NOUN: $crate::Noun = $crate::Noun::$Row;
 
-    fn table(state: &State) -> &Table<ImageId, Self> {
-        state.images()
-    }
-    fn id(&self) -> ImageId {
-        self.id
-    }
-    fn tenant(&self) -> TenantId {
-        self.tenant
-    }
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-    fn replied(reply: &Reply) -> Option<ImageId> {
-        if let Reply::Image(id) = reply { Some(*id) } else { None }
-    }
+            fn table(state: &$crate::State) -> &$crate::table::Table<$Id, Self> {
+                &state.$table
+            }
+            fn id(&self) -> $Id {
+                self.id
+            }
+            fn tenant(&self) -> $crate::TenantId {
+                self.tenant
+            }
+            fn name(&self) -> String {
+                self.name.clone()
+            }
+            fn replied(reply: &$crate::Reply) -> Option<$Id> {
+                if let $crate::Reply::$Row(id) = reply { Some(*id) } else { None }
+            }
+        }
+
+        impl $crate::owned::Stored for $Row {
+            fn table_mut(state: &mut $crate::State) -> &mut $crate::table::Table<$Id, Self> {
+                &mut state.$table
+            }
+        }
+    };
 }
+pub(crate) use owned;
 
-impl Owned for SecurityGroup {
-    type Id = SecurityGroupId;
-    const NOUN: Noun = Noun::SecurityGroup;
-
-    fn table(state: &State) -> &Table<SecurityGroupId, Self> {
-        state.security_groups()
-    }
-    fn id(&self) -> SecurityGroupId {
-        self.id
-    }
-    fn tenant(&self) -> TenantId {
-        self.tenant
-    }
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-    fn replied(reply: &Reply) -> Option<SecurityGroupId> {
-        if let Reply::SecurityGroup(id) = reply { Some(*id) } else { None }
-    }
-}
-
-impl Owned for Balancer {
-    type Id = BalancerId;
-    const NOUN: Noun = Noun::Balancer;
-
-    fn table(state: &State) -> &Table<BalancerId, Self> {
-        state.balancers()
-    }
-    fn id(&self) -> BalancerId {
-        self.id
-    }
-    fn tenant(&self) -> TenantId {
-        self.tenant
-    }
-    fn name(&self) -> String {
-        self.name.clone()
-    }
-    fn replied(reply: &Reply) -> Option<BalancerId> {
-        if let Reply::Balancer(id) = reply { Some(*id) } else { None }
-    }
-}
+owned!(Network, NetworkId, networks);
+owned!(Image, ImageId, images);
+owned!(Balancer, BalancerId, balancers);
 
 /// A floating IP's name is its address.
 impl Owned for FloatingIp {

@@ -19,6 +19,7 @@ mod tables;
 mod change;
 mod generation;
 mod index;
+mod owned;
 mod queue;
 mod replies;
 mod vni;
@@ -28,6 +29,7 @@ use index::forget;
 pub(crate) use index::parameter_bytes;
 pub use index::{Index, Usage};
 pub use queue::Queue;
+pub(crate) use tables::Key;
 pub use tables::RowVisitor;
 pub(crate) use vni::{FIRST_VNI, LAST_VNI};
 
@@ -341,14 +343,11 @@ impl State {
     }
 
     pub(crate) fn put_security_group(&mut self, row: SecurityGroup) {
-        self.index.add_name(&row);
-        let tenant = row.tenant;
-        self.security_groups.put(row.id, row);
-        self.wake_hosts_of(tenant);
+        self.wake_hosts_of(row.tenant);
+        self.put_owned(row);
     }
     pub(crate) fn remove_security_group(&mut self, id: SecurityGroupId) {
-        if let Some(row) = self.security_groups.remove(&id, &mut self.hash) {
-            self.index.remove_name(&row);
+        if let Some(row) = self.remove_owned::<SecurityGroup>(id) {
             self.wake_hosts_of(row.tenant);
         }
     }

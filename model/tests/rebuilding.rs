@@ -188,6 +188,12 @@ fn nothing_is_given_out_twice() {
     assert_eq!(members, [(1, true), (11, false)]);
     let (root, _) = cloud.state.token(&Digest([8; 32])).expect("the operator has a token again");
     assert_eq!((root.name.as_str(), cloud.state.token(&Digest([9; 32]))), ("root", None));
+    cloud.done(Command::SecurityGroup(SecurityGroupCommand::Create {
+        tenant: TenantId(1),
+        name: "web".into(),
+        rules: vec![],
+    }));
+    assert!(cloud.state.security_groups().values().all(|group| group.id.0 > 900_000));
 }
 
 #[test]

@@ -67,19 +67,8 @@ impl State {
         (network, flavor): (NetworkId, &str),
         order: &Order,
     ) -> Applied {
-        check::label("name", name)?;
-        check::not_an_id::<BalancerId>("name", name)?;
+        self.may_create::<Balancer>(m, tenant, name, (self.setting(setting::TENANT_BALANCERS), "load balancers"))?;
         order.check()?;
-        let owner = self.visible_tenant(m, tenant)?;
-        if self.named::<Balancer>(tenant, name).is_some() {
-            return Err(check::exists(Noun::Balancer, name));
-        }
-        let used = self.owned::<Balancer>(tenant).count() as u64;
-        let limit = self.setting(setting::TENANT_BALANCERS);
-        if used >= limit {
-            let (tenant, what) = (owner.name.clone(), "load balancers".into());
-            return Err(Rejection::Quota { tenant, what, limit, used, asked: 1 });
-        }
         let image = self.cluster().director_image.filter(|image| self.images.contains(image));
         let image = image.ok_or_else(|| {
             Rejection::Stale("this cloud has no image for load balancers: an operator sets it with 'lb image'".into())
@@ -100,10 +89,7 @@ impl State {
         let Reply::Vm(director) = self.create_vm(m, tenant, made)? else {
             return Err(Rejection::Stale("a director is a machine".into()));
         };
-        let id = self.cluster_mut(|cluster| {
-            cluster.last_balancer += 1;
-            BalancerId(cluster.last_balancer)
-        });
+        let id = self.take_id::<Balancer>();
         self.put_balancer(Balancer {
             id,
             tenant,
@@ -282,8 +268,7 @@ impl State {
     }
 
     fn visible_balancer(&self, m: Moment, id: BalancerId) -> Result<&Balancer, Rejection> {
-        let row = self.balancers.get(&id).filter(|row| m.may_see(row.tenant));
-        let row = row.ok_or_else(|| check::missing(Noun::Balancer, id))?;
+        let row = self.visible::<Balancer>(m, id)?;
         let goes = self.vms.get(&row.director).is_none_or(|vm| vm.wanted == Wanted::Deleted);
         if goes { Err(Rejection::Stale(format!("load balancer '{}' is being deleted", row.name))) } else { Ok(row) }
     }

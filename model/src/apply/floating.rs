@@ -29,17 +29,14 @@ impl State {
         let free = pool.find(|ip| !self.index.floating_ips.contains_key(ip) && !taken.contains(&IpAddr::V4(*ip)));
         let network = "the pool of floating IPs, which operators set with 'floating-ip pool',";
         let ip = free.ok_or_else(|| Rejection::NoAddress { network: network.into() })?;
-        let id = self.cluster_mut(|cluster| {
-            cluster.last_floating_ip += 1;
-            FloatingIpId(cluster.last_floating_ip)
-        });
+        let id = self.take_id::<FloatingIp>();
         let row = FloatingIp { id, tenant, ip, vm, created_at: m.now };
         self.put_floating_ip(row);
         Ok(Reply::FloatingIp(id))
     }
 
     pub(super) fn set_floating_ip(&mut self, m: Moment, id: FloatingIpId, vm: Option<VmId>) -> Applied {
-        let row = self.visible_floating_ip(m, id)?;
+        let row = self.visible::<FloatingIp>(m, id)?;
         self.check_way_in(m, row.tenant, Some(id), vm)?;
         let row = FloatingIp { vm, ..row.clone() };
         self.put_floating_ip(row);
@@ -47,7 +44,7 @@ impl State {
     }
 
     pub(super) fn delete_floating_ip(&mut self, m: Moment, id: FloatingIpId) -> Applied {
-        self.visible_floating_ip(m, id)?;
+        self.visible::<FloatingIp>(m, id)?;
         self.remove_floating_ip(id);
         Ok(Reply::Done)
     }
@@ -86,11 +83,6 @@ impl State {
             self.controllers.values().map(|row| &row.address).chain(self.nodes.values().map(|row| &row.address));
         let served = addresses.filter_map(|address| address.rsplit_once(':')?.0.parse().ok());
         tunnels.chain(served).collect()
-    }
-
-    fn visible_floating_ip(&self, m: Moment, id: FloatingIpId) -> Result<&FloatingIp, Rejection> {
-        let row = self.floating_ips.get(&id).filter(|row| m.may_see(row.tenant));
-        row.ok_or_else(|| check::missing(Noun::FloatingIp, id))
     }
 
     /// Checks that the floating IP `id` (`None`: a new one) may lead to this VM.

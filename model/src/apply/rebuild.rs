@@ -101,6 +101,7 @@ impl State {
                 &mut cluster.last_vm,
                 &mut cluster.last_network,
                 &mut cluster.last_image,
+                &mut cluster.ids_left_out,
                 &mut cluster.last_invoice,
             ] {
                 *last = last.saturating_add(IDS_LEFT_OUT);

@@ -11,25 +11,13 @@ const MOST_GROUPS: usize = 5;
 
 impl State {
     pub(super) fn create_security_group(&mut self, m: Moment, tenant: TenantId, name: &str, rules: &[Rule]) -> Applied {
-        check::label("name", name)?;
-        check::not_an_id::<SecurityGroupId>("name", name)?;
-        let owner = self.visible_tenant(m, tenant)?;
-        if self.named::<SecurityGroup>(tenant, name).is_some() {
-            return Err(check::exists(Noun::SecurityGroup, name));
-        }
-        let used = self.owned::<SecurityGroup>(tenant).count() as u64;
-        let limit = self.setting(setting::TENANT_SECURITY_GROUPS);
-        if used >= limit {
-            let (tenant, what) = (owner.name.clone(), "security groups".into());
-            return Err(Rejection::Quota { tenant, what, limit, used, asked: 1 });
-        }
-        let id = SecurityGroupId(self.cluster().last_security_group + 1);
+        let limit = (self.setting(setting::TENANT_SECURITY_GROUPS), "security groups");
+        let id = self.may_create::<SecurityGroup>(m, tenant, name, limit)?;
         let with_itself = |rule: &Rule| match rule.from {
             Sender::Group(SecurityGroup::ITSELF) => Rule { from: Sender::Group(id), ..*rule },
             _ => *rule,
         };
         let rules = self.checked(tenant, id, rules.iter().map(with_itself).collect())?;
-        self.cluster_mut(|cluster| cluster.last_security_group = id.0);
         self.put_security_group(SecurityGroup { id, tenant, name: name.into(), rules, created_at: m.now });
         Ok(Reply::SecurityGroup(id))
     }
@@ -41,7 +29,7 @@ impl State {
         add: &[Rule],
         remove: &[Rule],
     ) -> Applied {
-        let row = self.visible_security_group(m, id)?;
+        let row = self.visible::<SecurityGroup>(m, id)?;
         let mut rules: BTreeSet<Rule> = row.rules.iter().copied().collect();
         for rule in remove {
             if !rules.remove(rule) {
@@ -57,7 +45,7 @@ impl State {
     }
 
     pub(super) fn delete_security_group(&mut self, m: Moment, id: SecurityGroupId) -> Applied {
-        let row = self.visible_security_group(m, id)?;
+        let row = self.visible::<SecurityGroup>(m, id)?;
         let refuse = |by| Err(check::in_use(Noun::SecurityGroup, &row.name, by));
         if let Some(vm) = self.vms_of_tenant(row.tenant).find(|vm| vm.groups.contains(&id)) {
             return refuse(format!("machine '{}' has it", vm.name));
@@ -103,10 +91,5 @@ impl State {
             }
         }
         Ok(rules.into_iter().collect())
-    }
-
-    fn visible_security_group(&self, m: Moment, id: SecurityGroupId) -> Result<&SecurityGroup, Rejection> {
-        let row = self.security_groups.get(&id).filter(|row| m.may_see(row.tenant));
-        row.ok_or_else(|| check::missing(Noun::SecurityGroup, id))
     }
 }

@@ -6,68 +6,47 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub enum Noun {
-    Address,
-    Balancer,
-    Cluster,
-    Controller,
-    FloatingIp,
-    SecurityGroup,
-    Image,
-    Network,
-    Node,
-    Setting,
-    Parameter,
-    Flavor,
-    Tenant,
-    User,
-    Token,
-    Vm,
+macro_rules! nouns {
+    ($($Noun:ident = $word:literal,)*) => {
+        /// A kind of thing.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(into = "String", try_from = "String")]
+        pub enum Noun {
+            $($Noun,)*
+        }
+
+        impl Noun {
+            pub(crate) const ALL: [Self; [$($word),*].len()] = [$(Self::$Noun),*];
+
+            const fn word(self) -> &'static str {
+                match self {
+                    $(Self::$Noun => $word,)*
+                }
+            }
+        }
+    };
+}
+
+nouns! {
+    Address = "address",
+    Balancer = "lb",
+    Cluster = "cluster",
+    Controller = "controller",
+    FloatingIp = "floating-ip",
+    SecurityGroup = "security-group",
+    Image = "image",
+    Network = "network",
+    Node = "node",
+    Setting = "setting",
+    Parameter = "parameter",
+    Flavor = "flavor",
+    Tenant = "tenant",
+    User = "user",
+    Token = "token",
+    Vm = "vm",
 }
 
 impl Noun {
-    pub(crate) const ALL: [Self; 16] = [
-        Self::Address,
-        Self::Balancer,
-        Self::Cluster,
-        Self::Controller,
-        Self::FloatingIp,
-        Self::SecurityGroup,
-        Self::Image,
-        Self::Network,
-        Self::Node,
-        Self::Setting,
-        Self::Parameter,
-        Self::Flavor,
-        Self::Tenant,
-        Self::User,
-        Self::Token,
-        Self::Vm,
-    ];
-
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Address => "address",
-            Self::Balancer => "lb",
-            Self::Cluster => "cluster",
-            Self::Controller => "controller",
-            Self::FloatingIp => "floating-ip",
-            Self::SecurityGroup => "security-group",
-            Self::Image => "image",
-            Self::Network => "network",
-            Self::Node => "node",
-            Self::Setting => "setting",
-            Self::Parameter => "parameter",
-            Self::Flavor => "flavor",
-            Self::Tenant => "tenant",
-            Self::User => "user",
-            Self::Token => "token",
-            Self::Vm => "vm",
-        }
-    }
-
     /// Returns whether the key of such a row tells its tenant, also when the row is gone.
     pub const fn names_its_owner(self) -> bool {
         matches!(self, Self::Parameter | Self::Tenant)
@@ -76,19 +55,7 @@ impl Noun {
     /// Returns whether people choose the names of this kind, so that a missing one may come to exist. The other kinds have
     /// ids that the state mints: a missing id stays missing.
     pub(crate) const fn may_come_to_exist(self) -> bool {
-        match self {
-            Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token => true,
-            Self::Balancer
-            | Self::Cluster
-            | Self::Controller
-            | Self::FloatingIp
-            | Self::SecurityGroup
-            | Self::Image
-            | Self::Network
-            | Self::Node
-            | Self::Tenant
-            | Self::Vm => false,
-        }
+        matches!(self, Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token)
     }
 }
 

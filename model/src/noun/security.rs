@@ -4,7 +4,13 @@ use std::{fmt, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{SecurityGroupId, TenantId, Timestamp};
+use crate::{TenantId, Timestamp, id::id, owned::owned};
+
+id!(
+    /// A named set of rules for the traffic that machines let in.
+    SecurityGroupId, "sg"
+);
+owned!(SecurityGroup, SecurityGroupId, security_groups);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecurityGroup {

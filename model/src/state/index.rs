@@ -104,7 +104,7 @@ impl Index {
         state.images.values().for_each(|row| index.add_image(row));
         state.vms.values().for_each(|row| index.add_vm(row));
         state.floating_ips.values().for_each(|row| index.add_floating_ip(row));
-        state.security_groups.values().for_each(|row| index.add_name(row));
+        state.index_names(&mut index);
         state.balancers.values().for_each(|row| index.add_balancer(row));
         state.parameters.iter().for_each(|(key, row)| index.add_parameter(key, row));
         state.meters.values().for_each(|row| index.add_meter(row));

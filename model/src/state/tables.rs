@@ -2,10 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{
-    BalancerId, ControllerId, Digest, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, Resource,
-    SecurityGroupId, TenantId, Timestamp, VmId,
-};
+use crate::{Digest, RequestId, Resource, Timestamp};
 
 /// Receives rows of all types.
 pub trait RowVisitor {
@@ -13,7 +10,7 @@ pub trait RowVisitor {
 }
 
 /// A key as text, for a reader that knows no types, such as a dump.
-pub(super) trait Key {
+pub(crate) trait Key {
     fn text(&self) -> String;
 }
 
@@ -27,25 +24,7 @@ macro_rules! as_written {
     };
 }
 
-as_written!(
-    u8,
-    u32,
-    u64,
-    String,
-    Digest,
-    Resource,
-    RequestId,
-    TenantId,
-    ControllerId,
-    BalancerId,
-    FloatingIpId,
-    SecurityGroupId,
-    ImageId,
-    InvoiceId,
-    NetworkId,
-    NodeId,
-    VmId
-);
+as_written!(u8, u32, u64, String, Digest, Resource, RequestId);
 
 impl Key for Timestamp {
     fn text(&self) -> String {
@@ -57,6 +36,14 @@ impl<A: Key, B: Key> Key for (A, B) {
     fn text(&self) -> String {
         format!("{}/{}", self.0.text(), self.1.text())
     }
+}
+
+/// Indexes the names in a table whose rows have an `owner`.
+macro_rules! index_names {
+    (owner, $index:ident, $table:expr) => {
+        $table.values().for_each(|row| $index.add_name(row))
+    };
+    ($whose:ident, $index:ident, $table:expr) => {};
 }
 
 /// `number table: Key, Row => reader told as Noun: whose;`
@@ -98,6 +85,10 @@ macro_rules! tables {
             $($(pub fn $read(&self) -> &Table<$Key, $Row> {
                 &self.$table
             })?)*
+
+            fn index_names(&self, index: &mut Index) {
+                $($($(index_names!($whose, index, self.$table);)?)?)*
+            }
 
             /// Shows every row, in the order of tables and keys.
             pub fn visit_rows(&self, visitor: &mut impl RowVisitor) {

@@ -1,0 +1,33 @@
+//! The checks that are the same for everything that a tenant owns under a name.
+
+use super::{Moment, check};
+use crate::{Owned, Rejection, State, TenantId};
+
+impl State {
+    /// Checks that the tenant may have one more of this kind, under this name, and returns its id. `limit`: how many it may
+    /// have, and the plural for a refusal.
+    pub(super) fn may_create<T: Owned>(
+        &self,
+        m: Moment,
+        tenant: TenantId,
+        name: &str,
+        (limit, what): (u64, &str),
+    ) -> Result<T::Id, Rejection> {
+        check::label("name", name)?;
+        check::not_an_id::<T::Id>("name", name)?;
+        let owner = self.visible_tenant(m, tenant)?;
+        if self.named::<T>(tenant, name).is_some() {
+            return Err(check::exists(T::NOUN, name));
+        }
+        let used = self.owned::<T>(tenant).count() as u64;
+        if used >= limit {
+            return Err(Rejection::Quota { tenant: owner.name.clone(), what: what.into(), limit, used, asked: 1 });
+        }
+        Ok(self.next_id::<T>())
+    }
+
+    /// Finds a row. That of a tenant whom the sender may not see does not exist.
+    pub(super) fn visible<T: Owned>(&self, m: Moment, id: T::Id) -> Result<&T, Rejection> {
+        T::table(self).get(&id).filter(|row| m.may_see(row.tenant())).ok_or_else(|| check::missing(T::NOUN, id))
+    }
+}
