@@ -67,6 +67,7 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         read_at: None,
         login: None,
         protected: vm.protected,
+        anti_affinity_group: vm.anti_affinity_group.clone(),
         migration: vm.migration.map(|migration| self::migration(state, migration)),
         move_failure: vm.move_failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
         security_groups: state.groups_of(vm).map(|group| group.name.clone()).collect(),

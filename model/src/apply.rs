@@ -121,13 +121,24 @@ impl State {
                 disposable,
                 priority,
                 password_hash,
+                anti_affinity_group,
                 count,
                 groups,
             } => {
                 let (image, network) = (*image, *network);
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
-                let order =
-                    vm::Order { name, image, flavor, network, ssh_keys, user_data, after_loss, groups, password_hash };
+                let order = vm::Order {
+                    name,
+                    image,
+                    flavor,
+                    network,
+                    ssh_keys,
+                    user_data,
+                    after_loss,
+                    groups,
+                    password_hash,
+                    anti_affinity_group,
+                };
                 self.create_vms(m, *tenant, order, *count)
             }
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),

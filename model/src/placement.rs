@@ -3,7 +3,12 @@
 //! A check sees a VM only through its [`Need`]. So VMs of equal need get equal answers, and a planner asks once for all of them.
 //! Deliberately not here: the choice among the nodes that pass (`plan::idlest`).
 
-use crate::{Capacity, HypervisorKind, Node, NodeId, NodeState, Recovery, Rejection, State, Vm, amount::size_text};
+use std::collections::BTreeSet;
+
+use crate::{
+    Capacity, Digest, HypervisorKind, Node, NodeId, NodeState, Recovery, Rejection, State, TenantId, Vm,
+    amount::size_text,
+};
 
 /// Everything about a VM that decides where it may go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +20,23 @@ pub(crate) struct Need<'a> {
     pub bridge: Option<&'a str>,
     /// The node that the VM would move from.
     pub source: Option<(NodeId, HypervisorKind)>,
+    pub group: Option<Group>,
+}
+
+/// An anti-affinity group: its tenant, and the digest of its name.
+pub(crate) type Group = (TenantId, Digest);
+
+impl Vm {
+    pub(crate) fn group(&self) -> Option<Group> {
+        (!self.anti_affinity_group.is_empty()).then(|| (self.tenant, Digest::of(self.anti_affinity_group.as_bytes())))
+    }
+}
+
+/// Promises of a plan to one node, which the state does not know yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Planned {
+    pub size: Capacity,
+    pub groups: BTreeSet<Group>,
 }
 
 impl Need<'_> {
@@ -25,7 +47,13 @@ impl Need<'_> {
 
     /// Returns the part of a VM's need that its own row says.
     pub fn of(vm: &Vm) -> Self {
-        Self { size: vm.size, exclusive: vm.recovery == Recovery::Exclusive, bridge: None, source: None }
+        Self {
+            size: vm.size,
+            exclusive: vm.recovery == Recovery::Exclusive,
+            bridge: None,
+            source: None,
+            group: vm.group(),
+        }
     }
 }
 
@@ -44,6 +72,8 @@ struct Question<'a> {
     need: Need<'a>,
     /// The capacity that may still be promised on the node.
     free: Capacity,
+    /// The node has a VM of the need's group, or is about to get one.
+    has_group: bool,
 }
 
 impl Question<'_> {
@@ -128,11 +158,17 @@ const CHECKS: &[Check] = &[
         reason: |need| format!("it has no bridge '{}'", need.bridge.unwrap_or_default()),
         remedy: |_| "set the bridge up, and restart its agent".into(),
     },
+    Check {
+        name: "anti-affinity",
+        passes: |it| !it.has_group,
+        reason: |_| "it has a machine of the same anti-affinity group".into(),
+        remedy: |_| "move or delete its machine of that group".into(),
+    },
 ];
 
 /// Returns whether a node may be given any VM: it passes all checks for one that needs nothing.
 pub(crate) fn takes_machines(node: &Node) -> bool {
-    let question = Question { node, need: Need::default(), free: Capacity::default() };
+    let question = Question { node, need: Need::default(), free: Capacity::default(), has_group: false };
     CHECKS.iter().all(|check| (check.passes)(&question))
 }
 
@@ -151,15 +187,20 @@ impl State {
     }
 
     /// Checks that the node meets the need. `extra`: what else is about to be promised there.
-    pub(crate) fn may_hold(&self, node: &Node, need: Need, extra: Capacity) -> Result<(), Rejection> {
-        let question = Question { node, need, free: self.free(node).minus(extra) };
+    pub(crate) fn may_hold(&self, node: &Node, need: Need, extra: &Planned) -> Result<(), Rejection> {
+        let question = self.question(node, need, extra);
         let failed = CHECKS.iter().find(|check| !(check.passes)(&question));
         failed.map_or(Ok(()), |check| Err(Rejection::NoRoom { node: node.name.clone(), reason: (check.reason)(&need) }))
     }
 
+    fn question<'a>(&self, node: &'a Node, need: Need<'a>, extra: &Planned) -> Question<'a> {
+        let is_there = |group| extra.groups.contains(&group) || self.index.groups.contains_key(&(group, node.id));
+        Question { node, need, free: self.free(node).minus(extra.size), has_group: need.group.is_some_and(is_there) }
+    }
+
     /// Lists every check that the node fails.
     pub(crate) fn failed_checks(&self, node: &Node, need: Need) -> Vec<Failed> {
-        let question = Question { node, need, free: self.free(node) };
+        let question = self.question(node, need, &Planned::default());
         let failed = |check: &Check| Failed {
             check: check.name,
             reason: (check.reason)(&need),

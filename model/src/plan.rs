@@ -6,8 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    BalancerCommand, Capacity, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, ReplicaState,
-    State, Telemetry, Timestamp, Vm, VmCommand, placement::Need, setting, telemetry::Fitness,
+    BalancerCommand, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, ReplicaState, State,
+    Telemetry, Timestamp, Vm, VmCommand,
+    placement::{Need, Planned},
+    setting,
+    telemetry::Fitness,
 };
 
 mod explain;
@@ -177,13 +180,13 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
         let found = match (&elsewhere, refused.get(&need)) {
             (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),
             (None, None) => {
-                let room = |node: &Node, extra: Capacity| state.may_hold(node, need, extra);
+                let room = |node: &Node, extra: &Planned| state.may_hold(node, need, extra);
                 idlest.with_room(vm.size, room).inspect_err(|reason| drop(refused.insert(need, reason.clone())))
             }
         };
         match found {
             Ok(node) => {
-                idlest.promise(node, vm.size);
+                idlest.promise(node, need);
                 commands.push(Command::Vm(VmCommand::Place { vm: id, node }));
             }
             Err(reason) if reason != vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),

@@ -116,6 +116,7 @@ impl Cloud {
             disposable: false,
             priority: 0,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         });
         let Reply::Vm(id) = self.done(command) else { panic!("a machine has an id") };

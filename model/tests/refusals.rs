@@ -7,6 +7,8 @@ use model::{
     *,
 };
 
+#[path = "refusals/apart.rs"]
+mod apart;
 #[path = "refusals/balancers.rs"]
 mod balancers;
 #[path = "refusals/bridges.rs"]
@@ -91,6 +93,7 @@ impl Cloud {
             disposable: true,
             priority: 0,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         }));
         cloud.done(Command::Vm(VmCommand::Place { vm: VM, node: NODE }));
@@ -354,6 +357,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             disposable: false,
             priority: 0,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         }));
     };

@@ -144,6 +144,7 @@ fn create(cloud: &mut Cloud) -> Command {
         disposable: recovery.moves() && cloud.around.dice.permille(600),
         priority: cloud.around.dice.below(3) as u8,
         password_hash: String::new(),
+        anti_affinity_group: String::new(),
         count: None,
     })
 }

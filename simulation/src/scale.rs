@@ -197,6 +197,7 @@ impl Cloud {
                 disposable: false,
                 priority: 0,
                 password_hash: String::new(),
+                anti_affinity_group: String::new(),
                 count: None,
             }));
         }

@@ -226,6 +226,7 @@ fn create(
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),
         password_hash: password_hash.into(),
+        anti_affinity_group: body.anti_affinity_group.clone(),
         count,
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
@@ -432,6 +433,7 @@ mod tests {
                 disposable: false,
                 priority: 0,
                 password_hash: String::new(),
+                anti_affinity_group: String::new(),
                 count: None,
             }))
             .await;

@@ -85,6 +85,7 @@ impl State {
             after_loss,
             groups,
             password_hash: "",
+            anti_affinity_group: "",
         };
         let Reply::Vm(director) = self.create_vm(m, tenant, made)? else {
             return Err(Rejection::Stale("a director is a machine".into()));
@@ -209,6 +210,7 @@ impl State {
                 after_loss,
                 groups,
                 password_hash: "",
+                anti_affinity_group: "",
             };
             // What was made before a refusal stays: all servers are as many as there is room for.
             match self.create_vm(m, row.tenant, order) {

@@ -21,9 +21,17 @@ impl Command {
     /// Names the invalid field.
     pub fn check(&self) -> Result<(), Rejection> {
         match self {
-            Self::Vm(VmCommand::Create { name, flavor, ssh_keys: keys, user_data: data, .. }) => {
+            Self::Vm(VmCommand::Create {
+                name,
+                flavor,
+                ssh_keys: keys,
+                user_data: data,
+                anti_affinity_group: group,
+                ..
+            }) => {
                 label("name", name)?;
                 label("flavor", flavor)?;
+                anti_affinity_group(group)?;
                 ssh_keys(keys)?;
                 ssh_keys_together(keys)?;
                 user_data(data)
@@ -80,6 +88,10 @@ pub(super) fn is_device(name: &str) -> bool {
 /// Checks a DNS label, because names become host names of guests.
 pub(super) fn label(field: &str, name: &str) -> Result<(), Rejection> {
     named(field, name, "-", "a DNS label")
+}
+
+pub(super) fn anti_affinity_group(name: &str) -> Result<(), Rejection> {
+    if name.is_empty() { Ok(()) } else { label("anti_affinity_group", name) }
 }
 
 /// Checks a label that may also hold dots and underscores: `debian-12.5`.

@@ -12,16 +12,17 @@
 
 use super::{Applied, Moment, check};
 use crate::{
-    Capacity, Migration, MigrationStage, MoveFailure, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply,
-    State, Status, Timestamp, Vm, VmId, Wanted,
+    Migration, MigrationStage, MoveFailure, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply, State, Status,
+    Timestamp, Vm, VmId, Wanted,
     command::{MoveOutcome, MoveReport},
+    placement::Planned,
     setting,
 };
 
 impl State {
     pub(super) fn begin_migration(&mut self, m: Moment, id: VmId, to: NodeId) -> Applied {
         let vm = self.vms.get(&id).filter(|vm| !vm.ghost).ok_or_else(|| check::missing(Noun::Vm, id))?;
-        self.may_move_to(vm, to, Capacity::default())?;
+        self.may_move_to(vm, to, &Planned::default())?;
         let mut vm = vm.clone();
         let other = Placement { node: to, epoch: m.index };
         vm.migration = Some(Migration { stage: MigrationStage::Moving, other, left: false, arrived: false });
@@ -74,7 +75,7 @@ impl State {
     }
 
     /// Checks that the VM may move to this host. `extra`: what else is about to be promised there.
-    pub(crate) fn may_move_to(&self, vm: &Vm, to: NodeId, extra: Capacity) -> Result<(), Rejection> {
+    pub(crate) fn may_move_to(&self, vm: &Vm, to: NodeId, extra: &Planned) -> Result<(), Rejection> {
         self.may_leave(vm)?;
         let host = self.nodes.get(&to).ok_or_else(|| check::missing(Noun::Node, to))?;
         self.may_hold(host, self.need(vm), extra)

@@ -1,7 +1,9 @@
 //! Planners' proposals about VMs. Everything that a planner assumed is checked again here.
 
 use super::{Applied, Moment, check};
-use crate::{Capacity, NodeId, Noun, Phase, Placement, Rejection, Reply, State, Status, VmId, Wanted, setting};
+use crate::{
+    NodeId, Noun, Phase, Placement, Rejection, Reply, State, Status, VmId, Wanted, placement::Planned, setting,
+};
 
 impl State {
     pub(super) fn place_vm(&mut self, m: Moment, id: VmId, node: NodeId) -> Applied {
@@ -13,7 +15,7 @@ impl State {
             return Err(Rejection::Halted(why));
         }
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
-        self.may_hold(host, self.need(vm), Capacity::default())?;
+        self.may_hold(host, self.need(vm), &Planned::default())?;
         let mut vm = vm.clone();
         vm.placement = Some(Placement { node, epoch: m.index });
         vm.phase = None;

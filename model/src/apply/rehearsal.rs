@@ -5,7 +5,7 @@ use crate::{
     Capacity, Image, ImageId, Node, NodeId, NodeState, Placement, Rehearsal, Rehearsed, Rejection, Reply, State,
     Verdict,
     command::{Noun, RehearsalReport},
-    placement::Need,
+    placement::{Need, Planned},
     setting,
 };
 
@@ -65,7 +65,7 @@ impl State {
         let rehearsal = image.rehearsal.as_ref().filter(|rehearsal| self.wants_place(rehearsal));
         let rehearsal = rehearsal.ok_or_else(|| Rejection::Stale(format!("no rehearsal of {id} waits for a node")))?;
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
-        self.may_hold(host, Need::room(rehearsal.size), Capacity::default())?;
+        self.may_hold(host, Need::room(rehearsal.size), &Planned::default())?;
         let before = rehearsal.placement.map(|placement| placement.node);
         let limit = self.setting(setting::CREATE_DEADLINE) + rehearsal.limit_millis;
         let placement = Some(Placement { node, epoch: m.index });

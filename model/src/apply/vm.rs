@@ -18,6 +18,7 @@ pub(super) struct Order<'a> {
     pub after_loss: AfterLoss,
     pub groups: &'a [SecurityGroupId],
     pub password_hash: &'a str,
+    pub anti_affinity_group: &'a str,
 }
 
 impl Order<'_> {
@@ -72,6 +73,7 @@ impl State {
         check::ssh_keys(order.ssh_keys)?;
         check::ssh_keys_together(order.ssh_keys)?;
         check::user_data(order.user_data)?;
+        check::anti_affinity_group(order.anti_affinity_group)?;
         order.after_loss.check()?;
         let owner = self.visible_tenant(m, tenant)?;
         for name in &names {
@@ -148,6 +150,7 @@ impl State {
             groups: order.groups.to_vec(),
             password_hash: order.password_hash.into(),
             protected: false,
+            anti_affinity_group: order.anti_affinity_group.into(),
         });
     }
 

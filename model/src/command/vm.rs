@@ -23,6 +23,8 @@ pub enum VmCommand {
         groups: Vec<SecurityGroupId>,
         /// Hash of root's password; empty: none.
         password_hash: String,
+        /// The tenant's VMs with the same name here never share a host; empty: none.
+        anti_affinity_group: String,
         /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
         count: Option<u32>,
     },

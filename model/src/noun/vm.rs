@@ -130,6 +130,8 @@ pub struct Vm {
     pub password_hash: String,
     /// Deletion is refused, also with `force`.
     pub protected: bool,
+    /// The tenant's VMs with the same name here never share a host; empty: none.
+    pub anti_affinity_group: String,
 }
 
 /// The policy for a VM whose host is lost, or whose host no leader answers any more.

@@ -10,7 +10,10 @@ use std::{
 
 use super::share;
 use crate::{
-    Capacity, Node, NodeId, Rejection, State, Telemetry, placement::takes_machines, setting, telemetry::Heard,
+    Capacity, Node, NodeId, Rejection, State, Telemetry,
+    placement::{Need, Planned, takes_machines},
+    setting,
+    telemetry::Heard,
 };
 
 /// Difference in load, for each unit of weight, below which nodes count as equally idle. The one with fewest VMs is then
@@ -53,8 +56,8 @@ struct Seat<'a> {
     used: [u64; 3],
     /// Capacity of VMs that are being created, as in `Index::coming`.
     soon: Capacity,
-    /// Capacity promised by this plan.
-    extra: Capacity,
+    /// The promises of this plan.
+    extra: Planned,
     machines: usize,
     load: u64,
 }
@@ -77,7 +80,7 @@ impl<'a> Idlest<'a> {
     pub fn with_room(
         &mut self,
         size: Capacity,
-        room: impl Fn(&Node, Capacity) -> Result<(), Rejection>,
+        room: impl Fn(&Node, &Planned) -> Result<(), Rejection>,
     ) -> Result<NodeId, String> {
         let found = self.if_room(size, &room);
         let ranked = self.ranked.as_ref();
@@ -88,7 +91,7 @@ impl<'a> Idlest<'a> {
     pub fn if_room(
         &mut self,
         size: Capacity,
-        room: impl Fn(&Node, Capacity) -> Result<(), Rejection>,
+        room: impl Fn(&Node, &Planned) -> Result<(), Rejection>,
     ) -> Option<NodeId> {
         self.ranked.get_or_insert_with(|| Ranked::of(self.state, self.telemetry)).idlest(size, &room)
     }
@@ -99,11 +102,11 @@ impl<'a> Idlest<'a> {
         Some(ranked.seats[ranked.place_of(node)?].load / ranked.weights.iter().sum::<u64>().max(1))
     }
 
-    /// Records that this plan gives `size` to `node`.
-    pub fn promise(&mut self, node: NodeId, size: Capacity) {
+    /// Records that this plan gives a VM of this need to `node`.
+    pub fn promise(&mut self, node: NodeId, need: Need) {
         self.promised = true;
         if let Some(ranked) = &mut self.ranked {
-            ranked.promise(node, size);
+            ranked.promise(node, need);
         }
     }
 }
@@ -125,7 +128,7 @@ impl<'a> Ranked<'a> {
                     promised: reserved.get(node.id).copied().unwrap_or_default(),
                     used: used_permille(heard.get(node.id)),
                     soon: coming.get(node.id).copied().unwrap_or_default(),
-                    extra: Capacity::default(),
+                    extra: Planned::default(),
                     machines: machines.get(node.id).map_or(0, BTreeSet::len),
                     load: 0,
                 };
@@ -137,10 +140,10 @@ impl<'a> Ranked<'a> {
         Self { weights, noise, seats, order: None }
     }
 
-    fn idlest(&mut self, size: Capacity, room: impl Fn(&Node, Capacity) -> Result<(), Rejection>) -> Option<NodeId> {
+    fn idlest(&mut self, size: Capacity, room: impl Fn(&Node, &Planned) -> Result<(), Rejection>) -> Option<NodeId> {
         let takes = |place: Place| {
             let seat = &self.seats[place];
-            size.fits_in(seat.room.minus(seat.promised)) && room(seat.node, seat.extra).is_ok()
+            size.fits_in(seat.room.minus(seat.promised)) && room(seat.node, &seat.extra).is_ok()
         };
         let width = self.noise.max(1);
         let order = match &mut self.order {
@@ -161,10 +164,11 @@ impl<'a> Ranked<'a> {
         self.seats.binary_search_by_key(&node, |seat| seat.node.id).ok()
     }
 
-    fn why_none(&self, state: &State, room: impl Fn(&Node, Capacity) -> Result<(), Rejection>) -> String {
+    fn why_none(&self, state: &State, room: impl Fn(&Node, &Planned) -> Result<(), Rejection>) -> String {
+        let nothing = Planned::default();
         let mut refusals: BTreeMap<String, u32> = BTreeMap::new();
         for node in state.nodes().values() {
-            let extra = self.place_of(node.id).map_or(Capacity::default(), |place| self.seats[place].extra);
+            let extra = self.place_of(node.id).map_or(&nothing, |place| &self.seats[place].extra);
             if let Err(Rejection::NoRoom { reason, .. }) = room(node, extra) {
                 *refusals.entry(reason).or_default() += 1;
             }
@@ -174,14 +178,15 @@ impl<'a> Ranked<'a> {
         if why.is_empty() { "no node has joined yet".into() } else { format!("no node has room: {}", why.join(", ")) }
     }
 
-    fn promise(&mut self, node: NodeId, size: Capacity) {
+    fn promise(&mut self, node: NodeId, need: Need) {
         let width = self.noise.max(1);
         let Some(place) = self.place_of(node) else { return };
         let seat = &mut self.seats[place];
         let before = (seat.load, seat.machines);
-        for sum in [&mut seat.promised, &mut seat.soon, &mut seat.extra] {
-            *sum = sum.plus(size);
+        for sum in [&mut seat.promised, &mut seat.soon, &mut seat.extra.size] {
+            *sum = sum.plus(need.size);
         }
+        seat.extra.groups.extend(need.group);
         seat.machines += 1;
         seat.load = seat.weigh(self.weights);
         let Some(order) = &mut self.order else { return };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Idlest, share};
 use crate::{
     Capacity, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand,
-    placement::{Need, takes_machines},
+    placement::{Need, Planned, takes_machines},
     setting,
 };
 
@@ -76,7 +76,7 @@ pub(super) fn drain(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<C
             if state.may_leave(vm).is_err() || pause_ends(vm) > now || refused.contains(&need) {
                 continue;
             }
-            let room = |node: &Node, extra: Capacity| {
+            let room = |node: &Node, extra: &Planned| {
                 let under_way = state.others_on_node(node.id).filter(|vm| vm.is_moving()).count();
                 if under_way + chosen.get(&node.id).copied().unwrap_or_default() >= most {
                     let reason = "as many machines are on their way to it as may be at once".into();
@@ -89,7 +89,7 @@ pub(super) fn drain(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<C
                 continue;
             };
             *chosen.entry(to).or_default() += 1;
-            idlest.promise(to, vm.size);
+            idlest.promise(to, need);
             under_way += 1;
             commands.push(Command::Vm(VmCommand::Migrate { vm: vm.id, to }));
         }
@@ -191,7 +191,8 @@ fn best_relief(
     let fill = |id: &NodeId, sum: Capacity| state.nodes().get(id).map_or(0, |node| fill_permille(state, node, sum));
     let from = held.iter().max_by_key(|(id, sum)| fill(id, **sum)).map(|(id, sum)| (*id, *sum))?;
     let to = held.iter().min_by_key(|(id, sum)| fill(id, **sum)).map(|(id, sum)| (*id, *sum))?;
-    let extra = to.1.minus(state.reserved(to.0));
+    let coming = before.iter().filter(|earlier| earlier.to == to.0).filter_map(|earlier| state.vms().get(&earlier.vm));
+    let extra = &Planned { size: to.1.minus(state.reserved(to.0)), groups: coming.filter_map(Vm::group).collect() };
     let relief = |vm: &Vm| {
         let again = before.iter().any(|earlier| earlier.vm == vm.id);
         if again || state.may_move_to(vm, to.0, extra).is_err() {

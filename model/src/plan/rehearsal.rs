@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use super::BATCH;
 use crate::{
-    Capacity, Command, Image, ImageCommand, Node, NodeId, Rehearsal, State, Telemetry, Timestamp, placement::Need,
+    Command, Image, ImageCommand, Node, NodeId, Rehearsal, State, Telemetry, Timestamp,
+    placement::{Need, Planned},
 };
 
 /// Places one rehearsal a plan: only the next plan knows what room it took.
@@ -33,7 +34,7 @@ fn place(state: &State, telemetry: &Telemetry, image: &Image, rehearsal: &Rehear
         let own = of.is_some_and(|placement| placement.node == node.id);
         let cpu = telemetry.nodes.get(&node.id).map_or(1000, |heard| heard.status.cpu_permille);
         let rank = (holds, !own, Reverse(cpu), Reverse(state.vm_count_on_node(node.id)), Reverse(node.id));
-        state.may_hold(node, Need::room(rehearsal.size), Capacity::default()).ok().map(|()| rank)
+        state.may_hold(node, Need::room(rehearsal.size), &Planned::default()).ok().map(|()| rank)
     };
     state.nodes().values().filter_map(rank).max().map(|(.., Reverse(node))| node)
 }

@@ -10,7 +10,7 @@ use super::{Queue, State};
 use crate::{
     Balancer, BalancerId, Capacity, Digest, FloatingIp, FloatingIpId, Image, ImageId, Meter, Network, NetworkId, Node,
     NodeId, NodeState, Noun, Parameter, Remembered, RequestId, Resource, Tenant, TenantId, Timestamp, User, Vm, VmId,
-    news, owned::Owned,
+    news, owned::Owned, placement::Group,
 };
 
 /// Derived from the rows; equal indexes follow from equal rows.
@@ -48,6 +48,8 @@ pub struct Index {
     pub(crate) addresses: BTreeMap<NetworkId, BTreeMap<u32, VmId>>,
     /// Number of a network's VMs on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
+    /// VMs of each anti-affinity group on each node. A moving VM counts on both.
+    pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
     pub(crate) reserved: BTreeMap<NodeId, Capacity>,
     /// Capacity of VMs that are being created on each node: promised already, and not yet in the use that it reports.
     pub(crate) coming: BTreeMap<NodeId, Capacity>,
@@ -318,6 +320,9 @@ impl Index {
     }
     /// Counts the VM's capacity and networks on a node.
     fn enter_node(&mut self, vm: &Vm, node: NodeId) {
+        if let Some(group) = vm.group() {
+            self.groups.entry((group, node)).or_default().insert(vm.id);
+        }
         let reserved = self.reserved.entry(node).or_default();
         *reserved = reserved.plus(vm.size);
         for nic in &vm.nics {
@@ -325,6 +330,9 @@ impl Index {
         }
     }
     fn leave_node(&mut self, vm: &Vm, node: NodeId) {
+        if let Some(group) = vm.group() {
+            forget(&mut self.groups, (group, node), vm.id);
+        }
         self.release(node, vm.size);
         for nic in &vm.nics {
             let Some(nodes) = self.network_nodes.get_mut(&nic.network) else { continue };

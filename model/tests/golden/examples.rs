@@ -244,6 +244,7 @@ fn life() -> Vec<Command> {
             disposable: false,
             priority: 7,
             password_hash: "$6$salt$hash".into(),
+            anti_affinity_group: "web".into(),
             count: None,
         }),
         Command::Vm(VmCommand::Defer { vm, reason: "no node has room".into() }),

@@ -201,6 +201,7 @@ impl Source {
             disposable: recovery.moves() && r.one_in(2),
             priority,
             password_hash: String::new(),
+            anti_affinity_group: if r.one_in(3) { "apart".into() } else { String::new() },
             count: (priority == 2).then_some(2),
         });
         self.asked(actor, command)

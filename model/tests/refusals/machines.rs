@@ -16,6 +16,7 @@ fn create(name: &str, count: Option<u32>) -> Command {
         priority: 0,
         groups: vec![],
         password_hash: String::new(),
+        anti_affinity_group: String::new(),
         count,
     })
 }

@@ -244,6 +244,7 @@ fn what_is_uneven_is_evened_out_once_and_then_left_alone() {
             disposable: false,
             priority: 0,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         }));
         let vm = cloud.state.vms().iter().last().map(|(id, _)| *id).unwrap();

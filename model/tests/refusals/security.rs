@@ -37,6 +37,7 @@ impl Cloud {
             disposable: true,
             priority: 0,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         }));
         let vm = VmId(self.state.cluster().last_vm);

@@ -43,6 +43,7 @@ impl Story {
             disposable: line.has("disposable"),
             priority: line.number("priority", 0)? as u8,
             password_hash: String::new(),
+            anti_affinity_group: String::new(),
             count: None,
         }))
     }

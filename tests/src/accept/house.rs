@@ -16,6 +16,11 @@ pub fn lines() -> Vec<Line> {
             attempt: || explained().boxed_local(),
         },
         Line {
+            what: "Three machines of an anti-affinity group, on two hosts",
+            bar: "one runs on each; the third says why it waits, and runs when one is deleted",
+            attempt: || kept_apart().boxed_local(),
+        },
+        Line {
             what: "Reports of all five kinds, while the leader is changed",
             bar: "each arrives: the machine is backed up, copied, rehearsed and moved, and never runs twice",
             attempt: || reported().boxed_local(),
@@ -53,6 +58,19 @@ async fn explained() -> Seen {
     assert_eq!(ask(&stage, "vm explain web")["nodes"][1]["is_here"], true);
     stage.strike().await;
     Seen::Reached(format!("3 failed checks on 2 nodes; after '{remedy}' it runs on {}", web.node))
+}
+
+async fn kept_apart() -> Seen {
+    let stage = Stage::furnished(2).await;
+    ask(&stage, "vm create db --count 3 --anti-affinity-group db --image disk --flavor tiny --network blue");
+    let (one, two) = (stage.vm_is("db-1", "running").await, stage.vm_is("db-2", "running").await);
+    assert!(one.node != two.node && one.anti_affinity_group == "db");
+    let third = ask(&stage, "vm explain db-3");
+    assert_eq!([0, 1].map(|node| each(&third["nodes"][node]["failed"], "check")), [["anti-affinity"]; 2]);
+    ask(&stage, "vm delete db-1");
+    assert_eq!(stage.vm_is("db-3", "running").await.node, one.node);
+    stage.strike().await;
+    Seen::Reached(format!("the third: {}; then on {}", third["vm"]["reason"], one.node))
 }
 
 async fn reported() -> Seen {

@@ -45,6 +45,9 @@ pub struct CreateArgs {
     /// Priority among the tenant's machines when room is short, 0 to 255; the highest is placed first
     #[arg(long, default_value_t = 0)]
     priority: u8,
+    /// Never share a node with the tenant's other machines of this group; any name makes a group
+    #[arg(long, value_name = "NAME")]
+    anti_affinity_group: Option<String>,
     /// Make a password for root, for the console; it is shown once
     #[arg(long)]
     password: bool,
@@ -84,6 +87,7 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Ap
         priority: args.priority.into(),
         security_groups: args.security_groups,
         password: args.password,
+        anti_affinity_group: args.anti_affinity_group.unwrap_or_default(),
     };
     let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
     if let Some(count) = args.count {

@@ -61,6 +61,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("recovery", recovery.unwrap_or_default()),
             ("last recovery", loss.unwrap_or_default()),
             ("protected", if vm.protected { "from deletion" } else { "" }.into()),
+            ("anti-affinity group", vm.anti_affinity_group.clone()),
             ("vcpus", vm.vcpus.to_string()),
             ("memory", size_text(vm.memory_bytes)),
             ("disk", size_text(vm.disk_bytes)),
