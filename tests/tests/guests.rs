@@ -129,6 +129,11 @@ async fn a_password_is_shown_to_its_request_and_kept_nowhere() {
     assert_ne!(next["password"], login["password"]);
     assert!(done(&stage, "vm console web --log").to_string().contains("password changed for ann"));
     assert!(refused(&stage, "vm set-password web --user a:b").contains("user is 'a:b'"));
+    let reader = done(&stage, "user create rita --role reader");
+    let token = reader["token"].as_str().unwrap();
+    assert!(refused(&stage, &format!("vm set-password web --token {token}")).contains("[forbidden]"));
+    let rita = Client::new(&stage.cluster.endpoints(), &stage.cluster.access().ca_pem, token).unwrap();
+    assert_eq!(press(&rita, new_request_id(), "x").await.unwrap_err().code, "forbidden");
     let on_disk =
         |text: &str| Command::new("grep").args(["-rqsF", text]).arg(stage.folder()).status().unwrap().success();
     assert!(on_disk("$6$rounds="));

@@ -39,7 +39,10 @@ impl Service {
         &self,
         call: Call<proto::CreateVmsRequest>,
     ) -> Result<proto::ListVmsReply, ApiError> {
-        let (vm, count) = (call.body.vm.clone().unwrap_or_default(), call.body.count);
+        let (mut vm, count) = (call.body.vm.clone().unwrap_or_default(), call.body.count);
+        if !call.body.tenant.is_empty() {
+            vm.tenant.clone_from(&call.body.tenant);
+        }
         if vm.password {
             return Err(ApiError::invalid(
                 "password is true, but must be false for several machines: set one for each",

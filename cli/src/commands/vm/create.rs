@@ -91,7 +91,8 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Ap
     };
     let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
     if let Some(count) = args.count {
-        let mut made = change!(context, create_vms, CreateVmsRequest { vm: Some(body), count })?;
+        let mut made =
+            change!(context, create_vms, CreateVmsRequest { vm: Some(body), count, tenant: context.tenant.clone() })?;
         wait(&mut made.vms, goal, &args.wait, context).await?;
         return context.print(&made, || table(&made.vms).render(None));
     }
