@@ -70,3 +70,15 @@ fn a_network_of_which_more_is_wished_is_not_whole_before_it_was_seen_again() {
     ledger.see(look(ready()), Some(&wider), 2);
     assert!(is_whole(&ledger));
 }
+
+#[test]
+fn a_guest_that_was_sent_away_is_known_to_have_left_after_a_restart() {
+    let moves = Some(crate::MoveEnd { node: NodeId(2), address: String::new(), epoch: 9 });
+    let mut before = obeying(VmWish { moves, ..vm(1, 7, Power::Running) });
+    let begun = turn(&mut before, with(ready(), 7, FoundPower::Running), 0);
+    assert!(begun.contains(&Step::Migrate { vm: VmId(1), epoch: 9 }));
+    let mut after = Ledger::resume(before.seen().clone(), before.found().memories.clone());
+    after.obey(before.assignment().unwrap()).unwrap();
+    let begun = turn(&mut after, with(ready(), 7, FoundPower::Moved), 1);
+    assert_eq!(begun.iter().map(ToString::to_string).collect::<Vec<_>>(), ["report vm-1 has left for epoch 9"]);
+}
