@@ -6,6 +6,18 @@ pub mod proto {
     tonic::include_proto!("trefoil.v1");
     include!(concat!(env!("OUT_DIR"), "/clients/trefoil.v1.rs"));
 
+    impl Quota {
+        /// The limits that the command line and the web console offer for a new tenant.
+        pub const USUAL: Self = Self {
+            vms: 100,
+            vcpus: 400,
+            memory_bytes: 1 << 40,
+            disk_bytes: 10 << 40,
+            networks: 20,
+            image_bytes: 1 << 40,
+        };
+    }
+
     /// Prints `flavor: tiny → normal`, `rules: + tcp/80` or `rules: − icmp`.
     impl std::fmt::Display for AuditChange {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -1,5 +1,5 @@
 //! Inspects an image file before its upload: its format, whether it is complete, the size of its disk, its digest, and whether
-//! that is its vendor's. `prepare` makes such a file of whatever people bring.
+//! the vendor's digest matches. `prepare` first downloads, unpacks and converts other formats.
 
 use std::{
     fs::File,

@@ -54,6 +54,8 @@ pub(crate) struct Core {
     pub readers: Places<String>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
     pub changes: Rate<TenantId>,
+    /// Limits the changes of users who only read, so that they use up nothing of their tenant's rate.
+    pub sign_ins: Rate<String>,
     /// Caches the last other leader and its address. An id never moves to another address, so the entry stays right.
     pub leader: Mutex<Option<(ControllerId, MetadataValue<Ascii>)>>,
 }
@@ -107,6 +109,7 @@ impl Core {
             guest_calls: Rate::default(),
             readers: Places::new(MOST_READERS, MOST_READERS / 4),
             changes: Rate::default(),
+            sign_ins: Rate::default(),
             leader: Mutex::default(),
         }
     }
@@ -141,7 +144,12 @@ impl Core {
     where
         F: Fn(&State) -> Result<Command, ApiError>,
     {
-        if let Some(tenant) = actor.tenant() {
+        if let Actor::User { name, role } = actor
+            && role.right() == model::Right::User
+        {
+            let too_fast = |_| ApiError::overloaded("who only reads may sign in or change tokens once a second");
+            self.sign_ins.take(name.clone(), 1).map_err(too_fast)?;
+        } else if let Some(tenant) = actor.tenant() {
             self.pace(tenant)?;
         }
         for fresh in [false, true] {

@@ -27,7 +27,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// The worse of two: broken before undecided before holds.
+    /// Returns the worse of two findings. `Broken` is worse than `Undecided`, and `Holds` is best.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (&self, &other) {

@@ -67,6 +67,7 @@ impl Command {
                 V::Create { .. }
                 | V::Resize { .. }
                 | V::Set { .. }
+                | V::SetPassword { .. }
                 | V::SetGroups { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }

@@ -3,11 +3,12 @@
 use crate::{AutoRecovery, Node, NodeState, State, Status, Vm};
 
 /// Every kind of alert. The controller adds the first three, which are about the quorum.
-pub const KINDS: [&str; 14] = [
+pub const KINDS: [&str; 15] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
     "recovery-paused",
+    "recovery-off",
     "rebuilding",
     "node-lost",
     "node-silent",
@@ -46,6 +47,10 @@ pub fn of_cloud(state: &State) -> Vec<Alert> {
         let what = format!("Automatic recovery is paused, because {lost} nodes were lost at once.");
         alerts.push(Alert::new("recovery-paused", what, "Check the network, then run 'trefoil recovery resume'."));
     }
+    if state.cluster().auto_recovery == AutoRecovery::Paused {
+        let what = "An operator has paused automatic recovery.";
+        alerts.push(Alert::new("recovery-off", what, "Run 'trefoil recovery resume' when the work is done."));
+    }
     if state.quorum().rebuilding.is_some() {
         let what = "The quorum was rebuilt, and waits for hosts or has found unknown machines.";
         alerts.push(Alert::new("rebuilding", what, "'trefoil recovery status' lists them."));
@@ -74,7 +79,7 @@ fn of_node(node: &Node) -> Option<Alert> {
 pub fn of_vm(vm: &Vm) -> Option<Alert> {
     let (kind, what, remedy) = match vm.status() {
         Status::Failed => ("vm-failed", "has failed", "Remove the cause, then start it again."),
-        Status::Lost => ("vm-lost", "waits for its host", "Wait, or give its disk up with 'trefoil vm recover'."),
+        Status::Lost => ("vm-lost", "is lost", "Wait, or give its disk up with 'trefoil vm recover'."),
         Status::Interrupted => {
             ("vm-interrupted", "stands still", "It goes on when an operator has made room on its host's disk.")
         }

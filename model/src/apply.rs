@@ -142,6 +142,7 @@ impl State {
                 self.create_vms(m, *tenant, order, *count)
             }
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),
+            C::SetPassword { vm } => self.visible_vm(m, *vm).map(|_| Reply::Done),
             C::Set { vm, name, protected, disk_bytes } => self.set_vm(m, *vm, name.as_deref(), *protected, *disk_bytes),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),

@@ -3,13 +3,14 @@
 //! Each command of a user becomes a record, also one that `apply` refuses. A record goes to the trail of everything, and to the
 //! trail of its tenant or of the cloud. Each trail is a ring in the archive, so no tenant pushes out another one's records.
 //!
-//! Deliberately not here: reads, parameters, secrets, user data, and what planners and hosts do.
+//! Deliberately not here: reads, parameters, secrets, user data, and what planners and hosts do. Nor the tokens and
+//! sessions of those who only read: they must not be able to push records out.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Actor, Applied, Entry, RequestId, State, TenantId, Timestamp, archive::Key, format};
+use crate::{Actor, Applied, Entry, RequestId, Right, State, TenantId, Timestamp, archive::Key, format};
 
 mod subject;
 
@@ -21,8 +22,8 @@ pub const EVERYTHING: TenantId = TenantId(0);
 pub const CLOUD: TenantId = TenantId(u64::MAX);
 /// Records that a trail keeps: some tens of megabytes on disk, and a year at 270 changes a day.
 const KEPT: u64 = 100_000;
-/// Limits a value in a record, in characters.
-const LONGEST: usize = 200;
+/// Limits a value in a record, in characters: enough for fifty rules of a security group.
+const LONGEST: usize = 2000;
 
 /// A change that a user asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +62,9 @@ impl State {
     /// Describes the thing that an entry is about, before the entry is applied. `None`: the entry is not recorded.
     pub(crate) fn before_audit(&self, entry: &Entry) -> Option<Subject> {
         let Actor::User { name, role } = &entry.actor else { return None };
+        if role.right() == Right::User {
+            return None;
+        }
         let subject = subject::of(self, name, &entry.command, None)?;
         // A refused attempt must not tell a tenant what others have.
         let is_foreign = role.tenant().is_some() && subject.tenant != role.tenant() && !subject.facts.is_empty();
@@ -113,5 +117,7 @@ fn changes(before: &Subject, after: &Subject) -> Vec<(String, String, String)> {
 }
 
 fn short(text: &str) -> String {
-    text.chars().take(LONGEST).collect()
+    text.char_indices()
+        .nth(LONGEST)
+        .map_or_else(|| text.into(), |(end, _)| format!("{} … (more is cut off)", &text[..end]))
 }

@@ -59,7 +59,7 @@ tables! {
     20 floating_ips: FloatingIpId, FloatingIp => floating_ips told as FloatingIp: owner;
     21 security_groups: SecurityGroupId, SecurityGroup => security_groups told as SecurityGroup: owner;
     22 balancers: BalancerId, Balancer => balancers told as Balancer: owner;
-    23 invoices: (TenantId, InvoiceId), Invoice;
+    23 invoices: (TenantId, InvoiceId), Invoice => invoices;
     /// Credits that no invoice has yet, by their log index.
     24 credits: (TenantId, u64), Credit;
     /// Number of records that each audit trail has ever had.

@@ -75,15 +75,14 @@ fn rights_are_as_ever() {
 fn every_command_of_a_user_is_audited() {
     let unaudited = ["parameter.set", "parameter.delete", "image.reserve-upload", "image.end-upload"];
     for entry in examples::entries().into_iter().filter(|entry| matches!(entry.actor, Actor::User { .. })) {
-        // A reader's command is refused before anything is looked up, and that is recorded too.
-        let (mut state, name) = (State::default(), examples::name(&entry.command));
-        let actor = Actor::User { name: "ann".into(), role: Role::Auditor };
-        state.apply(1, &Entry { actor, ..entry }).unwrap_err();
-        assert_eq!(
-            state.trail(audit::EVERYTHING).is_empty(),
-            unaudited.contains(&name),
-            "{name}: see audit/subject.rs"
-        );
+        // Most of a scaler's commands are refused before anything is looked up, and that is recorded too.
+        let (mut state, name) = (examples::state(), examples::name(&entry.command));
+        let before = state.trail(audit::EVERYTHING);
+        let by = |role| Entry { actor: Actor::User { name: "eve".into(), role }, request: None, ..entry.clone() };
+        state.apply(1000, &by(Role::Auditor)).unwrap_err();
+        assert_eq!(state.trail(audit::EVERYTHING), before, "who only reads pushes no record out");
+        drop(state.apply(1001, &by(Role::Scaler(TenantId(1)))));
+        assert_eq!(state.trail(audit::EVERYTHING) == before, unaudited.contains(&name), "{name}: see audit/subject.rs");
     }
 }
 
@@ -92,7 +91,7 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `name` fails to compile when one is added.
-    assert_eq!(seen.len(), 88, "{seen:?}");
+    assert_eq!(seen.len(), 89, "{seen:?}");
 }
 
 #[test]

@@ -27,6 +27,7 @@ async fn each_role_and_scope_does_what_the_manual_says_and_the_trail_tells_it() 
         ("vm list", "admin member scaler reader auditor read"),
         ("node list", "auditor read"),
         ("security-group create NAME --in icmp", "admin member"),
+        ("vm set-password web", "admin member"),
         (&export, "admin member"),
         ("user create of-NAME --role member", "admin"),
         ("user create above-NAME --role operator", ""),
@@ -48,6 +49,7 @@ async fn each_role_and_scope_does_what_the_manual_says_and_the_trail_tells_it() 
     let [deleted, refused] = &trail["records"].as_array().unwrap()[..] else { panic!("{trail}") };
     assert_eq!([&deleted["action"], &deleted["name"], &deleted["changes"][1]["before"]], ["vm delete", "web", "tiny"]);
     assert!(refused["refusal"].as_str().unwrap().contains("in use"), "{refused}");
+    assert!(ok(&stage, "audit list --by admin").to_string().contains("vm set-password"));
     ok(&stage, "tenant create bolt");
     assert_eq!(with(&stage, member, "audit list --tenant bolt").0, 3);
 
@@ -94,6 +96,7 @@ async fn an_invoice_outlives_its_tenant_and_the_controllers_memory() {
     }
     stage.settled().await;
     assert_eq!(ok(&stage, "invoice show invoice-1"), invoice);
+    assert_eq!(ok(&stage, "invoice show invoice-1 --tenant="), invoice);
     let file = stage.trefoil(&["invoice", "show", "invoice-1", "--format", "focus"]).stdout;
     assert_eq!(String::from_utf8(file).unwrap().lines().count(), 7, "header, lines, credit, rounding");
     stage.strike().await;

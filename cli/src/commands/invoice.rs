@@ -49,7 +49,7 @@ pub enum InvoiceCommand {
         #[arg(long)]
         reason: String,
     },
-    /// Lists a tenant's invoices, also those of a deleted tenant
+    /// Lists invoices, also those of deleted tenants
     #[command(after_help = "Example:\n  trefoil invoice list --tenant acme")]
     List,
     /// Shows an invoice line by line, or writes it as a file for accounting
@@ -100,7 +100,7 @@ pub async fn run(command: InvoiceCommand, context: &Context) -> Result<(), ApiEr
                 vec![row.id.clone(), moment_text(row.from_millis), moment_text(row.to_millis), payable(row)]
             };
             let rows = Rows::new(&["ID", "FROM", "TO", ">PAYABLE"], reply.invoices.iter().map(row));
-            context.print(&reply, || rows.render(None))
+            context.print(&reply, || rows.of_tenants(reply.invoices.iter().map(|row| row.tenant.as_str())).render(None))
         }
         InvoiceCommand::Show { invoice, format } => {
             let invoice = read!(context, get_invoice, context.named(invoice))?;

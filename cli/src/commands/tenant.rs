@@ -79,10 +79,6 @@ fn size_limit(text: &str) -> Result<u64, String> {
     limit(text, |text| size(text).map_err(|refused| format!("{refused}, or {UNLIMITED}")))
 }
 
-/// Default quota of a new tenant: enough for a mid-sized customer.
-const NEW: Quota =
-    Quota { vms: 100, vcpus: 400, memory_bytes: 1 << 40, disk_bytes: 10 << 40, networks: 20, image_bytes: 1 << 40 };
-
 impl QuotaArgs {
     fn over(&self, base: Quota) -> Quota {
         Quota {
@@ -99,7 +95,7 @@ impl QuotaArgs {
 pub async fn run(command: TenantCommand, context: &Context) -> Result<(), ApiError> {
     match command {
         TenantCommand::Create { name, quota } => {
-            let body = CreateTenantRequest { name, quota: Some(quota.over(NEW)) };
+            let body = CreateTenantRequest { name, quota: Some(quota.over(Quota::USUAL)) };
             let tenant = change!(context, create_tenant, body)?;
             context.print(&tenant, || format!("{} '{}'", tenant.id, tenant.name))
         }
@@ -115,7 +111,7 @@ pub async fn run(command: TenantCommand, context: &Context) -> Result<(), ApiErr
             let tenants = all(context).await?;
             let tenant = tenants.into_iter().find(|tenant| tenant.name == name || tenant.id == name);
             let tenant = tenant.ok_or_else(|| ApiError::not_found(format!("tenant '{name}' does not exist")))?;
-            let quota = Some(quota.over(tenant.quota.unwrap_or(NEW)));
+            let quota = Some(quota.over(tenant.quota.unwrap_or(Quota::USUAL)));
             let tenant = change!(context, set_quota, CreateTenantRequest { name, quota })?;
             context.print(&tenant, || table(std::slice::from_ref(&tenant)).render(None))
         }
@@ -160,7 +156,7 @@ mod tests {
     #[test]
     fn only_the_given_limits_change() {
         let asked = QuotaArgs { vms: Some(1), disk: Some(0), ..QuotaArgs::default() };
-        assert_eq!(asked.over(NEW), Quota { vms: 1, disk_bytes: 0, ..NEW });
+        assert_eq!(asked.over(Quota::USUAL), Quota { vms: 1, disk_bytes: 0, ..Quota::USUAL });
     }
 
     #[test]
@@ -168,7 +164,7 @@ mod tests {
         assert_eq!((count_limit("0"), count_limit("unlimited")), (Ok(0), Ok(u64::MAX)));
         assert_eq!((size_limit("0"), size_limit("unlimited")), (Ok(0), Ok(u64::MAX)));
         assert!(count_limit("none").unwrap_err().contains("or unlimited") && size_limit("-1").is_err());
-        let quota = Some(Quota { vms: 0, networks: u64::MAX, image_bytes: u64::MAX, ..NEW });
+        let quota = Some(Quota { vms: 0, networks: u64::MAX, image_bytes: u64::MAX, ..Quota::USUAL });
         let tenant = Tenant { id: "tenant-1".into(), name: "acme".into(), quota, used: Some(Quota::default()) };
         let shown = table(&[tenant]).render(None);
         assert!(

@@ -57,7 +57,7 @@ async fn each_ticked(visit: &Visit<'_>, method: &str) -> Vec<ApiError> {
 async fn call(visit: &Visit<'_>, method: &str, fields: Fields) -> Result<DynamicMessage, ApiError> {
     let known = visit.api.method(method).ok_or_else(|| ApiError::invalid("the form names no call"))?;
     let mut message = DynamicMessage::new(known.input());
-    for (name, text) in fields.iter().filter(|(name, text)| !name.starts_with('_') && !text.trim().is_empty()) {
+    for (name, text) in fields.iter().filter(|(name, _)| !name.starts_with('_')) {
         set(&mut message, name, text).map_err(|why| ApiError::invalid(format!("{name}: {why}")))?;
     }
     let mut id = [0; 16];
@@ -71,6 +71,9 @@ fn set(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), Strin
     let (name, inner) = name.split_once('.').unwrap_or((name, ""));
     let field = message.descriptor().get_field_by_name(name).ok_or("there is no such field")?;
     let word = text.trim();
+    if word.is_empty() && inner.is_empty() && field.supports_presence() {
+        return Ok(());
+    }
     let no_number = |_| format!("'{word}' is not a whole number");
     let value = match (message.get_field_mut(&field), field.kind()) {
         (Value::Message(message), _) => return set(message, inner, text),
@@ -176,7 +179,7 @@ impl<'a> Form<'a> {
         let value = self.value(name, "").trim();
         let names_it = |error: &&ApiError| {
             error.message.starts_with(name.trim_end_matches('s'))
-                || (!value.is_empty() && error.message.contains(&format!("'{value}'")))
+                || (name != "_confirm" && !value.is_empty() && error.message.contains(&format!("'{value}'")))
         };
         let refusal = self.visit.refusals.iter().find(names_it).filter(|_| self.was_refused());
         html! {

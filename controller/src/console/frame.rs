@@ -133,7 +133,7 @@ fn outcome(visit: &Visit) -> Markup {
         @if let Some((label, secret)) = &visit.secret {
             .notice.good role="alert" {
                 .field { label for="secret" { (label) } input #secret readonly value=(secret); }
-                p { button #copy type="button" { "Copy" } " It cannot be shown again." }
+                p { button #copy type="button" { "Copy" } " Save it now: the cloud does not keep it." }
             }
         }
     }

@@ -15,7 +15,8 @@ use crate::http::{self, Body};
 pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let asked = proto::GetBillRequest { tenant: visit.asked("tenant").into(), ..Default::default() };
     let bill: proto::Bill = visit.read("GetBill", asked).await?;
-    let proto::ListInvoicesReply { invoices } = visit.read("ListInvoices", visit.listing()).await?;
+    let proto::ListInvoicesReply { invoices } =
+        visit.read("ListInvoices", proto::ListRequest { tenant: bill.tenant.clone(), ..visit.listing() }).await?;
     let rows = html! { @for invoice in invoices.iter().rev() {
         tr {
             td { a href=(visit.link(&format!("/bill/{}", invoice.id))) { (invoice.id) } }

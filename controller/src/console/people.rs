@@ -117,7 +117,7 @@ pub(super) async fn tenants(visit: &Visit<'_>) -> Result<Page, ApiError> {
     } };
     let form = Form::new(visit, "new");
     let body = html! {
-        @if visit.is_operator() { (form.folded("New tenant", form.text("name", "Name", "", "It begins without limits."), "Create tenant", "CreateTenant")) }
+        @if visit.is_operator() { (form.folded("New tenant", html! { (form.text("name", "Name", "", "")) (quota(&form, proto::Quota::USUAL)) }, "Create tenant", "CreateTenant")) }
         (table("tenants", &["Name", "Machines", "vCPUs", "Memory", "Disk", "Actions"], rows))
         (pager(visit, &next))
     };
@@ -140,7 +140,7 @@ fn quota(form: &Form, limit: proto::Quota) -> Markup {
         _ => count(value),
     };
     html! {
-        small { "A number, a size such as 64GiB, or 'unlimited'. Empty is 0." }
+        small { "A number, a size such as 64GiB, or 'unlimited'." }
         @for (name, label, value) in fields { (form.text(&format!("quota.{name}"), label, &exact(name, value), "")) }
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn sign_in(mut visit: Visit<'_>, is_post: bool) -> Response<Bod
 
 /// Ends the session. The browser forgets it also when the quorum cannot be reached.
 pub(super) async fn sign_out(visit: &Visit<'_>) -> Response<Body> {
-    if let Some(token) = visit.user.tokens.iter().find(|token| token.in_use) {
+    if let Some(token) = visit.user.tokens.iter().find(|token| token.in_use && token.name.starts_with("session-")) {
         let session = proto::TokenRef { user: String::new(), name: token.name.clone() };
         drop(visit.change::<proto::Done>("DeleteToken", new_request_id(), session).await);
     }

@@ -108,6 +108,7 @@ async fn a_session_acts_only_for_pages_of_the_console() {
         // The same form again counts once; a new one is refused.
         ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
         ("POST /tenants", "origin: https://x", "_do=CreateTenant&name=acme&_request=2", 409),
+        ("POST /settings", "origin: https://x", "_do=SetSetting&name=bill-running-permille&value=", 400),
         ("POST /logout", "origin: https://x", "", 303),
     ] {
         let answer = raw(&api, line, &format!("{cookie}\r\n{from}"), body).await;

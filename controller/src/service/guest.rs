@@ -109,6 +109,8 @@ impl Service {
         }
         let guest = self.guest(caller, &body.tenant, &body.vm).await?;
         guest.may_be_entered_by(caller)?;
+        let record = model::Command::Vm(model::VmCommand::SetPassword { vm: guest.vm });
+        self.change("SetVmPassword", &call, |_, _, _| Ok(record.clone())).await?;
         let password = Password::of(&call)?;
         let (vm, share, hash) = (guest.vm.to_string(), caller.share(), password.hash.clone());
         let asked = proto::SetGuestPasswordRequest { vm, share, user: user.into(), hash };

@@ -13,6 +13,9 @@ use crate::{
     name,
 };
 
+/// Limits a list to what fits into one message.
+const MOST_LISTED: usize = 10_000;
+
 impl Service {
     pub(super) async fn invoice_close(
         &self,
@@ -36,8 +39,9 @@ impl Service {
         call: Call<proto::ListRequest>,
     ) -> Result<proto::ListInvoicesReply, ApiError> {
         let look = |state: &State| {
-            let (tenant, _) = name::customer(state, &call.caller, &call.body.tenant)?;
-            Ok(proto::ListInvoicesReply { invoices: state.invoices_of(tenant).map(|row| head(state, row)).collect() })
+            let rows = visible(state, &call.caller, &call.body.tenant)?;
+            let newest = &rows[rows.len().saturating_sub(MOST_LISTED)..];
+            Ok(proto::ListInvoicesReply { invoices: newest.iter().map(|row| head(state, row)).collect() })
         };
         self.core.read(Freshness::Linearizable, look).await?.0
     }
@@ -46,9 +50,9 @@ impl Service {
     pub(super) async fn invoice_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Invoice, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let (tenant, name) = name::customer(state, &caller, &body.tenant)?;
-            let found = state.invoices_of(tenant).find(|invoice| body.name.parse() == Ok(invoice.id));
-            let found = found.ok_or_else(|| ApiError::not_found(format!("{name} has no invoice '{}'", body.name)))?;
+            let id = body.name.parse();
+            let found = visible(state, &caller, &body.tenant)?.into_iter().find(|invoice| id == Ok(invoice.id));
+            let found = found.ok_or_else(|| ApiError::not_found(format!("invoice '{}' does not exist", body.name)))?;
             Ok::<_, ApiError>((head(state, found), found.id, found.digest))
         };
         let (found, at) = self.core.read(body.stale.into(), look).await?;
@@ -66,6 +70,16 @@ impl Service {
         };
         self.on_disk(&caller, at.index, read).await
     }
+}
+
+/// Returns the invoices of one tenant, or of all, oldest first.
+fn visible<'a>(state: &'a State, caller: &Caller, tenant: &str) -> Result<Vec<&'a Invoice>, ApiError> {
+    if !(tenant.is_empty() && caller.sees_all()) {
+        return Ok(state.invoices_of(name::customer(state, caller, tenant)?.0).collect());
+    }
+    let mut all: Vec<&Invoice> = state.invoices().values().collect();
+    all.sort_by_key(|invoice| invoice.id);
+    Ok(all)
 }
 
 fn head(state: &State, invoice: &Invoice) -> proto::Invoice {

@@ -134,7 +134,7 @@ fn faults(report: &Report) -> String {
     table + "</table>\n"
 }
 
-/// Lists for each broken promise the operations on what its sentence names.
+/// Lists, for each broken property, the operations on the keys that its message names.
 fn against(report: &Report, operations: &[Operation]) -> String {
     let mut text = String::new();
     for (promise, finding) in report.findings.iter().filter(|(_, finding)| finding.starts_with("BROKEN")) {

@@ -1,7 +1,7 @@
 //! Observations of a drill, on one monotonic clock, and what follows from them. Pure.
 //!
-//! Times are microseconds since the drill began. A change says what holds from then on, until the next change of the same
-//! thing. Deliberately not here: looking (`truth`, `watch`, `load`), and whether it was good (`report`).
+//! Times are microseconds since the drill began. An observed state lasts until the next observation of the same thing.
+//! `truth`, `watch` and `load` make the observations, and `report` judges them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

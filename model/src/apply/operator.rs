@@ -120,7 +120,8 @@ impl State {
         let stale: Vec<_> =
             self.join_tokens.iter().filter(|(_, t)| t.expires_at < m.now).map(|(digest, _)| *digest).collect();
         stale.iter().for_each(|digest| self.drop_join_token(digest));
-        self.join_tokens.put(token, JoinToken { role, expires_at: m.now.plus_millis(valid_millis), used_by: None });
+        let expires_at = self.end_of(m, Some(valid_millis))?.unwrap_or(m.now);
+        self.join_tokens.put(token, JoinToken { role, expires_at, used_by: None });
         Ok(Reply::Done)
     }
 

@@ -8,7 +8,7 @@ use crate::{Actor, Digest, Noun, Rejection, Reply, Role, Scope, State, Timestamp
 
 /// Limits what a tenant's admin can put into every controller's memory.
 const USERS_OF_A_TENANT: usize = 200;
-/// Limits the tokens of a user, and as many sessions: each call looks through them.
+/// Limits the tokens of a user, and as many sessions of each scope: each call looks through them.
 const MOST_TOKENS: usize = 32;
 /// A session lasts a working day.
 const SESSION_MILLIS: u64 = 12 * 3_600_000;
@@ -91,6 +91,15 @@ impl State {
         if !user.tokens.iter().any(|token| token.name == name) {
             return Err(check::missing(Noun::Token, name));
         }
+        let opens =
+            |token: &&Token| token.scope == Scope::All && token.session_of.is_none() && !token.has_expired(m.now);
+        if is_asking(m, &user.name) && user.tokens.iter().filter(opens).map(|token| &token.name).eq([name]) {
+            return Err(check::in_use(
+                Noun::Token,
+                name,
+                "it is your last one with all your rights; make another first".into(),
+            ));
+        }
         user.tokens.retain(|token| token.name != name && token.session_of.as_deref() != Some(name));
         self.leaves_a_way_in(&user)?;
         self.put_user(user);
@@ -106,7 +115,8 @@ impl State {
         let (scope, limit) = if is_link { (Scope::All, user.expires_at) } else { (by.scope, by.expires_at) };
         let mut user = user.clone();
         user.tokens.retain(|token| !(token.has_expired(m.now) || (is_link && token.digest == by.digest)));
-        let is_session = |token: &Token| token.session_of.is_some();
+        // A token that only reads must not push out sessions with all rights.
+        let is_session = |token: &Token| token.session_of.is_some() && token.scope == scope;
         if user.tokens.iter().filter(|token| is_session(token)).count() >= MOST_TOKENS
             && let Some(oldest) = user.tokens.iter().position(is_session)
         {
@@ -135,7 +145,7 @@ impl State {
     }
 
     /// Returns when a new user or token expires: never later than the user who makes it.
-    fn end_of(&self, m: Moment, valid_millis: Option<u64>) -> Result<Option<Timestamp>, Rejection> {
+    pub(super) fn end_of(&self, m: Moment, valid_millis: Option<u64>) -> Result<Option<Timestamp>, Rejection> {
         valid_millis.map_or(Ok(()), |millis| check::between("valid_millis", millis, 1000, LONGEST_MILLIS))?;
         let own = self.asking(m).and_then(|user| user.expires_at);
         Ok(valid_millis.map(|millis| m.now.plus_millis(millis)).into_iter().chain(own).min())

@@ -42,6 +42,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         }
         Of::Vm(V::Create { tenant, name, .. }) => ("vm create", see.made(*tenant, name, of_vm)),
         Of::Vm(V::Set { vm, .. }) => ("vm set", see.row(vm, of_vm)),
+        Of::Vm(V::SetPassword { vm }) => ("vm set-password", see.row(vm, of_vm)),
         Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
         Of::Vm(V::SetGroups { vm, .. }) => ("vm security-groups", see.row(vm, of_vm)),
         Of::Vm(V::SetRecovery { vm, .. }) => ("vm recovery", see.row(vm, of_vm)),
@@ -76,7 +77,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Image(I::Import { tenant, name, .. }) => ("image import", see.made(*tenant, name, of_image)),
         Of::Image(I::Delete { image }) => ("image delete", see.row(image, of_image)),
         Of::Image(I::Rehearse { image, .. }) => ("backup rehearse", see.row(image, of_image)),
-        Of::Image(I::EndRehearsal { image }) => ("backup rehearse --cancel", see.row(image, of_image)),
+        Of::Image(I::EndRehearsal { image }) => ("end rehearsal", see.row(image, of_image)),
         Of::Tenant(T::Create { name, .. }) => {
             ("tenant create", state.tenant_named(name).map_or_else(|| named(name, None), |row| see.tenant(row.id)))
         }
@@ -85,7 +86,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Invoice(O::Close { tenant, .. }) => ("invoice close", see.tenant(*tenant)),
         Of::Invoice(O::Credit { tenant, .. }) => ("invoice credit", see.tenant(*tenant)),
         Of::Invoice(O::SetSeller { .. }) => ("invoice seller", see.cloud()),
-        Of::User(U::Create { name, .. }) => ("user create", see.user(name)),
+        Of::User(U::Create { name, role, .. }) => ("user create", Subject { tenant: role.tenant(), ..see.user(name) }),
         Of::User(U::Delete { name }) => ("user delete", see.user(name)),
         Of::User(U::CreateToken { .. }) => ("token create", see.user(user)),
         Of::User(U::DeleteToken { user, .. }) => ("token delete", see.user(user)),
@@ -135,6 +136,8 @@ impl Sight<'_> {
         if let Some(quota) = self.state.tenants().get(&id).map(|row| row.quota) {
             facts.extend([("machines", quota.vms.to_string()), ("networks", quota.networks.to_string())]);
             facts.extend(of_size(quota.size).into_iter().chain([("images", size_text(quota.image_bytes))]));
+            let no_limit = [u64::MAX.to_string(), size_text(u64::MAX)];
+            facts.iter_mut().filter(|fact| no_limit.contains(&fact.1)).for_each(|fact| fact.1 = "unlimited".into());
         }
         facts.extend(self.state.invoices_of(id).map(|invoice| ("invoices", invoice.id.to_string())));
         let credits = self.state.credits_of(id).fold(0_u64, |sum, credit| sum.saturating_add(credit.nano));
@@ -210,6 +213,8 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
     ];
     facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
     facts.extend(vm.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
+    let moves_to = vm.migration.filter(|_| vm.is_moving()).and_then(|to| state.nodes().get(&to.other.node));
+    facts.extend(moves_to.map(|node| ("moves to", node.name.clone())));
     facts.extend(vm.protected.then(|| ("protected", true.to_string())));
     facts.extend(vm.disposable.then(|| ("disposable", true.to_string())));
     facts.extend((vm.priority > 0).then(|| ("priority", vm.priority.to_string())));

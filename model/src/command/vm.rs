@@ -66,4 +66,6 @@ pub enum VmCommand {
     BackUpDue { vm: VmId },
     /// Rename the VM, protect it from deletion, or grow its disk while it is stopped. `None` leaves a value as it is.
     Set { vm: VmId, name: Option<String>, protected: Option<bool>, disk_bytes: Option<u64> },
+    /// Put into the audit trail that a password is about to be set in the guest. No row changes.
+    SetPassword { vm: VmId },
 }

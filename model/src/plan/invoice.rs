@@ -8,7 +8,10 @@ pub(super) fn due(state: &State) -> Option<Command> {
         return None;
     }
     let until = Timestamp(month_of(state.now().0).0);
-    let owes = |id: &TenantId| state.lines().range((*id, 0)..=(*id, u64::MAX)).any(|(_, line)| line.from < until);
+    let owes = |id: &TenantId| {
+        state.lines().range((*id, 0)..=(*id, u64::MAX)).any(|(_, line)| line.from < until)
+            || state.credits_of(*id).any(|credit| credit.at < until)
+    };
     let is_open = |id: &TenantId| state.open_since(*id) < until;
     let present = state.tenants().iter().map(|(id, _)| *id).filter(is_open);
     let former = state.former_tenants.iter().map(|(id, _)| *id).filter(is_open).filter(owes);

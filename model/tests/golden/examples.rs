@@ -19,6 +19,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Vm(V::SetRecovery { .. }) => "vm.set-recovery",
         Command::Vm(V::Resize { .. }) => "vm.resize",
         Command::Vm(V::Set { .. }) => "vm.set",
+        Command::Vm(V::SetPassword { .. }) => "vm.set-password",
         Command::Vm(V::SetGroups { .. }) => "vm.set-groups",
         Command::Vm(V::ReplaceDisk { .. }) => "vm.replace-disk",
         Command::Vm(V::SetPower { .. }) => "vm.set-power",
@@ -140,6 +141,7 @@ fn people() -> Vec<Command> {
     let seller = Seller { name: "Example".into(), currency: "EUR".into(), decimals: 2 };
     vec![
         Command::User(UserCommand::CreateToken { name: "ci".into(), scope: Scope::Read, token, valid_millis: None }),
+        Command::Vm(VmCommand::SetPassword { vm: VmId(1) }),
         Command::User(UserCommand::SignIn { by: Digest([9; 32]), token }),
         Command::User(UserCommand::DeleteToken { user: "root".into(), name: "ci".into() }),
         Command::Invoice(InvoiceCommand::SetSeller { seller }),

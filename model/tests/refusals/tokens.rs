@@ -63,6 +63,8 @@ fn an_admin_manages_the_own_tenant_and_gives_no_more_time_than_it_has() {
     for role in [Role::Operator, Role::Auditor, Role::Reader(TenantId(2))] {
         assert_eq!(cloud.asked_by("ann", admin, user("eve", role, None)), Err("forbidden"), "{role}");
     }
+    let own = UserCommand::DeleteToken { user: "ann".into(), name: "first".into() };
+    assert_eq!(cloud.asked_by("ann", admin, own), Err("in-use"), "she would lock herself out");
     let first = UserCommand::DeleteToken { user: "root".into(), name: "first".into() };
     for command in [UserCommand::Delete { name: "root".into() }, first] {
         assert_eq!(cloud.asked_by("ann", admin, command), Err("not-found"));
@@ -84,6 +86,10 @@ fn a_link_signs_in_once_and_a_session_ends_with_its_token() {
     let by_link = ask(sign_in(link)).unwrap();
     assert_eq!((ask(sign_in(link)), ask(sign_in(by_link))), (Err("forbidden"), Err("forbidden")));
     let reads = ask(token("reads", Scope::Read, None)).unwrap();
+    for _ in 0..40 {
+        ask(sign_in(reads)).unwrap();
+    }
+    ask(token("brief", Scope::All, Some(60_000))).unwrap();
     let by_token = ask(sign_in(reads)).unwrap();
     assert_eq!(ask(delete("first")), Err("in-use"), "the operators would be locked out");
     assert_eq!(
