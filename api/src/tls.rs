@@ -60,6 +60,15 @@ impl Identity {
         Holder::of(&certificate_der(&self.cert_pem)?).ok_or(TlsError::BadCertificate)
     }
 
+    /// Returns the number of the authority whose certificate ends the chain.
+    ///
+    /// # Errors
+    /// When the recovery key has not signed that certificate.
+    pub fn authority(&self) -> Result<AuthorityNumber, TlsError> {
+        let last = self.cert_pem.rfind("-----BEGIN").ok_or(TlsError::BadCertificate)?;
+        authority::proven_number(&self.cert_pem[last..], &self.ca_pem)
+    }
+
     /// Returns the common name of the certificate, such as `node-3`.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ impl Trust {
     /// # Errors
     /// When it cannot be read which authority counts, or the identity is malformed.
     pub fn open(data: &Path, identity: Identity) -> Result<Arc<Self>, MembershipError> {
-        let highest = read(data, FILE)?.unwrap_or_default();
+        let highest = identity.authority()?.max(read(data, FILE)?.unwrap_or_default());
         let (credentials, data) = (Credentials::new(identity)?, data.to_owned());
         Ok(Arc::new(Self { data, credentials, highest: Mutex::new(highest), gone: RwLock::default() }))
     }
@@ -122,16 +122,20 @@ impl Trust {
     /// Shows a new certificate from now on, and keeps it. `certificate_pem`: the answer to the request.
     ///
     /// # Errors
-    /// When it does not belong to the key, or the disk fails; then the present identity stays.
+    /// When it does not belong to the key or to this cloud, or the disk fails; then the present identity stays.
     pub fn renew(&self, request: KeyAndRequest, certificate_pem: String) -> Result<(), TlsError> {
         let ca_pem = self.credentials.identity().ca_pem;
         let identity = Identity { ca_pem, cert_pem: certificate_pem, key_pem: request.key_pem };
         // Tried before it is written: a file that cannot be used would shut the host out.
         Credentials::new(identity.clone())?;
+        let authority = identity.authority()?;
         for old in Identity::load(&self.data)?.into_iter().chain([self.credentials.identity()]) {
             former::keep(&self.data, &old)?;
         }
         identity.save(&self.data)?;
+        // The new certificate proves the new authority, before any connection has shown it.
+        let mut highest = self.highest.lock().unwrap_or_else(PoisonError::into_inner);
+        *highest = authority.max(*highest);
         self.credentials.replace(identity)
     }
 
@@ -174,6 +178,28 @@ mod tests {
 
     fn holder(name: &str, epoch: u64, number: u64) -> Holder {
         Holder { name: name.into(), authority: AuthorityNumber { epoch, number }, key: Digest([1; 32]) }
+    }
+
+    #[test]
+    fn a_host_that_the_next_authority_has_certified_refuses_the_old_one_at_once() {
+        let (data, recovery) = (tempfile::tempdir().unwrap(), RecoveryKey::new([1; 32]));
+        let old = CertificateAuthority::create("cloud", &recovery).unwrap();
+        let next = old.number().unwrap().next();
+        let removed = old.issue("controller-2").unwrap().holder().unwrap();
+        let trust = Trust::open(data.path(), old.issue("node-1").unwrap()).unwrap();
+        let renew = |key: &RecoveryKey| {
+            let authority = key.authority(&key.certificate("cloud").unwrap(), next).unwrap();
+            let request = api::tls::make_key_and_csr().unwrap();
+            let certificate = authority.sign(&request.csr_der, "node-1").unwrap();
+            trust.renew(request, certificate)
+        };
+        assert!(
+            renew(&RecoveryKey::new([2; 32])).is_err() && trust.admit(&removed).is_ok(),
+            "another key proves nothing"
+        );
+        renew(&recovery).unwrap();
+        let restarted = Trust::open(data.path(), Identity::load(data.path()).unwrap().unwrap()).unwrap();
+        assert!(trust.admit(&removed).is_err() && restarted.admit(&removed).is_err());
     }
 
     #[test]

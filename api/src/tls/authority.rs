@@ -74,6 +74,14 @@ pub(super) fn number_in(common_name: &str) -> Option<AuthorityNumber> {
     common_name.strip_prefix(AUTHORITY)?.parse().ok()
 }
 
+/// Returns the number in an authority's certificate, if the recovery key has signed that.
+pub(super) fn proven_number(cert_pem: &str, ca_pem: &str) -> Result<AuthorityNumber, TlsError> {
+    let (own, ca) = (certificate_der(cert_pem)?, certificate_der(ca_pem)?);
+    let parse = |der| x509_parser::parse_x509_certificate(der).map_err(|_| TlsError::BadCertificate);
+    parse(&own)?.1.verify_signature(Some(parse(&ca)?.1.public_key())).map_err(|_| TlsError::OtherRecoveryKey)?;
+    super::common_name(&own).and_then(|name| number_in(&name)).ok_or(TlsError::BadCertificate)
+}
+
 /// The operator's own key. No controller and no backup keeps it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RecoveryKey([u8; 32]);
@@ -156,11 +164,7 @@ impl CertificateAuthority {
     /// The part that does not belong to the others.
     pub fn check(&self) -> Result<(), TlsError> {
         check_pair(&self.cert_pem, &KeyPair::from_pem(&self.key_pem)?)?;
-        let (own, ca) = (certificate_der(&self.cert_pem)?, certificate_der(&self.ca_pem)?);
-        let parse = |der| x509_parser::parse_x509_certificate(der).map_err(|_| TlsError::BadCertificate);
-        let ((_, own), (_, ca)) = (parse(&own)?, parse(&ca)?);
-        own.verify_signature(Some(ca.public_key())).map_err(|_| TlsError::OtherRecoveryKey)?;
-        self.number().map(drop)
+        proven_number(&self.cert_pem, &self.ca_pem).map(drop)
     }
 
     /// # Errors
