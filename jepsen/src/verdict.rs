@@ -54,7 +54,7 @@ pub fn skipped(test: &str, reason: &str) {
         && let Ok(mut file) = std::fs::File::options().append(true).create(true).open(path)
     {
         // Counting one skip less is all that can go wrong.
-        let _ = writeln!(file, "{test}: {reason}");
+        let _ = file.write_all(format!("{test}: {reason}\n").as_bytes());
     }
 }
 

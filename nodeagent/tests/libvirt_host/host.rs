@@ -40,7 +40,8 @@ fn skipped(reason: &str) {
     println!("skipped: {test}: {reason}");
     if let Some(path) = std::env::var_os("TREFOIL_SKIPPED") {
         let list = File::options().append(true).create(true).open(path);
-        list.and_then(|mut list| writeln!(list, "{test}: {reason}")).expect("the list of skipped tests");
+        list.and_then(|mut list| list.write_all(format!("{test}: {reason}\n").as_bytes()))
+            .expect("the list of skipped tests");
     }
 }
 

@@ -74,7 +74,8 @@ fn skipped(reason: &str) {
     println!("skipped: {test}: {reason}");
     if let Some(path) = std::env::var_os("TREFOIL_SKIPPED") {
         let file = File::options().append(true).create(true).open(path);
-        file.and_then(|mut file| writeln!(file, "{test}: {reason}")).expect("the list of skipped tests");
+        file.and_then(|mut file| file.write_all(format!("{test}: {reason}\n").as_bytes()))
+            .expect("the list of skipped tests");
     }
 }
 
