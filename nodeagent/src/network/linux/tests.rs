@@ -23,6 +23,7 @@ mod cost;
 mod groups;
 mod hosts;
 mod metadata;
+mod second_kernel;
 
 #[test]
 fn keeps_the_contract() {

@@ -69,7 +69,7 @@ fn obstacle() -> Option<String> {
 }
 
 /// Reports a skipped test on the terminal, and in the file that the test command counts.
-fn skipped(reason: &str) {
+pub fn skipped(reason: &str) {
     let test = thread::current().name().unwrap_or_default().to_owned();
     println!("skipped: {test}: {reason}");
     if let Some(path) = std::env::var_os("TREFOIL_SKIPPED") {

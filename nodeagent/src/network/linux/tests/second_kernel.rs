@@ -1,0 +1,40 @@
+//! Runs every test of the module `network` once more, on Debian's kernel (ADR 0057).
+//!
+//! `ONLY=part_of_a_name cargo test -p nodeagent --lib debians_kernel` runs some of them.
+
+use std::{env, process::Command, thread};
+
+use super::hosts::skipped;
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/second-kernel");
+/// Exit status of the script when a tool is missing.
+const CANNOT: i32 = 125;
+/// Limits the kernels that run at once: each has one CPU and 1 GiB of memory.
+const MOST_KERNELS: usize = 4;
+
+#[test]
+fn networks_work_on_debians_kernel() {
+    let program = env::current_exe().expect("this program");
+    let list = Command::new(&program).args(["--list", "network::", "--skip", "second_kernel"]).output();
+    let list = String::from_utf8(list.expect("the list of tests").stdout).expect("names of tests");
+    let only = env::var("ONLY").unwrap_or_default();
+    let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
+    let tests: Vec<&str> = tests.filter(|test| test.contains(&only)).collect();
+    assert!(!tests.is_empty(), "no test has '{only}' in its name");
+    let kernels = thread::available_parallelism().map_or(1, usize::from).min(MOST_KERNELS).min(tests.len());
+    let run = |kernel| {
+        let mut command = Command::new(SCRIPT);
+        command.arg(&program).args(["--exact", "--show-output"]).args(tests.iter().skip(kernel).step_by(kernels));
+        thread::spawn(move || command.output().expect("the script runs"))
+    };
+    let running: Vec<_> = (0..kernels).map(run).collect();
+    let ended: Vec<_> = running.into_iter().map(|kernel| kernel.join().expect("the script ran")).collect();
+    for output in ended {
+        // Indented, so that nobody counts these results as this program's own.
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace('\n', "\n  ");
+        if output.status.code() == Some(CANNOT) {
+            return skipped(said.trim());
+        }
+        assert!(output.status.success() && !said.contains("skipped:"), "{said}");
+    }
+}
