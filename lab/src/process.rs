@@ -173,15 +173,33 @@ pub fn last_words(log: &Path) -> String {
 pub fn marked(dir: &Path) -> BTreeSet<ProcessId> {
     let mut mark = format!("{MARK}=").into_bytes();
     mark.extend_from_slice(dir.as_os_str().as_encoded_bytes());
-    let carries = |pid: i32| {
-        // Processes of other users cannot be read, and they are not ours.
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|word| word == mark)
-    };
+    let carries = |pid: i32| environment(pid).split(|byte| *byte == 0).any(|word| word == mark);
     let own = std::process::id().cast_signed();
     let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|pid| *pid != own && carries(*pid)).filter_map(ProcessId::of).collect()
+}
+
+/// Reads the environment of a process; empty when it is gone or another user's.
+///
+/// A process that is becoming another program shows none, or a part. So this waits until one program was there for a whole read.
+fn environment(pid: i32) -> Vec<u8> {
+    // Fields 23, 26 and 28: the size of the memory, and the addresses of code and stack. The kernel sets the code's last.
+    let program = || {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        (field(23)? > 0).then_some((field(26)?, field(28)?))
+    };
+    let asked = Instant::now();
+    while let Some(before) = program() {
+        let read = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        if (before.0 != 0 && program() == Some(before)) || asked.elapsed() > START_LIMIT {
+            return read;
+        }
+        std::thread::sleep(POLL);
+    }
+    Vec::new()
 }
 
 /// Runs a program to its end in a place, for the cloud in `dir`; returns its output.
@@ -210,6 +228,21 @@ pub async fn run(dir: &Path, place: &Place, command: &[&str]) -> Result<String> 
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_process_keeps_its_environment_while_it_becomes_another_program() {
+        let mut child =
+            Command::new("env").args(["env"; 200]).args(["sleep", "1000"]).env("LAST", "1").spawn().unwrap();
+        let pid = child.id().cast_signed();
+        let is = |name: &str| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap().trim() == name;
+        let mut missed = 0;
+        while !is("sleep") {
+            missed += u32::from(is("env") && !environment(pid).split(|byte| *byte == 0).any(|word| word == b"LAST=1"));
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(missed, 0);
+    }
+
     #[tokio::test]
     async fn a_daemon_is_found_by_its_mark_and_ended_by_its_identity() {
         let dir = tempfile::tempdir().unwrap();
@@ -217,7 +250,7 @@ mod tests {
         let daemon = Daemon { dir: dir.path(), log: &log, place: &Place::Here };
         let process = daemon.start(&["sleep", "1000"]).await.unwrap();
         assert!(process.is_alive());
-        // Between fork and exec, and again while setsid becomes the command, a process has no environment.
+        // Between fork and exec a process has no mark yet.
         let (asked, mut found) = (Instant::now(), marked(dir.path()));
         while found.is_empty() && asked.elapsed() < START_LIMIT {
             sleep(POLL).await;
