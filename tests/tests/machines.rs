@@ -153,8 +153,12 @@ async fn an_agent_that_dies_finds_its_guests_again() {
 async fn a_machine_waits_for_its_lost_host_with_its_disk_until_its_owner_gives_that_up() {
     let mut stage = Stage::furnished(2).await;
     stage.create_vm("web", "tiny").await.unwrap();
+    // A host that has not told its load yet counts as busy, so the other one could get both machines.
+    let first = stage.vm_is("web", "running").await.node;
+    stage.trefoil_ok(&["node", "cordon", &first]);
     stage.create(CreateVmRequest { recovery: "available".into(), ..Stage::machine("shop", "tiny") }).await.unwrap();
     let before = [stage.vm_is("web", "running").await, stage.vm_is("shop", "running").await];
+    stage.trefoil_ok(&["node", "uncordon", &first]);
     let host = |vm: &Vm| (0..2).find(|host| format!("host-{}", host + 1) == vm.node).expect("the host has a name");
     for host in [0, 1] {
         assert!(stage.cluster.kill_agent(host).unwrap());

@@ -92,6 +92,11 @@ impl Process {
     /// # Errors
     /// When it cannot be waited for.
     pub fn stop(&mut self, patience: Duration) -> io::Result<bool> {
+        // The signal would kill a process that was started a moment ago.
+        let deadline = Instant::now() + patience;
+        while self.is_running() && !self.handles(Signal::SIGTERM) && Instant::now() < deadline {
+            std::thread::sleep(LOOK_AGAIN);
+        }
         if self.is_running() {
             self.signal(Signal::SIGTERM)?;
         }
@@ -104,6 +109,12 @@ impl Process {
             std::thread::sleep(LOOK_AGAIN);
         }
         Ok(self.ended().is_none_or(|status| status.signal().is_none()))
+    }
+
+    fn handles(&self, signal: Signal) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
+        let caught = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
+        caught.is_some_and(|mask| mask & (1 << (signal as u32 - 1)) != 0)
     }
 
     /// The state letter of `/proc/PID/stat`: R, S, D, T, Z.
