@@ -60,3 +60,6 @@ pub use owned::Owned;
 pub use state::State;
 pub use telemetry::{Heard, Telemetry};
 pub use value::{Capacity, Cidr, Digest, Mac, Overcommit, Timestamp};
+
+// Rebuilds every crate when the shared build folder was last used by another clone: cargo compares only the times of files.
+const _: Option<&str> = option_env!("TREFOIL_TREE");
