@@ -48,6 +48,9 @@ pub fn focus(invoice: &Invoice) -> String {
             Some(line) if line.resource.starts_with("vm-") => {
                 ("Virtual Machine", "Compute", "Virtual Machines", "Virtual machines")
             }
+            Some(line) if line.resource.starts_with("fip-") => {
+                ("Floating IP", "Networking", "Network Infrastructure", "Floating IPs")
+            }
             Some(_) => ("Image", "Storage", "Other (Storage)", "Image storage"),
             None => ("", "Other", "Other (Other)", "Billing"),
         };

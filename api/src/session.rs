@@ -32,6 +32,8 @@ pub enum FromAgent {
         bridges: Vec<String>,
         /// The highest feature level that this agent knows. It is sent no message and no field of a later one.
         level: u32,
+        /// The largest IP packet, in bytes, that the host's tunnels carry.
+        mtu: u32,
     },
     /// Answered by `Reported` with the same number.
     Reports {

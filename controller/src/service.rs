@@ -19,6 +19,7 @@ pub(crate) mod guest;
 mod image;
 mod invoice;
 mod network;
+mod nic;
 mod node;
 mod operator;
 mod page;

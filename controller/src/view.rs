@@ -18,13 +18,16 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         let status = ears.nodes.get(&placement.node)?.vms.get(&vm.id)?;
         (status.epoch == placement.epoch).then_some(status)
     });
-    let nic = |nic: &model::Nic| proto::Nic {
-        network: state
-            .networks()
-            .get(&nic.network)
-            .map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
-        mac: nic.mac.to_string(),
-        ip: nic.ip.to_string(),
+    let nic = |nic: &model::Nic| {
+        let (network, rates) = (state.networks().get(&nic.network), state.rates_of(nic));
+        proto::Nic {
+            network: network.map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
+            mac: nic.mac.to_string(),
+            ip: nic.ip.to_string(),
+            ip6: network.and_then(|network| Some(network.range6?.address(nic.ip).to_string())).unwrap_or_default(),
+            rate_in_mbit: rates.in_mbit,
+            rate_out_mbit: rates.out_mbit,
+        }
     };
     let progress = heard.and_then(|heard| heard.progress.as_ref()).filter(|_| vm.in_transition());
     proto::Vm {
@@ -108,6 +111,7 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
         underlay: node.underlay.to_string(),
         hypervisor: hypervisor(node.hypervisor).into(),
         bridges: node.bridges.clone(),
+        mtu: node.mtu,
         state: node.state.to_string(),
         cordoned: node.cordoned,
         maintenance: node.maintenance,
@@ -266,6 +270,8 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
         name: network.name.clone(),
         range: network.range.to_string(),
         vni: network.vni,
+        range6: network.range6.map(|range| range.to_string()).unwrap_or_default(),
+        mtu: network.mtu,
         addresses_used: u32::try_from(state.addresses_used(network.id)).unwrap_or(u32::MAX),
         addresses_total: u32::from(last) - u32::from(first) + 1,
         isolated: network.outside == Outside::Isolated,

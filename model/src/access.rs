@@ -69,6 +69,7 @@ impl Command {
                 | V::Set { .. }
                 | V::SetPassword { .. }
                 | V::SetGroups { .. }
+                | V::SetRates { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }
                 | V::SetPower { .. }

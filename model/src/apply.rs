@@ -19,6 +19,7 @@ mod invoice;
 mod meter;
 mod migration;
 mod network;
+mod nic;
 mod node;
 mod operator;
 mod owned;
@@ -114,7 +115,7 @@ impl State {
                 name,
                 image,
                 flavor,
-                network,
+                nics,
                 ssh_keys,
                 user_data,
                 recovery,
@@ -125,13 +126,12 @@ impl State {
                 count,
                 groups,
             } => {
-                let (image, network) = (*image, *network);
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
                 let order = vm::Order {
                     name,
-                    image,
+                    image: *image,
                     flavor,
-                    network,
+                    nics,
                     ssh_keys,
                     user_data,
                     after_loss,
@@ -144,6 +144,7 @@ impl State {
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),
             C::SetPassword { vm } => self.visible_vm(m, *vm).map(|_| Reply::Done),
             C::Set { vm, name, protected, disk_bytes } => self.set_vm(m, *vm, name.as_deref(), *protected, *disk_bytes),
+            C::SetRates { vm, network, in_mbit, out_mbit } => self.set_rates(m, *vm, *network, *in_mbit, *out_mbit),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
@@ -173,7 +174,9 @@ impl State {
     fn apply_network(&mut self, m: Moment, command: &NetworkCommand) -> Applied {
         use NetworkCommand as C;
         match command {
-            C::Create { tenant, name, range, outside } => self.create_network(m, *tenant, (name, *range, outside)),
+            C::Create { tenant, name, range, outside, range6 } => {
+                self.create_network(m, *tenant, (name, *range, outside), *range6)
+            }
             C::Delete { network } => self.delete_network(m, *network),
         }
     }
@@ -292,8 +295,9 @@ impl State {
     fn apply_host(&mut self, m: Moment, command: &HostCommand) -> Applied {
         use HostCommand as C;
         match command {
-            C::Attach { node, address, underlay, hypervisor, capacity, bridges } => {
-                let host = node::Host { address, underlay: *underlay, hypervisor: *hypervisor, capacity, bridges };
+            C::Attach { node, address, underlay, hypervisor, capacity, bridges, mtu } => {
+                let host =
+                    node::Host { address, underlay: *underlay, hypervisor: *hypervisor, capacity, bridges, mtu: *mtu };
                 self.attach_node(m, *node, host)
             }
             C::Report { node, incarnation, reports } => self.take_reports(m, *node, *incarnation, reports),

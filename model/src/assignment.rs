@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Balancer, Capacity, Check, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId,
-    Node, NodeId, Outside, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm, VmId, Wanted,
-    setting,
+    Node, NodeId, Outside, Range6, Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm,
+    VmId, Wanted, setting,
 };
 
 mod told;
@@ -218,6 +218,9 @@ pub struct NetworkWish {
     pub names: Vec<Named>,
     /// Addresses of the security groups that the cards' rules name.
     pub groups: BTreeMap<SecurityGroupId, Vec<Ipv4Addr>>,
+    /// The largest IP packet, in bytes; 0: what the host carries.
+    pub mtu: u32,
+    pub range6: Option<Range6>,
 }
 
 impl NetworkWish {
@@ -249,6 +252,9 @@ pub struct NicWish {
     pub lets_in: Vec<Rule>,
     /// The VM runs on another host, and may come at any moment.
     pub arriving: bool,
+    /// The card is not the VM's first: it gets no router and no name server.
+    pub secondary: bool,
+    pub rates: Rates,
 }
 
 impl State {
@@ -429,8 +435,9 @@ impl State {
             for (number, nic) in vm.nics.iter().enumerate().filter(|_| own || vm.is_moving()) {
                 let floating = self.floating_ip_of(vm.id).filter(|_| own && number == 0).map(|row| row.ip);
                 let (hostname, lets_in) = (vm.name.clone(), self.lets_in(vm));
-                let (mac, ip) = (nic.mac, nic.ip);
-                let wish = NicWish { mac, ip, allowed_ips: vec![ip], hostname, floating, lets_in, arriving: !own };
+                let (mac, ip, allowed_ips) = (nic.mac, nic.ip, vec![nic.ip]);
+                let (arriving, secondary, rates) = (!own, number > 0, self.rates_of(nic));
+                let wish = NicWish { mac, ip, allowed_ips, hostname, floating, lets_in, arriving, secondary, rates };
                 nics.entry(nic.network).or_default().push(wish);
             }
         }
@@ -454,6 +461,8 @@ impl State {
             name: network.name.clone(),
             names: self.names_in(id).map(|(ip, name)| Named { ip, hostname: name.into() }).collect(),
             groups,
+            mtu: network.mtu,
+            range6: network.range6,
         })
     }
 }

@@ -15,18 +15,20 @@ pub use floating::FloatingIp;
 pub use invoice::{Credit, Invoice, Seller};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
+pub use nic::{NewNic, Nic, Range6, Rates};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
 pub use upload::Upload;
 pub use user::{Role, Scope, Token, User};
-pub use vm::{Backups, DiskSource, Loss, Nic, Phase, Placement, Recovery, Status, Vm, Wanted};
+pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, Wanted};
 
 mod balancer;
 mod floating;
 mod invoice;
 mod migration;
 mod needs;
+mod nic;
 mod quorum;
 mod rehearsal;
 mod security;
@@ -223,6 +225,8 @@ pub struct Node {
     pub joined_at: Timestamp,
     pub changed_at: Timestamp,
     pub summary: Option<NodeSummary>,
+    /// The largest IP packet, in bytes, that the host's tunnels carry; 0: not known.
+    pub mtu: u32,
 }
 
 impl Node {
@@ -282,6 +286,9 @@ pub struct Network {
     pub vni: u32,
     pub created_at: Timestamp,
     pub outside: Outside,
+    /// The largest IP packet, in bytes, that every host carried when the network was made. 0: each host decides by itself.
+    pub mtu: u32,
+    pub range6: Option<Range6>,
 }
 
 impl Network {
@@ -430,6 +437,7 @@ pub struct Parameter {
 pub enum Resource {
     Vm(VmId),
     Image(ImageId),
+    FloatingIp(crate::FloatingIpId),
 }
 
 impl fmt::Display for Resource {
@@ -437,6 +445,7 @@ impl fmt::Display for Resource {
         match self {
             Self::Vm(id) => id.fmt(f),
             Self::Image(id) => id.fmt(f),
+            Self::FloatingIp(id) => id.fmt(f),
         }
     }
 }
@@ -447,7 +456,7 @@ pub struct Meter {
     pub tenant: TenantId,
     pub resource: Resource,
     pub name: String,
-    /// State that the weight is for: `running`, `suspended`, `stopped`, `stored`.
+    /// State that the weight is for: `running`, `suspended`, `stopped`, `stored`, `reserved`.
     pub status: String,
     pub weight_milli: u64,
     pub since: Timestamp,

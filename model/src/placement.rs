@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Capacity, Digest, HypervisorKind, Node, NodeId, NodeState, Recovery, Rejection, State, TenantId, Vm,
+    Capacity, Digest, HypervisorKind, Nic, Node, NodeId, NodeState, Recovery, Rejection, State, TenantId, Vm,
     amount::size_text,
 };
 
@@ -16,8 +16,10 @@ pub(crate) struct Need<'a> {
     pub size: Capacity,
     /// The VM is stopped when its host's lease ends.
     pub exclusive: bool,
-    /// The bridge of the hosts that the VM's network is on.
-    pub bridge: Option<&'a str>,
+    /// The bridges of the hosts that the VM's networks are on.
+    pub bridges: [Option<&'a String>; Nic::MOST],
+    /// The largest packet of the VM's networks, in bytes.
+    pub mtu: u32,
     /// The node that the VM would move from.
     pub source: Option<(NodeId, HypervisorKind)>,
     pub group: Option<Group>,
@@ -47,13 +49,7 @@ impl Need<'_> {
 
     /// Returns the part of a VM's need that its own row says.
     pub fn of(vm: &Vm) -> Self {
-        Self {
-            size: vm.size,
-            exclusive: vm.recovery == Recovery::Exclusive,
-            bridge: None,
-            source: None,
-            group: vm.group(),
-        }
+        Self { size: vm.size, exclusive: vm.recovery == Recovery::Exclusive, group: vm.group(), ..Self::default() }
     }
 }
 
@@ -154,9 +150,18 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "bridge",
-        passes: |it| it.need.bridge.is_none_or(|bridge| it.node.bridges.iter().any(|name| name == bridge)),
-        reason: |need| format!("it has no bridge '{}'", need.bridge.unwrap_or_default()),
+        passes: |it| it.need.bridges.iter().flatten().all(|bridge| it.node.bridges.contains(bridge)),
+        reason: |need| {
+            let names: Vec<_> = need.bridges.iter().flatten().map(|name| format!("no bridge '{name}'")).collect();
+            format!("it has {}", names.join(" or "))
+        },
         remedy: |_| "set the bridge up, and restart its agent".into(),
+    },
+    Check {
+        name: "mtu",
+        passes: |it| it.need.mtu <= it.node.mtu,
+        reason: |need| format!("its tunnels carry no packets of {} bytes", need.mtu),
+        remedy: |it| format!("raise the MTU of its underlay by {}, and restart its agent", it.need.mtu - it.node.mtu),
     },
     Check {
         name: "anti-affinity",
@@ -175,10 +180,12 @@ pub(crate) fn takes_machines(node: &Node) -> bool {
 impl State {
     /// Returns what the VM needs of its first node or, when it has one, of the next.
     pub(crate) fn need(&self, vm: &Vm) -> Need<'_> {
-        let network = vm.nics.first().and_then(|nic| self.networks.get(&nic.network));
-        let bridge = network.and_then(|network| network.outside.bridge()).map(|bridge| bridge.device.as_str());
+        let networks = || vm.nics.iter().filter_map(|nic| self.networks.get(&nic.network));
+        let mut bridged = networks().filter_map(|network| network.outside.bridge());
+        let bridges = std::array::from_fn(|_| bridged.next().map(|bridge| &bridge.device));
+        let mtu = networks().map(|network| network.mtu).max().unwrap_or(0);
         let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
-        Need { bridge, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) }
+        Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) }
     }
 
     /// Returns the capacity that may still be promised on a node.

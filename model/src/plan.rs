@@ -190,7 +190,7 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
                 commands.push(Command::Vm(VmCommand::Place { vm: id, node }));
             }
             Err(reason) if reason != vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),
-            // Skips all other VMs of this kind. Their needs differ at most in the bridge, which the recorded reason would name
+            // Skips all other VMs of this kind. Their needs differ at most in bridges and MTU, which the recorded reason would name
             // if it mattered.
             Err(_) if elsewhere.is_none() => served.close(kind),
             Err(_) => {}

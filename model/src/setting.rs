@@ -26,10 +26,12 @@ pub const OVERCOMMIT_MEMORY: &str = "overcommit-memory-permille";
 pub const OVERCOMMIT_DISK: &str = "overcommit-disk-permille";
 pub const IMAGE_REPLICAS: &str = "image-replicas";
 pub const BACKUP_FULL_EVERY: &str = "backup-full-every";
+pub const NIC_RATE: &str = "nic-rate-mbit";
 pub const BILL_RUNNING: &str = "bill-running-permille";
 pub const BILL_SUSPENDED: &str = "bill-suspended-permille";
 pub const BILL_STOPPED: &str = "bill-stopped-permille";
 pub const BILL_SERVER: &str = "bill-server-permille";
+pub const BILL_FLOATING_IP: &str = "bill-floating-ip-milli";
 pub const BILL_IMAGE: &str = "bill-image-milli-per-gib";
 pub const BILL_IMAGE_TIER: &str = "bill-image-tier-gib";
 pub const BILL_IMAGE_ABOVE: &str = "bill-image-above-tier-permille";
@@ -75,10 +77,12 @@ pub const SETTINGS: &[Setting] = &[
         MOST_FULL_EVERY,
         "one of so many backups of a machine is a full one, those between hold what was written since; 1: all are full",
     ),
+    setting(NIC_RATE, 0, 0, crate::Rates::MOST_MBIT, "Mbit/s that any network card may receive, and send; 0: no limit"),
     setting(BILL_RUNNING, 1000, 0, 10_000, "weight of a running machine, in thousandths of its flavor's"),
     setting(BILL_SUSPENDED, 500, 0, 10_000, "weight of a suspended machine, in thousandths of its flavor's"),
     setting(BILL_STOPPED, 100, 0, 10_000, "weight of a stopped machine, in thousandths of its flavor's"),
     setting(BILL_SERVER, 100, 0, 10_000, "weight of each server of a load balancer, in thousandths of its director's"),
+    setting(BILL_FLOATING_IP, 0, 0, 1_000_000, "weight of a floating IP, attached or not, in thousandths"),
     setting(BILL_IMAGE, 100, 0, 1_000_000, "weight of a stored image, in thousandths a GiB, rounded up"),
     setting(BILL_IMAGE_TIER, 100, 1, 1_000_000, "GiB of an image from which on the lower weight counts"),
     setting(BILL_IMAGE_ABOVE, 500, 0, 1000, "weight above the tier, in thousandths of the weight below it"),
@@ -186,8 +190,16 @@ pub const SETTINGS: &[Setting] = &[
 pub const TUNNEL_PORTS: (u64, u64) = (4789, 4799);
 
 /// Settings that decide the weights of present use.
-pub const BILLED_BY: &[&str] =
-    &[BILL_RUNNING, BILL_SUSPENDED, BILL_STOPPED, BILL_SERVER, BILL_IMAGE, BILL_IMAGE_TIER, BILL_IMAGE_ABOVE];
+pub const BILLED_BY: &[&str] = &[
+    BILL_RUNNING,
+    BILL_SUSPENDED,
+    BILL_STOPPED,
+    BILL_SERVER,
+    BILL_FLOATING_IP,
+    BILL_IMAGE,
+    BILL_IMAGE_TIER,
+    BILL_IMAGE_ABOVE,
+];
 
 pub fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|s| s.name == name)

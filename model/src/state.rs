@@ -218,7 +218,7 @@ impl State {
 fn wished(vm: &Vm) -> impl PartialEq {
     let asked = (vm.stop_grace_millis, vm.reboots, vm.tries, vm.backups.pending());
     let migration = vm.migration.map(|migration| (migration.stage, migration.other));
-    (vm.placement, migration, vm.wanted, vm.recovery, asked, vm.request, vm.size, &vm.name)
+    (vm.placement, migration, vm.wanted, vm.recovery, asked, vm.request, vm.size, &vm.name, &vm.nics)
 }
 
 impl State {

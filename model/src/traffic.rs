@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::{
-    Balancer, NetworkId, Outside, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm, assignment::NicWish,
+    Balancer, NetworkId, Nic, Outside, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm,
+    assignment::NicWish, setting,
 };
 
 /// Somebody who calls a VM.
@@ -31,6 +32,11 @@ impl State {
         let default = has_default.then(|| self.named::<SecurityGroup>(vm.tenant, SecurityGroup::DEFAULT));
         let own: Vec<_> = vm.groups.iter().filter_map(|id| self.security_groups().get(id)).collect();
         default.flatten().into_iter().chain(own)
+    }
+
+    /// Returns the limits that hold for a card: its own, or the cloud's where that is lower.
+    pub fn rates_of(&self, nic: &Nic) -> Rates {
+        nic.rates.within(u32::try_from(self.setting(setting::NIC_RATE)).unwrap_or(0))
     }
 
     /// Returns what the VM lets in by its groups and its load balancers, sorted.
@@ -89,6 +95,7 @@ impl State {
             Sender::Anyone => traffic.to_string(),
             Sender::Range { first, prefix: 32 } => format!("{traffic}@{first}"),
             Sender::Range { first, prefix } => format!("{traffic}@{first}/{prefix}"),
+            Sender::Range6 { first, prefix } => format!("{traffic}@{first}/{prefix}"),
             Sender::Group(id) => match self.security_groups().get(&id) {
                 Some(group) => format!("{traffic}@group:{}", group.name),
                 None => format!("{traffic}@group:{id}"),
@@ -124,6 +131,8 @@ impl State {
     fn called_from_outside(&self, to: &Vm, traffic: Traffic, from: Option<Ipv4Addr>) -> Explanation {
         let no = |why, remedy| Explanation { reaches: false, why, remedy };
         let network = to.nics.first().and_then(|nic| self.networks().get(&nic.network));
+        let mut networks = to.nics.iter().filter_map(|nic| self.networks().get(&nic.network));
+        let network = networks.find(|network| network.outside.bridge().is_some()).or(network);
         match network.map(|network| (&network.outside, &network.name)) {
             Some((Outside::Nat, _)) if self.floating_ip_of(to.id).is_none() => no(
                 format!("nobody outside its network reaches '{}': it has no floating IP", to.name),

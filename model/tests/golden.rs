@@ -91,7 +91,7 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `name` fails to compile when one is added.
-    assert_eq!(seen.len(), 89, "{seen:?}");
+    assert_eq!(seen.len(), 90, "{seen:?}");
 }
 
 #[test]

@@ -36,6 +36,7 @@ impl Cloud {
             name: "lan".into(),
             range,
             outside: Outside::Nat,
+            range6: None,
         }));
         cloud.done(Command::Image(ImageCommand::Import {
             tenant,
@@ -109,7 +110,7 @@ impl Cloud {
             name: name.into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::Available,
@@ -127,7 +128,7 @@ impl Cloud {
         let capacity = Capacity { vcpus: 8, memory_bytes: 1 << 35, disk_bytes: 1 << 40 };
         let (address, underlay, hypervisor) =
             ("192.0.2.9:7480".into(), [192, 0, 2, 9].into(), HypervisorKind::Simulated);
-        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![] };
+        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![], mtu: 1450 };
         match self.done(Command::Host(attach)) {
             Reply::Incarnation(incarnation) => incarnation,
             other => panic!("{other:?}"),
@@ -178,6 +179,7 @@ fn nothing_is_given_out_twice() {
         name: "two".into(),
         range,
         outside: Outside::Nat,
+        range6: None,
     }));
     assert!(cloud.state.networks().values().map(|network| network.vni).max() > Some(old.last_vni + 60_000));
     for node in cloud.state.nodes().values() {

@@ -25,6 +25,8 @@ mod invoices;
 mod machines;
 #[path = "refusals/moves.rs"]
 mod moves;
+#[path = "refusals/nics.rs"]
+mod nics;
 #[path = "refusals/room.rs"]
 mod room;
 #[path = "refusals/security.rs"]
@@ -69,6 +71,7 @@ impl Cloud {
             name: "lan".into(),
             range,
             outside: Outside::Nat,
+            range6: None,
         }));
         cloud.done(Command::Image(ImageCommand::Import {
             tenant,
@@ -86,7 +89,7 @@ impl Cloud {
             name: "web".into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::Exclusive,
@@ -131,6 +134,7 @@ impl Cloud {
             hypervisor: HypervisorKind::Simulated,
             capacity: Capacity { vcpus: 4, memory_bytes: 4 << 30, disk_bytes: 100 << 30 },
             bridges: bridges.iter().map(|name| (*name).into()).collect(),
+            mtu: 1450,
         }));
     }
 
@@ -342,7 +346,13 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
     let size = Capacity { vcpus: 10_000, memory_bytes: 1 << 50, disk_bytes: 1 << 50 };
     let quota = Quota { vms: 1000, size, networks: 2, image_bytes: 1 << 40 };
     cloud.done(Command::Tenant(TenantCommand::SetQuota { tenant, quota }));
-    cloud.done(Command::Network(NetworkCommand::Create { tenant, name: "many".into(), range, outside: Outside::Nat }));
+    cloud.done(Command::Network(NetworkCommand::Create {
+        tenant,
+        name: "many".into(),
+        range,
+        outside: Outside::Nat,
+        range6: None,
+    }));
     let mut create = |name: String, flavor: &str| {
         cloud.done(Command::Vm(VmCommand::Create {
             groups: vec![],
@@ -350,7 +360,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             name,
             image: ImageId(1),
             flavor: flavor.into(),
-            network: NetworkId(2),
+            nics: vec![NetworkId(2).into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::Available,

@@ -45,6 +45,8 @@ pub trait Network: Send + Sync {
     fn bridge(&self, network: NetworkId) -> String;
     /// MTU inside the network.
     fn mtu(&self, network: NetworkId) -> u32;
+    /// The largest IP packet, in bytes, that this host's tunnels carry.
+    fn tunnel_mtu(&self) -> u32;
     /// Names of the bridges that operators have set up on this host, sorted.
     fn bridges(&self) -> Pending<'_, Vec<String>>;
     /// The networks of this cloud on this host. `wanted` says what complete means for each.

@@ -345,7 +345,16 @@ impl Session {
         };
         let (hypervisor, capacity) = tokio::task::spawn_blocking(look).await.ok()?.ok()?;
         let version = env!("CARGO_PKG_VERSION").into();
-        Some(FromAgent::Hello { version, address, underlay, hypervisor, capacity, bridges, level: level::LATEST })
+        Some(FromAgent::Hello {
+            version,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            bridges,
+            level: level::LATEST,
+            mtu: network.tunnel_mtu(),
+        })
     }
 }
 

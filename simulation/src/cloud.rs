@@ -97,6 +97,7 @@ impl Cloud {
             name: "lan".into(),
             range,
             outside: Outside::Nat,
+            range6: None,
         }));
         let digest = Digest([5; 32]);
         self.write(Command::Image(ImageCommand::Import {

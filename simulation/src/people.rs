@@ -122,6 +122,7 @@ fn change_networks(dice: &mut Dice, networks: &[NetworkId]) -> Option<Command> {
         name: format!("lan{number}"),
         range,
         outside: Outside::Nat,
+        range6: None,
     }))
 }
 
@@ -136,7 +137,7 @@ fn create(cloud: &mut Cloud) -> Command {
         name: format!("x{name}"),
         image: ImageId(1),
         flavor: "small".into(),
-        network,
+        nics: vec![network.into()],
         ssh_keys: Vec::new(),
         user_data: String::new(),
         recovery,

@@ -135,6 +135,7 @@ impl Cloud {
                 name: "lan".into(),
                 range: "10.0.0.0/20".parse().expect("a constant"),
                 outside: Outside::Nat,
+                range6: None,
             }));
             cloud.operator(Command::Image(ImageCommand::Import {
                 tenant: TenantId(tenant),
@@ -167,6 +168,7 @@ impl Cloud {
                 hypervisor: HypervisorKind::Simulated,
                 capacity,
                 bridges: vec![],
+                mtu: 1450,
             }),
         );
         let status = NodeStatus {
@@ -190,7 +192,7 @@ impl Cloud {
                 name: format!("m{number}"),
                 image: ImageId(tenant),
                 flavor: "scale".into(),
-                network: NetworkId(tenant),
+                nics: vec![NetworkId(tenant).into()],
                 ssh_keys: vec![],
                 user_data: String::new(),
                 recovery: Recovery::Available,

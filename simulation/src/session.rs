@@ -181,5 +181,6 @@ fn attach(node: NodeId, capacity: model::Capacity) -> HostCommand {
         hypervisor: HypervisorKind::Simulated,
         capacity,
         bridges: vec![],
+        mtu: 1450,
     }
 }

@@ -118,6 +118,7 @@ impl Stage {
             range: range.into(),
             isolated: false,
             bridge: None,
+            range6: String::new(),
         };
         let call = |mut stub: Stub, request| async move { stub.create_network(request).await };
         self.client.mutate(new_request_id(), body, call).await

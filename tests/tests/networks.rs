@@ -92,3 +92,37 @@ async fn a_machine_joins_the_network_of_its_hosts() {
     assert_eq!(stage.trefoil_ok(&["node", "list"])["nodes"][0]["bridges"], serde_json::json!(["vmbr0"]));
     stage.strike().await;
 }
+
+#[tokio::test]
+async fn a_machine_has_several_cards_with_their_addresses_and_limits() {
+    let stage = Stage::furnished(1).await;
+    let ok = |line: &str| stage.trefoil_ok(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(ok("network create data --range 10.1.0.0/24 --range6 fd00:1::/64")["mtu"], 1450);
+    assert!(ok("network create other --range 10.2.0.0/24 --range6 auto")["range6"].as_str().unwrap().starts_with("fd"));
+    ok("security-group create default --in tcp/22@2001:db8::/32");
+    let create = "vm create --image disk --flavor tiny --network blue";
+    ok(&format!("{create} db --network data,ip=10.1.0.9,rate-out=100M"));
+    ok("vm rate db --network data --in 2G");
+    let nics = stage.vm_is("db", "running").await.nics;
+    let told = nics.iter().map(|nic| format!("{} {} {} {}", nic.ip, nic.ip6, nic.rate_in_mbit, nic.rate_out_mbit));
+    assert_eq!(told.collect::<Vec<_>>(), ["10.0.0.2  0 0", "10.1.0.9 fd00:1::a01:9 2000 100"]);
+    for (line, wanted) in [
+        ("NEW --network data,ip=10.1.0.9", "a free address of network 'data'"),
+        ("NEW --network data,ip=10.1.0.1", "10.1.0.2 to 10.1.0.254"),
+        ("NEW --network data,ip=10.1.0.7 --count 2", "1 when an address is given"),
+        ("NEW --network blue", "named once"),
+        ("NEW --network data,other", "repeat --network"),
+        ("vm rate db --out 100", "megabits"),
+        ("vm rate db --out 200G", "100000"),
+        ("vm rate db --network other --out none", "a network of machine 'db'"),
+        ("network create x --range 10.3.0.0/24 --range6 fd00:1::/64", "network 'data'"),
+        ("network create x --range 10.3.0.0/24 --range6 2001:db8::/64", "fc00::/7"),
+        ("network create x --range 10.3.0.0/24 --range6 fd00::/48", "such as"),
+        ("security-group delete default", "machine 'db' has it"),
+    ] {
+        let said = stage.trefoil(&line.replace("NEW", &format!("{create} new")).split(' ').collect::<Vec<_>>()).stderr;
+        assert!(String::from_utf8_lossy(&said).contains(wanted), "{line}: {}", String::from_utf8_lossy(&said));
+    }
+    assert_eq!(stage.vms().await.into_iter().map(|vm| vm.nics).collect::<Vec<_>>(), [nics]);
+    stage.strike().await;
+}

@@ -22,6 +22,9 @@ pub enum NetworkCommand {
         /// IPv4 range, prefix 8 to 29
         #[arg(long, value_name = "CIDR")]
         range: String,
+        /// IPv6 range with a prefix of 64, or 'auto' for a private one [default: no IPv6]
+        #[arg(long, value_name = "CIDR")]
+        range6: Option<String>,
         /// Machines in it reach only each other
         #[arg(long)]
         isolated: bool,
@@ -61,12 +64,19 @@ pub enum NetworkCommand {
 
 pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        NetworkCommand::Create { name, range, isolated, bridge, pool, router } => {
+        NetworkCommand::Create { name, range, range6, isolated, bridge, pool, router } => {
             let (pool, router) = (pool.unwrap_or_default(), router.unwrap_or_default());
             let bridge = bridge.map(|device| HostBridge { device, router, pool });
-            let body = CreateNetworkRequest { tenant: context.tenant.clone(), name, range, isolated, bridge };
+            let body = CreateNetworkRequest {
+                tenant: context.tenant.clone(),
+                name,
+                range,
+                isolated,
+                bridge,
+                range6: range6.unwrap_or_default(),
+            };
             let network = change!(context, create_network, body)?;
-            context.print(&network, || format!("{} '{}' {}", network.id, network.name, network.range))
+            context.print(&network, || format!("{} '{}' {}", network.id, network.name, ranges(&network)))
         }
         NetworkCommand::List => list(context).await,
         NetworkCommand::Explain { from, to, port } => {
@@ -83,6 +93,10 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
     }
 }
 
+fn ranges(network: &Network) -> String {
+    format!("{} {}", network.range, network.range6).trim_end().into()
+}
+
 async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = list!(context, list_networks, networks);
     let row = |network: &Network| {
@@ -92,7 +106,7 @@ async fn list(context: &Context) -> Result<(), ApiError> {
             None if network.isolated => "no",
             None => "yes",
         };
-        vec![network.id.clone(), network.name.clone(), network.range.clone(), out.into(), network.vni.to_string(), used]
+        vec![network.id.clone(), network.name.clone(), ranges(network), out.into(), network.vni.to_string(), used]
     };
     context.print(&reply, || {
         Rows::new(&["ID", "NAME", "RANGE", "WAY OUT", ">VNI", ">ADDRESSES USED"], reply.networks.iter().map(row))

@@ -149,6 +149,7 @@ fn describe(node: &Node) -> String {
             ("address", node.address.clone()),
             ("underlay", node.underlay.clone()),
             ("bridges", node.bridges.join(" ")),
+            ("tunnel MTU", if node.mtu == 0 { String::new() } else { node.mtu.to_string() }),
             ("machines", node.vms.to_string()),
             ("vcpus", vcpus),
             ("memory", of(node.reserved_memory_bytes, node.promisable_memory_bytes, node.memory_bytes)),

@@ -27,6 +27,7 @@ mod console;
 mod create;
 mod explain;
 mod guest;
+mod nic;
 mod page;
 mod ssh_key;
 
@@ -146,6 +147,9 @@ pub enum VmCommand {
         /// Flavor
         flavor: String,
     },
+    /// Limits what a machine's network card receives and sends, at once
+    #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
+    Rate(nic::RateArgs),
     /// Sets a machine's security groups, which say what it lets in
     #[command(after_help = "Example:\n  trefoil vm security-groups web http ssh")]
     SecurityGroups {
@@ -266,6 +270,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             let vm = change!(context, recover_vm, RecoverVmRequest { tenant, vm, from_image })?;
             follow(vm, Goal::AtRest, &wait, context).await
         }
+        VmCommand::Rate(args) => nic::rate(args, context).await,
         VmCommand::Console(args) => console::run(args, context).await,
         VmCommand::SetPassword { target, user } => guest::set_password(target.vm, user, context).await,
     }
@@ -396,7 +401,12 @@ mod tests {
             vcpus: 1,
             memory_bytes: 512 << 20,
             disk_bytes: 3 << 29,
-            nics: vec![Nic { network: "blue".into(), mac: "02:54:00:00:00:01".into(), ip: "10.0.0.2".into() }],
+            nics: vec![Nic {
+                network: "blue".into(),
+                mac: "02:54:00:00:00:01".into(),
+                ip: "10.0.0.2".into(),
+                ..Nic::default()
+            }],
             progress: Some(Progress { step: "fetch image".into(), percent: 40 }),
             ..Vm::default()
         }

@@ -35,6 +35,7 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (create(visit, "network", "CreateNetwork", |form| html! {
             (form.text("name", "Name", "", ""))
             (form.text("range", "Range", "10.0.0.0/24", ""))
+            (form.choice("range6", "IPv6", "", [("", "None"), ("auto", "Inside the network")]))
             (form.choice("isolated", "Way out", "", [("false", "NAT: machines reach the outside"), ("true", "None")]))
         }))
         (table("networks", &["Name", "Range", "Way out", "Addresses", "Actions"], rows))

@@ -147,7 +147,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
         p { (state(&vm)) }
         @if visit.may_change() { (buttons(visit, &vm)) }
         (facts(&[
-            ("Address", vm.nics.iter().map(|nic| format!("{} in {}", nic.ip, nic.network)).collect::<Vec<_>>().join(", ")),
+            ("Address", vm.nics.iter().map(|nic| format!("{} {} in {}", nic.ip, nic.ip6, nic.network)).collect::<Vec<_>>().join(", ")),
             ("Floating IP", vm.floating_ip.clone()),
             ("Security groups", if vm.security_groups.is_empty() { "none: it lets nothing in".into() } else { vm.security_groups.join(", ") }),
             ("Flavor", format!("{}: {} vCPU, {} of memory, {} of disk", vm.flavor, vm.vcpus, size_text(vm.memory_bytes), size_text(vm.disk_bytes))),

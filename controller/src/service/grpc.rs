@@ -177,6 +177,9 @@ impl Trefoil for Service {
     async fn set_vm_security_groups(&self, request: Request<proto::SetVmSecurityGroupsRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_security_groups(Call::of(request)?).await)
     }
+    async fn set_vm_rates(&self, request: Request<proto::SetVmRatesRequest>) -> Answer<proto::Vm> {
+        self.answer(self.vm_rates(Call::of(request)?).await)
+    }
     async fn explain_traffic(
         &self,
         request: Request<proto::ExplainTrafficRequest>,

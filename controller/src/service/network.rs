@@ -1,7 +1,7 @@
 //! Tenant networks.
 
 use api::{error::ApiError, proto};
-use model::{Command, HostBridge, Network, NetworkCommand, Outside, State};
+use model::{Command, HostBridge, Network, NetworkCommand, Outside, Range6, State};
 
 use super::Service;
 use crate::{access::Caller, call::Call, name, view};
@@ -36,7 +36,14 @@ fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) ->
         None if body.isolated => Outside::Isolated,
         None => Outside::Nat,
     };
-    Ok(Command::Network(NetworkCommand::Create { tenant, name: body.name.clone(), range, outside }))
+    let range6 = match body.range6.as_str() {
+        "" => None,
+        "auto" => Some(Range6::local(&format!("{} {tenant} {}", state.cluster().id, body.name))),
+        text => Some(text.parse().map_err(|()| {
+            ApiError::invalid(format!("range6 is '{text}', but must be 'auto' or a range such as fd00:1::/64"))
+        })?),
+    };
+    Ok(Command::Network(NetworkCommand::Create { tenant, name: body.name.clone(), range, outside, range6 }))
 }
 
 fn host_bridge(body: &proto::HostBridge) -> Result<HostBridge, ApiError> {

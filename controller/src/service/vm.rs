@@ -5,12 +5,12 @@ use std::ops::Bound;
 use api::{error::ApiError, proto};
 use futures::{StreamExt, future, stream};
 use model::{
-    Command, DiskSource, Image, Network, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Command, DiskSource, Image, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
     plan::moves::{self, Manner},
 };
 
 use super::{
-    Flow, Service, page,
+    Flow, Service, nic, page,
     password::{Password, ROOT},
     security,
 };
@@ -84,6 +84,11 @@ impl Service {
         call: Call<proto::SetVmSecurityGroupsRequest>,
     ) -> Result<proto::Vm, ApiError> {
         let (_, index, reply) = self.change("SetVmSecurityGroups", &call, security::set_of_vm).await?;
+        self.vm_shown(index, reply).await
+    }
+
+    pub(super) async fn vm_rates(&self, call: Call<proto::SetVmRatesRequest>) -> Result<proto::Vm, ApiError> {
+        let (_, index, reply) = self.change("SetVmRates", &call, nic::set_rates).await?;
         self.vm_shown(index, reply).await
     }
 
@@ -225,7 +230,7 @@ fn create(
         name: body.name.clone(),
         image: name::owned::<Image>(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
-        network: name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        nics: nic::of_new_vm(state, caller, body)?,
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),
         password_hash: password_hash.into(),
@@ -396,6 +401,7 @@ mod tests {
                 hypervisor: HypervisorKind::Qemu,
                 capacity: size,
                 bridges: vec![],
+                mtu: 1450,
             };
             cloud.done(Actor::Node(node), Command::Host(attach)).await;
         }
@@ -408,6 +414,7 @@ mod tests {
                 name: "lan".into(),
                 range,
                 outside: Outside::Nat,
+                range6: None,
             }))
             .await;
             tenant(Command::Image(ImageCommand::Import {
@@ -429,7 +436,7 @@ mod tests {
                 name: format!("vm{number}-of-{of}"),
                 image: ImageId(of),
                 flavor: "tiny".into(),
-                network: NetworkId(of),
+                nics: vec![NetworkId(of).into()],
                 ssh_keys: Vec::new(),
                 user_data: String::new(),
                 recovery: Recovery::Exclusive,

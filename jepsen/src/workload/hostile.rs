@@ -213,6 +213,7 @@ async fn make_network(client: &Client, name: &str) -> Answer<()> {
         range: "10.9.0.0/24".into(),
         isolated: false,
         bridge: None,
+        range6: String::new(),
     };
     let call = async |mut api: Api, request| api.create_network(request).await;
     client.ask(&Worker::request_id(), network, call).await.map(drop)

@@ -119,6 +119,7 @@ async fn prepare(site: &Site<'_>) -> anyhow::Result<()> {
         range: RANGE.into(),
         isolated: false,
         bridge: None,
+        range6: String::new(),
     };
     // Never pause recovery: faults come one after the other, and each is meant to be recovered from.
     site.set("recovery-pause-count", 10_000).await?;

@@ -139,6 +139,7 @@ async fn create(client: &Client, req: &str, name: &str, range: &str) -> Answer<(
         range: range.into(),
         isolated: false,
         bridge: None,
+        range6: String::new(),
     };
     let call = |mut api: Api, request| async move { api.create_network(request).await };
     client.ask(req, request, call).await.map(|network| (json!({"id": network.id, "vni": network.vni}), None))

@@ -56,6 +56,7 @@ pub async fn machines(client: &Client, own: &Own<'_>, undo: &mut Vec<Heal>) -> R
         range: RANGE.into(),
         isolated: false,
         bridge: None,
+        range6: String::new(),
     };
     unless("already-exists", tell!(client, create_network, body).map(|_| ()))?;
     undo.push(Heal::DeleteNetwork { tenant: TENANT.into(), network: NETWORK.into() });

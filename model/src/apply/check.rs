@@ -27,11 +27,13 @@ impl Command {
                 ssh_keys: keys,
                 user_data: data,
                 anti_affinity_group: group,
+                nics: cards,
                 ..
             }) => {
                 label("name", name)?;
                 label("flavor", flavor)?;
                 anti_affinity_group(group)?;
+                nics(cards)?;
                 ssh_keys(keys)?;
                 ssh_keys_together(keys)?;
                 user_data(data)
@@ -198,4 +200,8 @@ pub(super) fn exists(noun: Noun, name: &str) -> Rejection {
 
 pub(super) fn in_use(noun: Noun, name: &str, by: String) -> Rejection {
     Rejection::InUse { noun, name: name.into(), by }
+}
+
+pub(super) fn nics(nics: &[crate::NewNic]) -> Result<(), Rejection> {
+    between("nics", nics.len() as u64, 1, crate::Nic::MOST as u64)
 }

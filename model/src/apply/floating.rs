@@ -31,6 +31,7 @@ impl State {
         let ip = free.ok_or_else(|| Rejection::NoAddress { network: network.into() })?;
         let id = self.take_id::<FloatingIp>();
         let row = FloatingIp { id, tenant, ip, vm, created_at: m.now };
+        self.meter_floating_ip(m.now, &row);
         self.put_floating_ip(row);
         Ok(Reply::FloatingIp(id))
     }
@@ -45,6 +46,7 @@ impl State {
 
     pub(super) fn delete_floating_ip(&mut self, m: Moment, id: FloatingIpId) -> Applied {
         self.visible::<FloatingIp>(m, id)?;
+        self.stop_meter(m.now, crate::Resource::FloatingIp(id));
         self.remove_floating_ip(id);
         Ok(Reply::Done)
     }

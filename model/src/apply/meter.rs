@@ -1,6 +1,6 @@
 //! Meters open and close with the entries that change what is used, at the entry's time.
 
-use crate::{Image, Line, Meter, Phase, Resource, State, Timestamp, Vm, Wanted, bill, setting};
+use crate::{FloatingIp, Image, Line, Meter, Phase, Resource, State, Timestamp, Vm, Wanted, bill, setting};
 
 const GIB: u64 = 1 << 30;
 const DAY_MILLIS: u64 = 24 * 3_600_000;
@@ -60,9 +60,30 @@ impl State {
         });
     }
 
+    /// Meters a floating IP, if the cloud charges for them.
+    pub(super) fn meter_floating_ip(&mut self, now: Timestamp, row: &FloatingIp) {
+        let resource = Resource::FloatingIp(row.id);
+        match self.setting(setting::BILL_FLOATING_IP) {
+            0 => drop(self.stop_meter(now, resource)),
+            weight_milli => self.run_meter(Meter {
+                tenant: row.tenant,
+                resource,
+                name: row.ip.to_string(),
+                status: "reserved".into(),
+                weight_milli,
+                since: now,
+                lines_today: 0,
+                together: Vec::new(),
+            }),
+        }
+    }
+
     /// Weighs every meter anew after a billing setting has changed, so that use is charged by it from now on. One entry
     /// visits every meter; that is seldom enough.
     pub(super) fn weigh_anew(&mut self, now: Timestamp) {
+        for row in self.floating_ips.values().cloned().collect::<Vec<_>>() {
+            self.meter_floating_ip(now, &row);
+        }
         let metered: Vec<Resource> = self.meters.iter().map(|(resource, _)| *resource).collect();
         for resource in metered {
             match resource {
@@ -71,6 +92,7 @@ impl State {
                         self.meter_vm(now, &vm);
                     }
                 }
+                Resource::FloatingIp(_) => {}
                 Resource::Image(id) => {
                     if let Some(image) = self.images.get(&id).cloned() {
                         self.meter_image(now, &image);

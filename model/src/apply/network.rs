@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Applied, Moment, check};
-use crate::{Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Rejection, Reply, State, TenantId};
+use crate::{Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Range6, Rejection, Reply, State, TenantId};
 
 impl State {
     pub(super) fn create_network(
@@ -11,6 +11,7 @@ impl State {
         m: Moment,
         tenant: TenantId,
         (name, range, outside): (&str, Cidr, &Outside),
+        range6: Option<Range6>,
     ) -> Applied {
         check::label("name", name)?;
         check::not_an_id::<NetworkId>("name", name)?;
@@ -41,6 +42,8 @@ impl State {
         if let Outside::Bridge(bridge) = outside {
             self.check_bridge(range, bridge)?;
         }
+        let mtu = if outside.bridge().is_some() { 0 } else { self.common_mtu() };
+        range6.map_or(Ok(()), |range6| self.check_range6(tenant, range6, outside))?;
         let Some(vni) = self.next_vni() else {
             let limit = self.vnis().count() as u64;
             let what = "VNIs, with those that hosts have not let go of".into();
@@ -52,8 +55,37 @@ impl State {
             NetworkId(cluster.last_network)
         });
         let outside = outside.clone();
-        self.put_network(Network { id, tenant, name: name.into(), range, vni, created_at: m.now, outside });
+        self.put_network(Network {
+            id,
+            tenant,
+            name: name.into(),
+            range,
+            vni,
+            created_at: m.now,
+            outside,
+            mtu,
+            range6,
+        });
         Ok(Reply::Network(id))
+    }
+
+    /// Returns the largest packet that the tunnels of all hosts carry, in bytes; 0 when no host has told it. A host below what
+    /// IPv6 needs does not lower it for all.
+    fn common_mtu(&self) -> u32 {
+        self.nodes.values().map(|node| node.mtu).filter(|mtu| *mtu >= 1280).min().unwrap_or(0)
+    }
+
+    fn check_range6(&self, tenant: TenantId, range6: Range6, outside: &Outside) -> Result<(), Rejection> {
+        if outside.bridge().is_none() && !range6.first().is_unique_local() {
+            let allowed = "'auto' or a range in fc00::/7: only networks on a bridge reach the outside by IPv6";
+            return Err(check::invalid("range6", range6, allowed));
+        }
+        match self.owned::<Network>(tenant).find(|network| network.range6 == Some(range6)) {
+            Some(other) => {
+                Err(check::invalid("range6", range6, format!("another than that of network '{}'", other.name)))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks that VMs get no address of the bridge's network that is somebody else's.

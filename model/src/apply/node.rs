@@ -17,6 +17,7 @@ pub(super) struct Host<'a> {
     pub hypervisor: HypervisorKind,
     pub capacity: &'a Capacity,
     pub bridges: &'a [String],
+    pub mtu: u32,
 }
 
 impl State {
@@ -52,6 +53,7 @@ impl State {
             joined_at: m.now,
             changed_at: m.now,
             summary: None,
+            mtu: 0,
         });
         Ok(Reply::Node(id))
     }
@@ -76,6 +78,7 @@ impl State {
             hypervisor: host.hypervisor,
             capacity: *host.capacity,
             bridges,
+            mtu: host.mtu,
             // A lost host starts as silent until it is heard: if only its beats are cut off, it would be lost again at once.
             state: if before.state == NodeState::Lost { NodeState::Silent } else { NodeState::Up },
             changed_at: m.now,

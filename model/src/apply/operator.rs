@@ -92,6 +92,10 @@ impl State {
             ));
         }
         self.settings.put(name.into(), value);
+        if name == setting::NIC_RATE {
+            let nodes: Vec<_> = self.nodes.values().map(|node| node.id).collect();
+            nodes.into_iter().for_each(|node| self.renumber_node(node));
+        }
         if setting::BILLED_BY.contains(&setting.name) {
             self.weigh_anew(m.now);
         }

@@ -47,7 +47,7 @@ impl State {
     pub(super) fn delete_security_group(&mut self, m: Moment, id: SecurityGroupId) -> Applied {
         let row = self.visible::<SecurityGroup>(m, id)?;
         let refuse = |by| Err(check::in_use(Noun::SecurityGroup, &row.name, by));
-        if let Some(vm) = self.vms_of_tenant(row.tenant).find(|vm| vm.groups.contains(&id)) {
+        if let Some(vm) = self.vms_of_tenant(row.tenant).find(|vm| self.groups_of(vm).any(|group| group.id == id)) {
             return refuse(format!("machine '{}' has it", vm.name));
         }
         let names_it = |other: &&SecurityGroup| other.rules.iter().any(|rule| rule.from == Sender::Group(id));

@@ -1,18 +1,16 @@
 //! Owners' commands for VMs: create, power, reboot, delete.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
-
 use super::{Applied, Moment, check};
 use crate::{
-    Backups, Balancer, Capacity, ImageId, Mac, Network, NetworkId, Nic, NodeState, Noun, Phase, Recovery, Rejection,
-    Reply, SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmId, Wanted, amount::size_text, setting,
+    Backups, Balancer, Capacity, ImageId, NewNic, Nic, NodeState, Noun, Phase, Recovery, Rejection, Reply,
+    SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmId, Wanted, amount::size_text, setting,
 };
 
 pub(super) struct Order<'a> {
     pub name: &'a str,
     pub image: ImageId,
     pub flavor: &'a str,
-    pub network: NetworkId,
+    pub nics: &'a [NewNic],
     pub ssh_keys: &'a [String],
     pub user_data: &'a str,
     pub after_loss: AfterLoss,
@@ -85,16 +83,15 @@ impl State {
         let image = image.ok_or_else(|| check::missing(Noun::Image, order.image))?;
         let flavor = self.flavors.get(&order.flavor.to_owned());
         let flavor = flavor.ok_or_else(|| check::missing(Noun::Flavor, order.flavor))?;
-        let network = self.networks.get(&order.network).filter(|network| network.tenant == tenant);
-        let network = network.ok_or_else(|| check::missing(Noun::Network, order.network))?;
         self.check_groups(tenant, order.groups)?;
         let size = Capacity { disk_bytes: flavor.size.disk_bytes.max(image.virtual_bytes), ..flavor.size };
         image.must_fit(&flavor.name, size)?;
         self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
-        let addresses = self.free_addresses(network, names.len())?;
+        let addresses = self.addresses_for(tenant, order.nics, names.len())?;
         let (weight_milli, first) = (flavor.weight_milli, VmId(self.cluster().last_vm + 1));
-        for (name, ip) in names.iter().zip(addresses) {
-            self.add_vm(m, tenant, Order { name, ..order }, size, weight_milli, ip);
+        for (number, name) in names.iter().enumerate() {
+            let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
+            self.add_vm(m, tenant, Order { name, ..order }, size, weight_milli, nics);
         }
         Ok(Reply::Vm(first))
     }
@@ -105,22 +102,20 @@ impl State {
         self.named::<Vm>(tenant, name).map_or(Ok(()), |_| Err(check::exists(Noun::Vm, name)))
     }
 
-    fn add_vm(&mut self, m: Moment, tenant: TenantId, order: Order, size: Capacity, weight_milli: u64, ip: Ipv4Addr) {
-        let Order { image, network, .. } = order;
-        let (id, mac) = self.cluster_mut(|cluster| {
+    fn add_vm(&mut self, m: Moment, tenant: TenantId, order: Order, size: Capacity, weight_milli: u64, nics: Vec<Nic>) {
+        let id = self.cluster_mut(|cluster| {
             cluster.last_vm += 1;
-            cluster.last_mac += 1;
-            (VmId(cluster.last_vm), minted_mac(cluster.last_mac))
+            VmId(cluster.last_vm)
         });
         self.put_vm(Vm {
             id,
             tenant,
             name: order.name.into(),
             flavor: order.flavor.into(),
-            image,
+            image: order.image,
             size,
             weight_milli,
-            nics: vec![Nic { network, mac, ip }],
+            nics,
             ssh_keys: order.ssh_keys.to_vec(),
             user_data: order.user_data.into(),
             wanted: Wanted::Running,
@@ -418,32 +413,4 @@ impl State {
         }
         Ok(())
     }
-
-    /// Returns the lowest free addresses.
-    fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
-        let (first, last) = network.addresses();
-        let (first, last) = (u32::from(first), u32::from(last));
-        let none = BTreeMap::new();
-        let used = self.index.addresses.get(&network.id).unwrap_or(&none);
-        // Skip all used addresses when they have no gap, as in a network from which nothing was deleted.
-        let dense = used.last_key_value().filter(|(last, _)| (**last - first) as usize + 1 == used.len());
-        let from = dense.map_or(first, |(last, _)| *last + 1);
-        let mut used = used.range(from..).map(|(address, _)| *address).peekable();
-        let free = (from..=last).filter(|address| used.next_if_eq(address).is_none());
-        let free: Vec<Ipv4Addr> = free.take(count).map(Into::into).collect();
-        let name = &network.name;
-        match free.len() {
-            0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),
-            left if left < count => {
-                Err(check::invalid("count", count, format!("at most {left}, the free addresses of network '{name}'")))
-            }
-            _ => Ok(free),
-        }
-    }
-}
-
-/// Makes a MAC address from a counter, so that none is given twice. `02` marks it as locally administered and unicast.
-fn minted_mac(number: u32) -> Mac {
-    let [a, b, c, d] = number.to_be_bytes();
-    Mac([0x02, 0x54, a, b, c, d])
 }

@@ -44,6 +44,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::Set { vm, .. }) => ("vm set", see.row(vm, of_vm)),
         Of::Vm(V::SetPassword { vm }) => ("vm set-password", see.row(vm, of_vm)),
         Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
+        Of::Vm(V::SetRates { vm, .. }) => ("vm rate", see.row(vm, of_vm)),
         Of::Vm(V::SetGroups { vm, .. }) => ("vm security-groups", see.row(vm, of_vm)),
         Of::Vm(V::SetRecovery { vm, .. }) => ("vm recovery", see.row(vm, of_vm)),
         Of::Vm(V::ReplaceDisk { vm, .. }) => ("vm recover", see.row(vm, of_vm)),
@@ -212,6 +213,8 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
         ("disk", size_text(vm.size.disk_bytes)),
     ];
     facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
+    let rates = vm.nics.iter().flat_map(|nic| [("rate in", nic.rates.in_mbit), ("rate out", nic.rates.out_mbit)]);
+    facts.extend(rates.filter(|(_, mbit)| *mbit > 0).map(|(way, mbit)| (way, format!("{mbit} Mbit/s"))));
     facts.extend(vm.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
     let moves_to = vm.migration.filter(|_| vm.is_moving()).and_then(|to| state.nodes().get(&to.other.node));
     facts.extend(moves_to.map(|node| ("moves to", node.name.clone())));

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cidr, FloatingIpId, NetworkId, Outside, Rule, SecurityGroupId, TenantId, VmId};
+use crate::{Cidr, FloatingIpId, NetworkId, Outside, Range6, Rule, SecurityGroupId, TenantId, VmId};
 
 /// Networks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,7 @@ pub enum NetworkCommand {
         name: String,
         range: Cidr,
         outside: Outside,
+        range6: Option<Range6>,
     },
     /// Refused while a machine is in it.
     Delete {

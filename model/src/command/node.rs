@@ -67,6 +67,8 @@ pub enum HostCommand {
         hypervisor: HypervisorKind,
         capacity: Capacity,
         bridges: Vec<String>,
+        /// The largest IP packet, in bytes, that the host's tunnels carry.
+        mtu: u32,
     },
     /// Report what became of the assignment. An old incarnation is refused as stale; a report at an old epoch is ignored.
     Report { node: NodeId, incarnation: u64, reports: Vec<Report> },

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskSource, ImageId, NetworkId, NodeId, Recovery, SecurityGroupId, TenantId, VmId, Wanted};
+use crate::{DiskSource, ImageId, NetworkId, NewNic, NodeId, Recovery, SecurityGroupId, TenantId, VmId, Wanted};
 
 /// Machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +13,8 @@ pub enum VmCommand {
         name: String,
         image: ImageId,
         flavor: String,
-        network: NetworkId,
+        /// One to eight cards, each in another network.
+        nics: Vec<NewNic>,
         ssh_keys: Vec<String>,
         user_data: String,
         recovery: Recovery,
@@ -68,4 +69,6 @@ pub enum VmCommand {
     Set { vm: VmId, name: Option<String>, protected: Option<bool>, disk_bytes: Option<u64> },
     /// Put into the audit trail that a password is about to be set in the guest. No row changes.
     SetPassword { vm: VmId },
+    /// Set the limits of the VM's card in this network, in Mbit/s. `None` leaves a limit as it is, and 0 removes it.
+    SetRates { vm: VmId, network: NetworkId, in_mbit: Option<u32>, out_mbit: Option<u32> },
 }

@@ -1,6 +1,10 @@
 //! Security groups: the traffic that VMs let in. All else is dropped, also between VMs of one network.
 
-use std::{fmt, net::Ipv4Addr, str::FromStr};
+use std::{
+    fmt,
+    net::{Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -47,11 +51,22 @@ pub enum Sender {
     },
     /// The VMs of this group, in the same network.
     Group(SecurityGroupId),
+    /// The IPv6 addresses that begin with the first `prefix` bits of `first`.
+    Range6 {
+        first: Ipv6Addr,
+        prefix: u8,
+    },
 }
 
 impl Sender {
-    /// Reads `198.51.100.0/24`, or one address.
+    /// Reads `198.51.100.0/24`, `2001:db8::/32`, or one address.
     pub fn range(text: &str) -> Option<Self> {
+        if text.contains(':') {
+            let (first, prefix) = text.split_once('/').unwrap_or((text, "128"));
+            let (first, prefix): (Ipv6Addr, u8) = (first.parse().ok()?, prefix.parse().ok()?);
+            let rest = u128::from(first).checked_shl(prefix.into()).unwrap_or(0);
+            return (prefix <= 128 && rest == 0).then_some(Self::Range6 { first, prefix });
+        }
         let (first, prefix) = text.split_once('/').unwrap_or((text, "32"));
         let (first, prefix): (Ipv4Addr, u8) = (first.parse().ok()?, prefix.parse().ok()?);
         let range = Self::Range { first, prefix };
@@ -63,7 +78,7 @@ impl Sender {
         match self {
             Self::Anyone => true,
             Self::Range { first, prefix } => u32::from(ip) & mask(*prefix) == u32::from(*first),
-            Self::Group(_) => false,
+            Self::Group(_) | Self::Range6 { .. } => false,
         }
     }
 }
@@ -154,8 +169,8 @@ mod tests {
         let has = |range: &str, ip: [u8; 4]| Sender::range(range).unwrap().has(ip.into());
         assert!(has("198.51.100.0/24", [198, 51, 100, 255]) && !has("198.51.100.0/24", [198, 51, 101, 0]));
         assert!(has("198.51.100.7", [198, 51, 100, 7]) && !has("198.51.100.7", [198, 51, 100, 6]));
-        assert!(has("0.0.0.0/0", [255; 4]));
-        for text in ["198.51.100.1/24", "198.51.100.0/33", "198.51.100.0/", "::/0", ""] {
+        assert!(has("0.0.0.0/0", [255; 4]) && !has("::/0", [255; 4]));
+        for text in ["198.51.100.1/24", "198.51.100.0/33", "198.51.100.0/", "2001:db8::1/32", "::/129", ""] {
             assert_eq!(Sender::range(text), None, "{text}");
         }
     }

@@ -1,12 +1,12 @@
 //! A VM: what its owner wants, which host has it, what that host reports, and what people read.
 
-use std::{fmt, net::Ipv4Addr, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Capacity, ImageId, Mac, Migration, MigrationStage, MoveFailure, NetworkId, NodeId, RequestId, SecurityGroupId,
-    TenantId, Timestamp, VmId,
+    Capacity, ImageId, Migration, MigrationStage, MoveFailure, Nic, NodeId, RequestId, SecurityGroupId, TenantId,
+    Timestamp, VmId,
 };
 
 /// The state that a VM's owner wants.
@@ -39,13 +39,6 @@ pub enum Phase {
 pub struct Placement {
     pub node: NodeId,
     pub epoch: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Nic {
-    pub network: NetworkId,
-    pub mac: Mac,
-    pub ip: Ipv4Addr,
 }
 
 /// The loss when a VM's disk was last given up.

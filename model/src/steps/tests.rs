@@ -54,7 +54,20 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> VmWish {
 fn network(vni: u32) -> NetworkWish {
     let (network, range, name) = (NetworkId(1), "10.0.0.0/24".parse().unwrap(), "lan".into());
     let (peers, nics, names, groups) = (vec![], vec![], vec![], BTreeMap::new());
-    NetworkWish { network, vni, tunnel_port: 4789, range, peers, nics, outside: Outside::Nat, name, names, groups }
+    NetworkWish {
+        network,
+        vni,
+        tunnel_port: 4789,
+        range,
+        peers,
+        nics,
+        outside: Outside::Nat,
+        name,
+        names,
+        groups,
+        mtu: 0,
+        range6: None,
+    }
 }
 
 pub(super) fn wish(vms: Vec<VmWish>) -> Assignment {

@@ -20,6 +20,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Vm(V::Resize { .. }) => "vm.resize",
         Command::Vm(V::Set { .. }) => "vm.set",
         Command::Vm(V::SetPassword { .. }) => "vm.set-password",
+        Command::Vm(V::SetRates { .. }) => "vm.set-rates",
         Command::Vm(V::SetGroups { .. }) => "vm.set-groups",
         Command::Vm(V::ReplaceDisk { .. }) => "vm.replace-disk",
         Command::Vm(V::SetPower { .. }) => "vm.set-power",
@@ -195,6 +196,7 @@ fn start() -> Vec<Command> {
             hypervisor,
             capacity,
             bridges: vec!["vmbr0".into()],
+            mtu: 1450,
         }),
     ]
 }
@@ -222,6 +224,7 @@ fn life() -> Vec<Command> {
             name: "lan".into(),
             range: "10.0.0.0/24".parse().unwrap(),
             outside: Outside::Nat,
+            range6: None,
         }),
         Command::Image(ImageCommand::Import {
             tenant,
@@ -239,7 +242,7 @@ fn life() -> Vec<Command> {
             name: "web".into(),
             image: ImageId(1),
             flavor: "small".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys: vec!["ssh-ed25519 AAAA ann".into()],
             user_data: "#cloud-config\n".into(),
             recovery: Recovery::Exclusive,
@@ -373,6 +376,7 @@ fn end() -> Vec<Command> {
         }),
         Command::SecurityGroup(SecurityGroupCommand::Delete { group: SecurityGroupId(2) }),
         Command::Vm(VmCommand::Resize { vm, flavor: "normal".into() }),
+        Command::Vm(VmCommand::SetRates { vm, network: NetworkId(1), in_mbit: None, out_mbit: Some(100) }),
         Command::Vm(VmCommand::SetGroups { vm, groups: vec![SecurityGroupId(1)] }),
         Command::Balancer(BalancerCommand::SetImage { image: ImageId(1) }),
         Command::Balancer(BalancerCommand::Create {

@@ -137,6 +137,7 @@ impl Source {
                 hypervisor: HypervisorKind::Simulated,
                 capacity,
                 bridges: vec![],
+                mtu: 1450,
             },
         )
     }
@@ -194,7 +195,7 @@ impl Source {
             name: r.name(),
             image,
             flavor,
-            network,
+            nics: vec![network.into()],
             ssh_keys,
             user_data,
             recovery,

@@ -21,7 +21,7 @@ pub fn found() -> Command {
 }
 
 pub fn create_network(tenant: TenantId, name: &str, range: Cidr) -> Command {
-    Command::Network(NetworkCommand::Create { tenant, name: name.into(), range, outside: Outside::Nat })
+    Command::Network(NetworkCommand::Create { tenant, name: name.into(), range, outside: Outside::Nat, range6: None })
 }
 
 pub fn import(tenant: TenantId, name: &str, size_bytes: u64, digest: u8, replicas: Vec<NodeId>) -> Command {

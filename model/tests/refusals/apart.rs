@@ -9,7 +9,7 @@ fn create(name: &str, group: &str, count: u32) -> Command {
         name: name.into(),
         image: ImageId(1),
         flavor: "tiny".into(),
-        network: NetworkId(1),
+        nics: vec![NetworkId(1).into()],
         ssh_keys: Vec::new(),
         user_data: String::new(),
         recovery: Recovery::default(),

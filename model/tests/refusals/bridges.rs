@@ -17,6 +17,7 @@ fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
         name: name.into(),
         range: "192.0.2.0/24".parse().unwrap(),
         outside: Outside::Bridge(bridge),
+        range6: None,
     })
 }
 
@@ -33,7 +34,7 @@ impl Cloud {
             name: name.into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network,
+            nics: vec![network.into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::default(),
@@ -80,7 +81,13 @@ fn no_address_of_somebody_else_is_given_to_machines() {
     cloud.done(Command::Tenant(TenantCommand::Create { name: "other".into(), quota }));
     let mut others = |pool| match office("office", "vmbr0", 254, pool) {
         Command::Network(NetworkCommand::Create { name, range, outside, .. }) => {
-            cloud.apply(Command::Network(NetworkCommand::Create { tenant: TenantId(2), name, range, outside }))
+            cloud.apply(Command::Network(NetworkCommand::Create {
+                tenant: TenantId(2),
+                name,
+                range,
+                outside,
+                range6: None,
+            }))
         }
         other => panic!("{other:?}"),
     };

@@ -28,7 +28,7 @@ impl Cloud {
             name: "keys".into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys,
             user_data: String::new(),
             recovery: Recovery::Available,

@@ -8,7 +8,7 @@ fn create(name: &str, count: Option<u32>) -> Command {
         name: name.into(),
         image: ImageId(1),
         flavor: "tiny".into(),
-        network: NetworkId(1),
+        nics: vec![NetworkId(1).into()],
         ssh_keys: vec![],
         user_data: "#".repeat(16 << 10),
         recovery: Recovery::None,

@@ -237,7 +237,7 @@ fn what_is_uneven_is_evened_out_once_and_then_left_alone() {
             name: name.into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::default(),

@@ -30,7 +30,7 @@ impl Cloud {
             name: "db".into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            network: NetworkId(1),
+            nics: vec![NetworkId(1).into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::Available,

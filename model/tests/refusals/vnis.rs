@@ -24,6 +24,7 @@ impl Cloud {
             name,
             range,
             outside: Outside::Nat,
+            range6: None,
         }))? {
             Reply::Network(id) => Ok(self.state.networks().get(&id).unwrap().vni),
             other => panic!("a network's command replied {other}"),

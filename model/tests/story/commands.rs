@@ -208,7 +208,7 @@ impl Story {
         let (address, underlay) =
             (format!("{name}-{place}:7480"), [192, 0, 2, (10 * place + 10 + node.0) as u8].into());
         let (hypervisor, capacity) = (HypervisorKind::Qemu, line.size(8)?);
-        let command = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![] };
+        let command = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![], mtu: 1450 };
         Ok(self.said(Actor::Node(node), None, Command::Host(command)))
     }
 
@@ -389,7 +389,13 @@ impl Story {
             "network" => {
                 let (tenant, name) = self.owned(noun)?;
                 let range = line.word(2)?.parse().map_err(|()| "that is no range")?;
-                Command::Network(NetworkCommand::Create { tenant, name: name.into(), range, outside: Outside::Nat })
+                Command::Network(NetworkCommand::Create {
+                    tenant,
+                    name: name.into(),
+                    range,
+                    outside: Outside::Nat,
+                    range6: None,
+                })
             }
             "image" => self.import(line)?,
             "create" => self.create(line)?,

@@ -36,7 +36,7 @@ impl Story {
             name: name.into(),
             image,
             flavor,
-            network,
+            nics: vec![network.into()],
             ssh_keys,
             user_data,
             recovery,

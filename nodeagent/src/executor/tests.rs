@@ -238,6 +238,8 @@ fn network() -> NetworkWish {
         name: "lan".into(),
         names: vec![],
         groups: Default::default(),
+        mtu: 0,
+        range6: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The seed disk: what a guest reads about itself at its first boot, in the form of cloud-init's NoCloud source.
 //!
 //! A FAT volume labelled `CIDATA` with `meta-data` and `user-data`. Keys travel in `meta-data`, so that they reach the
-//! guest whatever its owner wrote as `user-data`; there is no `network-config`, since addresses come by DHCP.
+//! guest whatever its owner wrote as `user-data`; only a guest with several cards gets a `network-config`.
 //! A password travels in `vendor-data`, which the owner's text overrides.
 //! The same guest gives the same bytes.
 
@@ -32,6 +32,8 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
     let vendor_data = vendor_data(spec);
     let mut files = vec![("meta-data", meta_data.as_str()), ("user-data", &user_data)];
     files.extend(vendor_data.as_deref().map(|text| ("vendor-data", text)));
+    let network_config = network_config(spec);
+    files.extend(network_config.as_deref().map(|text| ("network-config", text)));
     write_volume(&files, text_bytes).map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
 }
 
@@ -59,6 +61,14 @@ fn vendor_data(spec: &GuestSpec) -> Option<String> {
     let user = format!("{{name: root, type: hash, password: {}}}", text(&spec.password_hash));
     (!spec.password_hash.is_empty())
         .then(|| format!("#cloud-config\nchpasswd:\n  expire: false\n  users:\n  - {user}\n"))
+}
+
+/// Names the cards in their order, and has each ask by DHCP. Without it, cloud-init sets up one card only.
+fn network_config(spec: &GuestSpec) -> Option<String> {
+    let cards = spec.nics.iter().enumerate().map(|(n, nic)| {
+        format!("  eth{n}: {{match: {{macaddress: \"{}\"}}, set-name: eth{n}, dhcp4: true}}\n", nic.mac)
+    });
+    (spec.nics.len() > 1).then(|| format!("version: 2\nethernets:\n{}", cards.collect::<String>()))
 }
 
 fn texts(all: &[String]) -> String {
@@ -169,6 +179,19 @@ mod tests {
         let image = seed_image(&GuestSpec { password_hash: "$6$a$b".into(), ..spec("web", &[], "#!/bin/sh") }).unwrap();
         assert_eq!(read(image.clone(), "user-data"), "#!/bin/sh");
         assert!(read(image, "vendor-data").ends_with("  - {name: root, type: hash, password: \"$6$a$b\"}\n"));
+    }
+
+    #[test]
+    fn several_cards_are_all_set_up() {
+        let (network, mac) = (model::NetworkId(1), |last| model::Mac([2, 0x54, 0, 0, 0, last]));
+        let nics =
+            [9, 3].map(|last| crate::hypervisor::GuestNic { network, mac: mac(last), bridge: "b".into(), mtu: 1450 });
+        let config =
+            read(seed_image(&GuestSpec { nics: nics.into(), ..spec("web", &[], "") }).unwrap(), "network-config");
+        assert!(
+            config.ends_with("  eth1: {match: {macaddress: \"02:54:00:00:00:03\"}, set-name: eth1, dhcp4: true}\n"),
+            "{config}"
+        );
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
         floating: None,
         lets_in: vec![Rule { traffic: Traffic::Icmp, from: Sender::Anyone }],
         arriving: false,
+        secondary: false,
+        rates: Default::default(),
     };
     NetworkWish {
         network: NetworkId(id.into()),
@@ -37,6 +39,8 @@ pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
         name: "lan".into(),
         names: vec![],
         groups: Default::default(),
+        mtu: 0,
+        range6: None,
     }
 }
 

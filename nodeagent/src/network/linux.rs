@@ -69,8 +69,8 @@ pub struct LinuxNetwork {
     mtu: u32,
     /// Lets one caller work at a time: two at once would both find a part missing and make it twice.
     turn: Mutex<()>,
-    /// MTU of each network on a bridge of this host: that of the bridge.
-    bridged: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
+    /// MTU of each network that has one of its own, or that of a bridge of this host.
+    mtus: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
 }
 
 impl LinuxNetwork {
@@ -84,7 +84,7 @@ impl LinuxNetwork {
         let underlay = links.iter().find(|link| Some(link.index) == holder);
         let underlay = underlay.ok_or_else(|| failed("find the underlay")(format!("no device has {local}")))?;
         let mtu = underlay.mtu.saturating_sub(vxlan_overhead(local));
-        Ok(Self { cloud, netlink, local, mtu, turn: Mutex::new(()), bridged: std::sync::Mutex::default() })
+        Ok(Self { cloud, netlink, local, mtu, turn: Mutex::new(()), mtus: std::sync::Mutex::default() })
     }
 
     async fn make(&self, wish: &NetworkWish, local: IpAddr) -> Result<()> {
@@ -148,10 +148,11 @@ impl LinuxNetwork {
     /// Returns the MTU inside the network, and remembers it for the guests that are made.
     fn mtu_of(&self, wish: &NetworkWish, links: &[Link]) -> u32 {
         let on = wish.outside.bridge().and_then(|to| segment::find(links, &to.device)).map(|link| link.mtu);
-        let mut bridged = self.bridged.lock().expect("nothing panics while it holds the MTUs");
+        let on = on.or((wish.mtu > 0).then_some(wish.mtu.min(self.mtu)));
+        let mut mtus = self.mtus.lock().expect("nothing panics while it holds the MTUs");
         match on {
-            Some(mtu) => bridged.insert(wish.network, mtu),
-            None => bridged.remove(&wish.network),
+            Some(mtu) => mtus.insert(wish.network, mtu),
+            None => mtus.remove(&wish.network),
         };
         on.unwrap_or(self.mtu)
     }
@@ -201,8 +202,11 @@ impl Network for LinuxNetwork {
         Names::of(self.cloud, network).bridge
     }
     fn mtu(&self, network: NetworkId) -> u32 {
-        let bridged = self.bridged.lock().expect("nothing panics while it holds the MTUs");
-        bridged.get(&network).copied().unwrap_or(self.mtu)
+        let mtus = self.mtus.lock().expect("nothing panics while it holds the MTUs");
+        mtus.get(&network).copied().unwrap_or(self.mtu)
+    }
+    fn tunnel_mtu(&self) -> u32 {
+        self.mtu
     }
     fn bridges(&self) -> Pending<'_, Vec<String>> {
         Box::pin(async {

@@ -48,6 +48,9 @@ impl Network for SimulatedNetwork {
     fn mtu(&self, _network: NetworkId) -> u32 {
         UNDERLAY_MTU - vxlan_overhead(IpAddr::from([0, 0, 0, 0]))
     }
+    fn tunnel_mtu(&self) -> u32 {
+        self.mtu(NetworkId(0))
+    }
     fn bridges(&self) -> Pending<'_, Vec<String>> {
         Box::pin(ready(Ok(vec![BRIDGE.into()])))
     }

@@ -196,6 +196,7 @@ impl Work {
                     range: "10.1.0.0/24".into(),
                     isolated: false,
                     bridge: None,
+                    range6: String::new(),
                 };
                 let call = async |mut stub: Stub, request| stub.create_network(request).await;
                 self.note("a network", ann.mutate(new_request_id(), network, call)).await;

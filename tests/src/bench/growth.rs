@@ -236,6 +236,7 @@ async fn create_networks(client: &Client, networks: usize) -> anyhow::Result<()>
             range: format!("10.{}.{}.0/24", number / 256 % 256, number % 256),
             isolated: false,
             bridge: None,
+            range6: String::new(),
         };
         client.mutate(new_request_id(), asked, async |mut stub, request| stub.create_network(request).await)
     };

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use api::{
     error::ApiError,
-    proto::{CreateVmRequest, CreateVmsRequest, Vm},
+    proto::{CreateVmRequest, CreateVmsRequest, NewNic, Vm},
 };
 use clap::{Args, ValueEnum};
 
@@ -25,9 +25,9 @@ pub struct CreateArgs {
     /// Flavor of the machine
     #[arg(long)]
     flavor: String,
-    /// Network of the machine
-    #[arg(long)]
-    network: String,
+    /// Network of a card: blue, or data,ip=10.1.0.9,rate-in=1G,rate-out=100M. Up to 8; the first has the default route
+    #[arg(long = "network", value_name = "NETWORK", required = true, value_parser = super::nic::parse)]
+    nics: Vec<NewNic>,
     /// Public SSH key for the guest, a file or the key itself; may be given several times
     #[arg(long = "ssh-key", value_name = "KEY")]
     ssh_keys: Vec<String>,
@@ -79,7 +79,8 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Ap
         name: args.name,
         image: args.image,
         flavor: args.flavor,
-        network: args.network,
+        network: String::new(),
+        nics: args.nics,
         ssh_keys: args.ssh_keys.iter().map(|key| ssh_key(key)).collect::<Result<_, _>>()?,
         user_data,
         recovery: args.recovery,

@@ -14,7 +14,7 @@ pub(super) fn describe(vm: &Vm) -> String {
 }
 
 pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
-    let nics: Vec<_> = vm.nics.iter().map(|nic| format!("{} {} {}", nic.network, nic.ip, nic.mac)).collect();
+    let nics: Vec<_> = vm.nics.iter().map(super::nic::line).collect();
     let progress = vm.progress.as_ref().map(|p| format!("{} {}%", p.step, p.percent));
     let usage = vm.usage.as_ref().map(|usage| {
         format!(

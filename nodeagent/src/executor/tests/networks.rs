@@ -32,6 +32,8 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
             floating,
             lets_in: vec![],
             arriving: false,
+            secondary: false,
+            rates: Default::default(),
         };
         wished.networks[0].nics = vec![lease];
         Arc::new(wished)

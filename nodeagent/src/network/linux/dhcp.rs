@@ -179,6 +179,13 @@ fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) ->
     };
     let (router, asked) = (values(router.as_slice()), values(&asked));
     let domain = domain(wish);
+    // Guests are told to ask for their address, and that this is no router: its lifetime is 0.
+    let ipv6 = wish.range6.map(|range| range.first()).map_or_else(String::new, |first| {
+        format!(
+            "enable-ra\nquiet-ra\nquiet-dhcp6\nra-param={INSIDE},mtu:{mtu},600,0\ndhcp-range={first},static,64,12h\n\
+             dhcp-option=option6:dns-server\n"
+        )
+    });
     format!(
         "# Trefoil network {network}, {place}
 {servers}local=/{domain}/
@@ -200,7 +207,7 @@ dhcp-optsfile={directory}/options
 dhcp-option=option:mtu,{mtu}
 dhcp-option=option:router{router}
 dhcp-option=option:dns-server{asked}
-{routes}pid-file={directory}/pid
+{routes}{ipv6}pid-file={directory}/pid
 ",
         first = range.first,
         mask = range.netmask(),
@@ -217,7 +224,10 @@ fn domain(wish: &NetworkWish) -> String {
 fn names(wish: &NetworkWish) -> BTreeMap<String, String> {
     let domain = domain(wish);
     let named = wish.names.iter().filter(|named| is_label(&named.hostname));
-    let line = |Named { ip, hostname }: &Named| (ip.to_string(), format!("{ip} {hostname}.{domain} {hostname}\n"));
+    let line = |Named { ip, hostname }: &Named| {
+        let ips = [ip.to_string()].into_iter().chain(wish.range6.map(|range| range.address(*ip).to_string()));
+        (ip.to_string(), ips.map(|ip| format!("{ip} {hostname}.{domain} {hostname}\n")).collect())
+    };
     named.map(line).collect()
 }
 
@@ -247,9 +257,14 @@ impl Leases {
         let (mut hosts, mut options) = (String::new(), String::new());
         for lease in leases {
             let tag = lease.mac.to_string().replace(':', "");
+            let ip6 = wish.range6.map(|range| format!(",[{}]", range.address(lease.ip))).unwrap_or_default();
             // Knows a machine by its MAC alone: a machine and its restored copy show one client id, and would take the
             // lease from each other.
-            let _ = writeln!(hosts, "{},id:*,set:{tag},{}", lease.mac, lease.ip);
+            let _ = writeln!(hosts, "{},id:*,set:{tag},{}{ip6}", lease.mac, lease.ip);
+            if lease.secondary {
+                // Sends no router, name server, domain or route: with two of each, a guest would answer by the wrong card.
+                options.extend([3, 6, 15, 121].map(|option| format!("tag:{tag},{option}\n")));
+            }
             if is_label(&lease.hostname) {
                 let _ = writeln!(options, "tag:{tag},12,{}", lease.hostname);
             }
@@ -344,6 +359,8 @@ mod tests {
             floating: None,
             lets_in: vec![],
             arriving: false,
+            secondary: false,
+            rates: Default::default(),
         };
         NetworkWish {
             network: model::NetworkId(1),
@@ -356,6 +373,8 @@ mod tests {
             name: "lan".into(),
             names: vec![],
             groups: Default::default(),
+            mtu: 0,
+            range6: None,
         }
     }
 

@@ -120,8 +120,12 @@ impl Gateway<'_> {
 
     async fn set_inside(&self, namespace: &Namespace) -> Result<u32> {
         let what = format!("enter the namespace {}", self.names.namespace);
-        let off = || ["all", "default", INSIDE].iter().try_for_each(|device| switch_ipv6_off(device));
-        namespace.within(off).await.map_err(failed(what))??;
+        let has_ipv6 = self.wish.range6.is_some();
+        let switch = move || {
+            ["all", "default", INSIDE].iter().try_for_each(|device| switch_ipv6_off(device))?;
+            if has_ipv6 { switch_ipv6_on() } else { Ok(()) }
+        };
+        namespace.within(switch).await.map_err(failed(what))??;
         let inner = self.netlink_inside(namespace).await?;
         let links = inner.links().await?;
         let link = expect(&links, INSIDE)?;
@@ -143,9 +147,11 @@ impl Gateway<'_> {
         opened.map_err(failed(format!("open a netlink socket in {}", self.names.namespace)))
     }
 
-    fn addresses(&self, index: u32) -> [Held; 2] {
+    fn addresses(&self, index: u32) -> Vec<Held> {
         let gateway = Held { index, ip: IpAddr::from(self.wish.host_address()), prefix: self.wish.range.prefix };
-        [gateway, Held { index, ip: IpAddr::from(METADATA), prefix: 32 }]
+        let ip6 = self.wish.range6.map(|range| range.address(self.wish.host_address()));
+        let ip6 = ip6.map(|ip| Held { index, ip: ip.into(), prefix: 64 });
+        [gateway, Held { index, ip: IpAddr::from(METADATA), prefix: 32 }].into_iter().chain(ip6).collect()
     }
 
     fn is_ready_outside(&self, link: &Link, bridge: Option<u32>) -> bool {
@@ -155,6 +161,15 @@ impl Gateway<'_> {
     fn is_ready_inside(&self, link: &Link) -> bool {
         link.up && link.mtu == self.mtu && link.mac == self.names.gateway_mac()
     }
+}
+
+/// Switches IPv6 on at the cable's end in this thread's namespace. Its addresses work at once, and it follows no router.
+fn switch_ipv6_on() -> Result<()> {
+    let zero = |name: &&str| std::fs::write(format!("/proc/sys/net/ipv6/conf/{INSIDE}/{name}"), "0");
+    ["accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"]
+        .iter()
+        .try_for_each(zero)
+        .map_err(failed("switch IPv6 on in this kernel"))
 }
 
 /// Opens the port of the metadata service in the network's namespace, for guests alone. See [`super::super::Network::listen`].

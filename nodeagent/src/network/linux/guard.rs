@@ -14,8 +14,8 @@
 //! The name of each chain and set ends with a digest of its content. None is ever changed: another one takes its place, and the
 //! names alone tell whether the rules are right.
 //!
-//! *Own*: a tap's rules are there before the tap, so that not even its first packet is under another's address. IPv6 addresses are
-//! not checked, because nobody here has one.
+//! *Own*: a tap's rules are there before the tap, so that not even its first packet is under another's address. In a network without
+//! an IPv6 range, guests send no IPv6 at all.
 //!
 //! *Apart*: each host has its own gateway with the same address, and its own DHCP server with its own guests' leases.
 //!
@@ -45,6 +45,8 @@ use super::{
     Names, exit, failed,
     nft::nft,
 };
+
+mod ipv6;
 
 /// The number that stands in the names of what all networks share; no network has it.
 const SHARED: u64 = 0;
@@ -139,6 +141,8 @@ fn element_of(name: &str) -> Option<(&str, String)> {
     let (kind, key) = (part(name, 0)?, part(name, 2)?);
     match kind {
         "own" | "apart" | "opens" | "admits" => Some((kind, format!("\"{key}\""))),
+        // Every frame is looked up in this map anyway, so a guest without a limit pays nothing for them.
+        "rate" => Some(("apart", format!("\"{key}\""))),
         "peers" => Some((kind, key.to_owned())),
         _ => None,
     }
@@ -208,17 +212,26 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     }
     let groups = wish.groups.iter().map(|(group, members)| (*group, group_set(names, group.0, members)));
     let groups: Vec<_> = groups.collect();
+    let groups6 = ipv6::group_sets(names, wish);
+    let versions: &[_] = if wish.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &wish.nics {
         let tap = names.cloud.tap(nic.mac);
-        pieces.push(chain(names, "bridge", ("own", &tap), "goto", &under_its_own_addresses(nic)));
+        let own = limit(nic.rates.out_mbit).into_iter().chain(under_its_own_addresses(nic));
+        let own: Vec<_> = own.chain(ipv6::under_its_own_addresses(names, wish, nic)).collect();
+        pieces.push(chain(names, "bridge", ("own", &tap), "goto", &own));
+        if let Some(limit) = limit(nic.rates.in_mbit) {
+            pieces.push(chain(names, "bridge", ("rate", &tap), "jump", &[format!("oifname \"{tap}\" {limit}")]));
+        }
         let group = |id| groups.iter().find(|(group, _)| *group == id).map(|(_, set)| set.name.as_str());
-        let opened = Opened::of(names.network.0, &tap);
-        pieces.extend(opened.sets(table));
-        pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &opened.remember()));
+        let opened: Vec<_> = versions.iter().map(|version| Opened::of(names.network.0, &tap, *version)).collect();
+        pieces.extend(opened.iter().flat_map(|opened| opened.sets(table)));
+        let remember: Vec<_> = opened.iter().flat_map(Opened::remember).collect();
+        pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &remember));
         // Replies come first. So a connection is remembered when the rule that lets it in as well is removed.
-        let mut rules = opened.replies();
+        let mut rules: Vec<_> = opened.iter().flat_map(Opened::replies).collect();
         rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
-        rules.extend(opened.begun_elsewhere());
+        rules.extend(ipv6::let_in(wish, nic, &groups6));
+        rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
         let mut admits = chain(names, "bridge", ("admits", &tap), "goto", &rules);
         if nic.arriving {
@@ -227,8 +240,13 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         pieces.push(admits);
     }
     // Rules look into sets, so sets come first.
-    pieces.splice(0..0, groups.into_iter().map(|(_, set)| set));
+    pieces.splice(0..0, groups.into_iter().chain(groups6).map(|(_, set)| set));
     pieces
+}
+
+/// Returns the rule that drops what exceeds so many Mbit/s; none for 0. The kernel lets one second's worth pass at once.
+fn limit(mbit: u32) -> Option<String> {
+    (mbit > 0).then(|| format!("limit rate over {} bytes/second drop", u64::from(mbit) * 125_000))
 }
 
 /// Returns the chain, and the element of the map of its kind that leads to it by `verdict`.
@@ -297,8 +315,6 @@ fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<St
         "ether type != { ip, arp, ip6, 0x8035 } drop".into(),
         format!("ether saddr != {mac} drop"),
         format!("arp saddr ether != {mac} drop"),
-        // A guest is no router for its neighbours.
-        "icmpv6 type nd-router-advert drop".into(),
         "arp saddr ip 0.0.0.0 accept".into(),
         format!("arp saddr ip != {ips} drop"),
         "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".into(),
@@ -309,7 +325,7 @@ fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<St
 fn kept_apart(names: &Names, wish: &NetworkWish) -> Vec<String> {
     let (gateway, mac) = (wish.host_address(), model::Mac(names.gateway_mac()));
     vec![
-        "udp dport { 67, 68 } drop".into(),
+        "udp dport { 67, 68, 546, 547 } drop".into(),
         format!("arp saddr ip {gateway} drop"),
         format!("arp daddr ip {gateway} drop"),
         format!("ether saddr {mac} drop"),
@@ -347,6 +363,7 @@ fn let_in<'a>(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<&'a 
         Sender::Anyone => String::new(),
         Sender::Range { first, prefix } => format!("ip saddr {first}/{prefix} "),
         Sender::Group(id) => format!("ip saddr @{} ", group(id)?),
+        Sender::Range6 { .. } => return None,
     };
     Some(format!("{from}{}accept", matched(&rule.traffic)))
 }
@@ -366,6 +383,8 @@ pub fn matched(traffic: &Traffic) -> String {
 /// As long as by the kernel's own tracking, an open TCP connection is remembered for five days of silence. What is being opened is for
 /// a minute, and what is being closed for 20 s: the set has room for 65,535, which is 3,000 new connections a second.
 struct Opened {
+    /// The version of IP: 4 or 6.
+    version: u8,
     tcp: String,
     /// TCP connections that the other end has closed, or half of them.
     ending: String,
@@ -375,15 +394,21 @@ struct Opened {
 }
 
 impl Opened {
-    fn of(id: u64, tap: &str) -> Self {
-        let name = |kind: &str| format!("{kind}_{id}_{tap}");
-        Self { tcp: name("tcp"), ending: name("ending"), udp: name("udp"), earlier: name("earlier") }
+    fn of(id: u64, tap: &str, version: u8) -> Self {
+        let name = |kind: &str| format!("{kind}{}_{id}_{tap}", if version == 6 { "6" } else { "" });
+        Self { version, tcp: name("tcp"), ending: name("ending"), udp: name("udp"), earlier: name("earlier") }
+    }
+
+    /// Returns the keys of a packet in the sets for TCP and UDP. `other`, `own`: `s` for its source, `d` for its destination.
+    fn keys(&self, other: char, own: char) -> [String; 2] {
+        let ip = if self.version == 6 { "ip6" } else { "ip" };
+        ["tcp", "udp"].map(|by| format!("{ip} {other}addr . {by} {other}port . {by} {own}port"))
     }
 
     fn sets(&self, table: &str) -> [Piece; 4] {
         // Without a size the kernel begins with a small table, and lets it grow to 65,535 connections. With that size it would take
         // 2 MiB for each set at once.
-        let kind = "type ipv4_addr . inet_service . inet_service; flags dynamic,timeout;";
+        let kind = format!("type ipv{}_addr . inet_service . inet_service; flags dynamic,timeout;", self.version);
         [&self.tcp, &self.ending, &self.udp, &self.earlier].map(|name| Piece {
             family: "bridge",
             name: name.clone(),
@@ -394,7 +419,7 @@ impl Opened {
     /// Returns the rules for what the guest sends.
     fn remember(&self) -> Vec<String> {
         let Self { tcp, ending, udp, .. } = self;
-        let (by_tcp, by_udp) = ("ip daddr . tcp dport . tcp sport", "ip daddr . udp dport . udp sport");
+        let [by_tcp, by_udp] = self.keys('d', 's');
         vec![
             format!(
                 "tcp flags & (syn|ack) == syn delete @{ending} {{ {by_tcp} }} update @{tcp} {{ {by_tcp} timeout 1m }}"
@@ -407,7 +432,7 @@ impl Opened {
     /// Returns the rules for replies to what the guest has begun on this host.
     fn replies(&self) -> Vec<String> {
         let Self { tcp, ending, udp, .. } = self;
-        let (by_tcp, by_udp) = ("ip saddr . tcp sport . tcp dport", "ip saddr . udp sport . udp dport");
+        let [by_tcp, by_udp] = self.keys('s', 'd');
         vec![
             format!("tcp flags & (fin|rst) != 0 {by_tcp} @{tcp} update @{ending} {{ {by_tcp} timeout 20s }}"),
             format!("{by_tcp} @{ending} update @{tcp} {{ {by_tcp} timeout 20s }} accept"),
@@ -418,7 +443,7 @@ impl Opened {
 
     /// Returns the rules for what no security group lets in, and may belong to a connection from before the guest came.
     fn begun_elsewhere(&self) -> [String; 2] {
-        let (by_tcp, earlier) = ("ip saddr . tcp sport . tcp dport", &self.earlier);
+        let ([by_tcp, _], earlier) = (self.keys('s', 'd'), &self.earlier);
         [
             format!("{by_tcp} @{earlier} update @{earlier} {{ {by_tcp} timeout 5d }} accept"),
             format!("oifname @arrived tcp flags & (syn|ack) != syn add @{earlier} {{ {by_tcp} timeout 1m }} accept"),

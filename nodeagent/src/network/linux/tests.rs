@@ -18,6 +18,7 @@ use crate::network::contract::{self, wish};
 use hosts::{CLOUD, Guest, lab, open};
 
 mod bridged;
+mod cards;
 mod clouds;
 mod cost;
 mod groups;

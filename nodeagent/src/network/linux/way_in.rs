@@ -37,7 +37,7 @@ pub fn rules(nics: &[NicWish], outside: &str, inside: &str) -> Rules {
                 Sender::Anyone => String::new(),
                 Sender::Range { first, prefix } => format!("ip saddr {first}/{prefix} "),
                 // Its VMs reach this one without the floating IP.
-                Sender::Group(_) => continue,
+                Sender::Group(_) | Sender::Range6 { .. } => continue,
             };
             let what = guard::matched(&rule.traffic);
             let _ = writeln!(rules.prerouting, "    ip daddr {address} {from}{what}dnat to {ip}");

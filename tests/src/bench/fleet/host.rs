@@ -96,6 +96,7 @@ impl Host {
             capacity,
             bridges: vec![],
             level: level::LATEST,
+            mtu: 1450,
         };
         Ok(Arc::new(Self {
             number,

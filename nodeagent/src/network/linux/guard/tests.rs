@@ -17,7 +17,6 @@ fn what_a_guest_may_not_send() {
             "ether type != { ip, arp, ip6, 0x8035 } drop",
             "ether saddr != 02:54:00:00:05:0b drop",
             "arp saddr ether != 02:54:00:00:05:0b drop",
-            "icmpv6 type nd-router-advert drop",
             "arp saddr ip 0.0.0.0 accept",
             "arp saddr ip != { 10.0.0.11 } drop",
             "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept",

@@ -26,7 +26,7 @@ impl Guest<'_> {
     }
 
     /// Answers on this port with what it is sent.
-    fn serves(&self, port: u16) {
+    pub fn serves(&self, port: u16) {
         let note = format!("echo $! >>/run/{}.served", self.name());
         assert!(self.does(&format!("sh -c 'busybox nc -ll -p {port} -e cat </dev/null >/dev/null 2>&1 & {note}'")));
         self.does(&format!("sh -c 'until timeout 1 bash -c \": </dev/tcp/127.0.0.1/{port}\"; do :; done'"));

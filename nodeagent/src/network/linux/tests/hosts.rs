@@ -63,7 +63,13 @@ fn obstacle() -> Option<String> {
     if !Uid::effective().is_root() {
         return Some("needs root".into());
     }
-    let tools = [("dnsmasq", "--version"), ("nft", "--version"), ("ip", "-V"), ("busybox", "--help")];
+    let tools = [
+        ("dnsmasq", "--version"),
+        ("nft", "--version"),
+        ("ip", "-V"),
+        ("busybox", "--help"),
+        ("dhclient", "--version"),
+    ];
     let missing = |(tool, argument): &(&str, &str)| Command::new(tool).arg(argument).output().is_err();
     tools.iter().find(|tool| missing(tool)).map(|(tool, _)| format!("{tool} is not installed"))
 }

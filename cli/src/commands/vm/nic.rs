@@ -1,0 +1,72 @@
+//! Network cards on the command line: `--network data,ip=10.1.0.9,rate-out=100M`, and `trefoil vm rate`.
+
+use api::{
+    error::ApiError,
+    proto::{NewNic, Nic, SetVmRatesRequest},
+};
+use clap::Args;
+
+use super::Target;
+use crate::context::{Context, change};
+
+#[derive(Debug, Args)]
+pub struct RateArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Network of the card [default: that of the first card]
+    #[arg(long)]
+    network: Option<String>,
+    /// Limit for what it receives, in bits a second: 100M, 2G, or none
+    #[arg(long = "in", value_name = "RATE", value_parser = mbit, required_unless_present = "rate_out_mbit")]
+    rate_in_mbit: Option<u32>,
+    /// Limit for what it sends
+    #[arg(long = "out", value_name = "RATE", value_parser = mbit)]
+    rate_out_mbit: Option<u32>,
+}
+
+pub(super) async fn rate(args: RateArgs, context: &Context) -> Result<(), ApiError> {
+    let RateArgs { target, network, rate_in_mbit, rate_out_mbit } = args;
+    let (tenant, network) = (context.tenant.clone(), network.unwrap_or_default());
+    let body = SetVmRatesRequest { tenant, vm: target.vm, network, rate_in_mbit, rate_out_mbit };
+    let vm = change!(context, set_vm_rates, body)?;
+    context.print(&vm, || vm.nics.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+/// Describes a card in one line.
+pub(super) fn line(nic: &Nic) -> String {
+    let words = [&nic.network, &nic.ip, &nic.ip6, &nic.mac].map(String::as_str);
+    let mut line = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+    for (way, mbit) in [("in", nic.rate_in_mbit), ("out", nic.rate_out_mbit)] {
+        line.extend((mbit > 0).then(|| format!(", {way} {mbit} Mbit/s")));
+    }
+    line
+}
+
+/// Reads the value of `--network`.
+pub(super) fn parse(text: &str) -> Result<NewNic, String> {
+    let mut parts = text.split(',');
+    let mut nic = NewNic { network: parts.next().unwrap_or_default().into(), ..NewNic::default() };
+    for part in parts {
+        match part.split_once('=') {
+            Some(("ip", ip)) => nic.ip = ip.into(),
+            Some(("rate-in", rate)) => nic.rate_in_mbit = mbit(rate)?,
+            Some(("rate-out", rate)) => nic.rate_out_mbit = mbit(rate)?,
+            _ => {
+                return Err(format!(
+                    "'{part}' must be ip=…, rate-in=… or rate-out=…; repeat --network for another card"
+                ));
+            }
+        }
+    }
+    Ok(nic)
+}
+
+fn mbit(text: &str) -> Result<u32, String> {
+    let read = |(unit, factor): (char, u32)| text.strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(factor);
+    let rate = if text == "none" {
+        Some(0)
+    } else {
+        [('M', 1), ('G', 1000)].into_iter().find_map(read).filter(|mbit| *mbit > 0)
+    };
+    rate.ok_or_else(|| format!("rate is '{text}', but must be whole megabits or gigabits a second (100M, 2G), or none"))
+}

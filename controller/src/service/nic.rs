@@ -1,0 +1,38 @@
+//! Network cards of machines.
+
+use api::{error::ApiError, proto};
+use model::{Command, Network, NewNic, Rates, State, Vm, VmCommand};
+
+use crate::{access::Caller, name};
+
+pub(super) fn of_new_vm(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CreateVmRequest,
+) -> Result<Vec<NewNic>, ApiError> {
+    let first = (!body.network.is_empty() || body.nics.is_empty())
+        .then(|| proto::NewNic { network: body.network.clone(), ..Default::default() });
+    let read = |nic: &proto::NewNic| {
+        let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
+        Ok(NewNic {
+            network: name::owned::<Network>(state, caller, &body.tenant, &nic.network)?.id,
+            ip: ip.map_err(|_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", nic.ip)))?,
+            rates: Rates { in_mbit: nic.rate_in_mbit, out_mbit: nic.rate_out_mbit },
+        })
+    };
+    first.iter().chain(&body.nics).map(read).collect()
+}
+
+pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRatesRequest) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    let network = match vm.nics.first().filter(|_| body.network.is_empty()) {
+        Some(first) => first.network,
+        None => name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+    };
+    Ok(Command::Vm(VmCommand::SetRates {
+        vm: vm.id,
+        network,
+        in_mbit: body.rate_in_mbit,
+        out_mbit: body.rate_out_mbit,
+    }))
+}
