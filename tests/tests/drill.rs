@@ -133,6 +133,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// One cloud, because to make one takes longer than to drill it.
 #[test]
+#[ignore = "runs every drill, which takes minutes: make test-long"]
 fn drills_prove_what_they_say() {
     let up = Up::begin();
     refusals(&up);
