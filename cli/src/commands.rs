@@ -11,6 +11,7 @@ pub mod bill;
 pub mod controller;
 pub mod flavor;
 pub mod floating_ip;
+pub mod gateway;
 pub mod image;
 pub mod invoice;
 pub mod lb;
@@ -57,6 +58,9 @@ pub enum Command {
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
     FloatingIp(floating_ip::FloatingIpCommand),
+    /// Hosts that lead whole networks out
+    #[command(subcommand)]
+    Gateway(gateway::GatewayCommand),
     /// Hosts that run machines
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -151,6 +155,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Network(command) => network::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,
         Command::SecurityGroup(command) => security_group::run(command, &context()?).await,
+        Command::Gateway(command) => gateway::run(command, &context()?).await,
         Command::FloatingIp(command) => floating_ip::run(command, &context()?).await,
         Command::Node(command) => node::run(command, &context()?).await,
         Command::Flavor(command) => flavor::run(command, &context()?).await,

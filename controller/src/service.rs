@@ -14,6 +14,7 @@ mod audit;
 mod balancer;
 mod bill;
 mod floating;
+mod gateway;
 mod grpc;
 pub(crate) mod guest;
 mod image;

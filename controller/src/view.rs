@@ -110,6 +110,8 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
         address: node.address.clone(),
         underlay: node.underlay.to_string(),
         hypervisor: hypervisor(node.hypervisor).into(),
+        no_uplink: node.no_uplink,
+        lingering: state.lingerings_on(node.id) as u64,
         bridges: node.bridges.clone(),
         mtu: node.mtu,
         state: node.state.to_string(),
@@ -184,7 +186,8 @@ pub(crate) fn verdict(verdict: Verdict<'_>) -> proto::NodeVerdict {
 
 pub(crate) fn floating_ip(state: &State, row: &FloatingIp) -> proto::FloatingIp {
     let vm = row.vm.and_then(|vm| state.vms().get(&vm));
-    let node = vm.and_then(|vm| state.nodes().get(&vm.placement?.node));
+    let owner = state.owner_of(row);
+    let node = owner.and_then(|owner| state.nodes().get(&owner.node));
     proto::FloatingIp {
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
@@ -193,6 +196,8 @@ pub(crate) fn floating_ip(state: &State, row: &FloatingIp) -> proto::FloatingIp 
         open: vm.map(|vm| open_to_outside(state, vm)).unwrap_or_default(),
         node: node.map(|node| node.name.clone()).unwrap_or_default(),
         opens_ssh: vm.map(|vm| opens_ssh(state, vm)).unwrap_or_default(),
+        network: row.network.and_then(|id| state.networks().get(&id)).map(|row| row.name.clone()).unwrap_or_default(),
+        epoch: owner.map_or(0, |owner| owner.epoch),
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod capacity;
+pub mod floating;
 pub mod home;
 pub mod image;
 pub mod ledger;

@@ -18,6 +18,8 @@ pub enum Kind {
     Continue,
     /// The harness cut the power of the host: nothing runs on it from here on.
     Power,
+    /// The host answers for a floating IP.
+    Claim,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -34,6 +36,9 @@ pub struct Effect {
     pub kind: Kind,
     #[serde(default)]
     pub macs: Vec<String>,
+    /// The floating IP of a claim.
+    #[serde(default)]
+    pub address: String,
 }
 
 impl Effect {

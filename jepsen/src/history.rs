@@ -58,6 +58,8 @@ pub enum Function {
     DeleteNetwork,
     /// The answer is every network at one log index.
     Networks,
+    /// The answer is every floating IP, with its owner and epoch, at one log index.
+    FloatingIps,
     /// An image; the value is the digest of its bytes.
     Import,
     /// The answer is the digest of the bytes that came.

@@ -3,9 +3,9 @@
 //! Ownership is checked by the handler that looks a row up: for a member, rows of other tenants do not exist.
 
 use crate::{
-    Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
-    InvoiceCommand, NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role, SecurityGroupCommand,
-    TenantCommand, UserCommand, VmCommand,
+    Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, GatewayCommand, HostCommand,
+    ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role,
+    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
 };
 
 /// The role that a command requires of its sender.
@@ -92,6 +92,11 @@ impl Command {
             Self::FloatingIp(command) => match command {
                 F::Create { .. } | F::Set { .. } | F::Delete { .. } => Right::Member,
                 F::SetPool { .. } => Right::Operator,
+            },
+            Self::Gateway(command) => match command {
+                GatewayCommand::SetAddress { .. } => Right::Member,
+                GatewayCommand::SetUplink { .. } => Right::Operator,
+                GatewayCommand::Place { .. } | GatewayCommand::EndLingering { .. } => Right::Controller,
             },
             Self::SecurityGroup(command) => match command {
                 S::Create { .. } | S::Change { .. } | S::Delete { .. } => Right::Member,

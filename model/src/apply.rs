@@ -14,6 +14,7 @@ mod balancer;
 mod chain;
 mod check;
 mod floating;
+mod gateway;
 mod image;
 mod invoice;
 mod meter;
@@ -93,6 +94,7 @@ impl State {
             Command::Vm(command) => self.apply_vm(m, command),
             Command::Network(command) => self.apply_network(m, command),
             Command::FloatingIp(command) => self.apply_floating_ip(m, command),
+            Command::Gateway(command) => self.apply_gateway(m, command),
             Command::SecurityGroup(command) => self.apply_security_group(m, command),
             Command::Balancer(command) => self.apply_balancer(m, command),
             Command::Image(command) => self.apply_image(m, command),

@@ -199,7 +199,7 @@ impl ImageWish {
     }
 }
 
-/// A tenant network with a VM on this host.
+/// A tenant network with a VM on this host, or one that the host routes for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkWish {
     pub network: NetworkId,
@@ -211,6 +211,7 @@ pub struct NetworkWish {
     pub peers: Vec<IpAddr>,
     /// The cards of the VMs on this host, and of those that may arrive.
     pub nics: Vec<NicWish>,
+    pub router: Box<crate::routing::RouterWish>,
     pub outside: Outside,
     /// Name of the network: its VMs are known as `MACHINE.NAME.internal`.
     pub name: String,
@@ -246,7 +247,7 @@ pub struct NicWish {
     /// The addresses that the guest may send from. The host drops packets from any other.
     pub allowed_ips: Vec<Ipv4Addr>,
     pub hostname: String,
-    /// The floating IP that the host answers for, and leads to the VM.
+    /// The VM's floating IP, for its metadata. The router's wish says which host answers for it.
     pub floating: Option<Ipv4Addr>,
     /// The traffic that the VM lets in.
     pub lets_in: Vec<Rule>,
@@ -426,7 +427,7 @@ impl State {
 
     /// Groups the network cards of the host's VMs by network.
     pub(crate) fn nics(&self, node: &Node, vms: &[&Vm]) -> BTreeMap<NetworkId, Vec<NicWish>> {
-        let mut nics: BTreeMap<NetworkId, Vec<NicWish>> = BTreeMap::new();
+        let mut nics: BTreeMap<NetworkId, Vec<NicWish>> = self.routed_by(node.id).map(|id| (id, vec![])).collect();
         // Include VMs that are being deleted: they run, and keep their addresses, until they are gone.
         for vm in vms {
             let own = vm.placement.is_some_and(|placement| placement.node == node.id);
@@ -456,6 +457,7 @@ impl State {
             tunnel_port: u16::try_from(self.setting(setting::TUNNEL_PORT)).ok()?,
             range: network.range,
             peers,
+            router: self.router_wish(node.id, id, &nics).into(),
             nics,
             outside: network.outside.clone(),
             name: network.name.clone(),

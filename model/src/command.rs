@@ -90,6 +90,7 @@ pub enum Command {
     /// Reports of a host's agent.
     Host(HostCommand),
     Invoice(InvoiceCommand),
+    Gateway(crate::GatewayCommand),
 }
 
 impl Command {
@@ -106,6 +107,7 @@ impl Command {
             | Self::Tenant(_)
             | Self::User(_)
             | Self::Invoice(_)
+            | Self::Gateway(_)
             | Self::Flavor(_)
             | Self::Node(_)
             | Self::Cloud(_)

@@ -11,6 +11,8 @@ pub type Invariant = (&'static str, fn(&State) -> Result<(), String>);
 pub const INVARIANTS: &[Invariant] = &[
     ("indexes equal what the rows say", indexes_are_true),
     ("an address is held once", addresses_are_unique),
+    ("a floating IP is held once, and has one target", floating_ips_are_unique),
+    ("a gateway is on a node with an uplink", gateways_reach_the_outside),
     ("a node is promised no more than it has", promises_are_covered),
     ("a placed machine is on a node that exists", placements_exist),
     ("a machine moves between two nodes that exist", moves_have_two_ends),
@@ -44,6 +46,30 @@ fn indexes_are_true(state: &State) -> Result<(), String> {
     } else {
         Err("a kept index differs from a rebuilt one".into())
     }
+}
+
+fn floating_ips_are_unique(state: &State) -> Result<(), String> {
+    let (mut ips, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    for row in state.floating_ips().values() {
+        let has_one_target = match (row.vm, row.network) {
+            (None, None) => true,
+            (Some(_), Some(_)) => false,
+            target => targets.insert(target),
+        };
+        if !ips.insert(row.ip) || !has_one_target {
+            return Err(format!("{} is {} and leads to {:?} and {:?}", row.id, row.ip, row.vm, row.network));
+        }
+    }
+    Ok(())
+}
+
+fn gateways_reach_the_outside(state: &State) -> Result<(), String> {
+    for (network, Placement { node, .. }) in state.gateways().iter() {
+        if !state.networks().contains(network) || state.nodes().get(node).is_none_or(|node| node.no_uplink) {
+            return Err(format!("the gateway of {network} is on {node}"));
+        }
+    }
+    Ok(())
 }
 
 fn addresses_are_unique(state: &State) -> Result<(), String> {

@@ -33,6 +33,7 @@ pub mod permit;
 pub mod placement;
 pub mod plan;
 pub mod quantity;
+pub mod routing;
 pub mod setting;
 pub mod state;
 pub mod steps;

@@ -102,7 +102,10 @@ impl State {
             let members: Vec<NodeId> = self.members(*network).collect();
             let names: Vec<_> = self.names_in(*network).collect();
             let groups = self.named_groups(*network, nics);
-            (*network, hash((nics, self.index.underlays_hash, members, names, groups)))
+            (
+                *network,
+                hash((nics, self.index.underlays_hash, members, names, groups, self.router_wish(id, *network, nics))),
+            )
         });
         let (gone, new) = known.networks.renew(networks.collect());
         nics.retain(|network, _| new.contains(network));

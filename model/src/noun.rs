@@ -12,6 +12,7 @@ use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, No
 
 pub use balancer::{Balancer, Check, Scaling, Server};
 pub use floating::FloatingIp;
+pub use gateway::{GatewayCommand, Lingering};
 pub use invoice::{Credit, Invoice, Seller};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
@@ -25,6 +26,7 @@ pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, 
 
 mod balancer;
 mod floating;
+mod gateway;
 mod invoice;
 mod migration;
 mod needs;
@@ -225,6 +227,8 @@ pub struct Node {
     pub joined_at: Timestamp,
     pub changed_at: Timestamp,
     pub summary: Option<NodeSummary>,
+    /// The host does not reach the outside: its VMs go out by the gateways of their networks.
+    pub no_uplink: bool,
     /// The largest IP packet, in bytes, that the host's tunnels carry; 0: not known.
     pub mtu: u32,
 }

@@ -14,6 +14,7 @@ use crate::{
 };
 
 mod explain;
+mod gateways;
 mod idlest;
 mod invoice;
 pub mod moves;
@@ -58,6 +59,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     commands.extend(clocks(state, telemetry));
     commands.extend(sweep(state, telemetry));
     commands.extend(invoice::due(state));
+    commands.extend(gateways::place(state));
     commands.into_iter().collect()
 }
 
@@ -66,6 +68,7 @@ pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
     let mut commands = recover(state);
     commands.extend(release(state, now));
     commands.extend(due(state, now));
+    commands.extend(gateways::lingered(state, now));
     commands.into_iter().collect()
 }
 

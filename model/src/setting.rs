@@ -47,6 +47,7 @@ pub const NODE_RETURN: &str = "node-return-millis";
 pub const PAUSE_WINDOW: &str = "recovery-pause-window-millis";
 pub const PAUSE_SHARE: &str = "recovery-pause-share-permille";
 pub const PAUSE_COUNT: &str = "recovery-pause-count";
+pub const LINGER: &str = "linger-millis";
 pub const TUNNEL_PORT: &str = "tunnel-port";
 pub const VNI_LAST: &str = "vni-last";
 pub const TENANT_CHANGES: &str = "tenant-changes";
@@ -147,6 +148,13 @@ pub const SETTINGS: &[Setting] = &[
         TUNNEL_PORTS.0,
         TUNNEL_PORTS.1,
         "the UDP port of tunnels; clouds that share a host need one each; set it before the first network is made",
+    ),
+    setting(
+        LINGER,
+        3_600_000,
+        0,
+        7 * 86_400_000,
+        "time for which a host carries on the connections of a machine that has moved away",
     ),
     // Tools that change a cloud by plan make some tens of changes a second; three controllers on slow disks take some thousands.
     setting(

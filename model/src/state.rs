@@ -22,6 +22,7 @@ mod index;
 mod owned;
 mod queue;
 mod replies;
+mod routers;
 mod vni;
 
 pub use change::{Change, Owner};
@@ -64,6 +65,8 @@ tables! {
     24 credits: (TenantId, u64), Credit;
     /// Number of records that each audit trail has ever had.
     25 trails: TenantId, u64;
+    26 gateways: NetworkId, crate::Placement => gateways;
+    27 lingerings: (VmId, NodeId), crate::Lingering;
 }
 
 /// Reading.
@@ -274,6 +277,7 @@ impl State {
         self.networks.put(row.id, row);
     }
     pub(crate) fn remove_network(&mut self, id: NetworkId) {
+        self.remove_gateway_of(id);
         if let Some(row) = self.networks.remove(&id, &mut self.hash) {
             self.index.remove_network(&row);
             self.leave_vni(&row);
@@ -317,6 +321,9 @@ impl State {
         }
         self.index.add_vm(&vm);
         self.note_carriers(&vm);
+        if !unchanged {
+            self.renumber_routers(vm.id, &shared);
+        }
         let as_neighbours_know_it = |vm: &Vm| (!vm.ghost).then(|| (vm.name.clone(), vm.groups.clone()));
         let now = as_neighbours_know_it(&vm);
         let before = self.vms.put(vm.id, vm).and_then(|old| as_neighbours_know_it(&old));
@@ -329,6 +336,7 @@ impl State {
     }
 
     pub(crate) fn remove_vm(&mut self, id: VmId) {
+        self.end_lingerings(id);
         let Some(old) = self.vms.get(&id) else { return };
         let shared: Vec<NetworkId> = old.nics.iter().map(|nic| nic.network).collect();
         let own: Vec<NodeId> = old.hosts().collect();
@@ -339,6 +347,7 @@ impl State {
         let floating_ip = self.index.floating_by_vm.get(&id).and_then(|id| self.floating_ips.get(id)).cloned();
         floating_ip.into_iter().for_each(|row| self.put_floating_ip(FloatingIp { vm: None, ..row }));
         self.renumber(&own, &shared, &before);
+        self.renumber_routers(id, &shared);
         self.wake_members(&shared);
     }
 
@@ -377,6 +386,7 @@ impl State {
     pub(crate) fn put_floating_ip(&mut self, row: FloatingIp) {
         let old = self.unindex_floating_ip(row.id);
         self.index.add_floating_ip(&row);
+        self.renumber_routers_of(&row);
         let led_to = [old, row.vm].into_iter().flatten();
         self.floating_ips.put(row.id, row);
         self.renumber_hosts(led_to);
@@ -387,12 +397,13 @@ impl State {
         self.renumber_hosts(old.into_iter());
     }
     fn unindex_floating_ip(&mut self, id: FloatingIpId) -> Option<VmId> {
-        let row = self.floating_ips.get(&id)?;
-        self.index.remove_floating_ip(row);
+        let row = self.floating_ips.get(&id)?.clone();
+        self.index.remove_floating_ip(&row);
+        self.renumber_routers_of(&row);
         row.vm
     }
     fn renumber_hosts(&mut self, vms: impl Iterator<Item = VmId>) {
-        let hosts: BTreeSet<NodeId> = vms.filter_map(|vm| Some(self.vms.get(&vm)?.placement?.node)).collect();
+        let hosts: BTreeSet<NodeId> = vms.filter_map(|vm| self.vms.get(&vm)).flat_map(Vm::hosts).collect();
         hosts.into_iter().for_each(|host| self.renumber_node(host));
     }
 

@@ -19,6 +19,8 @@ mod careful;
 mod chains;
 #[path = "refusals/floating.rs"]
 mod floating;
+#[path = "refusals/gateways.rs"]
+mod gateways;
 #[path = "refusals/invoices.rs"]
 mod invoices;
 #[path = "refusals/machines.rs"]

@@ -190,7 +190,9 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
         HypervisorChoice::Libvirt { .. } => {
             Arc::new(LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?)
         }
-        HypervisorChoice::Simulated { .. } => Arc::new(SimulatedNetwork::new()),
+        HypervisorChoice::Simulated { ref effects, .. } => {
+            Arc::new(SimulatedNetwork::logging(effects.clone(), member.name.clone()))
+        }
     };
     run_in(config, dir, member, hypervisor, network, shutdown).await
 }

@@ -134,7 +134,12 @@ fn unsettled(cloud: &Cloud) -> Option<String> {
     if let Some(node) = state.nodes().values().find(|node| node.state != NodeState::Up) {
         return Some(format!("{} is {:?}", node.id, node.state));
     }
-    state.vms().values().find_map(|vm| unsettled_machine(cloud, vm)).or_else(|| left_over(cloud))
+    state
+        .vms()
+        .values()
+        .find_map(|vm| unsettled_machine(cloud, vm))
+        .or_else(|| left_over(cloud))
+        .or_else(|| crate::addresses::unsettled(cloud))
 }
 
 fn unsettled_machine(cloud: &Cloud, vm: &Vm) -> Option<String> {

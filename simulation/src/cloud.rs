@@ -79,11 +79,13 @@ impl Cloud {
             (setting::DELETE_DEADLINE, 15_000),
             (setting::PAUSE_WINDOW, 45_000),
             (setting::NODE_RETURN, 20_000),
+            (setting::LINGER, 10_000),
             // Few VNIs, so that they come round again and again.
             (setting::VNI_LAST, 4095 + VNIS),
         ] {
             self.order(Command::Cloud(CloudCommand::SetSetting { name: name.into(), value }));
         }
+        self.order(Command::FloatingIp(model::FloatingIpCommand::SetPool { ranges: vec![crate::addresses::POOL] }));
         let much = Capacity { vcpus: 1000, memory_bytes: 1000 * GIB, disk_bytes: 10_000 * GIB };
         let quota = Quota { vms: 1000, size: much, networks: 10, image_bytes: 100 * GIB };
         self.order(Command::Tenant(TenantCommand::Create { name: "acme".into(), quota }));

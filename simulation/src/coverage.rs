@@ -7,6 +7,8 @@ pub struct Coverage(BTreeMap<&'static str, u64>);
 
 /// Events that have to happen somewhere over the seeds of a run.
 pub const REQUIRED: &[&str] = &[
+    ADDRESS_YIELDED,
+    GATEWAY_PLACED,
     AGENT_AWAY,
     AGENT_KILLED,
     ANSWER_LOST,
@@ -46,6 +48,8 @@ pub const REQUIRED: &[&str] = &[
     WALL_STEPPED,
 ];
 
+pub const ADDRESS_YIELDED: &str = "ticks in which a former owner of an address had to yield";
+pub const GATEWAY_PLACED: &str = "gateways placed";
 pub const AGENT_AWAY: &str = "nodes whose guard alone was heard";
 pub const AGENT_KILLED: &str = "agents killed";
 pub const ANSWER_LOST: &str = "moves whose last answer was lost";

@@ -68,9 +68,14 @@ impl Agent {
         around.doors.retain(|(node, vm), epoch| *node != host.id || comes(vm, epoch));
         let doors = around.doors.iter().filter(|((node, _), _)| *node == host.id);
         let at_networks = !self.ledger.works_on_networks();
+        let is_complete = |id: &_| {
+            let wish = assignment.networks.iter().find(|wish| wish.network == *id);
+            wish.map(|wish| &wish.router.claims) == host.claims.get(id)
+        };
         let look = Look {
             guests: host.found(),
-            networks: at_networks.then(|| host.networks.keys().map(|network| (*network, true)).collect()),
+            networks: at_networks
+                .then(|| host.networks.keys().map(|network| (*network, is_complete(network))).collect()),
             images: host.images.iter().map(|digest| (*digest, 0)).collect(),
             expected: doors.map(|((_, vm), epoch)| (*vm, *epoch)).collect(),
             ..Look::default()

@@ -52,6 +52,8 @@ pub struct Host {
     pub guests: BTreeMap<VmId, Guest>,
     /// The VNI of each network that was made.
     pub networks: BTreeMap<NetworkId, u32>,
+    /// The floating IPs that the host answers for in each of them, with their epochs.
+    pub claims: BTreeMap<NetworkId, BTreeMap<std::net::Ipv4Addr, u64>>,
     pub images: BTreeSet<Digest>,
     /// The permit that agent and guard share; lost with the power.
     pub page: Permit,
@@ -78,6 +80,7 @@ impl Host {
             frozen_until: 0,
             guests: BTreeMap::new(),
             networks: BTreeMap::new(),
+            claims: BTreeMap::new(),
             images: BTreeSet::new(),
             page: Permit::default(),
             agent_beat_at: 0,
@@ -192,8 +195,11 @@ impl Host {
         match &operation.step {
             Step::FetchImage(image) => drop(self.images.insert(image.digest)),
             Step::DropImage(digest) => drop(self.images.remove(digest)),
-            Step::EnsureNetwork(wish) => drop(self.networks.insert(wish.network, wish.vni)),
-            Step::RemoveNetwork(network) => drop(self.networks.remove(network)),
+            Step::EnsureNetwork(wish) => {
+                self.networks.insert(wish.network, wish.vni);
+                self.claims.insert(wish.network, wish.router.claims.clone());
+            }
+            Step::RemoveNetwork(network) => drop((self.networks.remove(network), self.claims.remove(network))),
             Step::MakeDisk(_) | Step::CheckDisk(_) => {}
             // Nobody asks for backups or rehearsals here, and reports never come this far.
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
@@ -341,6 +347,7 @@ impl Host {
         self.operations.clear();
         around.doors.retain(|(host, _), _| *host != self.id);
         self.networks.clear();
+        self.claims.clear();
         (self.page, self.agent_beat_at, self.vigil) = (Permit::default(), 0, Vigil::default());
         let guests: Vec<VmId> = self.guests.keys().copied().collect();
         guests.into_iter().for_each(|vm| self.crash_guest(vm));

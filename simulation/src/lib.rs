@@ -21,6 +21,7 @@ pub mod coverage;
 pub mod dice;
 pub mod scale;
 
+mod addresses;
 mod agent;
 mod controller;
 mod executor;

@@ -16,7 +16,7 @@ use crate::{
 
 /// More machines than three hosts of six can hold.
 const MOST_MACHINES: usize = 16;
-const PAUSE_MILLIS: u64 = 900;
+const PAUSE_MILLIS: u64 = 720;
 
 #[derive(Default)]
 pub struct People {
@@ -68,6 +68,9 @@ impl People {
 }
 
 fn choose(cloud: &mut Cloud) -> Option<Command> {
+    if cloud.around.dice.permille(200) {
+        return crate::addresses::choose(cloud);
+    }
     let state = &cloud.around.quorum.state;
     let vms: Vec<VmId> = state.vms().iter().map(|(id, _)| *id).collect();
     let nodes: Vec<NodeId> = state.nodes().iter().map(|(id, _)| *id).collect();

@@ -292,6 +292,9 @@ fn count(entry: &Entry, outcome: &Applied, before: &Before, coverage: &mut Cover
             coverage.count(coverage::NODE_RETURNED);
         }
         (Command::Host(_), Err(Rejection::Stale(_))) => coverage.count(coverage::REPORT_STALE),
+        (Command::Gateway(model::GatewayCommand::Place { node: Some(_), .. }), Ok(_)) => {
+            coverage.count(coverage::GATEWAY_PLACED)
+        }
         (Command::Network(NetworkCommand::Create { .. }), Ok(Reply::Network(id))) if id.0 > VNIS => {
             coverage.count(coverage::VNI_GIVEN_AGAIN);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Capacity, MigrationStage, NetworkId, NodeId, NodeState, Placement, VmId, Wanted};
 
-use crate::{cloud::Cloud, coverage, host::Guest};
+use crate::{addresses, cloud::Cloud, coverage, host::Guest};
 
 pub fn look(cloud: &mut Cloud) {
     let rules = [
@@ -14,6 +14,7 @@ pub fn look(cloud: &mut Cloud) {
         good_clocks_are_believed,
         what_a_machine_wrote_goes_with_it,
         a_vni_is_of_one_network,
+        addresses::have_one_owner,
     ];
     for rule in rules {
         if let Err(what) = rule(cloud) {
@@ -22,6 +23,7 @@ pub fn look(cloud: &mut Cloud) {
     }
     disks_keep_what_counts(cloud);
     count_copies(cloud);
+    addresses::count(cloud);
 }
 
 fn running(cloud: &Cloud) -> impl Iterator<Item = (NodeId, VmId, &Guest)> {

@@ -126,3 +126,29 @@ async fn a_machine_has_several_cards_with_their_addresses_and_limits() {
     assert_eq!(stage.vms().await.into_iter().map(|vm| vm.nics).collect::<Vec<_>>(), [nics]);
     stage.strike().await;
 }
+
+#[tokio::test]
+async fn a_network_goes_out_under_one_address_by_a_host_with_an_uplink() {
+    let stage = Stage::furnished(2).await;
+    let typed = |line: &str| stage.trefoil_ok(&line.split(' ').collect::<Vec<_>>());
+    let other_than = async |host: &str| {
+        until("the gateway has another host", async || match typed("gateway list")["gateways"][0]["node"].as_str() {
+            Some(node) if !node.is_empty() && node != host => Ok(node.to_owned()),
+            node => Err(format!("{node:?}")),
+        })
+        .await
+    };
+    typed("network create shop --range 10.9.0.0/24");
+    typed("floating-ip pool 192.0.2.10");
+    typed("floating-ip create");
+    assert_eq!(typed("gateway set shop --address 192.0.2.10")["address"], "192.0.2.10");
+    let first = other_than("").await;
+    typed(&format!("gateway uplink {first} --none"));
+    assert_eq!(typed(&format!("node show {first}"))["no_uplink"], true);
+    let second = other_than(&first).await;
+    let address = &typed("floating-ip list")["floating_ips"][0];
+    assert_eq!((&address["network"], &address["node"]), (&"shop".into(), &second.into()));
+    typed("gateway set shop --no-address");
+    assert_eq!(typed("gateway list")["gateways"], serde_json::json!([]));
+    stage.strike().await;
+}

@@ -90,7 +90,8 @@ fn print(context: &Context, row: &FloatingIp) -> Result<(), ApiError> {
 async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = list!(context, list_floating_ips, floating_ips);
     let row = |row: &FloatingIp| {
-        vec![row.id.clone(), row.address.clone(), row.vm.clone(), row.open.join(","), row.node.clone()]
+        let target = if row.network.is_empty() { row.vm.clone() } else { format!("network {}", row.network) };
+        vec![row.id.clone(), row.address.clone(), target, row.open.join(","), row.node.clone()]
     };
     context.print(&reply, || {
         Rows::new(&["ID", "ADDRESS", "MACHINE", "LETS IN", "ANSWERED BY"], reply.floating_ips.iter().map(row))

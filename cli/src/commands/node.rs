@@ -148,6 +148,11 @@ fn describe(node: &Node) -> String {
             ("hypervisor", node.hypervisor.clone()),
             ("address", node.address.clone()),
             ("underlay", node.underlay.clone()),
+            ("uplink", if node.no_uplink { "none: its machines go out by gateways" } else { "yes" }.into()),
+            (
+                "lingers for",
+                if node.lingering == 0 { String::new() } else { format!("{} moved machines", node.lingering) },
+            ),
             ("bridges", node.bridges.join(" ")),
             ("tunnel MTU", if node.mtu == 0 { String::new() } else { node.mtu.to_string() }),
             ("machines", node.vms.to_string()),

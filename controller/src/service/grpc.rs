@@ -198,6 +198,15 @@ impl Trefoil for Service {
     async fn delete_floating_ip(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
         self.do_change("DeleteFloatingIp", request, floating::delete).await
     }
+    async fn list_gateways(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListGatewaysReply> {
+        self.answer(self.gateway_list(Call::of(request)?).await)
+    }
+    async fn set_gateway(&self, request: Request<proto::SetGatewayRequest>) -> Answer<proto::Gateway> {
+        self.answer(self.gateway_set(Call::of(request)?).await)
+    }
+    async fn set_uplink(&self, request: Request<proto::SetUplinkRequest>) -> Answer<proto::Done> {
+        self.do_change("SetUplink", request, super::gateway::set_uplink).await
+    }
     async fn get_floating_pool(&self, request: Request<proto::ListRequest>) -> Answer<proto::FloatingPool> {
         self.answer(self.floating_pool_get(Call::of(request)?).await)
     }

@@ -152,7 +152,15 @@ mod tests {
     }
 
     fn effect(time: u64, vm: &str, kind: effect::Kind) -> Effect {
-        Effect { time, host: format!("of-{vm}"), vm: vm.into(), epoch: 1, kind, macs: Vec::new() }
+        Effect {
+            address: String::new(),
+            time,
+            host: format!("of-{vm}"),
+            vm: vm.into(),
+            epoch: 1,
+            kind,
+            macs: Vec::new(),
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::{
 };
 
 mod census;
+mod floating;
 mod owner;
 
 const OWNERS: usize = 3;
@@ -67,6 +68,7 @@ impl Workload for Machines {
 
     fn start(&self, site: &Site<'_>, chance: &mut Chance) -> anyhow::Result<Vec<JoinHandle<()>>> {
         let mut clients = vec![tokio::spawn(census::work(site.worker(chance)?))];
+        clients.push(tokio::spawn(floating::work(site.worker(chance)?)));
         for number in 0..OWNERS {
             clients.push(tokio::spawn(owner::work(site.worker(chance)?, number)));
         }
@@ -79,6 +81,9 @@ impl Workload for Machines {
 
     fn gaps(&self, evidence: &Evidence<'_>) -> Vec<String> {
         let Evidence { operations, effects, .. } = evidence;
+        if !effects.iter().any(|effect| effect.kind == crate::effect::Kind::Claim) {
+            return vec!["machines: no host ever answered for a floating IP".into()];
+        }
         let lists = operations.iter().filter(|o| o.f == Function::Nodes && o.outcome == Kind::Ok);
         let mut nodes = lists.flat_map(|o| o.answered.as_array().into_iter().flatten());
         let lost = nodes.any(|node| node["state"] == "lost");
@@ -98,6 +103,7 @@ impl Workload for Machines {
             ("home: one host at any instant", checker::home::single(operations, effects)),
             ("home: no older placement after a newer", checker::home::fenced(operations, effects)),
             ("addresses: one owner", checker::address::check(operations, effects)),
+            ("floating IPs and gateways: one owner", checker::floating::check(operations, effects)),
             ("capacity and quota: never over", checker::capacity::check(operations, &full, &empty)),
             ("ledger: the integral of what was used", checker::ledger::check(operations, &bills, witness)),
         ]
@@ -139,7 +145,7 @@ async fn prepare(site: &Site<'_>) -> anyhow::Result<()> {
         let made = owner::create_one(&mut worker, &format!("{RESIDENT}{number}"), "exclusive").await;
         anyhow::ensure!(made, "a machine of a new cloud was refused");
     }
-    Ok(())
+    floating::prepare(site).await
 }
 
 /// Imports bytes as an image of this name; the answer is its digest.

@@ -30,7 +30,7 @@ impl State {
         let network = "the pool of floating IPs, which operators set with 'floating-ip pool',";
         let ip = free.ok_or_else(|| Rejection::NoAddress { network: network.into() })?;
         let id = self.take_id::<FloatingIp>();
-        let row = FloatingIp { id, tenant, ip, vm, created_at: m.now };
+        let row = FloatingIp { id, tenant, ip, vm, created_at: m.now, network: None, epoch: m.index };
         self.meter_floating_ip(m.now, &row);
         self.put_floating_ip(row);
         Ok(Reply::FloatingIp(id))
@@ -39,7 +39,7 @@ impl State {
     pub(super) fn set_floating_ip(&mut self, m: Moment, id: FloatingIpId, vm: Option<VmId>) -> Applied {
         let row = self.visible::<FloatingIp>(m, id)?;
         self.check_way_in(m, row.tenant, Some(id), vm)?;
-        let row = FloatingIp { vm, ..row.clone() };
+        let row = FloatingIp { vm, network: None, epoch: m.index, ..row.clone() };
         self.put_floating_ip(row);
         Ok(Reply::FloatingIp(id))
     }

@@ -104,6 +104,7 @@ impl State {
             _ => return,
         }
         if migration.left && migration.arrived {
+            self.hand_over_traffic(m, &vm, source.node);
             self.hand_over(m.now, &mut vm, source, to);
         } else {
             // The other host's report is due within seconds, or something is wrong.

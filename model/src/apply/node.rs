@@ -53,6 +53,7 @@ impl State {
             joined_at: m.now,
             changed_at: m.now,
             summary: None,
+            no_uplink: false,
             mtu: 0,
         });
         Ok(Reply::Node(id))
@@ -177,6 +178,7 @@ impl State {
             self.put_image(image);
             self.renumber_fetchers(changed);
         }
+        self.remove_routers_on(id);
         self.forget_carrier(id);
         self.remove_node(id);
         Ok(Reply::Done)

@@ -61,6 +61,9 @@ impl fmt::Display for NetworkWish {
             Outside::Nat => {}
             Outside::Bridge(bridge) => write!(f, ", on {}", bridge.device)?,
         }
+        self.router.gateway.iter().try_for_each(|gateway| write!(f, ", out by {gateway}"))?;
+        self.router.claims.iter().try_for_each(|(ip, epoch)| write!(f, ", answers for {ip} at epoch {epoch}"))?;
+        self.router.remote.iter().try_for_each(|(ip, host)| write!(f, ", routes for {ip} on {host}"))?;
         self.peers.iter().try_for_each(|peer| write!(f, ", peer {peer}"))?;
         self.nics.iter().try_for_each(|nic| {
             write!(f, ", {} {} for {}", nic.mac, nic.ip, nic.hostname)?;

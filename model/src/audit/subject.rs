@@ -3,9 +3,9 @@
 //! Facts are named one by one, so that no secret gets into the trail with a new field.
 
 use crate::{
-    Balancer, BalancerCommand, Capacity, CloudCommand, Command, FlavorCommand, FloatingIp, FloatingIpCommand, Image,
-    ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand, NodeId, Owned, Reply, SecurityGroup,
-    SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Wanted,
+    Balancer, BalancerCommand, Capacity, CloudCommand, Command, FlavorCommand, FloatingIp, FloatingIpCommand,
+    GatewayCommand, Image, ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand, NodeId, Owned, Reply,
+    SecurityGroup, SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Wanted,
     moment::moment_text,
     quantity::{duration_text, milli_text, nano_text, size_text},
     setting,
@@ -63,6 +63,8 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::FloatingIp(F::Set { floating_ip, .. }) => ("floating-ip set", see.row(floating_ip, of_address)),
         Of::FloatingIp(F::Delete { floating_ip }) => ("floating-ip delete", see.row(floating_ip, of_address)),
         Of::FloatingIp(F::SetPool { .. }) => ("floating-ip pool", see.cloud()),
+        Of::Gateway(GatewayCommand::SetAddress { network, .. }) => ("gateway set", see.row(network, of_network)),
+        Of::Gateway(GatewayCommand::SetUplink { node, .. }) => ("gateway uplink", see.node(*node)),
         Of::SecurityGroup(S::Create { tenant, name, .. }) => {
             ("security-group create", see.made(*tenant, name, of_group))
         }
@@ -163,7 +165,8 @@ impl Sight<'_> {
     fn node(&self, id: NodeId) -> Subject {
         let Some(node) = self.state.nodes().get(&id) else { return Subject::default() };
         let flags = [("cordoned", node.cordoned), ("draining", node.draining), ("maintenance", node.maintenance)];
-        let facts = flags.map(|(field, on)| (field, on.to_string())).into();
+        let flags = flags.into_iter().chain([("uplink", !node.no_uplink)]);
+        let facts = flags.map(|(field, on)| (field, on.to_string())).collect();
         Subject { id: id.to_string(), ..named(&node.name, Some(facts)) }
     }
 
@@ -226,8 +229,9 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
     facts
 }
 
-fn of_network(_: &State, network: &Network) -> Facts {
-    vec![("range", network.range.to_string())]
+fn of_network(state: &State, network: &Network) -> Facts {
+    let address = state.egress_of(network.id).map(|row| ("address", row.ip.to_string()));
+    [("range", network.range.to_string())].into_iter().chain(address).collect()
 }
 
 fn of_address(state: &State, row: &FloatingIp) -> Facts {

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FloatingIpId, TenantId, Timestamp, VmId};
+use crate::{FloatingIpId, NetworkId, TenantId, Timestamp, VmId};
 
 /// What it lets in is for its VM's security groups to say.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,4 +14,8 @@ pub struct FloatingIp {
     pub ip: Ipv4Addr,
     pub vm: Option<VmId>,
     pub created_at: Timestamp,
+    /// The network that goes out under this address. It leads to no VM then.
+    pub network: Option<NetworkId>,
+    /// Log index of the last change of its owner that no placement records. See `State::owner_of`.
+    pub epoch: u64,
 }

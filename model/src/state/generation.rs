@@ -6,7 +6,7 @@ use super::State;
 use crate::{NetworkId, NodeId};
 
 impl State {
-    /// The hosts with a machine in the network.
+    /// The hosts with a machine in the network, with its gateway, or that linger in it.
     pub(crate) fn members(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
         self.index.network_nodes.get(&network).into_iter().flatten().map(|(node, _)| *node)
     }
@@ -55,6 +55,7 @@ impl State {
             .chain(self.others_on_node(node))
             .flat_map(|vm| &vm.nics)
             .map(|nic| nic.network)
+            .chain(self.routed_by(node))
             .collect();
         let members = networks.into_iter().flat_map(|network| self.members(network));
         let neighbours: BTreeSet<NodeId> = members.filter(|member| *member != node).collect();

@@ -23,6 +23,10 @@ pub struct Index {
     pub(crate) names: BTreeMap<(Noun, TenantId, String), u64>,
     pub(crate) floating_ips: BTreeMap<Ipv4Addr, FloatingIpId>,
     pub(crate) floating_by_vm: BTreeMap<VmId, FloatingIpId>,
+    pub(crate) floating_by_network: BTreeMap<NetworkId, FloatingIpId>,
+    /// Hosts that hold a network's gateway (`None`), or linger for a VM in it.
+    pub(crate) routers: BTreeMap<NodeId, BTreeSet<(NetworkId, Option<VmId>)>>,
+    pub(crate) lingering_ends: BTreeSet<(Timestamp, VmId, NodeId)>,
     /// Load balancers by their director and their servers.
     pub(crate) balancers_by_vm: BTreeMap<VmId, BTreeSet<BalancerId>>,
     /// Servers that get no new connections, by the end of their time.
@@ -46,7 +50,7 @@ pub struct Index {
     pub(crate) rehearsing: BTreeSet<ImageId>,
     pub(crate) rehearsing_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
     pub(crate) addresses: BTreeMap<NetworkId, BTreeMap<u32, VmId>>,
-    /// Number of a network's VMs on each node.
+    /// Number of a network's VMs, gateways and lingerings on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
     /// VMs of each anti-affinity group on each node. A moving VM counts on both.
     pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
@@ -106,6 +110,8 @@ impl Index {
         state.images.values().for_each(|row| index.add_image(row));
         state.vms.values().for_each(|row| index.add_vm(row));
         state.floating_ips.values().for_each(|row| index.add_floating_ip(row));
+        state.gateways.iter().for_each(|(network, row)| index.add_router(row.node, *network, None));
+        state.lingerings.iter().for_each(|(key, row)| index.add_lingering(*key, row));
         state.index_names(&mut index);
         state.balancers.values().for_each(|row| index.add_balancer(row));
         state.parameters.iter().for_each(|(key, row)| index.add_parameter(key, row));
@@ -191,6 +197,7 @@ impl Index {
     pub(super) fn add_floating_ip(&mut self, row: &FloatingIp) {
         self.add_name(row);
         self.floating_ips.insert(row.ip, row.id);
+        self.floating_by_network.extend(row.network.map(|network| (network, row.id)));
         if let Some(vm) = row.vm {
             self.floating_by_vm.insert(vm, row.id);
         }
@@ -198,6 +205,9 @@ impl Index {
     pub(super) fn remove_floating_ip(&mut self, row: &FloatingIp) {
         self.remove_name(row);
         self.floating_ips.remove(&row.ip);
+        if let Some(network) = row.network {
+            self.floating_by_network.remove(&network);
+        }
         if let Some(vm) = row.vm {
             self.floating_by_vm.remove(&vm);
         }
@@ -334,17 +344,18 @@ impl Index {
             forget(&mut self.groups, (group, node), vm.id);
         }
         self.release(node, vm.size);
-        for nic in &vm.nics {
-            let Some(nodes) = self.network_nodes.get_mut(&nic.network) else { continue };
-            if let Some(count) = nodes.get_mut(&node) {
-                *count -= 1;
-                if *count == 0 {
-                    nodes.remove(&node);
-                }
+        vm.nics.iter().for_each(|nic| self.leave_network(nic.network, node));
+    }
+    pub(super) fn leave_network(&mut self, network: NetworkId, node: NodeId) {
+        let Some(nodes) = self.network_nodes.get_mut(&network) else { return };
+        if let Some(count) = nodes.get_mut(&node) {
+            *count -= 1;
+            if *count == 0 {
+                nodes.remove(&node);
             }
-            if nodes.is_empty() {
-                self.network_nodes.remove(&nic.network);
-            }
+        }
+        if nodes.is_empty() {
+            self.network_nodes.remove(&network);
         }
     }
     fn release(&mut self, node: NodeId, size: Capacity) {

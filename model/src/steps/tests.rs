@@ -58,6 +58,7 @@ fn network(vni: u32) -> NetworkWish {
         network,
         vni,
         tunnel_port: 4789,
+        router: Default::default(),
         range,
         peers,
         nics,

@@ -19,8 +19,7 @@ impl Cloud {
     /// What the host of the machine answers for.
     fn answered(&self) -> Vec<String> {
         let networks = self.state.assignment(NODE).unwrap().networks;
-        let nics = networks.iter().flat_map(|network| &network.nics);
-        nics.filter_map(|nic| nic.floating).map(|ip| ip.to_string()).collect()
+        networks.iter().flat_map(|network| network.router.claims.keys()).map(|ip| ip.to_string()).collect()
     }
 }
 

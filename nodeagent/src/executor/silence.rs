@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use model::{
-    Assignment, Mac, Power,
+    Assignment, Mac, NetworkWish, Power,
     permit::{Verdict, is_exclusive},
 };
 
@@ -31,8 +31,12 @@ impl Executor {
 /// The assignment without the floating IPs of these cards.
 pub fn without(silent: &BTreeSet<Mac>, mut new: Arc<Assignment>) -> Arc<Assignment> {
     if !silent.is_empty() {
-        let nics = Arc::make_mut(&mut new).networks.iter_mut().flat_map(|network| &mut network.nics);
-        nics.filter(|nic| silent.contains(&nic.mac)).for_each(|nic| nic.floating = None);
+        for NetworkWish { nics, router, .. } in &mut Arc::make_mut(&mut new).networks {
+            let is_silent = |ip| nics.iter().any(|nic| nic.ip == ip && silent.contains(&nic.mac));
+            for floating in router.floating.iter().filter(|floating| is_silent(floating.ip)) {
+                router.claims.remove(&floating.address);
+            }
+        }
     }
     new
 }

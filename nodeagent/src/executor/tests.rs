@@ -231,6 +231,7 @@ fn network() -> NetworkWish {
         network: NetworkId(1),
         vni: 100,
         tunnel_port: 4789,
+        router: Default::default(),
         range: "10.0.0.0/24".parse().unwrap(),
         outside: Outside::Nat,
         peers: vec![],

@@ -31,7 +31,7 @@ mod access;
 mod at_rest;
 mod backup;
 mod control;
-mod effect;
+pub(crate) mod effect;
 mod inside;
 mod leased;
 mod migration;

@@ -32,6 +32,7 @@ pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
         network: NetworkId(id.into()),
         vni: id + 4095,
         tunnel_port: 4789,
+        router: Default::default(),
         range: "10.0.0.0/24".parse().expect("a good range"),
         outside: Outside::Isolated,
         peers: peers.to_vec(),
@@ -42,6 +43,14 @@ pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
         mtu: 0,
         range6: None,
     }
+}
+
+/// Gives the host a floating IP at epoch 1, which lets this traffic in to `10.0.0.LAST`.
+pub fn float(wish: &mut NetworkWish, address: std::net::Ipv4Addr, last: u8, open: &[Traffic]) {
+    let lets_in = open.iter().map(|&traffic| Rule { traffic, from: Sender::Anyone }).collect();
+    let ip = [10, 0, 0, last].into();
+    wish.router.floating.push(model::routing::FloatingWish { address, ip, lets_in, moved: false });
+    wish.router.claims.insert(address, 1);
 }
 
 /// A machine without a network card.

@@ -25,7 +25,7 @@ use std::{
     net::IpAddr,
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use model::{NetworkId, Outside, assignment::NetworkWish};
@@ -37,6 +37,7 @@ use namespace::Namespace;
 use netlink::{Link, Netlink};
 
 mod cable;
+mod claim;
 mod dhcp;
 mod exit;
 mod gateway;
@@ -47,6 +48,7 @@ mod nft;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod transit;
 mod way_in;
 
 /// Ends an `ensure`, `remove` or `found` that hangs in a child process: each takes well under a second.
@@ -69,6 +71,8 @@ pub struct LinuxNetwork {
     mtu: u32,
     /// Lets one caller work at a time: two at once would both find a part missing and make it twice.
     turn: Mutex<()>,
+    /// When other hosts were last reminded of the floating IPs that this one owns.
+    reminded: Mutex<Option<Instant>>,
     /// MTU of each network that has one of its own, or that of a bridge of this host.
     mtus: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
 }
@@ -84,7 +88,15 @@ impl LinuxNetwork {
         let underlay = links.iter().find(|link| Some(link.index) == holder);
         let underlay = underlay.ok_or_else(|| failed("find the underlay")(format!("no device has {local}")))?;
         let mtu = underlay.mtu.saturating_sub(vxlan_overhead(local));
-        Ok(Self { cloud, netlink, local, mtu, turn: Mutex::new(()), mtus: std::sync::Mutex::default() })
+        Ok(Self {
+            cloud,
+            netlink,
+            local,
+            mtu,
+            turn: Mutex::new(()),
+            reminded: Mutex::default(),
+            mtus: std::sync::Mutex::default(),
+        })
     }
 
     async fn make(&self, wish: &NetworkWish, local: IpAddr) -> Result<()> {
@@ -160,6 +172,11 @@ impl LinuxNetwork {
     async fn look(&self, wanted: &[NetworkWish]) -> Result<Vec<FoundNetwork>> {
         let links = self.netlink.links().await?;
         let guards = guard::standing(self.cloud).await?;
+        let mut reminded = self.reminded.lock().await;
+        if reminded.is_none_or(|at| at.elapsed() >= claim::REMIND) {
+            *reminded = Some(Instant::now());
+            exit::remind(&self.netlink, self.cloud, &links, wanted).await?;
+        }
         let of_device = |link: &Link| DEVICES.iter().find_map(|prefix| self.cloud.network(prefix, &link.name));
         let mut networks: BTreeSet<NetworkId> = links.iter().filter_map(of_device).collect();
         networks.extend(Namespace::names().iter().filter_map(|name| self.cloud.network("tf-", name)));
@@ -179,8 +196,8 @@ impl LinuxNetwork {
     async fn unmake(&self, network: NetworkId) -> Result<()> {
         let names = Names::of(self.cloud, network);
         let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
-        dhcp::remove(&names).await?;
         exit::unplug(&self.netlink, &names).await?;
+        dhcp::remove(&names).await?;
         for link in self.netlink.links().await?.iter().filter(|link| names.devices().contains(&link.name.as_str())) {
             self.netlink.delete(link).await?;
         }

@@ -6,6 +6,7 @@ use model::{NetworkId, NetworkWish};
 use tokio::net::TcpListener;
 
 use super::{FoundNetwork, Network, Pending, vxlan_overhead};
+use crate::hypervisor::simulated::effect::EffectLog;
 
 /// Usual MTU of Ethernet.
 const UNDERLAY_MTU: u32 = 1500;
@@ -16,6 +17,7 @@ const BRIDGE: &str = "vmbr0";
 #[derive(Default)]
 pub struct SimulatedNetwork {
     made: Mutex<BTreeMap<NetworkId, Made>>,
+    effects: EffectLog,
 }
 
 struct Made {
@@ -27,6 +29,11 @@ struct Made {
 impl SimulatedNetwork {
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Logs the floating IPs that this host answers for, into the file of its guests' effects.
+    pub fn logging(path: Option<std::path::PathBuf>, host: String) -> Self {
+        Self { effects: EffectLog::new(path, host), ..Self::default() }
     }
 
     /// Does what an operator's `ip link delete` does to a real bridge.
@@ -63,6 +70,7 @@ impl Network for SimulatedNetwork {
         Box::pin(ready(Ok(found)))
     }
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, _local: IpAddr) -> Pending<'a, ()> {
+        wish.router.claims.iter().for_each(|(address, epoch)| self.effects.claim(*address, *epoch));
         self.made().insert(wish.network, Made { wish: wish.clone(), whole: true });
         Box::pin(ready(Ok(())))
     }

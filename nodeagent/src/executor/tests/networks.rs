@@ -35,10 +35,13 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
             secondary: false,
             rates: Default::default(),
         };
+        let lease_address = lease.floating.unwrap();
         wished.networks[0].nics = vec![lease];
+        crate::network::contract::float(&mut wished.networks[0], lease_address, 2, &[]);
         Arc::new(wished)
     };
-    let answered = |executor: &Executor| executor.ledger.assignment().unwrap().networks[0].nics[0].floating;
+    let answered =
+        |executor: &Executor| executor.ledger.assignment().unwrap().networks[0].router.claims.keys().next().copied();
     let exclusive = wished(model::Recovery::Exclusive);
     // A lease that ended long ago.
     world.leases.granted(1, 1);

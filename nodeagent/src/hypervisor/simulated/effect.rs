@@ -11,6 +11,7 @@ use std::{
 };
 
 use serde::Serialize;
+use serde_json::json;
 
 use super::{
     now_nanos,
@@ -31,6 +32,7 @@ pub enum Effect {
     Continue,
 }
 
+#[derive(Default)]
 pub struct EffectLog {
     path: Option<PathBuf>,
     host: String,
@@ -61,14 +63,23 @@ impl EffectLog {
     }
 
     pub fn append_at(&self, time_ns: u64, guest: &SimGuest, effect: Effect) {
-        let Some(path) = &self.path else { return };
         let why = match guest.power {
             Power::Off(why) if effect == Effect::Stop => Some(why),
             _ => None,
         };
         let macs = guest.macs.iter().map(ToString::to_string).collect();
         let (vm, epoch) = (guest.vm.to_string(), guest.epoch);
-        let line = Line { time_ns, host: &self.host, vm, epoch, effect, why, macs };
+        self.write(Line { time_ns, host: &self.host, vm, epoch, effect, why, macs });
+    }
+
+    /// Logs that the host answers for a floating IP from now on.
+    pub fn claim(&self, address: std::net::Ipv4Addr, epoch: u64) {
+        let (time, host) = (now_nanos(), &self.host);
+        self.write(json!({ "time_ns": time, "host": host, "effect": "claim", "address": address, "epoch": epoch }));
+    }
+
+    fn write(&self, line: impl Serialize) {
+        let Some(path) = &self.path else { return };
         let write = || -> io::Result<()> {
             let text = serde_json::to_string(&line)? + "\n";
             OpenOptions::new().create(true).append(true).open(path)?.write_all(text.as_bytes())

@@ -366,6 +366,7 @@ mod tests {
             network: model::NetworkId(1),
             vni: 5,
             tunnel_port: 4789,
+            router: Default::default(),
             range: "10.0.0.0/24".parse().unwrap(),
             outside: Outside::Isolated,
             peers: vec![],

@@ -21,7 +21,7 @@ use std::{
     path::PathBuf,
 };
 
-use model::{NetworkWish, NicWish, setting::TUNNEL_PORTS};
+use model::{NetworkWish, setting::TUNNEL_PORTS};
 use rtnetlink::{
     LinkMessageBuilder, LinkUnspec, LinkVeth,
     packet_route::link::{InfoData, InfoKind, InfoVeth},
@@ -29,14 +29,16 @@ use rtnetlink::{
 
 use super::{
     super::{CloudTag, Result},
-    Names, failed,
+    Names,
+    claim::{self, Claims},
+    failed,
     gateway::{self, Inside},
     guard,
     namespace::Namespace,
     netlink::{Held, Link, Netlink, ipv6_is_off, switch_ipv6_off},
     nft::{nft, nft_in},
     segment::{expect, find},
-    way_in,
+    transit, way_in,
 };
 
 /// The cable's name inside the namespace.
@@ -59,7 +61,13 @@ pub struct Exit<'a> {
 impl Exit<'_> {
     pub async fn is_right(&self, links: &[Link], inside: &Inside, standing: &guard::Standing) -> Result<bool> {
         let uplinks = uplinks(&find_all(links), &self.netlink.addresses().await?);
-        Ok(self.host_end(links, inside, standing).await?.is_some() && self.read() == self.told(inside, &uplinks))
+        Ok(self.host_end(links, inside, standing).await?.is_some() && self.is_told(inside, &uplinks).await?)
+    }
+
+    async fn is_told(&self, inside: &Inside, uplinks: &[String]) -> Result<bool> {
+        Ok(self.read() == self.told(inside, uplinks)
+            && (!self.wish.router.has_transit()
+                || transit::is_there(&netlink_in(&inside.namespace).await?.links().await?)))
     }
 
     /// Returns the host's address on the cable, when the way out is right.
@@ -85,7 +93,8 @@ impl Exit<'_> {
     /// Describes what the namespace and the host have to be told, and where. The file keeps what they were told last.
     fn told(&self, inside: &Inside, uplinks: &[String]) -> String {
         let inode = inside.namespace.inode().unwrap_or_default();
-        format!("namespace {inode}, answered for on {}\n{}", uplinks.join(" "), translate_once(&self.wish.nics))
+        let (router, rules) = (&self.wish.router, translate_once(self.wish));
+        format!("namespace {inode}, answered for on {}\n{router:?}\n{rules}", uplinks.join(" "))
     }
 
     fn read(&self) -> String {
@@ -106,12 +115,16 @@ impl Exit<'_> {
         let links = self.netlink.links().await?;
         let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
         let told = self.told(inside, &uplinks);
-        if self.read() == told {
+        if self.is_told(inside, &uplinks).await? {
             return Ok(());
         }
-        nft_in(&inside.namespace, translate_once(&self.wish.nics)).await?;
+        // Removed first: what is half done must not pass for the wish before this one.
+        let _ = fs::remove_file(self.file());
+        transit::ensure(&netlink_in(&inside.namespace).await?, inside, &self.wish.router).await?;
+        nft_in(&inside.namespace, translate_once(self.wish)).await?;
         let index = expect(&links, &self.names.exit)?.index;
-        way_in::lead_in(self.netlink, &self.wish.nics, index, other_end(host_ip), &uplinks).await?;
+        way_in::lead_in(self.netlink, self.names, &self.wish.router.claims, (index, other_end(host_ip)), &uplinks)
+            .await?;
         let what = || format!("remember the way out of network {}", self.names.network);
         fs::create_dir_all(&self.names.directory).map_err(failed(what()))?;
         fs::write(self.file(), told).map_err(failed(what()))
@@ -162,12 +175,12 @@ impl Exit<'_> {
 
     async fn set_inside(&self, namespace: &Namespace, host_ip: Ipv4Addr) -> Result<()> {
         let what = || format!("lead network {} out", self.names.network);
-        namespace
-            .within(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))
-            .await
-            .and_then(|set| set)
-            .map_err(failed(what()))?;
-        nft_in(namespace, translate_once(&self.wish.nics)).await?;
+        // The rules for other routers come later, with the device that they name.
+        nft_in(namespace, translate_once(&NetworkWish { router: Default::default(), ..self.wish.clone() })).await?;
+        // A connection may have gone on through another host for a while, so its sequence numbers are not checked.
+        let switches = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"];
+        let set = namespace.within(move || switches.iter().try_for_each(|switch| fs::write(switch, "1"))).await;
+        set.flatten().map_err(failed(what()))?;
         let inner = netlink_in(namespace).await?;
         let index = expect(&inner.links().await?, INSIDE)?.index;
         inner.add_address(&Held { index, ip: other_end(host_ip).into(), prefix: 31 }).await?;
@@ -199,9 +212,25 @@ pub async fn unplug(netlink: &Netlink, names: &Names) -> Result<()> {
     let held = netlink.addresses().await?;
     let host_end = held.iter().find(|held| held.index == link.index).map(|held| held.ip);
     if let Some(IpAddr::V4(host_ip)) = host_end {
-        way_in::lead_in(netlink, &[], link.index, other_end(host_ip), &uplinks(&find_all(&links), &held)).await?;
+        way_in::lead_in(
+            netlink,
+            names,
+            &Claims::new(),
+            (link.index, other_end(host_ip)),
+            &uplinks(&find_all(&links), &held),
+        )
+        .await?;
     }
     netlink.delete(link).await
+}
+
+/// Tells other hosts again which floating IPs this one owns.
+pub async fn remind(netlink: &Netlink, cloud: CloudTag, links: &[Link], wanted: &[NetworkWish]) -> Result<()> {
+    let claims: Claims = wanted.iter().flat_map(|wish| wish.router.claims.clone()).collect();
+    if !claims.is_empty() {
+        claim::remind(cloud, &claims, &uplinks(&find_all(links), &netlink.addresses().await?));
+    }
+    Ok(())
 }
 
 /// Removes the cloud's rules after its last way out, and ends forwarding after the last of any cloud.
@@ -268,21 +297,23 @@ fn switch(device: &str) -> String {
 }
 
 /// Returns the rules inside the network's namespace: the first translation, and the floating IPs.
-fn translate_once(nics: &[NicWish]) -> String {
+fn translate_once(wish: &NetworkWish) -> String {
     let inside = gateway::INSIDE;
-    let way_in::Rules { prerouting, forward, postrouting } = way_in::rules(nics, INSIDE, inside);
+    let way_in::Rules { prerouting, forward, postrouting } = way_in::rules(&wish.router, INSIDE, inside);
+    let (transit, routers, begun_outside) = (transit::chains(wish, INSIDE), transit::DEVICE, way_in::BEGUN_OUTSIDE);
     format!(
         "table ip trefoil
 delete table ip trefoil
 table ip trefoil {{
-  chain forward {{
+{transit}  chain forward {{
     type filter hook forward priority filter
     ct state invalid drop
     iifname \"{INSIDE}\" ct state related accept
-    iifname \"{INSIDE}\" ct direction reply accept
+    iifname \"{INSIDE}\" ct direction reply ct mark != {begun_outside} accept
 {forward}    iifname \"{INSIDE}\" drop
     ct state established,related accept
     ct status dnat accept
+    iifname \"{routers}\" accept
     oifname \"{inside}\" drop
   }}
   chain prerouting {{
@@ -305,7 +336,7 @@ fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
     let (first, last) = TUNNEL_PORTS;
     let mut rules = vec![
         // A packet that belongs to no connection is not translated, and would leave under the guest's own address.
-        format!("{from_guests} ct state invalid drop"),
+        format!("{from_guests} ip saddr 169.254.0.0/16 ct state invalid drop"),
         format!("{from_guests} ct state new add @flows {{ iifname ct count over {MOST_CONNECTIONS} }} drop"),
         format!("{to_guests} ct state established,related accept"),
         // All other packets to guests are for floating IPs: the networks' namespaces know what is open.
@@ -390,7 +421,7 @@ mod tests {
         assert_eq!(
             rules,
             [
-                "iifname \"tfetest*\" ct state invalid drop",
+                "iifname \"tfetest*\" ip saddr 169.254.0.0/16 ct state invalid drop",
                 "iifname \"tfetest*\" ct state new add @flows { iifname ct count over 20000 } drop",
                 "oifname \"tfetest*\" ct state established,related accept",
                 "oifname \"tfetest*\" ip daddr 169.254.0.0/16 drop",

@@ -24,7 +24,9 @@ mod cost;
 mod groups;
 mod hosts;
 mod metadata;
+mod routers;
 mod second_kernel;
+mod sockets;
 
 #[test]
 fn keeps_the_contract() {
@@ -153,10 +155,7 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     let open = |lasts: &[u8], floating: Option<u8>| {
         let mut wish = NetworkWish { outside: Outside::Nat, ..wish(5, lasts, &[one.underlay, two.underlay]) };
         let lets_in = [Traffic::Icmp, Traffic::Tcp { first: 80, last: 81 }];
-        for lease in wish.nics.iter_mut().filter(|lease| Some(lease.ip.octets()[3]) == floating) {
-            lease.floating = Some(address);
-            lease.lets_in = lets_in.map(|traffic| Rule { traffic, from: Sender::Anyone }).into();
-        }
+        floating.into_iter().for_each(|last| contract::float(&mut wish, address, last, &lets_in));
         [wish]
     };
     one.ensure(&open(&[11, 12], Some(11)));
@@ -191,7 +190,8 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     until("a connection from outside is open", || said().lines().count() > 2);
     assert!(!said().contains("end"));
     let mut narrower = open(&[11, 12], Some(11));
-    narrower[0].nics[0].lets_in = vec![Rule { traffic: Traffic::Tcp { first: 80, last: 80 }, from: Sender::Anyone }];
+    narrower[0].router.floating[0].lets_in =
+        vec![Rule { traffic: Traffic::Tcp { first: 80, last: 80 }, from: Sender::Anyone }];
     one.ensure(&narrower);
     until("the connection ends with the rule", || said().contains("end"));
     assert!(answers(80) && !answers(81));

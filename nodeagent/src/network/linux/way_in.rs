@@ -4,19 +4,25 @@
 //! translated to the machine's own address, if its security groups let it in. Replies go back the same way. When the machine moves,
 //! its new host announces the address, so that neighbours do not ask the old one any longer.
 
-use std::{collections::BTreeSet, fmt::Write as _, io, net::Ipv4Addr, os::fd::AsRawFd, time::Duration};
+use std::{collections::BTreeSet, fmt::Write as _, fs, net::Ipv4Addr};
 
-use model::{Sender, assignment::NicWish};
-use nix::{
-    ifaddrs::getifaddrs,
-    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket},
+use model::{
+    Sender, Traffic,
+    routing::{FloatingWish, RouterWish},
 };
 
-use super::{super::Result, guard, netlink::Netlink};
+use super::{
+    super::Result,
+    Names,
+    claim::{self, Claims},
+    failed, guard,
+    netlink::Netlink,
+};
 
-/// Pauses before an announcement is repeated: it can be lost, and a switch may learn late.
-const AGAIN: [Duration; 4] =
-    [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700), Duration::from_secs(2)];
+/// Marks a connection from before the VM came that the VM must have begun, although a packet from outside was seen first.
+const BEGUN_INSIDE: u32 = 1;
+/// Marks one that a rule must have let in, although a packet of the VM was seen first. It ends with that rule.
+pub const BEGUN_OUTSIDE: u32 = 2;
 
 /// Rules for the namespace, by chain.
 #[derive(Default)]
@@ -28,35 +34,60 @@ pub struct Rules {
 }
 
 /// `outside`: the cable by which the namespace reaches the host. `inside`: the one into the network.
-pub fn rules(nics: &[NicWish], outside: &str, inside: &str) -> Rules {
-    let mut rules = Rules::default();
-    for (address, nic) in nics.iter().filter_map(|nic| Some((nic.floating?, nic))) {
-        let ip = nic.ip;
-        for rule in &nic.lets_in {
-            let from = match rule.from {
-                Sender::Anyone => String::new(),
-                Sender::Range { first, prefix } => format!("ip saddr {first}/{prefix} "),
+pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
+    let Rules { mut prerouting, mut forward, mut postrouting } = Rules::default();
+    if !router.floating.is_empty() {
+        // A machine that calls its neighbour by its floating IP must hear from the gateway, which translates the reply
+        // back.
+        let _ = writeln!(postrouting, "    iifname \"{inside}\" oifname \"{inside}\" ct status dnat masquerade");
+        let _ = writeln!(forward, "    ct mark {BEGUN_INSIDE} accept");
+    }
+    let under_way = "tcp flags & (syn|ack) == ack";
+    for FloatingWish { address, ip, lets_in, moved } in &router.floating {
+        for rule in lets_in {
+            let callers = match rule.from {
+                Sender::Anyone => "0.0.0.0/0".into(),
+                Sender::Range { first, prefix } => format!("{first}/{prefix}"),
                 // Its VMs reach this one without the floating IP.
                 Sender::Group(_) | Sender::Range6 { .. } => continue,
             };
             let what = guard::matched(&rule.traffic);
-            let _ = writeln!(rules.prerouting, "    ip daddr {address} {from}{what}dnat to {ip}");
-            let _ = writeln!(rules.forward, "    iifname \"{outside}\" ip daddr {ip} {from}{what}accept");
+            let _ = writeln!(prerouting, "    ip daddr {address} ip saddr {callers} {what}dnat to {ip}");
+            let _ = writeln!(forward, "    iifname \"{outside}\" ip daddr {ip} ip saddr {callers} {what}accept");
+            if let Traffic::Tcp { first, last } = rule.traffic {
+                let reply = format!("ip saddr {ip} ip daddr {callers} tcp sport {first}-{last}");
+                let _ = writeln!(postrouting, "    {reply} {under_way} ct mark set {BEGUN_OUTSIDE}");
+            }
         }
-        let _ = writeln!(rules.postrouting, "    oifname \"{outside}\" ip saddr {ip} snat to {address}");
+        if *moved {
+            let _ = writeln!(prerouting, "    ip daddr {address} {under_way} ct mark set {BEGUN_INSIDE} dnat to {ip}");
+        }
+        let _ = writeln!(postrouting, "    oifname \"{outside}\" ip saddr {ip} snat to {address}");
+        // The same for neighbours of which one is on another host.
+        let _ = writeln!(postrouting, "    iifname != \"{outside}\" ip daddr {ip} ct status dnat snat to {address}");
     }
-    if !rules.prerouting.is_empty() {
-        // A machine that calls its neighbour by its floating IP must hear from the gateway, which translates the reply
-        // back.
-        let _ = writeln!(rules.postrouting, "    iifname \"{inside}\" oifname \"{inside}\" ct status dnat masquerade");
+    if let Some(address) = router.egress {
+        let _ = writeln!(postrouting, "    oifname \"{outside}\" snat to {address}");
     }
-    rules
+    Rules { prerouting, forward, postrouting }
 }
 
-/// Leads exactly these addresses to the device `index`, whose other end is `by`, and answers for them on the `uplinks`.
-pub async fn lead_in(netlink: &Netlink, nics: &[NicWish], index: u32, by: Ipv4Addr, uplinks: &[String]) -> Result<()> {
-    let wanted: BTreeSet<Ipv4Addr> = nics.iter().filter_map(|nic| nic.floating).collect();
+/// Leads exactly the claimed addresses to the device `index`, whose other end is `by`, and answers for them on the `uplinks`.
+pub async fn lead_in(
+    netlink: &Netlink,
+    names: &Names,
+    claims: &Claims,
+    (index, by): (u32, Ipv4Addr),
+    uplinks: &[String],
+) -> Result<()> {
+    let wanted: BTreeSet<Ipv4Addr> = claims.keys().copied().collect();
     let led = netlink.led_to(index).await?;
+    // The file has a line for each claim that was announced.
+    let (file, line) = (names.directory.join("claims"), |address, epoch| format!(" {address} {epoch}\n"));
+    let announced = fs::read_to_string(&file).unwrap_or_default();
+    if wanted.is_empty() && led.is_empty() && announced.is_empty() {
+        return Ok(());
+    }
     let links = netlink.links().await?;
     let doors: Vec<u32> = links.iter().filter(|link| uplinks.contains(&link.name)).map(|link| link.index).collect();
     for address in led.difference(&wanted) {
@@ -65,45 +96,25 @@ pub async fn lead_in(netlink: &Netlink, nics: &[NicWish], index: u32, by: Ipv4Ad
         }
         netlink.lead_to(index, *address, by, false).await?;
     }
+    for device in uplinks {
+        // The kernel would wait for up to 0.8 s before it answers for another.
+        let delay = format!("/proc/sys/net/ipv4/neigh/{device}/proxy_delay");
+        fs::write(delay, "0").map_err(failed(format!("have {device} answer at once")))?;
+    }
+    claim::defend(names, claims).await?;
     for address in &wanted {
         netlink.lead_to(index, *address, by, true).await?;
         for door in &doors {
             netlink.answer_for(*door, *address, true).await?;
         }
     }
-    let new: Vec<Ipv4Addr> = wanted.difference(&led).copied().collect();
-    if !new.is_empty() {
-        let uplinks = uplinks.to_vec();
-        announce(&new, &uplinks);
-        tokio::spawn(async move {
-            for pause in AGAIN {
-                tokio::time::sleep(pause).await;
-                announce(&new, &uplinks);
-            }
-        });
-    }
-    Ok(())
-}
-
-fn announce(addresses: &[Ipv4Addr], uplinks: &[String]) {
-    for (device, address) in uplinks.iter().flat_map(|device| addresses.iter().map(move |address| (device, address))) {
-        if let Err(error) = announce_one(device, *address) {
-            tracing::warn!(%address, device, %error, "an address could not be announced");
-        }
-    }
-}
-
-/// Announces an address by a gratuitous ARP request (RFC 5227).
-fn announce_one(device: &str, address: Ipv4Addr) -> io::Result<()> {
-    let of_device = |link: nix::ifaddrs::InterfaceAddress| {
-        (link.interface_name == device).then(|| link.address?.as_link_addr().copied()).flatten()
-    };
-    let Some(link) = getifaddrs()?.find_map(of_device) else { return Ok(()) };
-    // A device without Ethernet has nobody to tell.
-    let Some(mac) = link.addr().filter(|mac| *mac != [0; 6]) else { return Ok(()) };
-    let ip = address.octets();
-    let frame = [&[0xff; 6][..], &mac, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1], &mac, &ip, &[0; 6], &ip].concat();
-    let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
-    sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::empty())?;
+    let mut new = claims.clone();
+    new.retain(|address, epoch| !led.contains(address) || !announced.contains(&line(*address, *epoch)));
+    let lines: String = claims.iter().map(|(address, epoch)| line(*address, *epoch)).collect();
+    fs::create_dir_all(&names.directory)
+        .and_then(|()| fs::write(&file, lines))
+        .map_err(failed("remember floating IPs"))?;
+    let is_held = move |address, epoch| fs::read_to_string(&file).is_ok_and(|now| now.contains(&line(address, epoch)));
+    claim::announce(names.cloud, new, uplinks.to_vec(), is_held);
     Ok(())
 }

@@ -22,7 +22,10 @@ use nix::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::network::{CloudTag, Network, contract, linux::LinuxNetwork};
+use crate::network::{
+    CloudTag, Network, contract,
+    linux::{LinuxNetwork, namespace::Namespace},
+};
 
 /// The cloud of all tests that need only one.
 pub const CLOUD: CloudTag = CloudTag(*b"test");
@@ -37,22 +40,17 @@ pub struct Host {
     _switch: Option<Arc<Host>>,
 }
 
-/// Two hosts on one switch, 10.77.0.11 and 10.77.0.12; `None`, after saying why, where that cannot be.
-pub fn lab() -> Option<[Host; 2]> {
+/// Hosts on one switch, 10.77.0.11, 10.77.0.12 and so on; `None`, after saying why, where that cannot be.
+pub fn lab<const N: usize>() -> Option<[Host; N]> {
     if let Some(reason) = obstacle() {
         skipped(&reason);
         return None;
     }
     let switch = Arc::new(Host::boot([10, 77, 0, 1].into(), None));
-    let hosts = [11, 12].map(|last| Host::boot([10, 77, 0, last].into(), Some(switch.clone())));
-    let [one, two] = &hosts;
-    switch.shell(&format!(
-        "ip link add sw type bridge; ip link set sw up
-         for h in 1:{} 2:{}; do ip link add p${{h%:*}} type veth peer name under0 netns ${{h#*:}}
-         ip link set p${{h%:*}} master sw up; done",
-        one.thread, two.thread
-    ));
+    let hosts = std::array::from_fn(|at| Host::boot([10, 77, 0, 11 + at as u8].into(), Some(switch.clone())));
+    switch.shell("ip link add sw type bridge; ip link set sw up");
     for host in &hosts {
+        switch.shell(&format!("ip link add p{0} up master sw type veth peer name under0 netns {0}", host.thread));
         host.shell(&format!("ip address add {}/24 dev under0; ip link set under0 up", host.underlay));
     }
     Some(hosts)
@@ -95,7 +93,7 @@ impl Host {
             mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("mounts of its own");
             mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).expect("an empty /run");
             ip("link set lo up");
-            let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+            let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
             tell.send(gettid()).expect("the test waits for its hosts");
             taken.iter().for_each(|job| job(&runtime));
         });
@@ -208,6 +206,23 @@ impl<'a> Guest<'a> {
              ip -n {name} link set lo up; ip -n {name} link set eth0 up"
         ));
         guest
+    }
+
+    /// Moves the guest's tap from one host to another, and announces the guest there, as a hypervisor does.
+    pub fn migrate(&self, from: &Host, to: &Host) {
+        let tap = CLOUD.tap(contract::mac(self.id, self.last));
+        from.shell(&format!("ip link set {tap} netns {}", to.thread));
+        to.shell(&format!("ip link set {tap} master tfb{CLOUD}{} up", self.id));
+        self.does(&format!("busybox arping -q -c1 -w1 -U -I eth0 10.0.0.{}", self.last));
+    }
+
+    /// Runs `work` on a thread in the guest.
+    pub fn within<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let name = self.name.clone();
+        self.host.run(async move || {
+            let guest = Namespace::find(&name).expect("the namespaces").expect("the guest");
+            guest.within(work).await.expect("a thread in the guest")
+        })
     }
 
     pub fn name(&self) -> &str {

@@ -1,0 +1,76 @@
+//! `trefoil gateway`: hosts that lead a whole network out.
+
+use api::{
+    error::ApiError,
+    proto::{Gateway, SetGatewayRequest, SetUplinkRequest},
+};
+use clap::Subcommand;
+
+use crate::{
+    context::{Context, change, list},
+    output::Rows,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum GatewayCommand {
+    /// Lists the networks that go out by one host; in all others each host leads its own machines out
+    #[command(after_help = "Example:\n  trefoil gateway list")]
+    List,
+    /// Lets a network go out under one fixed address
+    #[command(after_help = "Example:\n  trefoil gateway set blue --address 203.0.113.11")]
+    Set {
+        /// Name or id
+        network: String,
+        /// Floating IP that is not attached
+        #[arg(long, conflicts_with = "no_address", required_unless_present = "no_address")]
+        address: Option<String>,
+        /// Go out under the addresses of hosts again
+        #[arg(long)]
+        no_address: bool,
+    },
+    /// Says whether a host reaches the outside; if not, its machines go out by gateways on other hosts (operators)
+    #[command(after_help = "Example:\n  trefoil gateway uplink host-3 --none")]
+    Uplink {
+        /// Name or id
+        node: String,
+        /// The host has no uplink
+        #[arg(long)]
+        none: bool,
+    },
+}
+
+pub async fn run(command: GatewayCommand, context: &Context) -> Result<(), ApiError> {
+    match command {
+        GatewayCommand::List => list(context).await,
+        GatewayCommand::Set { network, address, no_address } => {
+            let body =
+                SetGatewayRequest { tenant: context.tenant.clone(), network, address: address.unwrap_or_default() };
+            let gateway = change!(context, set_gateway, body)?;
+            let under = if no_address { "the addresses of hosts" } else { &gateway.address };
+            context.print(&gateway, || format!("'{}' goes out under {under}", gateway.network))
+        }
+        GatewayCommand::Uplink { node, none } => {
+            let body = SetUplinkRequest { name: node, uplink: !none };
+            change!(context, set_uplink, body.clone())?;
+            context.print(&body, || format!("{} has {} uplink", body.name, if none { "no" } else { "an" }))
+        }
+    }
+}
+
+async fn list(context: &Context) -> Result<(), ApiError> {
+    let reply = list!(context, list_gateways, gateways);
+    let row = |row: &Gateway| {
+        let why = if row.address.is_empty() {
+            "a host has no uplink".into()
+        } else {
+            format!("fixed address {}", row.address)
+        };
+        let node = if row.node.is_empty() { "waits for a host with an uplink" } else { &row.node };
+        vec![row.network.clone(), node.into(), row.epoch.to_string(), why]
+    };
+    context.print(&reply, || {
+        Rows::new(&["NETWORK", "NODE", ">EPOCH", "WHY"], reply.gateways.iter().map(row))
+            .of_tenants(reply.gateways.iter().map(|row| row.tenant.as_str()))
+            .render(None)
+    })
+}

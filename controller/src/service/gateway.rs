@@ -1,0 +1,49 @@
+//! Gateways of networks, and uplinks of hosts.
+
+use api::{error::ApiError, proto};
+use model::{Command, FloatingIp, GatewayCommand, Network, State};
+
+use super::Service;
+use crate::{access::Caller, call::Call, name};
+
+impl Service {
+    pub(super) async fn gateway_set(&self, call: Call<proto::SetGatewayRequest>) -> Result<proto::Gateway, ApiError> {
+        self.changed("SetGateway", call, set, view).await
+    }
+
+    pub(super) async fn gateway_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListGatewaysReply, ApiError> {
+        let needed = |state: &State, network: &Network| state.needs_gateway(network.id).then(|| view(state, network));
+        let (networks, next, read_at) = self.page_of(call, needed).await?;
+        Ok(proto::ListGatewaysReply {
+            gateways: networks.into_iter().flatten().collect(),
+            next,
+            read_at: Some(read_at),
+        })
+    }
+}
+
+fn set(state: &State, caller: &Caller, body: &proto::SetGatewayRequest) -> Result<Command, ApiError> {
+    let network = name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    let address = Some(&body.address).filter(|address| !address.is_empty());
+    let row = address.map(|address| name::owned::<FloatingIp>(state, caller, &body.tenant, address)).transpose()?;
+    Ok(Command::Gateway(GatewayCommand::SetAddress { network, floating_ip: row.map(|row| row.id) }))
+}
+
+pub(super) fn set_uplink(state: &State, caller: &Caller, body: &proto::SetUplinkRequest) -> Result<Command, ApiError> {
+    caller.must_be_operator()?;
+    Ok(Command::Gateway(GatewayCommand::SetUplink { node: name::node(state, &body.name)?.id, uplink: body.uplink }))
+}
+
+fn view(state: &State, network: &Network) -> proto::Gateway {
+    let placement = state.gateways().get(&network.id);
+    proto::Gateway {
+        network: network.name.clone(),
+        tenant: state.customer(network.tenant).cloned().unwrap_or_default(),
+        node: placement.and_then(|row| state.nodes().get(&row.node)).map(|node| node.name.clone()).unwrap_or_default(),
+        epoch: placement.map_or(0, |row| row.epoch),
+        address: state.egress_of(network.id).map(|row| row.ip.to_string()).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,52 @@
+//! A floating IP has one owner. Of two hosts that answer for it the lower epoch yields, so epochs must order all its owners.
+
+use std::collections::BTreeMap;
+
+use super::Finding;
+use crate::{
+    effect::{self, Effect},
+    history::{Function, Kind, Operation},
+};
+
+/// Address, epoch and host.
+type Claim<'a> = (&'a str, u64, &'a str);
+
+/// Compares what hosts have answered for with each other, and with the owners that controllers have listed.
+pub fn check(operations: &[Operation], effects: &[Effect]) -> Finding {
+    let mut lists: Vec<_> =
+        operations.iter().filter(|o| o.f == Function::FloatingIps && o.outcome == Kind::Ok).collect();
+    lists.sort_by_key(|list| list.rev);
+    let rows = lists.iter().filter_map(|list| list.answered.as_array()).flatten();
+    let listed: Vec<_> = rows.filter_map(|row| Some((row[0].as_str()?, row[1].as_u64()?, row[2].as_str()?))).collect();
+    let claims = effects.iter().filter(|effect| effect.kind == effect::Kind::Claim);
+    judge(&listed, &claims.map(|claim| (&*claim.address, claim.epoch, &*claim.host)).collect::<Vec<_>>())
+}
+
+/// `listed`: in the order of the log.
+fn judge(listed: &[Claim], claimed: &[Claim]) -> Finding {
+    let (mut hosts, mut epochs) = (BTreeMap::new(), BTreeMap::new());
+    for (address, epoch, host) in listed.iter().chain(claimed) {
+        if let Some(other) = hosts.insert((address, epoch), host).filter(|other| *other != host) {
+            return Finding::Broken(format!("{other} and {host} both own {address} at epoch {epoch}"));
+        }
+    }
+    for (address, epoch, host) in listed {
+        if let Some(before) = epochs.insert(address, epoch).filter(|before| *before > epoch) {
+            return Finding::Broken(format!("{host} got {address} at epoch {epoch}, after an owner of epoch {before}"));
+        }
+    }
+    Finding::Holds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners_that_no_epoch_orders_are_found() {
+        let (old, new) = (("a", 5, "one"), ("a", 9, "two"));
+        assert_eq!(judge(&[old, new], &[new, old, ("b", 5, "two")]), Finding::Holds);
+        assert_ne!(judge(&[new, old], &[]), Finding::Holds);
+        assert_ne!(judge(&[old], &[("a", 5, "two")]), Finding::Holds);
+    }
+}

@@ -1,0 +1,98 @@
+//! Gateways, uplinks, and the traffic of a VM that is handed over.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, Moment, check};
+use crate::{
+    FloatingIp, FloatingIpId, GatewayCommand, Lingering, Network, NetworkId, NodeId, Noun, Outside, Phase, Placement,
+    Rejection, Reply, State, Vm, VmId, routing::takes_gateways, setting,
+};
+
+impl State {
+    pub(super) fn apply_gateway(&mut self, m: Moment, command: &GatewayCommand) -> Applied {
+        match *command {
+            GatewayCommand::SetAddress { network, floating_ip } => self.set_egress(m, network, floating_ip),
+            GatewayCommand::SetUplink { node, uplink } => self.set_uplink(m, node, uplink),
+            GatewayCommand::Place { network, node } => self.place_gateway(m, network, node),
+            GatewayCommand::EndLingering { vm, node } => self.end_lingering(m, vm, node),
+        }
+    }
+
+    fn set_egress(&mut self, m: Moment, id: NetworkId, floating_ip: Option<FloatingIpId>) -> Applied {
+        let network = self.visible::<Network>(m, id)?;
+        if network.outside != Outside::Nat {
+            return Err(check::invalid(
+                "network",
+                &network.name,
+                "one that is neither isolated nor a provider network",
+            ));
+        }
+        let new = floating_ip.map(|id| self.visible::<FloatingIp>(m, id).cloned()).transpose()?;
+        if let Some(row) = &new {
+            if row.tenant != network.tenant {
+                return Err(check::missing(Noun::FloatingIp, row.id));
+            }
+            if row.vm.is_some() || row.network.is_some_and(|other| other != id) {
+                let by = "it is attached; 'floating-ip set --detach' frees it";
+                return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), by.into()));
+            }
+        }
+        if let Some(old) = self.egress_of(id).cloned() {
+            self.put_floating_ip(FloatingIp { network: None, ..old });
+        }
+        if let Some(row) = new {
+            self.put_floating_ip(FloatingIp { network: Some(id), epoch: m.index, ..row });
+        }
+        Ok(Reply::Network(id))
+    }
+
+    fn set_uplink(&mut self, m: Moment, id: NodeId, uplink: bool) -> Applied {
+        self.changed_node(id, |node| node.no_uplink = !uplink)?;
+        if !uplink {
+            self.remove_routers_on(id);
+        }
+        let vms = self.wished_vms(id);
+        let networks: BTreeSet<NetworkId> = vms.iter().flat_map(|vm| &vm.nics).map(|nic| nic.network).collect();
+        let vms: Vec<VmId> = vms.iter().map(|vm| vm.id).collect();
+        vms.into_iter().for_each(|vm| self.raise_address_epoch(m, vm));
+        networks.into_iter().for_each(|network| self.renumber_members(network));
+        Ok(Reply::Done)
+    }
+
+    fn place_gateway(&mut self, m: Moment, network: NetworkId, node: Option<NodeId>) -> Applied {
+        let is_due = match node {
+            Some(node) => self.gateway_wants_host(network) && self.nodes.get(&node).is_some_and(takes_gateways),
+            None => self.gateways.contains(&network) && !self.needs_gateway(network),
+        };
+        if !is_due {
+            return Err(Rejection::Stale(format!("the gateway of {network} stays as it is")));
+        }
+        self.put_gateway(network, node.map(|node| Placement { node, epoch: m.index }));
+        Ok(Reply::Done)
+    }
+
+    fn end_lingering(&mut self, m: Moment, vm: VmId, node: NodeId) -> Applied {
+        if self.lingerings.get(&(vm, node)).is_none_or(|row| row.until > m.now) {
+            return Err(Rejection::Stale(format!("no lingering of {node} for {vm} is over")));
+        }
+        self.remove_lingering(vm, node);
+        Ok(Reply::Done)
+    }
+
+    /// Lets the host that has led the VM out so far linger, and gives the VM's floating IP a new epoch.
+    pub(super) fn hand_over_traffic(&mut self, m: Moment, vm: &Vm, source: NodeId) {
+        // The new placement's epoch is from the beginning of the move, and the address may have got a later one since.
+        self.raise_address_epoch(m, vm.id);
+        let Some(network) = vm.nics.first().map(|nic| nic.network) else { return };
+        if let Some(node) = self.exit_of(network, source).filter(|_| vm.phase != Some(Phase::Stopped)) {
+            let until = m.now.plus_millis(self.setting(setting::LINGER));
+            self.put_lingering(vm.id, node, Lingering { network, until });
+        }
+    }
+
+    fn raise_address_epoch(&mut self, m: Moment, vm: VmId) {
+        if let Some(row) = self.floating_ip_of(vm).cloned() {
+            self.put_floating_ip(FloatingIp { epoch: m.index, ..row });
+        }
+    }
+}

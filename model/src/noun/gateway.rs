@@ -1,0 +1,25 @@
+//! Hosts that lead traffic out for VMs on other hosts: gateways, and hosts that linger after a live migration (ADR 0058).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{FloatingIpId, NetworkId, NodeId, Timestamp, VmId};
+
+/// A host that still translates the connections that a VM began before it moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lingering {
+    pub network: NetworkId,
+    pub until: Timestamp,
+}
+
+/// Gateways.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GatewayCommand {
+    /// Let the network go out under this floating IP, or under the addresses of hosts again.
+    SetAddress { network: NetworkId, floating_ip: Option<FloatingIpId> },
+    /// Record whether a host reaches the outside.
+    SetUplink { node: NodeId, uplink: bool },
+    /// Give the network's gateway to this host, or to none.
+    Place { network: NetworkId, node: Option<NodeId> },
+    /// End a lingering whose time is over.
+    EndLingering { vm: VmId, node: NodeId },
+}

@@ -1,0 +1,170 @@
+//! Which host leads a VM's traffic out, and which one answers for a floating IP (ADR 0058).
+//!
+//! ```text
+//!   the VM's own host        as a rule
+//!   the network's gateway    when that host has no uplink, or the network has one fixed address
+//!   a host that lingers      for the connections that it translated before the VM moved
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    FloatingIp, NetworkId, NicWish, Node, NodeId, NodeState, Outside, Placement, Rule, State, Vm, VmId, Wanted,
+    placement::takes_machines,
+};
+
+/// The desired state of a network's router on one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RouterWish {
+    /// The host itself. The addresses by which routers reach each other follow from the ids of their hosts.
+    pub node: NodeId,
+    /// The host that leads this host's VMs out, but for those whose floating IP is here.
+    pub gateway: Option<NodeId>,
+    /// The address under which this host leads the network out; `None`: its own.
+    pub egress: Option<Ipv4Addr>,
+    /// The floating IPs that this host owns, each with its epoch. Of two hosts that claim one, the lower epoch yields.
+    pub claims: BTreeMap<Ipv4Addr, u64>,
+    /// The floating IPs that this host translates: those that it owns, and those of VMs that may arrive.
+    pub floating: Vec<FloatingWish>,
+    /// Hosts of the VMs elsewhere that this host leads out.
+    pub remote: BTreeMap<Ipv4Addr, NodeId>,
+    /// For each VM that has moved, the next host to get the packets of TCP connections that this host does not know.
+    pub detours: BTreeMap<Ipv4Addr, NodeId>,
+}
+
+impl RouterWish {
+    /// Returns whether packets go between this router and those of other hosts.
+    pub fn has_transit(&self) -> bool {
+        self.gateway.is_some() || !self.remote.is_empty() || !self.detours.is_empty()
+    }
+}
+
+/// A floating IP that leads to a VM.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FloatingWish {
+    pub address: Ipv4Addr,
+    /// The VM's own address.
+    pub ip: Ipv4Addr,
+    pub lets_in: Vec<Rule>,
+    /// The VM moves or has moved lately: it has open connections that this host has not seen yet.
+    pub moved: bool,
+}
+
+/// Returns whether a host may be given a gateway.
+pub(crate) fn takes_gateways(node: &Node) -> bool {
+    !node.no_uplink && takes_machines(node)
+}
+
+impl State {
+    /// Returns the host that answers for a floating IP. The epoch rises whenever that host changes.
+    pub fn owner_of(&self, row: &FloatingIp) -> Option<Placement> {
+        let not_before = |owner: Placement, epoch: u64| Placement { epoch: owner.epoch.max(epoch), ..owner };
+        if let Some(network) = row.network {
+            return Some(not_before(*self.gateways.get(&network)?, row.epoch));
+        }
+        let vm = self.vms.get(&row.vm?).filter(|vm| vm.wanted != Wanted::Deleted)?;
+        let host = not_before(vm.placement?, row.epoch);
+        match self.has_uplink(host.node) {
+            true => Some(host),
+            false => Some(not_before(*self.gateways.get(&vm.nics.first()?.network)?, host.epoch)),
+        }
+    }
+
+    /// Returns whether the network has a fixed address, or a VM on a host without an uplink.
+    pub fn needs_gateway(&self, network: NetworkId) -> bool {
+        let is_cut_off = || self.members(network).any(|node| !self.has_uplink(node));
+        self.goes_out(network) && (self.egress_of(network).is_some() || is_cut_off())
+    }
+
+    /// Returns whether a needed gateway has no host, or one that it must leave. A silent host keeps it until its lease is over.
+    pub(crate) fn gateway_wants_host(&self, network: NetworkId) -> bool {
+        let host = self.gateways.get(&network).and_then(|row| self.nodes.get(&row.node));
+        host.is_none_or(|node| node.state == NodeState::Lost || node.cordoned || node.may_be_away())
+            && self.needs_gateway(network)
+    }
+
+    /// Returns the host that translates the new connections of the network's VMs on `host`.
+    pub(crate) fn exit_of(&self, network: NetworkId, host: NodeId) -> Option<NodeId> {
+        match self.has_uplink(host) && self.egress_of(network).is_none() {
+            true => self.goes_out(network).then_some(host),
+            false => self.gateways.get(&network).map(|row| row.node),
+        }
+    }
+
+    fn goes_out(&self, network: NetworkId) -> bool {
+        self.networks.get(&network).is_some_and(|row| row.outside == Outside::Nat)
+    }
+
+    fn has_uplink(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| !node.no_uplink)
+    }
+
+    /// `nics`: the cards in the network on this host.
+    pub(crate) fn router_wish(&self, node: NodeId, network: NetworkId, nics: &[NicWish]) -> RouterWish {
+        let gateway = self.exit_of(network, node).filter(|exit| *exit != node);
+        let mut wish = RouterWish { node, gateway, ..RouterWish::default() };
+        let claim = |row: &FloatingIp| Some((row.ip, self.owner_of(row).filter(|owner| owner.node == node)?.epoch));
+        if let Some((address, epoch)) = self.egress_of(network).and_then(claim) {
+            wish.egress = Some(address);
+            wish.claims.insert(address, epoch);
+        }
+        for vm in self.routed_vms(node, network, nics).iter().filter_map(|vm| self.vms.get(vm)) {
+            let ip = vm.nics.iter().find(|nic| nic.network == network).map(|nic| nic.ip);
+            let Some((ip, host)) = ip.zip(vm.placement.map(|placement| placement.node)) else { continue };
+            let to = vm.migration.filter(|_| vm.is_moving()).map(|migration| migration.other.node);
+            let is_first = vm.nics.first().is_some_and(|nic| nic.network == network);
+            if let Some(row) = self.floating_ip_of(vm.id).filter(|_| is_first) {
+                // The guest may send before its next host has heard of the hand-over.
+                let next = to.and_then(|to| if self.has_uplink(to) { Some(to) } else { self.exit_of(network, to) });
+                if claim(row).is_none() && next != Some(node) {
+                    continue;
+                }
+                let moved = to.is_some() || self.lingering_for(vm.id).next().is_some();
+                wish.floating.push(FloatingWish { address: row.ip, ip, lets_in: self.lets_in(vm), moved });
+                wish.claims.extend(claim(row));
+            } else {
+                let ring = self.exits(network, vm, [Some(host), to]);
+                let Some(next) = ring.iter().cycle().take(2 * ring.len()).skip_while(|exit| **exit != node).nth(1)
+                else {
+                    continue;
+                };
+                // The ring ends before the host where packets enter it. During a move they may enter at two.
+                if *next != node && (to.is_some() || Some(*next) != self.exit_of(network, host)) {
+                    wish.detours.insert(ip, *next);
+                }
+            }
+            wish.remote.extend((host != node).then_some((ip, host)));
+        }
+        wish
+    }
+
+    /// Returns the VMs of the network that the host may have to route for.
+    fn routed_vms(&self, node: NodeId, network: NetworkId, nics: &[NicWish]) -> BTreeSet<VmId> {
+        let Some(held) = self.index.addresses.get(&network) else { return BTreeSet::new() };
+        if self.gateways.get(&network).is_some_and(|row| row.node == node) {
+            return held.values().copied().collect();
+        }
+        let all = (network, None)..=(network, Some(VmId(u64::MAX)));
+        let left = self.index.routers.get(&node).map(|routers| routers.range(all)).into_iter().flatten();
+        let here = nics.iter().filter_map(|nic| held.get(&nic.ip.into()).copied());
+        left.filter_map(|(_, vm)| *vm).chain(here).collect()
+    }
+
+    /// Returns the hosts that may know a connection of a VM on one of these `hosts`, without those that are lost.
+    fn exits(&self, network: NetworkId, vm: &Vm, hosts: [Option<NodeId>; 2]) -> BTreeSet<NodeId> {
+        // Under a fixed address any gateway carries on what another one has begun.
+        let lingers = |node: &NodeId| {
+            self.egress_of(network).is_none()
+                && self.lingerings.get(&(vm.id, *node)).is_some_and(|row| row.network == network)
+        };
+        let exits = hosts.into_iter().flatten().filter_map(|host| self.exit_of(network, host));
+        exits
+            .chain(self.lingering_for(vm.id).filter(lingers).filter(|node| self.index.underlays.contains_key(node)))
+            .collect()
+    }
+}

@@ -1,0 +1,133 @@
+//! Which host leads a machine out, and which one answers for an address.
+
+use model::routing::RouterWish;
+
+use super::*;
+
+const LAN: NetworkId = NetworkId(1);
+const ADDRESS: FloatingIpId = FloatingIpId(1);
+
+impl Cloud {
+    /// Three hosts, and a floating IP that leads nowhere.
+    fn of_three() -> Self {
+        let mut cloud = Self::new();
+        let (token, role) = (Digest([3; 32]), JoinRole::Agent);
+        cloud.done(Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: 60_000 }));
+        cloud.done(Command::Node(NodeCommand::Join { token, name: "gamma".into() }));
+        cloud.attach(NodeId(3));
+        let ranges = vec![([203, 0, 113, 10].into(), [203, 0, 113, 10].into())];
+        cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges }));
+        cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TenantId(1), vm: None }));
+        cloud
+    }
+
+    fn plan_gateways(&mut self) {
+        let planned = plan::plan(&self.state, &Telemetry::default(), Timestamp(self.index * 1000));
+        planned
+            .into_iter()
+            .filter(|command| matches!(command, Command::Gateway(_)))
+            .for_each(|command| self.done(command));
+        invariant::check(&self.state).unwrap();
+    }
+
+    /// Describes the router of each host; `-` for a host without the network.
+    fn routers(&self) -> [String; 3] {
+        let told = |router: &RouterWish| {
+            let mut parts: Vec<String> = router.gateway.iter().map(|node| format!("via {}", node.0)).collect();
+            parts.extend(router.remote.values().map(|node| format!("for {}", node.0)));
+            parts.extend(router.detours.values().map(|node| format!("next {}", node.0)));
+            parts.extend(router.floating.iter().map(|_| "translates".into()));
+            parts.extend(router.claims.keys().map(|_| "answers".into()));
+            parts.join(", ")
+        };
+        let networks = [1, 2, 3].map(|node| self.state.assignment(NodeId(node)).unwrap().networks);
+        networks.map(|networks| networks.first().map_or("-".into(), |network| told(&network.router)))
+    }
+
+    fn begin_move(&mut self, to: u64) {
+        self.done(Command::Vm(VmCommand::Migrate { vm: VM, to: NodeId(to) }));
+    }
+
+    fn end_move(&mut self) {
+        let (from, to) = (self.vm().placement.unwrap(), self.vm().migration.unwrap().other);
+        self.report_move(from.node, to.epoch, MoveOutcome::Left);
+        self.report_move(to.node, to.epoch, MoveOutcome::Arrived);
+        for (Placement { node, epoch }, phase) in [(to, Phase::Running), (from, Phase::Absent)] {
+            let report =
+                VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason: String::new(), retry: false };
+            self.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports: vec![Report::Vm(report)] }));
+        }
+    }
+
+    fn owner(&self) -> Placement {
+        self.state.owner_of(self.state.floating_ips().get(&ADDRESS).unwrap()).unwrap()
+    }
+}
+
+fn attach_address() -> Command {
+    Command::FloatingIp(FloatingIpCommand::Set { floating_ip: ADDRESS, vm: Some(VM) })
+}
+
+#[test]
+fn hosts_linger_for_a_machine_that_has_moved_until_their_time_is_over() {
+    let mut cloud = Cloud::of_three();
+    cloud.begin_move(2);
+    assert_eq!(cloud.routers(), ["next 2", "for 1, next 1", "-"], "the way back is there before the guest is");
+    cloud.end_move();
+    assert_eq!(cloud.routers(), ["for 2", "next 1", "-"]);
+    cloud.begin_move(3);
+    cloud.end_move();
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["for 3, next 2", "for 3", "next 1"]);
+    cloud.lose(1).unwrap();
+    assert_eq!(cloud.routers()[1..], ["for 3", "next 2"], "a lost host is passed over");
+    assert!(is_stale(&cloud.apply(Command::Gateway(GatewayCommand::EndLingering { vm: VM, node: NodeId(2) }))));
+    cloud.index += 3600;
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["-", "-", ""]);
+}
+
+#[test]
+fn each_new_owner_of_a_floating_ip_has_a_higher_epoch() {
+    let mut cloud = Cloud::of_three();
+    cloud.begin_move(2);
+    cloud.done(attach_address());
+    assert_eq!(cloud.routers(), ["translates, answers", "for 1, translates", "-"]);
+    let mut owners = vec![cloud.owner()];
+    cloud.end_move();
+    owners.push(cloud.owner());
+    for (uplink, routers) in
+        [(false, ["", "via 3", "for 2, translates, answers"]), (true, ["", "translates, answers", "-"])]
+    {
+        cloud.done(Command::Gateway(GatewayCommand::SetUplink { node: NodeId(2), uplink }));
+        cloud.plan_gateways();
+        assert_eq!(cloud.routers(), routers);
+        owners.push(cloud.owner());
+    }
+    assert!(owners.is_sorted_by(|a, b| a.node != b.node && a.epoch < b.epoch), "{owners:?}");
+}
+
+#[test]
+fn a_gateway_stays_for_its_hosts_lease_and_leaves_a_lost_or_cordoned_host() {
+    let mut cloud = Cloud::of_three();
+    let fixed = |floating_ip| Command::Gateway(GatewayCommand::SetAddress { network: LAN, floating_ip });
+    cloud.done(fixed(Some(ADDRESS)));
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["answers", "-", "-"]);
+    cloud.done(Command::Node(NodeCommand::Cordon { node: NODE, cordoned: true }));
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["via 2", "for 1, answers", "-"]);
+    let (node, incarnation) = (NodeId(2), 1);
+    cloud.done(Command::Node(NodeCommand::SetState { node, incarnation, state: NodeState::Silent }));
+    for node in [Some(NodeId(3)), None] {
+        assert!(is_stale(&cloud.apply(Command::Gateway(GatewayCommand::Place { network: LAN, node }))));
+    }
+    cloud.done(Command::Node(NodeCommand::DeclareLost { node, incarnation }));
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["via 3", "-", "for 1, answers"]);
+    cloud.done(fixed(None));
+    cloud.plan_gateways();
+    assert_eq!(cloud.routers(), ["", "-", "-"]);
+    cloud.done(attach_address());
+    assert!(matches!(cloud.apply(fixed(Some(ADDRESS))), Err(Rejection::InUse { .. })));
+}

@@ -1,0 +1,98 @@
+//! Settles which of two hosts answers for a floating IP, when one of them no longer hears the quorum (ADR 0058).
+//!
+//! A host's ARP announcements carry the cloud's tag and the address's epoch, in the padding of the frame. A rule in the kernel of
+//! a host with a lower epoch sees that, and drops ARP requests for the address from then on. That needs no agent there.
+
+use std::{collections::BTreeMap, fmt::Write as _, io, net::Ipv4Addr, os::fd::AsRawFd, time::Duration};
+
+use nix::{
+    ifaddrs::getifaddrs,
+    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket},
+};
+
+use super::{
+    super::{CloudTag, Result},
+    Names,
+    nft::nft,
+};
+
+/// Epochs by address.
+pub type Claims = BTreeMap<Ipv4Addr, u64>;
+
+/// Pauses before an announcement is repeated: it can be lost, and a switch may learn late.
+const AGAIN: [Duration; 4] =
+    [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700), Duration::from_secs(2)];
+/// Pause between two reminders: a former owner may have been off the wire during the announcements.
+pub const REMIND: Duration = Duration::from_secs(10);
+
+/// Replaces the network's rules for yielding. A host yields for ten minutes after the last reminder, so that a forged one does
+/// no lasting harm.
+pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
+    let table = format!("arp {}", names.cloud.name("trefoil_", names.network));
+    let mut text = format!("add table {table}\n");
+    if claims.is_empty() {
+        let _ = writeln!(text, "delete table {table}");
+    } else {
+        let _ = writeln!(
+            text,
+            "add chain {table} input {{ type filter hook input priority filter; }}\nflush chain {table} input"
+        );
+        // The epoch is part of the key, so that an address that comes back is answered at once.
+        let _ =
+            writeln!(text, "add set {table} yielded {{ type ipv4_addr . mark; flags dynamic,timeout; timeout 10m; }}");
+    }
+    let tag = u32::from_be_bytes(names.cloud.0);
+    for (address, epoch) in claims {
+        let asked = format!("add rule {table} input arp daddr ip {address} meta mark set {}", *epoch as u32);
+        let key = "arp daddr ip . meta mark";
+        let _ = writeln!(text, "{asked} @nh,224,32 {tag} @nh,256,64 > {epoch} update @yielded {{ {key} }}");
+        let _ = writeln!(text, "{asked} {key} @yielded drop");
+    }
+    nft(&["-f", "-"], Some(text)).await.map(drop)
+}
+
+/// Announces addresses by gratuitous ARP (RFC 5227), now and a few times more while `is_held` says that they are still here.
+pub fn announce(
+    cloud: CloudTag,
+    mut claims: Claims,
+    uplinks: Vec<String>,
+    is_held: impl Fn(Ipv4Addr, u64) -> bool + Send + 'static,
+) {
+    send(cloud, &claims, &uplinks, |address| address);
+    tokio::spawn(async move {
+        for pause in AGAIN {
+            tokio::time::sleep(pause).await;
+            claims.retain(|address, epoch| is_held(*address, *epoch));
+            send(cloud, &claims, &uplinks, |address| address);
+        }
+    });
+}
+
+/// Repeats the epochs in ARP probes. A probe changes nobody's cache, so that of a former owner does no harm.
+pub fn remind(cloud: CloudTag, claims: &Claims, uplinks: &[String]) {
+    send(cloud, claims, uplinks, |_| Ipv4Addr::UNSPECIFIED);
+}
+
+fn send(cloud: CloudTag, claims: &Claims, uplinks: &[String], sender: fn(Ipv4Addr) -> Ipv4Addr) {
+    let send = || -> io::Result<()> {
+        let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
+        let devices = getifaddrs()?.filter(|link| uplinks.contains(&link.interface_name));
+        let mut outcome = Ok(0);
+        for link in devices.filter_map(|link| link.address?.as_link_addr().copied()) {
+            // A device without Ethernet has nobody to tell.
+            let Some(mac) = link.addr().filter(|mac| *mac != [0; 6]) else { continue };
+            for (address, epoch) in claims {
+                let header = [&[0xff; 6][..], &mac, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1]].concat();
+                let request = [&mac[..], &sender(*address).octets(), &[0; 6], &address.octets()].concat();
+                let frame = [&header[..], &request, &cloud.0, &epoch.to_be_bytes()].concat();
+                outcome = outcome.and(sendto(socket.as_raw_fd(), &frame, &link, MsgFlags::empty()));
+            }
+        }
+        Ok(outcome.map(drop)?)
+    };
+    if !claims.is_empty()
+        && let Err(error) = send()
+    {
+        tracing::warn!(%error, "floating IPs could not be announced");
+    }
+}

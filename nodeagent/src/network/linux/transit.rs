@@ -1,0 +1,107 @@
+//! The way between the routers that a network has on its hosts: to a gateway, to a host that lingers, and back (ADR 0058).
+//!
+//! The router's MAC and IP address are the same on every host, and never cross a tunnel. So a second device on its cable has
+//! addresses that follow from the host's id. No guest may send from them, or to them.
+
+use std::{fmt::Write as _, fs, net::Ipv4Addr};
+
+use model::{NetworkWish, NodeId, routing::RouterWish};
+use rtnetlink::{LinkMacVlan, LinkUnspec, packet_route::link::MacVlanMode};
+
+use super::{
+    super::Result,
+    failed,
+    gateway::{INSIDE, Inside},
+    netlink::{Held, Link, Netlink},
+    segment::{expect, find},
+};
+
+/// The device's name inside the namespace.
+pub const DEVICE: &str = "transit0";
+/// Reserved by RFC 1112, so no tenant's network and nobody outside has these addresses.
+const RANGE: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
+const PREFIX: u8 = 4;
+
+/// Settings of the namespace, below `/proc/sys/net/ipv4/conf`. Packets of guests come in by both devices, and each device answers
+/// ARP for its own address alone.
+const SETTINGS: [(&str, &str); 3] = [("rp_filter", "0"), ("send_redirects", "0"), ("arp_ignore", "1")];
+
+fn address(NodeId(id): NodeId) -> Ipv4Addr {
+    Ipv4Addr::from(u32::from(RANGE) | id as u32)
+}
+
+fn mac(NodeId(id): NodeId) -> Vec<u8> {
+    [&[0x06, 0x54], &id.to_be_bytes()[4..]].concat()
+}
+
+/// `links`: the devices of the namespace.
+pub fn is_there(links: &[Link]) -> bool {
+    find(links, DEVICE).is_some_and(|link| link.up)
+}
+
+/// Makes the device when it is needed, and routes exactly the remote VMs over it. It stays as long as the namespace does.
+pub async fn ensure(inner: &Netlink, inside: &Inside, router: &RouterWish) -> Result<()> {
+    let links = inner.links().await?;
+    if !is_there(&links) {
+        if !router.has_transit() {
+            return Ok(());
+        }
+        if find(&links, DEVICE).is_none() {
+            let device = LinkMacVlan::new(DEVICE, inside.index, MacVlanMode::Private).address(mac(router.node));
+            inner.add(DEVICE, device.build()).await?;
+        }
+        let set = |device: &str| {
+            SETTINGS
+                .iter()
+                .try_for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/conf/{device}/{name}"), value))
+        };
+        let set = inside.namespace.within(move || ["all", INSIDE, DEVICE].into_iter().try_for_each(set)).await;
+        set.flatten().map_err(failed("let a network's router forward for other hosts"))?;
+        let index = expect(&inner.links().await?, DEVICE)?.index;
+        inner.add_address(&Held { index, ip: address(router.node).into(), prefix: PREFIX }).await?;
+        inner.change(DEVICE, LinkUnspec::new_with_index(index).up().build()).await?;
+    }
+    let index = expect(&inner.links().await?, DEVICE)?.index;
+    for ip in inner.led_to(index).await?.into_iter().filter(|ip| !router.remote.contains_key(ip)) {
+        inner.lead_to(index, ip, Ipv4Addr::UNSPECIFIED, false).await?;
+    }
+    for (ip, host) in &router.remote {
+        inner.lead_to(index, *ip, address(*host), true).await?;
+    }
+    Ok(())
+}
+
+/// Returns the chains for the namespace's table. `outside`: the cable to the host.
+///
+/// A packet for another router is sent as a copy, and dropped. So this host never tracks its connection, and the next packet
+/// takes the same way.
+pub fn chains(wish: &NetworkWish, outside: &str) -> String {
+    let (router, range, mut rules) = (&wish.router, wish.range, String::new());
+    if let Some(gateway) = router.gateway {
+        for floating in &router.floating {
+            let _ = writeln!(rules, "    ip saddr {} accept", floating.ip);
+        }
+        let _ = writeln!(rules, "    dup to {} device \"{DEVICE}\" drop", address(gateway));
+    }
+    if !router.detours.is_empty() {
+        rules += "    ct state established,related accept\n";
+    }
+    for (ip, next) in &router.detours {
+        let next = address(*next);
+        let _ = writeln!(rules, "    ip saddr {ip} tcp flags & syn == 0 dup to {next} device \"{DEVICE}\" drop");
+    }
+    format!(
+        "  chain from_routers {{
+    type filter hook prerouting priority raw
+    iifname \"{DEVICE}\" @ll,48,16 != 0x0654 drop
+    iifname \"{DEVICE}\" ip daddr {range} notrack
+  }}
+  chain to_routers {{
+    type filter hook forward priority filter - 1
+    iifname \"{INSIDE}\" oifname \"{DEVICE}\" ct status & dnat == 0 drop
+    oifname != \"{outside}\" accept
+    iifname \"{outside}\" accept
+{rules}  }}
+"
+    )
+}

@@ -1,0 +1,74 @@
+//! Floating IPs and gateways: what people ask of them, and the rule that an address has one owner.
+//!
+//! A host that is cut off keeps its claim, and yields on the wire to a higher epoch. So an address has one owner as long as
+//! epochs order all claims, and the quorum's owner has the highest.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use model::{Command, FloatingIpCommand, GatewayCommand, NodeId, Placement, TenantId};
+
+use crate::{cloud::Cloud, coverage};
+
+/// Few addresses, so that each has many owners in turn.
+pub const POOL: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::new(203, 0, 113, 1), Ipv4Addr::new(203, 0, 113, 4));
+
+pub fn choose(cloud: &mut Cloud) -> Option<Command> {
+    let (state, dice) = (&cloud.around.quorum.state, &mut cloud.around.dice);
+    let vm = dice.pick(&state.vms().values().map(|row| row.id).collect::<Vec<_>>());
+    let network = dice.pick(&state.networks().values().map(|row| row.id).collect::<Vec<_>>());
+    let node = dice.pick(&state.nodes().values().map(|row| row.id).collect::<Vec<_>>());
+    let floating_ip = dice.pick(&state.floating_ips().values().map(|row| row.id).collect::<Vec<_>>());
+    let vm = vm.filter(|_| dice.permille(700));
+    Some(match dice.below(12) {
+        0..=2 => Command::FloatingIp(FloatingIpCommand::Create { tenant: TenantId(1), vm }),
+        3..=6 => Command::FloatingIp(FloatingIpCommand::Set { floating_ip: floating_ip?, vm }),
+        7 => Command::FloatingIp(FloatingIpCommand::Delete { floating_ip: floating_ip? }),
+        8..=9 => Command::Gateway(GatewayCommand::SetAddress { network: network?, floating_ip }),
+        _ => Command::Gateway(GatewayCommand::SetUplink { node: node?, uplink: dice.permille(600) }),
+    })
+}
+
+fn claims(cloud: &Cloud) -> impl Iterator<Item = (Ipv4Addr, Placement)> {
+    cloud.hosts.iter().flat_map(|(&node, host)| {
+        host.claims.values().flatten().map(move |(&address, &epoch)| (address, Placement { node, epoch }))
+    })
+}
+
+fn owners(cloud: &Cloud) -> BTreeMap<Ipv4Addr, Placement> {
+    let state = &cloud.around.quorum.state;
+    state.floating_ips().values().filter_map(|row| Some((row.ip, state.owner_of(row)?))).collect()
+}
+
+/// Checks that no two hosts claim an address at one epoch, and that each former owner would yield to the present one.
+pub fn have_one_owner(cloud: &Cloud) -> Result<(), String> {
+    let (owners, mut seen) = (owners(cloud), BTreeMap::<_, NodeId>::new());
+    for (address, Placement { node, epoch }) in claims(cloud) {
+        let rival = seen.insert((address, epoch), node);
+        let owner = owners.get(&address).filter(|owner| owner.epoch <= epoch).map(|owner| owner.node);
+        if let Some(other) = rival.into_iter().chain(owner).find(|other| *other != node) {
+            return Err(format!("{node} answers for {address} at epoch {epoch}, and would not yield to {other}"));
+        }
+    }
+    Ok(())
+}
+
+pub fn count(cloud: &mut Cloud) {
+    let mut hosts = BTreeMap::new();
+    if claims(cloud).any(|(address, claim)| hosts.insert(address, claim.node).is_some_and(|other| other != claim.node))
+    {
+        cloud.around.coverage.count(coverage::ADDRESS_YIELDED);
+    }
+}
+
+/// Says which gateway has no host yet, or that hosts do not answer for exactly their own addresses.
+pub fn unsettled(cloud: &Cloud) -> Option<String> {
+    let state = &cloud.around.quorum.state;
+    let has_uplink = state.nodes().values().any(|node| !node.no_uplink);
+    let is_wrong = |id: &_| state.gateways().contains(id) != (has_uplink && state.needs_gateway(*id));
+    if let Some(network) = state.networks().values().map(|row| row.id).find(is_wrong) {
+        return Some(format!("the gateway of {network} is {:?}", state.gateways().get(&network)));
+    }
+    let (mut claims, owners): (Vec<_>, Vec<_>) = (claims(cloud).collect(), owners(cloud).into_iter().collect());
+    claims.sort_by_key(|(address, _)| *address);
+    (claims != owners).then(|| format!("hosts claim {claims:?}, and the owners are {owners:?}"))
+}
