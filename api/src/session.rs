@@ -34,6 +34,7 @@ pub enum FromAgent {
         level: u32,
         /// The largest IP packet, in bytes, that the host's tunnels carry.
         mtu: u32,
+        wiring: model::Wiring,
     },
     /// Answered by `Reported` with the same number.
     Reports {

@@ -78,7 +78,8 @@ impl NodeSession for Sessions {
         };
         let mut up = request.into_inner();
         let hello = timeout(HELLO, next(&mut up)).await.map_err(|_| ApiError::invalid("no hello came in time"))??;
-        let Some(FromAgent::Hello { version, address, underlay, hypervisor, capacity, bridges, level, mtu }) = hello
+        let Some(FromAgent::Hello { version, address, underlay, hypervisor, capacity, bridges, wiring, level, mtu }) =
+            hello
         else {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
         };
@@ -88,7 +89,7 @@ impl NodeSession for Sessions {
             let settle = Command::Cloud(CloudCommand::SettleKey { node, key });
             self.core.propose(Actor::System, None, settle).await?.applied.map_err(ApiError::from)?;
         }
-        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges, mtu };
+        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu };
         let committed = self.core.propose(Actor::Node(node), None, Command::Host(attach)).await?;
         let Reply::Incarnation(incarnation) = committed.applied.map_err(ApiError::from)? else {
             return Err(ApiError::internal("an attach replied with another noun").into());

@@ -23,7 +23,7 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         proto::Nic {
             network: network.map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
             mac: nic.mac.to_string(),
-            ip: nic.ip.to_string(),
+            ip: if state.knows_addresses(nic.network) { nic.ip.to_string() } else { String::new() },
             ip6: network.and_then(|network| Some(network.range6?.address(nic.ip).to_string())).unwrap_or_default(),
             rate_in_mbit: rates.in_mbit,
             rate_out_mbit: rates.out_mbit,
@@ -112,6 +112,8 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
         hypervisor: hypervisor(node.hypervisor).into(),
         no_uplink: node.no_uplink,
         lingering: state.lingerings_on(node.id) as u64,
+        interfaces: node.wiring.interfaces.iter().cloned().collect(),
+        kernel_lacks: node.wiring.lacks.iter().map(ToString::to_string).collect(),
         bridges: node.bridges.clone(),
         mtu: node.mtu,
         state: node.state.to_string(),
@@ -283,7 +285,10 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
         bridge: network.outside.bridge().map(|bridge| proto::HostBridge {
             device: bridge.device.clone(),
             router: bridge.router.map(|router| router.to_string()).unwrap_or_default(),
-            pool: format!("{}-{}", bridge.pool.0, bridge.pool.1),
+            pool: if bridge.external_dhcp { String::new() } else { format!("{}-{}", bridge.pool.0, bridge.pool.1) },
+            physical: bridge.attachment != model::Attachment::Bridge,
+            vlan: bridge.vlan().map(u32::from),
+            external_dhcp: bridge.external_dhcp,
         }),
     }
 }

@@ -297,9 +297,16 @@ impl State {
     fn apply_host(&mut self, m: Moment, command: &HostCommand) -> Applied {
         use HostCommand as C;
         match command {
-            C::Attach { node, address, underlay, hypervisor, capacity, bridges, mtu } => {
-                let host =
-                    node::Host { address, underlay: *underlay, hypervisor: *hypervisor, capacity, bridges, mtu: *mtu };
+            C::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu } => {
+                let host = node::Host {
+                    address,
+                    underlay: *underlay,
+                    hypervisor: *hypervisor,
+                    capacity,
+                    bridges,
+                    wiring,
+                    mtu: *mtu,
+                };
                 self.attach_node(m, *node, host)
             }
             C::Report { node, incarnation, reports } => self.take_reports(m, *node, *incarnation, reports),

@@ -17,6 +17,7 @@ pub use invoice::{Credit, Invoice, Seller};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
 pub use nic::{NewNic, Nic, Range6, Rates};
+pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
@@ -31,6 +32,7 @@ mod invoice;
 mod migration;
 mod needs;
 mod nic;
+mod provider;
 mod quorum;
 mod rehearsal;
 mod security;
@@ -229,6 +231,7 @@ pub struct Node {
     pub summary: Option<NodeSummary>,
     /// The host does not reach the outside: its VMs go out by the gateways of their networks.
     pub no_uplink: bool,
+    pub wiring: Wiring,
     /// The largest IP packet, in bytes, that the host's tunnels carry; 0: not known.
     pub mtu: u32,
 }
@@ -320,6 +323,11 @@ pub enum Outside {
 }
 
 impl Outside {
+    /// Returns whether somebody else gives the VMs their addresses, so that the cloud does not know them.
+    pub fn has_external_dhcp(&self) -> bool {
+        self.bridge().is_some_and(|bridge| bridge.external_dhcp)
+    }
+
     pub fn bridge(&self) -> Option<&HostBridge> {
         match self {
             Self::Bridge(bridge) => Some(bridge),
@@ -328,8 +336,8 @@ impl Outside {
     }
 }
 
-/// A bridge that operators have set up on hosts, and the part of its network that VMs may use.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// A provider network: the device of the hosts that leads to it, and the part of it that VMs may use.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HostBridge {
     /// Name of the device on each host, such as `vmbr0`.
     pub device: String,
@@ -337,6 +345,9 @@ pub struct HostBridge {
     pub router: Option<Ipv4Addr>,
     /// First and last address for VMs. The first is not given to a VM: each host answers its own VMs' DHCP requests from it.
     pub pool: (Ipv4Addr, Ipv4Addr),
+    pub attachment: Attachment,
+    /// A DHCP server of that network gives the addresses. Those of `pool` only number the cards then, and no guest has them.
+    pub external_dhcp: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

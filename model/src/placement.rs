@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Capacity, Digest, HypervisorKind, Nic, Node, NodeId, NodeState, Recovery, Rejection, State, TenantId, Vm,
-    amount::size_text,
+    Capacity, Digest, HostBridge, HypervisorKind, KernelFeature, Nic, Node, NodeId, NodeState, Recovery, Rejection,
+    State, TenantId, Vm, amount::size_text,
 };
 
 /// Everything about a VM that decides where it may go.
@@ -17,7 +17,7 @@ pub(crate) struct Need<'a> {
     /// The VM is stopped when its host's lease ends.
     pub exclusive: bool,
     /// The bridges of the hosts that the VM's networks are on.
-    pub bridges: [Option<&'a String>; Nic::MOST],
+    pub bridges: [Option<&'a HostBridge>; Nic::MOST],
     /// The largest packet of the VM's networks, in bytes.
     pub mtu: u32,
     /// The node that the VM would move from.
@@ -150,18 +150,33 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "bridge",
-        passes: |it| it.need.bridges.iter().flatten().all(|bridge| it.node.bridges.contains(bridge)),
+        passes: |it| it.need.bridges.iter().flatten().all(|bridge| bridge.is_on(it.node)),
         reason: |need| {
-            let names: Vec<_> = need.bridges.iter().flatten().map(|name| format!("no bridge '{name}'")).collect();
+            let names: Vec<_> = need.bridges.iter().flatten().map(|to| format!("no {}", to.device_text())).collect();
             format!("it has {}", names.join(" or "))
         },
-        remedy: |_| "set the bridge up, and restart its agent".into(),
+        remedy: |_| "set the device up, and restart its agent".into(),
     },
     Check {
         name: "mtu",
         passes: |it| it.need.mtu <= it.node.mtu,
         reason: |need| format!("its tunnels carry no packets of {} bytes", need.mtu),
         remedy: |it| format!("raise the MTU of its underlay by {}, and restart its agent", it.need.mtu - it.node.mtu),
+    },
+    Check {
+        name: "kernel",
+        passes: |it| it.node.wiring.lacks.iter().all(|feature| *feature == KernelFeature::Vlan),
+        reason: |_| "its kernel lacks a part that networks need".into(),
+        remedy: |it| format!("boot a kernel with what 'trefoil node show {}' misses", it.node.name),
+    },
+    Check {
+        name: "vlan",
+        passes: |it| {
+            !it.node.wiring.lacks.contains(&KernelFeature::Vlan)
+                || it.need.bridges.iter().flatten().all(|to| to.vlan().is_none())
+        },
+        reason: |_| "its kernel lacks 802.1Q".into(),
+        remedy: |_| "boot a kernel with the module 8021q".into(),
     },
     Check {
         name: "anti-affinity",
@@ -182,7 +197,7 @@ impl State {
     pub(crate) fn need(&self, vm: &Vm) -> Need<'_> {
         let networks = || vm.nics.iter().filter_map(|nic| self.networks.get(&nic.network));
         let mut bridged = networks().filter_map(|network| network.outside.bridge());
-        let bridges = std::array::from_fn(|_| bridged.next().map(|bridge| &bridge.device));
+        let bridges = std::array::from_fn(|_| bridged.next());
         let mtu = networks().map(|network| network.mtu).max().unwrap_or(0);
         let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) }

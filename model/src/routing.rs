@@ -128,7 +128,8 @@ impl State {
                 wish.floating.push(FloatingWish { address: row.ip, ip, lets_in: self.lets_in(vm), moved });
                 wish.claims.extend(claim(row));
             } else {
-                let ring = self.exits(network, vm, [Some(host), to]);
+                let mut ring = self.exits(network, vm, [Some(host), to]);
+                ring.retain(|exit| *exit == node || self.index.underlays.contains_key(exit));
                 let Some(next) = ring.iter().cycle().take(2 * ring.len()).skip_while(|exit| **exit != node).nth(1)
                 else {
                     continue;
@@ -155,7 +156,7 @@ impl State {
         left.filter_map(|(_, vm)| *vm).chain(here).collect()
     }
 
-    /// Returns the hosts that may know a connection of a VM on one of these `hosts`, without those that are lost.
+    /// Returns the hosts that may know a connection of a VM on one of these `hosts`.
     fn exits(&self, network: NetworkId, vm: &Vm, hosts: [Option<NodeId>; 2]) -> BTreeSet<NodeId> {
         // Under a fixed address any gateway carries on what another one has begun.
         let lingers = |node: &NodeId| {
@@ -163,8 +164,6 @@ impl State {
                 && self.lingerings.get(&(vm.id, *node)).is_some_and(|row| row.network == network)
         };
         let exits = hosts.into_iter().flatten().filter_map(|host| self.exit_of(network, host));
-        exits
-            .chain(self.lingering_for(vm.id).filter(lingers).filter(|node| self.index.underlays.contains_key(node)))
-            .collect()
+        exits.chain(self.lingering_for(vm.id).filter(lingers)).collect()
     }
 }

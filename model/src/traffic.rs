@@ -74,7 +74,7 @@ impl State {
         let from = nics.iter().flat_map(|nic| &nic.lets_in).map(|rule| rule.from);
         let group = |from| if let Sender::Group(id) = from { Some((id, Vec::new())) } else { None };
         let mut named: BTreeMap<_, Vec<Ipv4Addr>> = from.filter_map(group).collect();
-        if named.is_empty() {
+        if named.is_empty() || !self.knows_addresses(network) {
             return named;
         }
         for (ip, vm) in self.index.addresses.get(&network).into_iter().flatten() {
@@ -86,6 +86,11 @@ impl State {
             }
         }
         named
+    }
+
+    /// Returns whether the cards in this network have the addresses that the cloud gave them.
+    pub fn knows_addresses(&self, network: NetworkId) -> bool {
+        self.networks().get(&network).is_some_and(|network| !network.outside.has_external_dhcp())
     }
 
     /// Writes a rule as people type it: `tcp/22@198.51.100.0/24`, `tcp/5432@group:app`.
@@ -107,7 +112,10 @@ impl State {
     pub fn explain_traffic(&self, caller: Caller, to: &Vm, traffic: Traffic) -> Explanation {
         let meet = |vm: &Vm| {
             let pairs = vm.nics.iter().flat_map(|nic| to.nics.iter().map(move |other| (nic, other)));
-            pairs.filter(|(nic, other)| nic.network == other.network).map(|(nic, _)| nic.ip).next()
+            pairs
+                .filter(|(nic, other)| nic.network == other.network && self.knows_addresses(nic.network))
+                .map(|(nic, _)| nic.ip)
+                .next()
         };
         match caller {
             Caller::Vm(vm) => match meet(vm) {

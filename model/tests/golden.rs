@@ -7,6 +7,8 @@ use proptest::prelude::*;
 
 #[path = "golden/examples.rs"]
 mod examples;
+#[path = "golden/routers.rs"]
+mod routers;
 
 use model::{table::RowChange, *};
 
@@ -91,17 +93,18 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `name` fails to compile when one is added.
-    assert_eq!(seen.len(), 90, "{seen:?}");
+    assert_eq!(seen.len(), 94, "{seen:?}");
 }
 
 #[test]
 fn rows_are_encoded_as_ever() {
     let mut state = examples::state();
+    routers::add(&mut state);
     let mut changes = state.drain_changes();
     // What came and went before anything was stored.
     changes.retain(|change| change.row.is_some());
     let tables: std::collections::BTreeSet<u8> = changes.iter().map(|change| change.table).collect();
-    assert_eq!(tables, (0..=25).chain([archive::TABLE]).collect(), "every table has a row");
+    assert_eq!(tables, (0..=27).chain([archive::TABLE]).collect(), "every table has a row");
     let line = |RowChange { table, key, row }: &RowChange| {
         format!("{table} {} {}\n", hex(key), hex(row.as_deref().unwrap_or_default()))
     };
@@ -118,7 +121,7 @@ proptest! {
     #[test]
     fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         let _ = format::decode::<Entry>(&bytes);
-        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % 26, bytes.clone(), bytes)));
+        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % 28, bytes.clone(), bytes)));
     }
 
     #[test]

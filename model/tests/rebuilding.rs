@@ -128,7 +128,16 @@ impl Cloud {
         let capacity = Capacity { vcpus: 8, memory_bytes: 1 << 35, disk_bytes: 1 << 40 };
         let (address, underlay, hypervisor) =
             ("192.0.2.9:7480".into(), [192, 0, 2, 9].into(), HypervisorKind::Simulated);
-        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![], mtu: 1450 };
+        let attach = HostCommand::Attach {
+            node,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            wiring: Default::default(),
+            bridges: vec![],
+            mtu: 1450,
+        };
         match self.done(Command::Host(attach)) {
             Reply::Incarnation(incarnation) => incarnation,
             other => panic!("{other:?}"),

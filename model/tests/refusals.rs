@@ -135,6 +135,7 @@ impl Cloud {
             underlay: [192, 0, 2, 1].into(),
             hypervisor: HypervisorKind::Simulated,
             capacity: Capacity { vcpus: 4, memory_bytes: 4 << 30, disk_bytes: 100 << 30 },
+            wiring: Default::default(),
             bridges: bridges.iter().map(|name| (*name).into()).collect(),
             mtu: 1450,
         }));

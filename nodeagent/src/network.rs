@@ -49,6 +49,8 @@ pub trait Network: Send + Sync {
     fn tunnel_mtu(&self) -> u32;
     /// Names of the bridges that operators have set up on this host, sorted.
     fn bridges(&self) -> Pending<'_, Vec<String>>;
+    /// The host's free interfaces, and what its kernel lacks.
+    fn wiring(&self) -> Pending<'_, model::Wiring>;
     /// The networks of this cloud on this host. `wanted` says what complete means for each.
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>>;
     /// Make the network as wished: everything that is missing is made, everything wrong is mended, nothing right is

@@ -338,6 +338,8 @@ impl Session {
         let Introduction { address, underlay, hypervisor, network } = self.introduction.clone();
         let bridges = network.bridges().await;
         let bridges = bridges.inspect_err(|error| tracing::warn!(%error, "the host's bridges cannot be told")).ok()?;
+        let wiring = network.wiring().await;
+        let wiring = wiring.inspect_err(|error| tracing::warn!(%error, "the host's kernel cannot be tried")).ok()?;
         let look = move || {
             let capacity =
                 hypervisor.capacity().inspect_err(|error| tracing::warn!(%error, "the host's capacity cannot be told"));
@@ -352,6 +354,7 @@ impl Session {
             hypervisor,
             capacity,
             bridges,
+            wiring,
             level: level::LATEST,
             mtu: network.tunnel_mtu(),
         })

@@ -257,7 +257,13 @@ fn step_wall_clock(cloud: &mut Cloud, number: usize) {
 /// Gives up a host without power for ever, as its operator would, and lets another one join.
 fn replace_host(cloud: &mut Cloud, id: NodeId) {
     let dead = cloud.hosts.get(&id).is_some_and(|host| !host.powered);
-    let known = cloud.around.quorum.state.nodes().get(&id).is_some_and(|node| node.state != NodeState::Up);
+    let known = cloud
+        .around
+        .quorum
+        .state
+        .nodes()
+        .get(&id)
+        .is_some_and(|node| !matches!(node.state, NodeState::Up | NodeState::AgentAway));
     let leads = cloud.around.quorum.leads(&cloud.around.wires, cloud.around.quorum.leader);
     if dead && known && leads && id > NodeId(2) {
         cloud.hosts.remove(&id);

@@ -167,6 +167,7 @@ impl Cloud {
                 underlay: underlay.into(),
                 hypervisor: HypervisorKind::Simulated,
                 capacity,
+                wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
             }),

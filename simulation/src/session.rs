@@ -180,6 +180,7 @@ fn attach(node: NodeId, capacity: model::Capacity) -> HostCommand {
         underlay: IpAddr::V4(Ipv4Addr::new(192, 0, 2, number)),
         hypervisor: HypervisorKind::Simulated,
         capacity,
+        wiring: Default::default(),
         bridges: vec![],
         mtu: 1450,
     }

@@ -152,3 +152,20 @@ async fn a_network_goes_out_under_one_address_by_a_host_with_an_uplink() {
     assert_eq!(typed("gateway list")["gateways"], serde_json::json!([]));
     stage.strike().await;
 }
+
+#[tokio::test]
+async fn a_vlan_is_one_network_and_its_dhcp_server_may_be_anothers() {
+    let stage = Stage::furnished(1).await;
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let made = stage
+        .trefoil_ok(&words("network create office --physical eth1 --vlan 100 --range 192.0.2.0/24 --external-dhcp"));
+    assert_eq!(made["bridge"]["vlan"], 100);
+    stage.trefoil_ok(&words("vm create desk --image disk --flavor tiny --network office"));
+    assert_eq!(stage.vm_is("desk", "running").await.nics[0].ip, "", "the cloud does not know it");
+    for (vlan, said) in [("100", "network 'office' has it"), ("0", "1 to 4094"), ("70000", "1 to 4094")] {
+        let create = words("network create again --physical eth1 --range 10.9.0.0/24 --pool 10.9.0.5-10.9.0.9 --vlan");
+        let refused = String::from_utf8(stage.trefoil(&[create, vec![vlan]].concat()).stderr).unwrap();
+        assert!(refused.contains(said), "{refused}");
+    }
+    stage.strike().await;
+}

@@ -29,13 +29,22 @@ pub enum NetworkCommand {
         #[arg(long)]
         isolated: bool,
         /// Puts machines on the network of this bridge, which hosts must have: vmbr0 (operators)
-        #[arg(long, value_name = "DEVICE", requires = "pool", conflicts_with = "isolated")]
+        #[arg(long, value_name = "DEVICE", group = "provider", requires = "addresses", conflicts_with = "isolated")]
         bridge: Option<String>,
-        /// Addresses of the bridge's network that machines get; nobody else may use them
-        #[arg(long, value_name = "FIRST-LAST", requires = "bridge")]
+        /// Puts machines on the network of this interface, which hosts must have and not use: eno2 (operators)
+        #[arg(long, value_name = "DEVICE", group = "provider", requires = "addresses", conflicts_with = "isolated")]
+        physical: Option<String>,
+        /// 802.1Q tag on that interface, 1 to 4094 [default: untagged]
+        #[arg(long, value_name = "ID", requires = "physical")]
+        vlan: Option<u32>,
+        /// The DHCP server of that network gives the addresses
+        #[arg(long, group = "addresses", requires = "provider")]
+        external_dhcp: bool,
+        /// Addresses of that network that machines get; nobody else may use them
+        #[arg(long, value_name = "FIRST-LAST", group = "addresses", requires = "provider")]
         pool: Option<String>,
-        /// Address of the router in the bridge's network
-        #[arg(long, value_name = "ADDRESS", requires = "bridge")]
+        /// Address of the router in that network
+        #[arg(long, value_name = "ADDRESS", requires = "provider")]
         router: Option<String>,
     },
     /// Lists networks
@@ -64,9 +73,21 @@ pub enum NetworkCommand {
 
 pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        NetworkCommand::Create { name, range, range6, isolated, bridge, pool, router } => {
+        NetworkCommand::Create {
+            name,
+            range,
+            range6,
+            isolated,
+            bridge,
+            physical,
+            vlan,
+            external_dhcp,
+            pool,
+            router,
+        } => {
             let (pool, router) = (pool.unwrap_or_default(), router.unwrap_or_default());
-            let bridge = bridge.map(|device| HostBridge { device, router, pool });
+            let (physical, device) = (physical.is_some(), physical.or(bridge));
+            let bridge = device.map(|device| HostBridge { device, router, pool, physical, vlan, external_dhcp });
             let body = CreateNetworkRequest {
                 tenant: context.tenant.clone(),
                 name,
@@ -102,6 +123,7 @@ async fn list(context: &Context) -> Result<(), ApiError> {
     let row = |network: &Network| {
         let used = format!("{} of {}", network.addresses_used, network.addresses_total);
         let out = match &network.bridge {
+            Some(HostBridge { device, vlan: Some(id), .. }) => &format!("{device}.{id}"),
             Some(bridge) => bridge.device.as_str(),
             None if network.isolated => "no",
             None => "yes",

@@ -153,6 +153,8 @@ fn describe(node: &Node) -> String {
                 "lingers for",
                 if node.lingering == 0 { String::new() } else { format!("{} moved machines", node.lingering) },
             ),
+            ("kernel lacks", node.kernel_lacks.join(", ")),
+            ("free interfaces", node.interfaces.join(" ")),
             ("bridges", node.bridges.join(" ")),
             ("tunnel MTU", if node.mtu == 0 { String::new() } else { node.mtu.to_string() }),
             ("machines", node.vms.to_string()),

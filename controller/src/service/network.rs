@@ -1,7 +1,7 @@
 //! Tenant networks.
 
 use api::{error::ApiError, proto};
-use model::{Command, HostBridge, Network, NetworkCommand, Outside, Range6, State};
+use model::{Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, State};
 
 use super::Service;
 use crate::{access::Caller, call::Call, name, view};
@@ -32,7 +32,7 @@ fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) ->
     let range = body.range.parse().map_err(|()| refused())?;
     let outside = match &body.bridge {
         Some(_) if body.isolated => return Err(ApiError::invalid("a network is either isolated or on a bridge")),
-        Some(bridge) => Outside::Bridge(host_bridge(bridge)?),
+        Some(bridge) => Outside::Bridge(host_bridge(bridge, range)?),
         None if body.isolated => Outside::Isolated,
         None => Outside::Nat,
     };
@@ -46,8 +46,21 @@ fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) ->
     Ok(Command::Network(NetworkCommand::Create { tenant, name: body.name.clone(), range, outside, range6 }))
 }
 
-fn host_bridge(body: &proto::HostBridge) -> Result<HostBridge, ApiError> {
-    let pool = super::floating::range(&body.pool);
+fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiError> {
+    let refuse = |id, allowed| ApiError::invalid(format!("vlan is '{id}', but must be {allowed}"));
+    let attachment = match (body.physical, body.vlan) {
+        (false, None) => Attachment::Bridge,
+        (false, Some(id)) => return Err(refuse(id, "left out for a bridge")),
+        (true, None) => Attachment::Flat,
+        (true, Some(id)) => Attachment::Vlan(id.try_into().map_err(|_| refuse(id, "1 to 4094"))?),
+    };
+    let pool = match body.external_dhcp {
+        false => super::floating::range(&body.pool),
+        true if body.pool.is_empty() => Some((range.gateway(), (u32::from(range.broadcast()) - 1).into())),
+        true => {
+            return Err(ApiError::invalid(format!("pool is '{}', but must be left out with external DHCP", body.pool)));
+        }
+    };
     let pool = pool.ok_or_else(|| {
         let allowed = "the first and the last address for machines, such as 192.0.2.100-192.0.2.199";
         ApiError::invalid(format!("pool is '{}', but must be {allowed}", body.pool))
@@ -55,7 +68,7 @@ fn host_bridge(body: &proto::HostBridge) -> Result<HostBridge, ApiError> {
     let router = Some(&body.router).filter(|router| !router.is_empty()).map(|router| router.parse()).transpose();
     let router =
         router.map_err(|_| ApiError::invalid(format!("router is '{}', but must be an IPv4 address", body.router)))?;
-    Ok(HostBridge { device: body.device.clone(), router, pool })
+    Ok(HostBridge { device: body.device.clone(), router, pool, attachment, external_dhcp: body.external_dhcp })
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {

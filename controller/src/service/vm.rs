@@ -400,6 +400,7 @@ mod tests {
                 underlay: [192, 0, 2, number].into(),
                 hypervisor: HypervisorKind::Qemu,
                 capacity: size,
+                wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
             };

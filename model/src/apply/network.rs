@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Applied, Moment, check};
-use crate::{Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Range6, Rejection, Reply, State, TenantId};
+use crate::{
+    Attachment, Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Range6, Rejection, Reply, State, TenantId,
+};
 
 impl State {
     pub(super) fn create_network(
@@ -40,8 +42,10 @@ impl State {
             }
         }
         if let Outside::Bridge(bridge) = outside {
+            self.check_attachment(bridge)?;
             self.check_bridge(range, bridge)?;
         }
+        self.check_range(range, outside)?;
         let mtu = if outside.bridge().is_some() { 0 } else { self.common_mtu() };
         range6.map_or(Ok(()), |range6| self.check_range6(tenant, range6, outside))?;
         let Some(vni) = self.next_vni() else {
@@ -76,6 +80,9 @@ impl State {
     }
 
     fn check_range6(&self, tenant: TenantId, range6: Range6, outside: &Outside) -> Result<(), Rejection> {
+        if outside.has_external_dhcp() {
+            return Err(check::invalid("range6", range6, "left out where another DHCP server gives the addresses"));
+        }
         if outside.bridge().is_none() && !range6.first().is_unique_local() {
             let allowed = "'auto' or a range in fc00::/7: only networks on a bridge reach the outside by IPv6";
             return Err(check::invalid("range6", range6, allowed));
@@ -88,12 +95,47 @@ impl State {
         }
     }
 
+    /// Checks that the range hides nothing that its VMs or their hosts must reach.
+    fn check_range(&self, range: Cidr, outside: &Outside) -> Result<(), Rejection> {
+        let link_local = Cidr { first: Ipv4Addr::new(169, 254, 0, 0), prefix: 16 };
+        if matches!(range.first.octets()[0], 0 | 127 | 224..) || range.overlaps(link_local) {
+            return Err(check::invalid(
+                "range",
+                range,
+                "outside of 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16 and 224.0.0.0/3",
+            ));
+        }
+        let is_hidden = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if range.contains(*ip));
+        if *outside == Outside::Nat && self.host_addresses().iter().any(is_hidden) {
+            return Err(check::invalid("range", range, "one that does not overlap the addresses of the cloud's hosts"));
+        }
+        Ok(())
+    }
+
+    /// Checks that no other network has the same frames of a physical interface.
+    fn check_attachment(&self, new: &HostBridge) -> Result<(), Rejection> {
+        if let Some(id) = new.vlan().filter(|id| !(1..=4094).contains(id)) {
+            return Err(check::invalid("vlan", id, "1 to 4094"));
+        }
+        let same = self.bridged().find(|(_, other)| (&other.device, other.attachment) == (&new.device, new.attachment));
+        let Some((Network { name, .. }, _)) = same else { return Ok(()) };
+        match new.attachment {
+            Attachment::Bridge => Ok(()),
+            Attachment::Flat => {
+                Err(check::invalid("physical", &new.device, format!("free: network '{name}' has its untagged frames")))
+            }
+            Attachment::Vlan(id) => {
+                Err(check::invalid("vlan", id, format!("free on {}: network '{name}' has it", new.device)))
+            }
+        }
+    }
+
     /// Checks that VMs get no address of the bridge's network that is somebody else's.
     fn check_bridge(&self, range: Cidr, bridge: &HostBridge) -> Result<(), Rejection> {
-        let HostBridge { device, router, pool } = bridge;
+        let HostBridge { device, router, pool, attachment, external_dhcp } = bridge;
         if !check::is_device(device) {
             return Err(check::invalid(
-                "bridge",
+                if *attachment == Attachment::Bridge { "bridge" } else { "physical" },
                 device,
                 "a device's name: up to 15 letters, digits, '.', '_' and '-'",
             ));
@@ -106,6 +148,9 @@ impl State {
         if !usable(pool.0) || !usable(pool.1) || pool.0 >= pool.1 {
             return refuse(format!("at least two addresses of {range}, from the first to the last"));
         }
+        if *external_dhcp {
+            return Ok(());
+        }
         let within = |ip: &Ipv4Addr| (pool.0..=pool.1).contains(ip);
         if let Some(router) = router.as_ref().filter(|router| within(router)) {
             return refuse(format!("addresses without the router's, {router}"));
@@ -117,7 +162,11 @@ impl State {
         if let Some((first, last)) = self.cluster().floating_pool.iter().find(|range| overlap(**range, *pool)) {
             return refuse(format!("addresses without {first}-{last}, which floating IPs are given from"));
         }
-        let mut beside = self.bridged().filter(|(_, other)| other.device == *device && overlap(other.pool, *pool));
+        let mut beside = self.bridged().filter(|(_, other)| {
+            (&other.device, other.attachment) == (device, *attachment)
+                && !other.external_dhcp
+                && overlap(other.pool, *pool)
+        });
         match beside.next() {
             Some((network, _)) => refuse(format!("addresses that network '{}' does not give out", network.name)),
             None => Ok(()),

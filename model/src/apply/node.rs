@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{Applied, Moment, check};
 use crate::{
     Actor, Capacity, Digest, HypervisorKind, JoinRole, Keys, Node, NodeId, NodeState, NodeSummary, Noun, Rejection,
-    Reply, State, Wanted,
+    Reply, State, Wanted, Wiring,
 };
 
 /// Most bridges that are kept of one host.
@@ -17,6 +17,7 @@ pub(super) struct Host<'a> {
     pub hypervisor: HypervisorKind,
     pub capacity: &'a Capacity,
     pub bridges: &'a [String],
+    pub wiring: &'a Wiring,
     pub mtu: u32,
 }
 
@@ -54,6 +55,7 @@ impl State {
             changed_at: m.now,
             summary: None,
             no_uplink: false,
+            wiring: Wiring::default(),
             mtu: 0,
         });
         Ok(Reply::Node(id))
@@ -69,6 +71,8 @@ impl State {
         }
         // Leaves out what no network can name: a host is not refused because of a strange device.
         let bridges = host.bridges.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
+        let interfaces =
+            host.wiring.interfaces.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
         let before = self.nodes.get(&id).ok_or_else(|| check::missing(Noun::Node, id))?;
         let known = before.state != NodeState::Joined;
         let moved = known && (before.address != host.address || before.underlay != host.underlay);
@@ -79,6 +83,7 @@ impl State {
             hypervisor: host.hypervisor,
             capacity: *host.capacity,
             bridges,
+            wiring: Wiring { interfaces, lacks: host.wiring.lacks.clone() },
             mtu: host.mtu,
             // A lost host starts as silent until it is heard: if only its beats are cut off, it would be lost again at once.
             state: if before.state == NodeState::Lost { NodeState::Silent } else { NodeState::Up },

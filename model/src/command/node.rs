@@ -69,6 +69,7 @@ pub enum HostCommand {
         bridges: Vec<String>,
         /// The largest IP packet, in bytes, that the host's tunnels carry.
         mtu: u32,
+        wiring: crate::Wiring,
     },
     /// Report what became of the assignment. An old incarnation is refused as stale; a report at an old epoch is ignored.
     Report { node: NodeId, incarnation: u64, reports: Vec<Report> },

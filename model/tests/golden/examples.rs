@@ -199,6 +199,7 @@ fn start() -> Vec<Command> {
             underlay,
             hypervisor,
             capacity,
+            wiring: Default::default(),
             bridges: vec!["vmbr0".into()],
             mtu: 1450,
         }),

@@ -136,6 +136,7 @@ impl Source {
                 underlay,
                 hypervisor: HypervisorKind::Simulated,
                 capacity,
+                wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
             },

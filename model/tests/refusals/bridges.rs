@@ -11,7 +11,13 @@ fn ip(last: u8) -> Ipv4Addr {
 }
 
 fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
-    let bridge = HostBridge { device: device.into(), router: Some(ip(router)), pool: (ip(pool.0), ip(pool.1)) };
+    let bridge = HostBridge {
+        device: device.into(),
+        router: Some(ip(router)),
+        pool: (ip(pool.0), ip(pool.1)),
+        attachment: Attachment::Bridge,
+        external_dhcp: false,
+    };
     Command::Network(NetworkCommand::Create {
         tenant: TenantId(1),
         name: name.into(),
@@ -149,4 +155,66 @@ fn every_check_that_a_node_fails_is_explained_and_the_first_one_refuses() {
     assert_eq!(failed[0].remedy, "trefoil node uncordon alpha");
     assert_eq!(refused, Err(Rejection::NoRoom { node: "alpha".into(), reason: failed[0].reason.clone() }));
     assert!(verdicts[1].is_best && verdicts[1].failed.is_empty() && !verdicts[0].is_best);
+}
+
+#[test]
+fn a_machine_goes_to_no_host_whose_kernel_or_wiring_lacks_what_it_needs() {
+    let mut cloud = Cloud::new();
+    let (device, attachment, pool) = ("eth1".into(), Attachment::Vlan(7), ([10, 9, 0, 5].into(), [10, 9, 0, 9].into()));
+    let outside = Outside::Bridge(HostBridge { device, router: None, pool, attachment, external_dhcp: false });
+    let (tenant, range) = (TenantId(1), "10.9.0.0/24".parse().unwrap());
+    cloud.done(Command::Network(NetworkCommand::Create { tenant, name: "vlan".into(), range, outside, range6: None }));
+    cloud.done(Command::Vm(VmCommand::Create {
+        groups: vec![],
+        tenant,
+        name: "desk".into(),
+        image: ImageId(1),
+        flavor: "tiny".into(),
+        nics: vec![NetworkId(2).into()],
+        ssh_keys: vec![],
+        user_data: String::new(),
+        recovery: Recovery::None,
+        disposable: false,
+        priority: 0,
+        password_hash: String::new(),
+        anti_affinity_group: String::new(),
+        count: None,
+    }));
+    for (interface, lacks, reason) in [
+        ("eth2", None, Some("it has no free interface 'eth1'")),
+        ("eth1", Some(KernelFeature::Firewall), Some("its kernel lacks a part that networks need")),
+        ("eth1", Some(KernelFeature::Vlan), Some("its kernel lacks 802.1Q")),
+        ("eth1", None, None),
+    ] {
+        let Node { id: node, address, underlay, hypervisor, capacity, bridges, mtu, .. } =
+            cloud.state.nodes().get(&NODE).unwrap().clone();
+        let wiring = Wiring { interfaces: [interface.into()].into(), lacks: lacks.into_iter().collect() };
+        cloud.done(Command::Host(HostCommand::Attach {
+            node,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            bridges,
+            mtu,
+            wiring,
+        }));
+        let refusal = reason.map(|reason| Rejection::NoRoom { node: "alpha".into(), reason: reason.into() });
+        assert_eq!(cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node })).err(), refusal);
+    }
+}
+
+#[test]
+fn a_range_that_hides_the_hosts_is_refused() {
+    for range in ["192.0.2.0/24", "169.0.0.0/8", "240.0.0.0/8"] {
+        let (tenant, name, range) = (TenantId(1), "wrong".into(), range.parse().unwrap());
+        let refused = Cloud::new().apply(Command::Network(NetworkCommand::Create {
+            tenant,
+            name,
+            range,
+            outside: Outside::Nat,
+            range6: None,
+        }));
+        assert!(matches!(refused, Err(Rejection::Invalid { .. })), "{range}: {refused:?}");
+    }
 }

@@ -12,6 +12,7 @@ fn a_network_has_the_mtu_of_the_smallest_host_and_stays_off_smaller_ones() {
     let Node { id: node, address, underlay, hypervisor, capacity, bridges, .. } =
         cloud.state.nodes().get(&NodeId(2)).unwrap().clone();
     cloud.done(Command::Host(HostCommand::Attach {
+        wiring: Default::default(),
         node,
         address,
         underlay,

@@ -208,7 +208,16 @@ impl Story {
         let (address, underlay) =
             (format!("{name}-{place}:7480"), [192, 0, 2, (10 * place + 10 + node.0) as u8].into());
         let (hypervisor, capacity) = (HypervisorKind::Qemu, line.size(8)?);
-        let command = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges: vec![], mtu: 1450 };
+        let command = HostCommand::Attach {
+            node,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            wiring: Default::default(),
+            bridges: vec![],
+            mtu: 1450,
+        };
         Ok(self.said(Actor::Node(node), None, Command::Host(command)))
     }
 

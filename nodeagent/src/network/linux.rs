@@ -13,7 +13,7 @@
 //! cable to that bridge in the place of the tunnel.
 //!
 //! Each part looks before it mends, so a second `ensure` touches nothing. Everything lives in the kernel and under
-//! `/run`, because it dies with the host anyway; nothing is remembered in this process, so a restarted agent finds
+//! `/run`, because it dies with the host anyway; nothing needs to be remembered in this process, so a restarted agent finds
 //! what is there. It works in the network namespace of the thread that opened it.
 
 use std::{
@@ -28,9 +28,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{NetworkId, Outside, assignment::NetworkWish};
+use model::{Attachment, KernelFeature, NetworkId, Outside, Wiring, assignment::NetworkWish};
 use rtnetlink::packet_route::link::InfoKind;
-use tokio::{net::TcpListener, sync::Mutex};
+use tokio::{
+    net::TcpListener,
+    sync::{Mutex, OnceCell},
+};
 
 use super::{CloudTag, FoundNetwork, Network, NetworkError, Pending, Result, vxlan_overhead};
 use namespace::Namespace;
@@ -42,9 +45,12 @@ mod dhcp;
 mod exit;
 mod gateway;
 mod guard;
+mod kernel;
 mod namespace;
 mod netlink;
 mod nft;
+mod physical;
+mod recent;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -71,6 +77,8 @@ pub struct LinuxNetwork {
     mtu: u32,
     /// Lets one caller work at a time: two at once would both find a part missing and make it twice.
     turn: Mutex<()>,
+    lacks: OnceCell<BTreeSet<KernelFeature>>,
+    recent: Mutex<recent::Recent>,
     /// When other hosts were last reminded of the floating IPs that this one owns.
     reminded: Mutex<Option<Instant>>,
     /// MTU of each network that has one of its own, or that of a bridge of this host.
@@ -94,6 +102,8 @@ impl LinuxNetwork {
             local,
             mtu,
             turn: Mutex::new(()),
+            lacks: OnceCell::new(),
+            recent: Mutex::default(),
             reminded: Mutex::default(),
             mtus: std::sync::Mutex::default(),
         })
@@ -110,11 +120,15 @@ impl LinuxNetwork {
             // The rules come before the tunnel, so that not one packet crosses it that must not.
             guard::ensure(&names, wish).await?;
             match wish.outside.bridge() {
+                Some(to) if to.attachment != Attachment::Bridge => physical::ensure(&self.netlink, &names, to).await,
                 Some(to) => cable::Cable { netlink: &self.netlink, names: &names, mtu, to: &to.device }.ensure().await,
                 None => segment::Tunnel { netlink: &self.netlink, names: &names, mtu, local, wish }.ensure().await,
             }
         };
         let inwards = async {
+            if wish.outside.has_external_dhcp() {
+                return Ok(());
+            }
             let gateway = gateway::Gateway { netlink: &self.netlink, names: &names, mtu, wish };
             let inside = gateway.ensure().await?;
             if wish.outside == Outside::Nat {
@@ -135,6 +149,7 @@ impl LinuxNetwork {
         let mtu = self.mtu_of(wish, links);
         let tunnel = segment::Tunnel { netlink, names: &names, mtu, local: self.local, wish };
         let leads_on = match wish.outside.bridge() {
+            Some(to) if to.attachment != Attachment::Bridge => physical::is_right(links, &names, to),
             Some(to) => cable::Cable { netlink, names: &names, mtu, to: &to.device }.is_right(links),
             None => tunnel.is_right(links) && tunnel.floods_to_peers(links).await?,
         };
@@ -144,6 +159,9 @@ impl LinuxNetwork {
             && guards.holds(&names, wish))
         {
             return Ok(false);
+        }
+        if wish.outside.has_external_dhcp() {
+            return Ok(true);
         }
         match (gateway::Gateway { netlink, names: &names, mtu, wish }).look(links).await? {
             None => Ok(false),
@@ -194,6 +212,7 @@ impl LinuxNetwork {
     }
 
     async fn unmake(&self, network: NetworkId) -> Result<()> {
+        self.recent.lock().await.forget(network);
         let names = Names::of(self.cloud, network);
         let _host = lock_host().await.map_err(failed("lock the networks of this host"))?;
         exit::unplug(&self.netlink, &names).await?;
@@ -235,11 +254,19 @@ impl Network for LinuxNetwork {
             Ok(bridges)
         })
     }
+    fn wiring(&self) -> Pending<'_, Wiring> {
+        Box::pin(async {
+            let lacks = self.lacks.get_or_try_init(kernel::lacks).await?.clone();
+            let (links, held) = (self.netlink.links().await?, self.netlink.addresses().await?);
+            let free = links.into_iter().filter(|link| physical::is_free(link, &held));
+            Ok(Wiring { interfaces: free.map(|link| link.name).collect(), lacks })
+        })
+    }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {
-        Box::pin(self.in_turn("look for networks".into(), self.look(wanted)))
+        Box::pin(self.in_turn("look for networks".into(), self.look_if_due(wanted)))
     }
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, local: IpAddr) -> Pending<'a, ()> {
-        Box::pin(self.in_turn(format!("make network {}", wish.network), self.make(wish, local)))
+        Box::pin(self.in_turn(format!("make network {}", wish.network), self.change(wish, local)))
     }
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
         Box::pin(gateway::listen(Names::of(self.cloud, network), known))

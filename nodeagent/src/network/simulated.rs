@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::ready, net::IpAddr, sync::Mutex};
 
-use model::{NetworkId, NetworkWish};
+use model::{NetworkId, NetworkWish, Wiring};
 use tokio::net::TcpListener;
 
 use super::{FoundNetwork, Network, Pending, vxlan_overhead};
@@ -13,6 +13,8 @@ const UNDERLAY_MTU: u32 = 1500;
 
 /// The only bridge of a simulated host.
 const BRIDGE: &str = "vmbr0";
+/// Its only free interface.
+const INTERFACE: &str = "eth1";
 
 #[derive(Default)]
 pub struct SimulatedNetwork {
@@ -60,6 +62,9 @@ impl Network for SimulatedNetwork {
     }
     fn bridges(&self) -> Pending<'_, Vec<String>> {
         Box::pin(ready(Ok(vec![BRIDGE.into()])))
+    }
+    fn wiring(&self) -> Pending<'_, Wiring> {
+        Box::pin(ready(Ok(Wiring { interfaces: [INTERFACE.into()].into(), ..Wiring::default() })))
     }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {
         let look = |(&network, made): (&NetworkId, &Made)| {

@@ -47,6 +47,8 @@ use super::{
 };
 
 mod ipv6;
+pub mod members;
+mod provider;
 
 /// The number that stands in the names of what all networks share; no network has it.
 const SHARED: u64 = 0;
@@ -210,27 +212,26 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     if wish.outside.bridge().is_none() {
         pieces.push(chain(names, "inet", ("peers", &wish.vni.to_string()), "goto", &from_peers_only(&wish.peers)));
     }
-    let groups = wish.groups.iter().map(|(group, members)| (*group, group_set(names, group.0, members)));
-    let groups: Vec<_> = groups.collect();
-    let groups6 = ipv6::group_sets(names, wish);
     let versions: &[_] = if wish.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &wish.nics {
         let tap = names.cloud.tap(nic.mac);
-        let own = limit(nic.rates.out_mbit).into_iter().chain(under_its_own_addresses(nic));
+        let own =
+            limit(nic.rates.out_mbit).into_iter().chain(provider::own(wish, nic)).chain(under_its_own_addresses(nic));
         let own: Vec<_> = own.chain(ipv6::under_its_own_addresses(names, wish, nic)).collect();
         pieces.push(chain(names, "bridge", ("own", &tap), "goto", &own));
         if let Some(limit) = limit(nic.rates.in_mbit) {
             pieces.push(chain(names, "bridge", ("rate", &tap), "jump", &[format!("oifname \"{tap}\" {limit}")]));
         }
-        let group = |id| groups.iter().find(|(group, _)| *group == id).map(|(_, set)| set.name.as_str());
+        let group = |id| members::set(wish, id, 4);
         let opened: Vec<_> = versions.iter().map(|version| Opened::of(names.network.0, &tap, *version)).collect();
         pieces.extend(opened.iter().flat_map(|opened| opened.sets(table)));
         let remember: Vec<_> = opened.iter().flat_map(Opened::remember).collect();
         pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &remember));
         // Replies come first. So a connection is remembered when the rule that lets it in as well is removed.
         let mut rules: Vec<_> = opened.iter().flat_map(Opened::replies).collect();
+        rules.extend(provider::let_in(wish));
         rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
-        rules.extend(ipv6::let_in(wish, nic, &groups6));
+        rules.extend(ipv6::let_in(wish, nic));
         rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
         let mut admits = chain(names, "bridge", ("admits", &tap), "goto", &rules);
@@ -240,7 +241,7 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         pieces.push(admits);
     }
     // Rules look into sets, so sets come first.
-    pieces.splice(0..0, groups.into_iter().chain(groups6).map(|(_, set)| set));
+    pieces.splice(0..0, members::pieces(names, wish));
     pieces
 }
 
@@ -317,14 +318,19 @@ fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<St
         format!("arp saddr ether != {mac} drop"),
         "arp saddr ip 0.0.0.0 accept".into(),
         format!("arp saddr ip != {ips} drop"),
+        "udp dport 68 drop".into(),
         "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".into(),
         format!("ip saddr != {ips} drop"),
     ]
 }
 
 fn kept_apart(names: &Names, wish: &NetworkWish) -> Vec<String> {
+    if wish.outside.has_external_dhcp() {
+        return vec![provider::TAGGED.into()];
+    }
     let (gateway, mac) = (wish.host_address(), model::Mac(names.gateway_mac()));
     vec![
+        provider::TAGGED.into(),
         "udp dport { 67, 68, 546, 547 } drop".into(),
         format!("arp saddr ip {gateway} drop"),
         format!("arp daddr ip {gateway} drop"),
@@ -345,20 +351,8 @@ fn from_peers_only(peers: &[IpAddr]) -> Vec<String> {
     rules
 }
 
-/// Returns the set of a security group's addresses in the network.
-fn group_set(names: &Names, group: u64, members: &[Ipv4Addr]) -> Piece {
-    let (table, id) = (table(names.cloud), names.network.0);
-    let members = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let name = format!("group_{id}_{group}_{}", digest(&members));
-    let mut text = format!("add set bridge {table} {name} {{ type ipv4_addr; }}\n");
-    if !members.is_empty() {
-        let _ = writeln!(text, "add element bridge {table} {name} {{ {members} }}");
-    }
-    Piece { family: "bridge", name, text }
-}
-
 /// `group`: the set of a group's addresses.
-fn let_in<'a>(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<&'a str>) -> Option<String> {
+fn let_in(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<String>) -> Option<String> {
     let from = match rule.from {
         Sender::Anyone => String::new(),
         Sender::Range { first, prefix } => format!("ip saddr {first}/{prefix} "),

@@ -54,6 +54,15 @@ impl Namespace {
         Self::find(name)?.ok_or_else(|| io::Error::other("the new namespace is not there"))
     }
 
+    /// Makes a namespace without a name. It goes with this value.
+    pub async fn scratch() -> io::Result<Self> {
+        on_own_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            Ok(Self { file: File::open("/proc/thread-self/ns/net")? })
+        })
+        .await
+    }
+
     /// Removes the name; the namespace goes with its last process. Nothing to do when there is none.
     pub fn remove(name: &str) -> io::Result<()> {
         loop {

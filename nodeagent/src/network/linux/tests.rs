@@ -24,6 +24,7 @@ mod cost;
 mod groups;
 mod hosts;
 mod metadata;
+mod physical;
 mod routers;
 mod second_kernel;
 mod sockets;

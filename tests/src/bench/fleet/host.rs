@@ -94,6 +94,7 @@ impl Host {
             underlay,
             hypervisor: HypervisorKind::Simulated,
             capacity,
+            wiring: Default::default(),
             bridges: vec![],
             level: level::LATEST,
             mtu: 1450,

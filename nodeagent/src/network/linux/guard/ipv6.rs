@@ -1,10 +1,10 @@
 //! The rules at a guest's tap for IPv6.
 
-use std::{collections::BTreeMap, net::Ipv6Addr};
+use std::net::Ipv6Addr;
 
-use model::{NetworkWish, NicWish, Rule, SecurityGroupId, Sender, Traffic};
+use model::{NetworkWish, NicWish, Rule, Sender, Traffic};
 
-use super::{Names, Piece, digest, matched, table};
+use super::{Names, matched, members};
 
 /// Returns the rules for what a guest sends. They come last in its chain.
 pub fn under_its_own_addresses(names: &Names, wish: &NetworkWish, nic: &NicWish) -> Vec<String> {
@@ -35,7 +35,7 @@ pub fn under_its_own_addresses(names: &Names, wish: &NetworkWish, nic: &NicWish)
 }
 
 /// Returns the rules for what a guest lets in: what IPv6 itself needs, and what its security groups say.
-pub fn let_in(wish: &NetworkWish, nic: &NicWish, groups: &BTreeMap<SecurityGroupId, Piece>) -> Vec<String> {
+pub fn let_in(wish: &NetworkWish, nic: &NicWish) -> Vec<String> {
     if wish.range6.is_none() {
         return Vec::new();
     }
@@ -49,28 +49,13 @@ pub fn let_in(wish: &NetworkWish, nic: &NicWish, groups: &BTreeMap<SecurityGroup
             Sender::Anyone => "ether type ip6".into(),
             Sender::Range { .. } => return None,
             Sender::Range6 { first, prefix } => format!("ip6 saddr {first}/{prefix}"),
-            Sender::Group(id) => format!("ip6 saddr @{}", groups.get(&id)?.name),
+            Sender::Group(id) => format!("ip6 saddr @{}", members::set(wish, id, 6)?),
         };
         let what =
             if rule.traffic == Traffic::Icmp { "icmpv6 type echo-request ".into() } else { matched(&rule.traffic) };
         Some(format!("{from} {what}accept"))
     };
     always.into_iter().map(String::from).chain(nic.lets_in.iter().filter_map(by_rule)).collect()
-}
-
-/// Returns the sets of the security groups' IPv6 addresses in the network.
-pub fn group_sets(names: &Names, wish: &NetworkWish) -> BTreeMap<SecurityGroupId, Piece> {
-    let Some(range) = wish.range6 else { return BTreeMap::new() };
-    let (table, id) = (table(names.cloud), names.network.0);
-    let mut sets = BTreeMap::new();
-    for (group, members) in &wish.groups {
-        let members = members.iter().map(|ip| range.address(*ip).to_string()).collect::<Vec<_>>().join(", ");
-        let name = format!("group6_{id}_{}_{}", group.0, digest(&members));
-        let elements = if members.is_empty() { members } else { format!("elements = {{ {members} }};") };
-        let text = format!("add set bridge {table} {name} {{ type ipv6_addr; {elements} }}\n");
-        sets.insert(*group, Piece { family: "bridge", name, text });
-    }
-    sets
 }
 
 /// Returns the link-local address that follows from a MAC address (RFC 4291, appendix A).

@@ -19,6 +19,7 @@ fn what_a_guest_may_not_send() {
             "arp saddr ether != 02:54:00:00:05:0b drop",
             "arp saddr ip 0.0.0.0 accept",
             "arp saddr ip != { 10.0.0.11 } drop",
+            "udp dport 68 drop",
             "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept",
             "ip saddr != { 10.0.0.11 } drop",
         ]
@@ -46,15 +47,17 @@ fn only_what_has_changed_is_told_to_the_kernel() {
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout")).collect();
     let tap = "tfntest0000050c";
     assert_eq!(
-        lines[..7],
+        lines[..9],
         [
             format!("delete element bridge trefoil_test admits {{ \"{tap}\" }}"),
             format!("delete chain bridge trefoil_test admits_5_{tap}_"),
-            "add set bridge trefoil_test group_5_4_ { type ipv4_addr; }".into(),
-            "add element bridge trefoil_test group_5_4_ { 10.0.0.11 }".into(),
+            "add set bridge trefoil_test group4_5_4 { type ipv4_addr; }".into(),
+            "add set bridge trefoil_test members_5_4_ { type mark; }".into(),
+            "flush set bridge trefoil_test group4_5_4".into(),
+            "add element bridge trefoil_test group4_5_4 { 10.0.0.11 }".into(),
             format!("add chain bridge trefoil_test admits_5_{tap}_"),
             format!("add rule bridge trefoil_test admits_5_{tap}_ icmp type echo-request accept"),
-            format!("add rule bridge trefoil_test admits_5_{tap}_ ip saddr @group_5_4_ tcp dport 80-81 accept"),
+            format!("add rule bridge trefoil_test admits_5_{tap}_ ip saddr @group4_5_4 tcp dport 80-81 accept"),
         ]
     );
     assert_eq!(

@@ -15,6 +15,8 @@ fn machines_join_the_network_of_a_bridge_that_the_host_has() {
     let Some([one, _two]) = lab() else { return };
     let bridge = HostBridge {
         device: "vmbr0".into(),
+        attachment: model::Attachment::Bridge,
+        external_dhcp: false,
         router: Some([10, 0, 0, 1].into()),
         pool: ([10, 0, 0, 10].into(), [10, 0, 0, 99].into()),
     };

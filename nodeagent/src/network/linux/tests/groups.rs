@@ -3,7 +3,7 @@
 use model::{Outside, Rule, SecurityGroupId, Sender, assignment::NetworkWish};
 
 use super::hosts::{Guest, lab};
-use crate::network::contract::wish;
+use crate::network::{Network, contract::wish};
 
 const GROUP: SecurityGroupId = SecurityGroupId(4);
 
@@ -146,4 +146,27 @@ fn what_a_guest_has_begun_goes_on_when_it_comes_while_it_runs() {
     one.remove(&[7]);
     drop((server, guest));
     one.is_as_new();
+}
+
+#[test]
+fn a_member_more_or_less_is_one_element() {
+    let Some([one]) = lab() else { return };
+    let with = |members: &[u8]| closed(&[rule("icmp", Sender::Group(GROUP))], members, &[11]);
+    let local = one.underlay;
+    let agent = std::sync::Arc::new(one.run(move || super::open(local)));
+    let members_after = |members: &[u8]| {
+        let (agent, wishes) = (agent.clone(), with(members));
+        one.run(async move || {
+            agent.ensure(&wishes[0], local).await.expect("the network");
+            assert!(agent.found(&wishes).await.expect("a look")[0].complete);
+        });
+        assert_eq!(one.complete(&with(members)), [(7, true)]);
+        let set = one.shell("nft list set bridge trefoil_test group4_7_4");
+        [12, 13, 99].map(|last| set.contains(&format!("10.0.0.{last}")))
+    };
+    assert_eq!(members_after(&[12]), [true, false, false]);
+    one.shell("nft add element bridge trefoil_test group4_7_4 { 10.0.0.99 }");
+    assert_eq!(members_after(&[13]), [false, true, true], "the set was not filled anew");
+    one.shell("nft delete table bridge trefoil_test");
+    assert_eq!(members_after(&[12, 13]), [true, true, false], "what the agent remembers was wrong");
 }

@@ -1,0 +1,69 @@
+//! How hosts reach provider networks, and what their kernels lack (ADR 0059).
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{HostBridge, Node};
+
+/// The way in which a provider network uses its device.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Attachment {
+    /// The device is a bridge that operators have set up.
+    #[default]
+    Bridge,
+    /// The device is a physical interface, and the network has its untagged frames.
+    Flat,
+    /// The network has the frames of a physical interface with this 802.1Q tag, 1 to 4094.
+    Vlan(u16),
+}
+
+/// What an agent has found on its host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wiring {
+    /// Physical interfaces that the host does not use itself.
+    pub interfaces: BTreeSet<String>,
+    pub lacks: BTreeSet<KernelFeature>,
+}
+
+/// A part of the kernel that networks use. A host gets no VM without all of them, but for `Vlan`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum KernelFeature {
+    Vxlan,
+    Macvlan,
+    Firewall,
+    Nat,
+    Vlan,
+}
+
+impl fmt::Display for KernelFeature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Vxlan => "VXLAN",
+            Self::Macvlan => "macvlan",
+            Self::Firewall => "nftables for bridges and ARP",
+            Self::Nat => "nftables for NAT",
+            Self::Vlan => "802.1Q",
+        })
+    }
+}
+
+impl HostBridge {
+    /// Returns whether the host has the device.
+    pub(crate) fn is_on(&self, node: &Node) -> bool {
+        match self.attachment {
+            Attachment::Bridge => node.bridges.contains(&self.device),
+            Attachment::Flat | Attachment::Vlan(_) => node.wiring.interfaces.contains(&self.device),
+        }
+    }
+
+    /// Names the device with its kind.
+    pub(crate) fn device_text(&self) -> String {
+        format!("{} '{}'", if self.attachment == Attachment::Bridge { "bridge" } else { "free interface" }, self.device)
+    }
+
+    /// Returns the 802.1Q tag.
+    pub fn vlan(&self) -> Option<u16> {
+        if let Attachment::Vlan(id) = self.attachment { Some(id) } else { None }
+    }
+}

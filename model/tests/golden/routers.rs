@@ -1,0 +1,60 @@
+//! Rows that take two working hosts: a gateway, and a lingering after a move.
+
+use model::{
+    command::{MoveOutcome, MoveReport, VmReport},
+    *,
+};
+
+use crate::examples;
+
+const INDEX: u64 = 1000;
+
+pub fn add(state: &mut State) {
+    let example = |name| {
+        examples::entries().into_iter().map(|entry| entry.command).find(|it| examples::name(it) == name).unwrap()
+    };
+    let mut done = |node, command: Command| {
+        let actor = match command.right() {
+            Right::Agent => Actor::Node(node),
+            Right::Controller => Actor::System,
+            _ => Actor::User { name: "root".into(), role: Role::Operator },
+        };
+        state.apply(INDEX, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap()
+    };
+    let [from, to] = [21, 22].map(|number| {
+        let (token, role, nobody) = (Digest([number; 32]), JoinRole::Agent, NodeId(0));
+        done(nobody, Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: 60_000 }));
+        let Reply::Node(id) = done(nobody, Command::Node(NodeCommand::Join { token, name: format!("h{number}") }))
+        else {
+            panic!()
+        };
+        let mut attach = example("host.attach");
+        if let Command::Host(HostCommand::Attach { node, .. }) = &mut attach {
+            *node = id;
+        }
+        done(id, attach);
+        id
+    });
+    let mut create = example("vm.create");
+    if let Command::Vm(VmCommand::Create { name, .. }) = &mut create {
+        *name = "moved".into();
+    }
+    let Reply::Vm(vm) = done(from, create) else { panic!() };
+    let report =
+        |node, report| (node, Command::Host(HostCommand::Report { node, incarnation: 1, reports: vec![report] }));
+    let (network, epoch, reason) = (NetworkId(1), INDEX, String::new());
+    for (node, command) in [
+        (from, Command::Vm(VmCommand::Place { vm, node: from })),
+        report(
+            from,
+            Report::Vm(VmReport { vm, epoch, attempt: 0, phase: Phase::Running, rebooted: 0, reason, retry: false }),
+        ),
+        (from, Command::Vm(VmCommand::Migrate { vm, to })),
+        report(from, Report::Move(MoveReport { vm, epoch, outcome: MoveOutcome::Left })),
+        report(to, Report::Move(MoveReport { vm, epoch, outcome: MoveOutcome::Arrived })),
+        (to, Command::Gateway(GatewayCommand::SetUplink { node: to, uplink: false })),
+        (to, Command::Gateway(GatewayCommand::Place { network, node: Some(from) })),
+    ] {
+        done(node, command);
+    }
+}

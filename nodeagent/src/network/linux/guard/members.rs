@@ -1,0 +1,76 @@
+//! The sets of security groups' members. A set keeps its name, so a new member changes no rule.
+//!
+//! An empty set beside it has the digest of the members in its name. Both change in one transaction.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use model::{NetworkWish, SecurityGroupId};
+
+use super::{Names, Piece, Result, nft, table};
+
+/// Names the set of a group's addresses of IP version 4 or 6; `None` when the wish lacks the group.
+pub(super) fn set(wish: &NetworkWish, group: SecurityGroupId, version: u8) -> Option<String> {
+    wish.groups.contains_key(&group).then(|| format!("group{version}_{}_{}", wish.network.0, group.0))
+}
+
+fn sets(wish: &NetworkWish, group: SecurityGroupId) -> impl Iterator<Item = (u8, String)> {
+    [4].into_iter().chain(wish.range6.map(|_| 6)).filter_map(move |version| Some((version, set(wish, group, version)?)))
+}
+
+/// Returns the empty set that is named by the members.
+fn seal(names: &Names, group: SecurityGroupId, members: &[Ipv4Addr]) -> Piece {
+    let digest = blake3::hash(members.iter().map(Ipv4Addr::octets).collect::<Vec<_>>().as_flattened());
+    let name = format!("members_{}_{}_{}", names.network.0, group.0, &digest.to_hex()[..16]);
+    Piece { family: "bridge", text: format!("add set bridge {} {name} {{ type mark; }}\n", table(names.cloud)), name }
+}
+
+/// Returns the commands that add or delete these members.
+fn elements(verb: &str, names: &Names, wish: &NetworkWish, group: SecurityGroupId, members: &[Ipv4Addr]) -> String {
+    let command = |(version, set)| {
+        let range6 = wish.range6.filter(|_| version == 6);
+        let address = |ip: &Ipv4Addr| range6.map_or_else(|| ip.to_string(), |range| range.address(*ip).to_string());
+        let addresses: Vec<String> = members.iter().map(address).collect();
+        format!("{verb} element bridge {} {set} {{ {} }}\n", table(names.cloud), addresses.join(", "))
+    };
+    sets(wish, group).filter(|_| !members.is_empty()).map(command).collect()
+}
+
+/// Returns the sets of all groups. A missing seal fills its group's sets anew.
+pub(super) fn pieces(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
+    let (table, mut pieces) = (table(names.cloud), Vec::new());
+    for (&group, members) in &wish.groups {
+        let mut seal = seal(names, group, members);
+        for (version, name) in sets(wish, group) {
+            seal.text += &format!("flush set bridge {table} {name}\n");
+            let text = format!("add set bridge {table} {name} {{ type ipv{version}_addr; }}\n");
+            pieces.push(Piece { family: "bridge", name, text });
+        }
+        seal.text += &elements("add", names, wish, group, members);
+        pieces.push(seal);
+    }
+    pieces
+}
+
+/// Returns whether two wishes differ in members of groups, and in nothing else.
+pub fn alone_differ(before: &NetworkWish, now: &NetworkWish) -> bool {
+    before.groups != now.groups
+        && before.groups.keys().eq(now.groups.keys())
+        && NetworkWish { groups: now.groups.clone(), ..before.clone() } == *now
+}
+
+/// Adds and deletes single members, for wishes that [`alone_differ`] in them.
+///
+/// # Errors
+/// When the kernel's sets are not those of `before`. Nothing has changed then.
+pub async fn change(names: &Names, before: &NetworkWish, now: &NetworkWish) -> Result<()> {
+    let mut text = String::new();
+    for ((&group, old), new) in before.groups.iter().zip(now.groups.values()).filter(|((_, old), new)| old != new) {
+        text += &format!("delete set bridge {} {}\n", table(names.cloud), seal(names, group, old).name);
+        text += &seal(names, group, new).text;
+        let [old, new] = [old, new].map(|members| members.iter().copied().collect::<BTreeSet<_>>());
+        for (verb, members) in [("delete", old.difference(&new)), ("add", new.difference(&old))] {
+            text += &elements(verb, names, now, group, &members.copied().collect::<Vec<_>>());
+        }
+    }
+    nft(&["-f", "-"], Some(text)).await.map(drop)
+}

@@ -1,0 +1,28 @@
+//! The rules for provider networks, above all for those whose addresses another DHCP server gives.
+
+use model::{NetworkWish, NicWish};
+
+/// Keeps other VLANs on the same wire from the guests.
+pub const TAGGED: &str = "ether type { 8021q, 8021ad } drop";
+
+/// Returns the rules that let a guest of unknown address send from any in the range but the router's. They come before the others
+/// of its chain, which drop the rest.
+pub fn own(wish: &NetworkWish, NicWish { mac, .. }: &NicWish) -> Vec<String> {
+    let Some(network) = wish.outside.bridge().filter(|network| network.external_dhcp) else { return Vec::new() };
+    let mut rules = vec![
+        TAGGED.into(),
+        format!("ether saddr != {mac} drop"),
+        format!("arp saddr ether != {mac} drop"),
+        "udp dport 68 drop".into(),
+    ];
+    for source in ["arp saddr ip", "ip saddr"] {
+        rules.extend(network.router.map(|router| format!("{source} {router} drop")));
+        rules.push(format!("{source} {} accept", wish.range));
+    }
+    rules
+}
+
+/// Returns the rule that lets in the answers of that server.
+pub fn let_in(wish: &NetworkWish) -> Option<String> {
+    wish.outside.has_external_dhcp().then(|| "udp sport 67 udp dport 68 accept".into())
+}

@@ -1,0 +1,75 @@
+//! The short way for a change of security groups' members, which reaches every host of a network: one call of nft, and no look
+//! at the other parts before or after it.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    net::IpAddr,
+    time::{Duration, Instant},
+};
+
+use model::{NetworkId, NetworkWish};
+
+use super::{FoundNetwork, LinuxNetwork, Names, Result, guard::members};
+
+/// Age at which a look no longer counts: twice the longest pause between two.
+const VALID: Duration = Duration::from_secs(10);
+
+/// The result of the last look.
+#[derive(Default)]
+pub struct Recent {
+    /// The wishes that are carried out.
+    right: BTreeMap<NetworkId, NetworkWish>,
+    /// When the host was seen to have exactly those networks.
+    whole_at: Option<Instant>,
+    /// Members were changed since the last answer.
+    changed: bool,
+}
+
+impl Recent {
+    pub fn forget(&mut self, network: NetworkId) {
+        self.right.remove(&network);
+        self.whole_at = None;
+    }
+
+    /// Answers for the look before a change of members, and for the one after it.
+    fn answer(&mut self, wanted: &[NetworkWish]) -> Option<Vec<FoundNetwork>> {
+        let changed = mem::take(&mut self.changed);
+        self.whole_at.filter(|at| at.elapsed() < VALID && wanted.len() == self.right.len())?;
+        let judge = |wish: &NetworkWish| {
+            let right = self.right.get(&wish.network)?;
+            let complete = right == wish;
+            (complete || members::alone_differ(right, wish)).then_some(FoundNetwork { network: wish.network, complete })
+        };
+        let found: Vec<_> = wanted.iter().map(judge).collect::<Option<_>>()?;
+        (changed || found.iter().any(|found| !found.complete)).then_some(found)
+    }
+}
+
+impl LinuxNetwork {
+    pub(super) async fn look_if_due(&self, wanted: &[NetworkWish]) -> Result<Vec<FoundNetwork>> {
+        let mut recent = self.recent.lock().await;
+        if let Some(found) = recent.answer(wanted) {
+            return Ok(found);
+        }
+        *recent = Recent::default();
+        let found = self.look(wanted).await?;
+        let is_right = |wish: &&NetworkWish| found.contains(&FoundNetwork { network: wish.network, complete: true });
+        recent.right = wanted.iter().filter(is_right).map(|wish| (wish.network, wish.clone())).collect();
+        recent.whole_at = (recent.right.len() == found.len()).then(Instant::now);
+        Ok(found)
+    }
+
+    pub(super) async fn change(&self, wish: &NetworkWish, local: IpAddr) -> Result<()> {
+        let mut recent = self.recent.lock().await;
+        if let Some(right) = recent.right.get_mut(&wish.network).filter(|right| members::alone_differ(right, wish))
+            && members::change(&Names::of(self.cloud, wish.network), right, wish).await.is_ok()
+        {
+            right.groups.clone_from(&wish.groups);
+            recent.changed = true;
+            return Ok(());
+        }
+        recent.forget(wish.network);
+        self.make(wish, local).await
+    }
+}

@@ -1,0 +1,75 @@
+//! Provider networks on a physical interface: a namespace at the other end of its cable stands for switch and router.
+
+use model::{Attachment, HostBridge, KernelFeature, NetworkWish, Outside, Wiring};
+
+use super::{
+    hosts::{Guest, Host, lab, open, skipped},
+    routers::ip,
+};
+use crate::network::{Network, contract::wish};
+
+fn wire(host: &Host) -> Wiring {
+    host.shell(
+        "ip netns add office; ip link add eth1 type veth peer name eth0 netns office
+         ip -n office address add 10.0.0.1/24 dev eth0; ip -n office link set eth0 up",
+    );
+    let local = host.underlay;
+    host.run(async move || open(local).await.wiring().await.expect("the host's wiring"))
+}
+
+fn provided(id: u32, last: u8, device: &str, attachment: Attachment, external_dhcp: bool) -> NetworkWish {
+    let to =
+        HostBridge { device: device.into(), router: Some(ip(1)), pool: (ip(10), ip(99)), attachment, external_dhcp };
+    NetworkWish { outside: Outside::Bridge(to), ..wish(id, &[last], &[]) }
+}
+
+#[test]
+fn a_vlan_and_the_untagged_frames_of_an_interface_are_two_networks() {
+    let Some([one]) = lab() else { return };
+    let lacks = wire(&one).lacks;
+    let has_vlans = one.shell("ip -n office link add link eth0 name tagged type vlan id 100 2>&1 || true").is_empty();
+    assert_eq!(lacks, (!has_vlans).then_some(KernelFeature::Vlan).into_iter().collect());
+    if !has_vlans {
+        return skipped("this kernel lacks 802.1Q; Debian's runs the test");
+    }
+    one.shell(
+        "ip netns add vlan; ip -n office link set tagged netns vlan
+         ip -n vlan address add 10.0.0.2/24 dev tagged; ip -n vlan link set tagged up",
+    );
+    let wishes =
+        [provided(7, 11, "eth1", Attachment::Flat, false), provided(8, 12, "eth1", Attachment::Vlan(100), false)];
+    one.ensure(&wishes);
+    assert_eq!(one.complete(&wishes), [(7, true), (8, true)]);
+    let (flat, tagged) = (Guest::plug(&one, 7, 11), Guest::plug(&one, 8, 12));
+    assert!(!flat.lease().is_empty() && !tagged.lease().is_empty());
+    assert!(flat.reaches_with(1, 1472) && tagged.reaches_with(2, 1472));
+    assert!(!flat.reaches(2) && !flat.reaches(12) && !tagged.reaches(1));
+    one.remove(&[8]);
+    let own_tag = "ip link add link eth0 name own up type vlan id 100 && ip route add 10.0.0.2 dev own src 10.0.0.11";
+    assert!(flat.does(&format!("sh -c '{own_tag}'")) && !flat.reaches(2), "a guest enters no VLAN by a tag of its own");
+    one.shell("nft delete table bridge trefoil_test");
+    assert!(flat.reaches(2), "without the rules it would");
+}
+
+#[test]
+fn the_dhcp_server_of_a_provider_network_gives_the_addresses() {
+    let Some([one]) = lab() else { return };
+    assert_eq!(wire(&one).interfaces, ["eth1".into()].into());
+    let refused = one.ensure_in(super::CLOUD, &provided(7, 11, "under0", Attachment::Flat, true));
+    assert_eq!(refused, Err("use the interface 'under0': this host has none of that name, or uses it itself".into()));
+    let wishes = [provided(7, 11, "eth1", Attachment::Flat, true)];
+    one.ensure(&wishes);
+    one.shell(
+        "ip netns exec office dnsmasq -C /dev/null -p 0 -9 -5 -F 10.0.0.200,10.0.0.200 --pid-file=/run/names.pid",
+    );
+    let guest = Guest::plug(&one, 7, 11);
+    super::until("it has a lease", || guest.lease().get("ip").is_some_and(|ip| ip == "10.0.0.200"));
+    one.shell("ip link set eth1 down; ip link delete tfxtest7");
+    assert_eq!(one.complete(&wishes), [(7, false)]);
+    one.ensure(&wishes);
+    assert_eq!(one.complete(&wishes), [(7, true)]);
+    super::until("it reaches the router", || guest.reaches(1));
+    assert!(guest.does("ip link set eth0 address 02:54:00:99:99:99") && !guest.reaches(1));
+    one.remove(&[7]);
+    one.is_as_new();
+}
