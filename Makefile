@@ -16,7 +16,7 @@ UNITS ?= /etc/systemd/system
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=trust|surfaces|guests|house ONLY=part of a line)'
+	@echo '              (PART=trust|surfaces|guests|house|networks ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check and test; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'

@@ -17,6 +17,7 @@ use jepsen::verdict::skipped;
 pub mod guests;
 mod hostile;
 pub mod house;
+pub mod networks;
 pub mod surfaces;
 pub mod trust;
 
@@ -29,6 +30,8 @@ pub enum Part {
     Trust,
     /// Placement that explains itself, and two clouds on one host.
     House,
+    /// The cost of security groups, floating IPs, and connections across a live migration.
+    Networks,
     /// The web console in a real browser.
     Surfaces,
 }
@@ -39,6 +42,7 @@ impl Part {
             Self::Guests => guests::lines(),
             Self::Trust => trust::lines(),
             Self::House => house::lines(),
+            Self::Networks => networks::lines(),
             Self::Surfaces => surfaces::lines(),
         }
     }

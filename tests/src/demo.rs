@@ -10,6 +10,7 @@ mod balancing;
 pub mod cloud;
 mod guest;
 mod moving;
+pub(crate) mod outside;
 mod quorum;
 mod recovery;
 pub(crate) mod story;

@@ -109,6 +109,11 @@ impl Fleet {
         self.obey.send_replace(true);
     }
 
+    /// Listens, for each host, to the networks that it is told of.
+    pub fn networks(&self) -> Vec<watch::Receiver<Option<model::NetworkWish>>> {
+        self.hosts.iter().map(|host| host.network.subscribe()).collect()
+    }
+
     /// Returns how many reports about machines the quorum has acknowledged.
     pub fn reported(&self) -> usize {
         self.hosts.iter().map(|host| host.reported.load(Relaxed)).sum()

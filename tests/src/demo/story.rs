@@ -74,8 +74,10 @@ pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
     teller.step("resume: it goes on where it was", || resume(cloud, &guests[0]))?;
     teller.step("reboot: the same disk boots again", || reboot(cloud, &guests[1]))?;
     teller.step("live migration: it goes on on another host", || {
+        let mut download = super::outside::Download::begin(cloud, FLOATING)?;
         let (moved, said) = moving::live(cloud, &guests[0], &guests[2].node)?;
         guests[0] = moved;
+        let said = format!("{said}\na download from {FLOATING} went on: {} lines, none missing", download.goes_on()?);
         Ok(format!("{said}\n{}", called(cloud, &guests[0], &guests[1].node)?))
     })?;
     teller.step("delete: nothing of it is left", || delete(cloud, &guests[2]))?;

@@ -50,6 +50,8 @@ pub struct Host {
     pub incarnation: AtomicU64,
     in_session: AtomicBool,
     pub reported: AtomicUsize,
+    /// The last network that the host was told of, while somebody listens.
+    pub network: watch::Sender<Option<model::NetworkWish>>,
 }
 
 pub fn name(number: usize) -> String {
@@ -108,6 +110,7 @@ impl Host {
             incarnation: AtomicU64::new(0),
             in_session: AtomicBool::new(false),
             reported: AtomicUsize::new(0),
+            network: watch::Sender::new(None),
         }))
     }
 
@@ -178,7 +181,10 @@ impl Host {
                     self.incarnation.store(incarnation, Relaxed);
                     self.in_session.store(true, Relaxed);
                 }
-                ToAgent::News(news) => machines.hear(&news.vms.new),
+                ToAgent::News(news) => {
+                    machines.hear(&news.vms.new);
+                    news.networks.new.into_iter().for_each(|wish| drop(self.network.send(Some(wish))));
+                }
                 ToAgent::Reported { number } => {
                     let done: usize =
                         machines.under_way.extract_if(..=number, |_, _| true).map(|(_, vms)| vms.len()).sum();

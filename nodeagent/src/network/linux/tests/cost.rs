@@ -1,93 +1,126 @@
-//! What the rules cost a packet: `cargo test --release -p nodeagent --lib rules_cost -- --ignored --nocapture`.
+//! What the rules cost a packet. `make accept PART=networks` runs these measurements, and judges the lines that begin with `seen`.
+//!
+//! Each case has a host of its own, and the cases take turns. The sender's thread carries a packet all the way.
 
 use std::{
+    io::{Read, Write},
     net::UdpSocket,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use model::{Rule, Sender, Traffic, assignment::NetworkWish};
+use model::{NetworkWish, NicWish, Rule, SecurityGroupId, Sender, Traffic};
 use nix::time::{ClockId, clock_gettime};
 
 use super::{
-    super::{Names, guard, namespace::Namespace},
+    CLOUD,
     hosts::{Guest, Host, lab},
+    routers::{WEB, boot, ip},
+    sockets::{Connection, Place},
 };
 use crate::network::contract::wish;
 
-const PACKETS: u32 = 20_000;
 const ROUNDS: usize = 11;
+const PACKETS: u32 = 10_000;
+const TCP_BYTES: usize = 64 << 20;
+const NO_RULES: &str = "nft delete table bridge trefoil_test";
 
-/// A network with `count` machines on the host; the two that are measured are in each.
-fn guests(id: u32, count: u8, traffic: Traffic) -> NetworkWish {
-    let lasts: Vec<u8> = (11..11 + count).collect();
-    let mut wish = wish(id, &lasts, &[]);
-    wish.nics.iter_mut().for_each(|lease| lease.lets_in = vec![Rule { traffic, from: Sender::Anyone }]);
+/// A network with `count` machines on the host.
+fn network(id: u32, count: u8, lets_in: &[Rule]) -> NetworkWish {
+    let mut wish = wish(id, &(11..11 + count).collect::<Vec<_>>(), &[]);
+    wish.nics.iter_mut().for_each(|nic| nic.lets_in = lets_in.to_vec());
     wish
 }
 
-/// Replaces all rules on the host by those of these networks.
-fn rule(host: &Host, wishes: Vec<NetworkWish>) {
-    host.shell("for f in bridge inet; do nft add table $f trefoil_test; nft delete table $f trefoil_test; done");
-    host.run(move || async move {
-        for wish in &wishes {
-            guard::ensure(&Names::of(super::CLOUD, wish.network), wish).await.expect("the rules of a network");
-        }
-    });
+/// Returns the plain way to keep guests to their own addresses, that of commit 9801565: a chain for each network, with five rules
+/// for each guest.
+fn five_rules_a_guest(wish: &NetworkWish) -> String {
+    let of_guest = |NicWish { mac, ip, .. }: &NicWish| {
+        let rules = [
+            format!("ether saddr != {mac} drop"),
+            format!("arp saddr ether != {mac} drop"),
+            format!("arp saddr ip != {{ 0.0.0.0, {ip} }} drop"),
+            "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".into(),
+            format!("ip saddr != {ip} drop"),
+        ];
+        rules.map(|rule| format!("iifname \"{}\" {rule}\n", CLOUD.tap(*mac)))
+    };
+    let rules: String = wish.nics.iter().flat_map(of_guest).collect();
+    format!(
+        "table bridge plain{} {{\nchain own {{\ntype filter hook prerouting priority filter\n{rules}}}\n}}",
+        wish.vni
+    )
 }
 
-/// Returns the CPU time of a small packet from the first guest to the second, in nanoseconds. The sender's thread carries it
-/// all the way.
-fn nanos_a_packet(host: &Host) -> u64 {
-    host.run(|| async {
-        let send = || {
-            let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-            socket.connect("10.0.0.12:9").expect("the other guest");
-            let cpu = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("the thread's clock"));
-            let before = cpu();
-            // Nobody listens: the refusal of an earlier packet is told to a later one.
-            (0..PACKETS).for_each(|_| drop(socket.send(&[0; 32])));
-            (cpu() - before).as_nanos() as u64 / u64::from(PACKETS)
-        };
-        let guest = Namespace::find("test7x11").expect("the namespaces").expect("the first guest");
-        guest.within(send).await.expect("a thread in the guest")
-    })
+/// Two guests on one host, with sockets from the first to the second.
+struct Pair<'a> {
+    udp: [UdpSocket; 2],
+    tcp: Connection,
+    _guests: [Guest<'a>; 2],
 }
 
-#[test]
-#[ignore = "a measurement: it takes a minute"]
-fn rules_cost() {
-    let Some([one, _two]) = lab() else { return };
-    let udp = Traffic::Udp { first: 9, last: 9 };
-    one.ensure(&[guests(7, 2, udp)]);
-    let (from, to) = (Guest::plug(&one, 7, 11), Guest::plug(&one, 7, 12));
-    assert!(!from.lease().is_empty() && !to.lease().is_empty());
-    let cases: [(&str, Vec<NetworkWish>); 5] = [
-        ("no rules", vec![]),
-        ("3 guests that let all in", vec![guests(7, 3, Traffic::All)]),
-        ("3 guests", vec![guests(7, 3, udp)]),
-        ("240 guests of one network", vec![guests(7, 240, udp)]),
-        ("300 guests of 100 networks", (7..107).map(|id| guests(id, 3, udp)).collect()),
-    ];
-    let mut seen = vec![Vec::new(); cases.len()];
-    let began = Instant::now();
-    for _ in 0..ROUNDS {
-        for (case, (_, wishes)) in cases.iter().enumerate() {
-            rule(&one, wishes.clone());
-            seen[case].push(nanos_a_packet(&one));
+impl<'a> Pair<'a> {
+    fn on(host: &'a Host) -> Self {
+        let guests = [11, 12].map(|last| boot(host, last));
+        let udp = guests.each_ref().map(|guest| guest.within(|| UdpSocket::bind("0.0.0.0:9")).expect("a socket"));
+        udp[0].connect((ip(12), 9)).expect("the other guest");
+        udp[1].set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout");
+        Self { udp, tcp: guests[0].call(ip(12), &guests[1].listen(80)), _guests: guests }
+    }
+
+    fn small_packets(&self) {
+        (0..PACKETS).for_each(|_| assert_eq!(self.udp[0].send(&[0; 32]).ok(), Some(32)));
+        self.udp[1].recv(&mut [0; 32]).expect("the packets arrive");
+    }
+
+    fn stream(&self) {
+        let ([mut from, mut to], mut bytes) = (self.tcp.ends.each_ref(), [0; 64 << 10]);
+        for _ in 0..TCP_BYTES / bytes.len() {
+            from.write_all(&bytes).and_then(|()| to.read_exact(&mut bytes)).expect("the stream arrives");
         }
     }
-    println!("CPU time of a packet between two guests, medians of {ROUNDS}, in {:.0} s", began.elapsed().as_secs_f64());
-    let medians = seen.iter_mut().map(|times| {
+}
+
+/// Prints the median CPU time of the work on each pair, in nanoseconds for each of its `units`.
+fn measure<'a>(pairs: &[Pair<'a>], units: u32, work: fn(&Pair<'a>)) {
+    let cpu = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("the thread's clock"));
+    let mut times = vec![Vec::new(); pairs.len()];
+    for (case, pair) in pairs.iter().enumerate().cycle().take(ROUNDS * pairs.len()) {
+        let before = cpu();
+        work(pair);
+        times[case].push((cpu() - before) / units);
+    }
+    for mut times in times {
         times.sort_unstable();
-        times[ROUNDS / 2]
-    });
-    let medians: Vec<u64> = medians.collect();
-    for ((case, _), median) in cases.iter().zip(&medians) {
-        println!("{case:28} {median:6} ns   {:.2} of no rules", *median as f64 / medians[0] as f64);
+        println!("\nseen {}", times[ROUNDS / 2].as_nanos());
     }
-    rule(&one, vec![]);
-    one.ensure(&[guests(7, 2, udp)]);
-    one.remove(&[7]);
-    drop((from, to));
-    one.is_as_new();
+}
+
+/// Prints a packet's time with 3 guests, with 300, with 300 in the plain way, and without rules.
+#[test]
+#[ignore = "a measurement"]
+fn rules_cost() {
+    let Some(hosts) = lab() else { return };
+    let [few, many, plain, none] = &hosts;
+    let all = [Rule { traffic: Traffic::All, from: Sender::Anyone }];
+    let networks = [5, 6, 7].map(|id| network(id, 100, &all));
+    many.ensure(&networks);
+    [few, plain, none].iter().for_each(|host| host.ensure(&[network(5, 3, &all)]));
+    [plain, none].iter().for_each(|host| drop(host.shell(NO_RULES)));
+    networks.iter().for_each(|wish| drop(plain.shell(&format!("nft -f - <<'END'\n{}\nEND", five_rules_a_guest(wish)))));
+    measure(&hosts.each_ref().map(Pair::on), PACKETS, Pair::small_packets);
+}
+
+/// Prints the time of a MiB by TCP, then that of a small packet: each through a security group, and on a plain bridge.
+#[test]
+#[ignore = "a measurement"]
+fn groups_cost() {
+    let Some(hosts) = lab::<2>() else { return };
+    let group = SecurityGroupId(4);
+    let rules = [WEB, Traffic::Udp { first: 9, last: 9 }].map(|traffic| Rule { traffic, from: Sender::Group(group) });
+    let wishes = [NetworkWish { groups: [(group, (11..111).map(ip).collect())].into(), ..network(5, 2, &rules) }];
+    hosts.iter().for_each(|host| host.ensure(&wishes));
+    hosts[1].shell(NO_RULES);
+    let pairs = hosts.each_ref().map(Pair::on);
+    measure(&pairs, (TCP_BYTES >> 20) as u32, Pair::stream);
+    measure(&pairs, PACKETS, Pair::small_packets);
 }

@@ -1,0 +1,136 @@
+//! Networks: what rules cost, how soon changes are in force, and that a live migration cuts nothing.
+
+use std::{process::Command, time::Duration};
+
+use futures::FutureExt;
+use serde_json::Value;
+
+use super::{Line, Seen};
+use crate::demo::{cloud::finish, obstacle};
+
+mod booted;
+mod members;
+
+const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// A line that needs root and the packages of a host.
+macro_rules! line {
+    ($what:literal, $bar:literal, $attempt:expr) => {
+        Line {
+            what: $what,
+            bar: $bar,
+            attempt: || async { if let Some(why) = obstacle() { Seen::Skipped(why) } else { $attempt } }.boxed_local(),
+        }
+    };
+}
+
+pub fn lines() -> Vec<Line> {
+    vec![
+        line!(
+            "CPU time of a small packet among 300 guests, beside five rules a guest, and beside 3 guests",
+            "at most 1/10, and at most 1.1",
+            rules_cost()
+        ),
+        line!(
+            "Throughput through a security group, beside a plain bridge, on Debian's kernel",
+            "TCP at least 0.95, small packets at least 0.70",
+            groups_cost()
+        ),
+        line!(
+            "A member joins a group of 1,000 on 100 simulated hosts and a real one, 100 times",
+            "in force p99 at most 500 ms; at most 15 ms of CPU on the real one",
+            members::join().await
+        ),
+        line!(
+            "A floating IP is handed to a machine on another host, 100 times",
+            "answers: median at most 300 ms, p95 at most 1 s; a transfer beside it goes on",
+            booted::hand_over()
+        ),
+        line!(
+            "Two machines with 40 connections migrate twice: in, out, shared NAT, floating; half of them silent",
+            "0 cut",
+            booted::migrate()
+        ),
+        line!(
+            "The host of a gateway loses power",
+            "a connection under the network's fixed address goes on",
+            booted::lose_gateway()
+        ),
+        line!(
+            "100 DHCP clients in namespaces and 8 guests ask at once",
+            "0 failures of address, name, metadata",
+            booted::crowd()
+        ),
+        line!(
+            "Isolation on Debian's kernel: a removed rule, equal ranges, forged addresses and tags, a stale owner, full packets",
+            "each test passes",
+            isolation()
+        ),
+    ]
+}
+
+fn rules_cost() -> Seen {
+    let [few, many, plain, none] = figures(&agents_tests(false, &["--ignored", "rules_cost"]));
+    let seen = format!(
+        "{many} ns beside {plain}: 1/{:.1}; beside {few}: {:.2}; {none} ns without rules",
+        plain / many,
+        many / few
+    );
+    judged(plain / many >= 10.0 && many / few <= 1.1, seen)
+}
+
+fn groups_cost() -> Seen {
+    let ratios = |on_debians| {
+        let [tcp, plain_tcp, small, plain_small] = figures(&agents_tests(on_debians, &["--ignored", "groups_cost"]));
+        (plain_tcp / tcp, plain_small / small)
+    };
+    let ((tcp, small), here) = (ratios(true), ratios(false));
+    let seen = format!(
+        "{tcp:.2} and {small:.2} by instructions; on this machine's kernel {:.2} and {:.2} by CPU time",
+        here.0, here.1
+    );
+    judged(tcp >= 0.95 && small >= 0.70, seen)
+}
+
+fn isolation() -> Seen {
+    let tests = [
+        "what_its_groups_say",
+        "equal_ranges",
+        "speaks_under_its_own_addresses_alone",
+        "a_vlan_and",
+        "older_epoch_yields",
+        "full_packets",
+    ];
+    let passed = format!(" {} passed", tests.len());
+    let said = agents_tests(true, &tests);
+    if said.contains(&passed) { Seen::Reached(passed.trim().into()) } else { Seen::Missed(said) }
+}
+
+/// Builds the agent's tests and runs some of them; returns what they printed. The kernel does the work, so they are not optimised.
+fn agents_tests(on_debians_kernel: bool, arguments: &[&str]) -> String {
+    let run =
+        |command: &mut Command| finish("the agent's tests", &command.current_dir(TREE).output().unwrap()).unwrap();
+    let built =
+        run(Command::new("cargo").args("test --locked --workspace --lib --no-run --message-format json".split(' ')));
+    let built = built.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let program = built
+        .filter(|it| it["target"]["name"] == "nodeagent")
+        .find_map(|it| it["executable"].as_str().map(String::from));
+    let runner = if on_debians_kernel { format!("{TREE}/scripts/second-kernel") } else { "env".into() };
+    run(Command::new(runner).arg(program.expect("the agent's tests")).arg("--nocapture").args(arguments))
+}
+
+fn figures<const N: usize>(said: &str) -> [f64; N] {
+    let figures: Vec<f64> = said.lines().filter_map(|line| line.strip_prefix("seen ")?.parse().ok()).collect();
+    figures.try_into().unwrap_or_else(|_| panic!("{said}"))
+}
+
+/// Returns the time, in milliseconds, that so many of a hundred do not exceed.
+fn percentile(times: &mut [Duration], percent: usize) -> f64 {
+    times.sort_unstable();
+    times[(times.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1000.0
+}
+
+fn judged(reached: bool, seen: String) -> Seen {
+    if reached { Seen::Reached(seen) } else { Seen::Missed(seen) }
+}

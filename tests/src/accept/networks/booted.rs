@@ -1,0 +1,241 @@
+//! Guests that boot on three hosts with libvirt, and a computer outside that talks with them.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+
+use super::{Seen, judged, percentile};
+use crate::demo::{
+    cloud::{Cloud, until},
+    outside::{ADDRESS, Download, Outside},
+    story::build_image,
+};
+
+/// Time for an emulated guest on a busy machine to boot, and for a connection to answer.
+const BOOT: Duration = Duration::from_secs(400);
+const ANSWER: Duration = Duration::from_secs(60);
+const FLOATING: [&str; 2] = ["10.77.200.1", "10.77.200.2"];
+/// Prints `ok` in a machine that finds its address under its name, and its name in its metadata.
+const ASK: &str = r#"ask() { printf '%s HTTP/1.0\r\n%s\r\n\r\n' "$1" "$2" | busybox nc -w 60 169.254.169.254 80 | tail -n 1; }
+token=$(ask 'PUT /latest/api/token' 'X-aws-ec2-metadata-token-ttl-seconds: 600')
+ask 'GET /latest/meta-data/hostname' "X-aws-ec2-metadata-token: $token" | grep -qw $name || echo no metadata
+ip address show eth0 | grep -q " $address/" || echo no address
+busybox nslookup -type=a $name.blue.internal 10.0.0.1 | grep -qw $address && echo ok"#;
+
+pub fn hand_over() -> Seen {
+    let lab = Lab::with(&["a", "b", "c"]);
+    lab.ask("floating-ip create --vm c");
+    lab.ask("floating-ip create");
+    // The third machine's host gets the address every other time.
+    lab.ask("vm migrate c --to h1 --wait");
+    let mut download = Download::begin(&lab.cloud, FLOATING[0]).unwrap();
+    let targets = [("a", 81), ("b", 82)];
+    targets.iter().for_each(|(vm, port)| lab.starts(vm, &format!("httpd -p {port}")));
+    let hand = |(vm, port)| {
+        let began = Instant::now();
+        lab.ask(&format!("floating-ip set {} --vm {vm}", FLOATING[1]));
+        while lab.outside.call(FLOATING[1], port, Duration::from_millis(30)).is_err() {
+            assert!(began.elapsed() < ANSWER, "{vm} does not answer");
+            thread::sleep(Duration::from_millis(5));
+        }
+        began.elapsed()
+    };
+    let mut times: Vec<Duration> = targets.repeat(50).into_iter().map(hand).collect();
+    let (median, p95, lines) = (percentile(&mut times, 50), percentile(&mut times, 95), download.goes_on().unwrap());
+    judged(
+        median <= 300.0 && p95 <= 1000.0,
+        format!("median {median:.0} ms, p95 {p95:.0} ms from the command's start; {lines} lines, none missing"),
+    )
+}
+
+pub fn migrate() -> Seen {
+    let lab = Lab::with(&["public", "shared"]);
+    lab.ask("floating-ip create --vm public");
+    lab.starts("public", "nc -ll -p 81 -e cat");
+    let call = |_| {
+        until("the echo answers", ANSWER, || Ok(lab.outside.call(FLOATING[0], 81, ANSWER).ok().filter(echoes))).unwrap()
+    };
+    let mut open: Vec<TcpStream> = (0..12).map(call).collect();
+    open.extend(lab.calls_out("public", 12).into_iter().chain(lab.calls_out("shared", 16)));
+    let mut download = Download::begin(&lab.cloud, FLOATING[0]).unwrap();
+    let (over, mut silence) = (AtomicBool::new(false), Duration::ZERO);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for stream in open.iter().step_by(2).cycle().take_while(|_| !over.load(Relaxed)) {
+                let began = Instant::now();
+                echoes(stream);
+                silence = silence.max(began.elapsed());
+                thread::sleep(Duration::from_millis(5));
+            }
+        });
+        let moves = [("public", "h2"), ("shared", "h3"), ("public", "h1"), ("shared", "h1")];
+        let moved =
+            moves.map(|(vm, to)| lab.cloud.run(&["vm", "migrate", vm, "--to", to, "--wait", "--tenant", "acme"]));
+        over.store(true, Relaxed);
+        moved.into_iter().for_each(|moved| drop(moved.unwrap()));
+    });
+    let cut = thread::scope(|scope| {
+        let asked: Vec<_> = open.iter().map(|stream| scope.spawn(|| echoes(stream))).collect();
+        asked.into_iter().map(|asked| asked.join().unwrap()).filter(|answers| !answers).count()
+    });
+    download.goes_on().unwrap();
+    judged(
+        cut == 0,
+        format!("{cut} of {} cut, and a download went on; the longest silence was {silence:.1?}", open.len()),
+    )
+}
+
+pub fn lose_gateway() -> Seen {
+    let lab = Lab::with(&["web"]);
+    for line in
+        ["gateway uplink h1 --none", "floating-ip create", &format!("gateway set blue --address {}", FLOATING[0])]
+    {
+        lab.ask(line);
+    }
+    let is_fixed = |stream: &TcpStream| stream.peer_addr().unwrap().ip().to_string() == FLOATING[0];
+    let stream =
+        until("it goes out under the fixed address", ANSWER, || Ok(lab.calls_out("web", 1).pop().filter(is_fixed)))
+            .unwrap();
+    // The next gateway learns of a connection by a packet of the guest.
+    let ticking = lab.calls_out_with("web", 1, "sh -c 'while echo; do sleep 1; done'").remove(0);
+    assert!(echoes(&stream) && is_fixed(&ticking));
+    let host = || lab.ask("gateway list")["gateways"][0]["node"].as_str().expect("a gateway").to_owned();
+    let first = host();
+    lab.cloud.run(&["lab", "poweroff", &first]).unwrap();
+    let began = Instant::now();
+    let goes_on = (0..2).all(|_| (&ticking).read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0));
+    judged(goes_on && host() != first, format!("from {first} to {}, silent for {:.0?}", host(), began.elapsed()))
+}
+
+pub fn crowd() -> Seen {
+    let lab = Lab::with(&[]);
+    lab.ask("tenant set-quota acme --vms unlimited --vcpus unlimited --memory unlimited --disk unlimited");
+    lab.ask("setting set overcommit-cpu-permille 64000");
+    lab.ask("flavor create least --vcpus 1 --memory 16M --disk 128M");
+    // Each client takes the card of a machine that is stopped.
+    let client = |number| {
+        lab.ask(&format!("vm create c{number} --image guest --flavor least --network blue"));
+        let vm = until("it has a host", ANSWER, || {
+            Ok(Some(lab.ask(&format!("vm show c{number}"))).filter(|vm| vm["node"] != ""))
+        });
+        lab.ask(&format!("vm stop c{number} --grace 0 --wait"));
+        vm.unwrap()
+    };
+    let clients: Vec<Value> = (0..100).map(client).collect();
+    lab.ask("vm create g --count 8 --image guest --flavor tiny --network blue");
+    let lab = &lab;
+    let said: Vec<String> = thread::scope(|scope| {
+        let guest =
+            move |name: String| lab.runs(&name, &format!("{}\n{ASK}", facts(&lab.ask(&format!("vm show {name}")))));
+        let guests = (1..=8).map(|number| scope.spawn(move || guest(format!("g-{number}"))));
+        let all: Vec<_> = guests.chain(clients.iter().map(|vm| scope.spawn(|| lab.stands_in_for(vm)))).collect();
+        all.into_iter().map(|asked| asked.join().unwrap()).collect()
+    });
+    let failed: Vec<_> = said.iter().filter(|said| !said.starts_with("ok")).collect();
+    judged(
+        failed.is_empty(),
+        format!("{} of {} failed {}", failed.len(), said.len(), failed.first().map_or("", |said| said)),
+    )
+}
+
+/// Returns the shell's variables for a machine.
+fn facts(vm: &Value) -> String {
+    format!("export name={} address={} mac={}", vm["name"], vm["nics"][0]["ip"], vm["nics"][0]["mac"])
+}
+
+fn echoes(mut stream: &TcpStream) -> bool {
+    stream.write_all(&[7; 3000]).and_then(|()| stream.read_exact(&mut [0; 3000])).is_ok()
+}
+
+/// A cloud that is removed at the end.
+struct Lab {
+    cloud: Cloud,
+    outside: Outside,
+}
+
+impl Lab {
+    /// Starts a cloud, and boots the first machine on the first host, the second on the second, and so on.
+    fn with(machines: &[&str]) -> Self {
+        let image = build_image(&[]).unwrap();
+        let cloud = Cloud::new(&std::env::temp_dir().join(format!("tfn-{}", std::process::id()))).unwrap();
+        let outside = cloud.up().and_then(|()| Outside::of(&cloud)).inspect_err(|_| drop(cloud.down())).unwrap();
+        let lab = Self { cloud, outside };
+        lab.ask("tenant create acme");
+        lab.ask("network create blue --range 10.0.0.0/24");
+        lab.ask("security-group create web --in tcp/80-82");
+        lab.ask(&format!("floating-ip pool {}", FLOATING.join("-")));
+        lab.cloud.run(&["image", "import", &image, "--name", "guest", "--tenant", "acme"]).unwrap();
+        let tell_hosts = |verb: &str| (1..=3).for_each(|host| drop(lab.ask(&format!("node {verb} h{host}"))));
+        for (host, name) in (1..).zip(machines) {
+            tell_hosts("cordon");
+            lab.ask(&format!("node uncordon h{host}"));
+            lab.ask(&format!(
+                "vm create {name} --image guest --flavor tiny --network blue --security-group web --wait"
+            ));
+        }
+        tell_hosts("uncordon");
+        machines.iter().for_each(|name| drop(lab.runs(name, "true")));
+        lab
+    }
+
+    fn ask(&self, line: &str) -> Value {
+        self.cloud.ask(&line.split(' ').chain(["--tenant", "acme"]).collect::<Vec<_>>()).unwrap()
+    }
+
+    /// Runs a script in a guest as soon as it has booted; returns what it printed.
+    fn runs(&self, name: &str, script: &str) -> String {
+        let ask = || {
+            let vm = self.ask(&format!("vm show {name}"));
+            let url = format!("http://{}/cgi-bin/sh", vm["nics"][0]["ip"].as_str()?);
+            self.cloud.http(vm["node"].as_str()?, "net-1", &url, Some(script), ANSWER)
+        };
+        until(&format!("{name} answers"), BOOT, || Ok(ask())).unwrap()
+    }
+
+    fn starts(&self, name: &str, command: &str) {
+        self.runs(name, &format!("setsid {command} </dev/null >/dev/null 2>&1 &"));
+    }
+
+    /// Has a guest open connections to the outside, on which it sends back what comes.
+    fn calls_out(&self, name: &str, count: usize) -> Vec<TcpStream> {
+        self.calls_out_with(name, count, "cat")
+    }
+
+    fn calls_out_with(&self, name: &str, count: usize, program: &str) -> Vec<TcpStream> {
+        let listener = self.outside.listen().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let call = |_| {
+            self.starts(name, &format!("nc {ADDRESS} {} -e {program}", listener.local_addr().unwrap().port()));
+            let (stream, _) = until(&format!("{name} calls"), ANSWER, || Ok(listener.accept().ok())).unwrap();
+            stream.set_read_timeout(Some(ANSWER)).unwrap();
+            stream
+        };
+        (0..count).map(call).collect()
+    }
+
+    /// Plugs a namespace in as the machine's card, and lets it ask as the machine would.
+    fn stands_in_for(&self, vm: &Value) -> String {
+        let plug = r#"bridge=$(ip -br link | grep -o '^tfb[a-z]*'); tap=tfn${bridge#tfb}$(echo $mac | tr -d : | cut -c5-)
+            ip netns add $name; ip link add $tap mtu 1450 master ${bridge}1 up type veth peer name eth0 address $mac mtu 1450 netns $name
+            ip -n $name link set eth0 up
+            printf '#!/bin/sh\n[ $1 = bound ] && ip address add $ip/24 dev eth0 && ip route add default via $router' >/run/$name
+            chmod +x /run/$name; ip netns exec $name busybox udhcpc -nqf -s /run/$name >&2; ip netns exec $name sh -c "$0""#;
+        let host = vm["node"].as_str().expect("a host");
+        let said = self.cloud.run(&["lab", "exec", host, "sh", "-ec", &format!("{}\n{plug}", facts(vm)), ASK]);
+        said.unwrap_or_else(|error| error.to_string())
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if let Err(error) = self.cloud.down() {
+            eprintln!("{error}");
+        }
+    }
+}

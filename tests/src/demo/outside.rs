@@ -1,0 +1,82 @@
+//! A computer outside of the cloud, on its hosts' network: the namespace of the switch, with an address.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    process::Command,
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use nix::sched::{CloneFlags, setns};
+
+use super::{
+    cloud::{Cloud, finish},
+    story::CHANGE,
+};
+
+pub const ADDRESS: &str = "10.77.255.1";
+
+pub struct Outside(File);
+
+impl Outside {
+    pub fn of(cloud: &Cloud) -> Result<Self> {
+        let switch = format!("{}sw", cloud.mark()?.context("the cloud has no namespaces")?);
+        // A bridge without a MAC address of its own changes it when ports come and go.
+        let script = format!(
+            "ip -n {switch} link set under address 06:77:0a:4d:ff:01; ip -n {switch} address replace {ADDRESS}/16 dev under"
+        );
+        finish(&script, &Command::new("sh").args(["-ec", &script]).output()?)?;
+        Ok(Self(File::open(format!("/run/netns/{switch}"))?))
+    }
+
+    pub fn call(&self, address: &str, port: u16, patience: Duration) -> Result<TcpStream> {
+        let to = SocketAddr::new(address.parse()?, port);
+        let stream = self.within(|| TcpStream::connect_timeout(&to, patience))?;
+        stream.set_read_timeout(Some(CHANGE))?;
+        Ok(stream)
+    }
+
+    pub fn listen(&self) -> io::Result<TcpListener> {
+        self.within(|| TcpListener::bind((ADDRESS, 0)))
+    }
+
+    fn within<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+        let enter = || setns(&self.0, CloneFlags::CLONE_NEWNET).map_err(io::Error::from).and_then(|()| work());
+        thread::scope(|scope| scope.spawn(enter).join().expect("a socket is made without a panic"))
+    }
+}
+
+/// A page of a guest that has no end: ten numbered lines a second.
+pub struct Download {
+    page: BufReader<TcpStream>,
+    lines: u64,
+}
+
+impl Download {
+    pub fn begin(cloud: &Cloud, address: &str) -> Result<Self> {
+        let mut stream = Outside::of(cloud)?.call(address, 80, CHANGE)?;
+        let script = "i=0; while echo $i; do i=$((i+1)); usleep 100000; done";
+        write!(stream, "POST /cgi-bin/sh HTTP/1.0\r\nContent-Length: {}\r\n\r\n{script}", script.len())?;
+        let mut page = BufReader::new(stream);
+        (&mut page).lines().map_while(Result::ok).find(|line| line == "0").context("the download does not begin")?;
+        Ok(Self { page, lines: 1 })
+    }
+
+    /// Reads until more has come than had arrived by now; returns the number of lines, of which none is missing.
+    pub fn goes_on(&mut self) -> Result<u64> {
+        let mut arrived = self.page.buffer().len() + self.page.get_ref().peek(&mut vec![0; 1 << 20])?;
+        loop {
+            let mut line = String::new();
+            self.page.read_line(&mut line).context("the download was cut")?;
+            ensure!(line.trim() == self.lines.to_string(), "line {} of the download is '{line}'", self.lines);
+            self.lines += 1;
+            match arrived.checked_sub(line.len()) {
+                Some(left) => arrived = left,
+                None => return Ok(self.lines),
+            }
+        }
+    }
+}
