@@ -113,12 +113,16 @@ pub enum BeatError {
     TooLong,
 }
 
+/// Encodes a heartbeat as a datagram authenticated with `key`.
+///
 /// # Errors
 /// `TooLong` when `beat.status` was not made by [`split_status`].
 pub fn encode(beat: &Beat, key: &BeatKey) -> Result<Vec<u8>, BeatError> {
     seal(Kind::Beat, beat.node, beat, key)
 }
 
+/// Encodes a heartbeat acknowledgement as a datagram authenticated with `key`.
+///
 /// # Errors
 /// None in fact: an ack is always shorter than a datagram.
 pub fn encode_ack(ack: &Ack, key: &BeatKey) -> Result<Vec<u8>, BeatError> {
@@ -141,6 +145,8 @@ pub fn decode_header(datagram: &[u8]) -> Option<(Kind, NodeId)> {
     Some((kind, NodeId(node)))
 }
 
+/// Authenticates and decodes a heartbeat.
+///
 /// # Errors
 /// `Malformed` or `Forged`.
 pub fn decode(datagram: &[u8], key: &BeatKey) -> Result<Beat, BeatError> {
@@ -148,6 +154,8 @@ pub fn decode(datagram: &[u8], key: &BeatKey) -> Result<Beat, BeatError> {
     Ok(Beat { node, ..beat })
 }
 
+/// Authenticates and decodes a heartbeat acknowledgement.
+///
 /// # Errors
 /// `Malformed` or `Forged`.
 pub fn decode_ack(datagram: &[u8], key: &BeatKey) -> Result<Ack, BeatError> {

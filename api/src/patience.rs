@@ -49,6 +49,8 @@ impl Patience {
         Self { most, left: most }
     }
 
+    /// Waits for `answer` and deducts the time spent from the budget.
+    ///
     /// # Errors
     /// When the other end has used up its budget.
     pub async fn wait<T>(&mut self, answer: impl Future<Output = T>) -> Result<T, TooSlow> {

@@ -8,6 +8,8 @@ use tokio::{net::TcpStream, time::timeout};
 /// Timeout: a lost SYN is sent again after a second, and a later answer counts as none.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
+/// Checks that `address` accepts a TCP connection.
+///
 /// # Errors
 /// Why it was not reached, in a few words.
 pub async fn reach(address: &str) -> Result<(), String> {

@@ -124,6 +124,8 @@ impl KeyAndRequest {
     }
 }
 
+/// Generates an ECDSA P-256 key and a certificate signing request for it.
+///
 /// # Errors
 /// When the machine cannot give random bytes.
 pub fn make_key_and_csr() -> Result<KeyAndRequest, TlsError> {

@@ -35,6 +35,8 @@ impl JoinToken {
         format!("{JOIN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encode(self)))
     }
 
+    /// Parses a join token from its text form.
+    ///
     /// # Errors
     /// When the text is not exactly what [`Self::encode`] writes; space around it is ignored.
     pub fn decode(text: &str) -> Result<Self, BadToken> {

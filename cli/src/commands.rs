@@ -145,6 +145,8 @@ impl Command {
     }
 }
 
+/// Dispatches a command to its handler.
+///
 /// # Errors
 /// What went wrong, as the person is told it.
 pub async fn run(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {

@@ -67,6 +67,8 @@ pub struct Config {
 }
 
 impl Config {
+    /// Loads the client configuration from flags, environment variables and the configuration file.
+    ///
     /// # Errors
     /// When a file cannot be read or is not valid, or something needed is nowhere.
     pub fn load(global: &Global) -> Result<Self, ApiError> {

@@ -33,6 +33,8 @@ pub struct Context {
 }
 
 impl Context {
+    /// Loads the configuration and creates the client and the request id for one command.
+    ///
     /// # Errors
     /// When the configuration is not usable.
     pub fn new(global: &Global, format: Format) -> Result<Self, ApiError> {

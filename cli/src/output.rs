@@ -80,6 +80,8 @@ pub fn print<T: Serialize + ?Sized>(format: Format, value: &T, text: impl FnOnce
     write(format!("{text}\n").as_bytes())
 }
 
+/// Writes `bytes` to standard output and flushes it.
+///
 /// # Errors
 /// When the output cannot be written. A reader that left, as `head` does, has all it wanted.
 pub fn write(bytes: &[u8]) -> Result<(), ApiError> {

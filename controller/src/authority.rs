@@ -50,6 +50,8 @@ struct Held {
 }
 
 impl Authorities {
+    /// Starts with `authority` as the current authority and no previous one.
+    ///
     /// # Errors
     /// When it is malformed.
     pub fn new(data: PathBuf, authority: CertificateAuthority) -> Result<Self, TlsError> {

@@ -30,6 +30,8 @@ enum Place {
 }
 
 impl Ear {
+    /// Wraps a UDP socket and has the kernel report the destination address of each datagram.
+    ///
     /// # Errors
     /// When the kernel does not tell where a datagram arrived.
     pub fn new(socket: UdpSocket) -> io::Result<Self> {
@@ -40,6 +42,8 @@ impl Ear {
         Ok(Self(socket))
     }
 
+    /// Waits until the socket is readable.
+    ///
     /// # Errors
     /// Those of the socket.
     pub async fn readable(&self) -> io::Result<()> {
@@ -61,6 +65,8 @@ impl Ear {
         })
     }
 
+    /// Sends a reply from the local address at which the request arrived.
+    ///
     /// # Errors
     /// When it cannot be sent, for example because this machine has that address no more.
     pub async fn answer(&self, asker: &Asker, datagram: &[u8]) -> io::Result<()> {

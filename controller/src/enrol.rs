@@ -30,6 +30,8 @@ pub struct JoinArgs {
 /// Long enough for an election or two while the quorum is busy.
 const DEADLINE: Duration = Duration::from_secs(30);
 
+/// Enrols a new controller with a join token, fills its data directory and returns its id.
+///
 /// # Errors
 /// When the directory is in use, the token is refused, or no controller answers.
 pub async fn join(args: JoinArgs) -> Result<u64> {

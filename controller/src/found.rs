@@ -35,6 +35,8 @@ pub struct InitOutcome {
     pub recovery_key: Option<String>,
 }
 
+/// Creates a new cloud with its authority, first controller and operator token.
+///
 /// # Errors
 /// When the directory is in use, the disk fails, or a name is not allowed.
 pub async fn init(args: InitArgs) -> Result<InitOutcome> {

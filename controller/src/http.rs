@@ -81,6 +81,8 @@ struct Route {
 }
 
 impl Api {
+    /// Builds the HTTP API's routes on top of the gRPC service.
+    ///
     /// # Errors
     /// When a route names a call or a field that does not exist.
     pub fn new(core: &Arc<Core>) -> Result<Self> {

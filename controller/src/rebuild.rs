@@ -121,6 +121,8 @@ pub struct Survivor {
     pub epoch: u64,
 }
 
+/// Reads a stopped controller's data directory and summarizes it for a quorum recovery.
+///
 /// # Errors
 /// When the controller runs, or what it left cannot be read.
 pub fn survivor(data: &Path) -> Result<Survivor> {

@@ -40,6 +40,8 @@ pub struct Client {
 }
 
 impl Client {
+    /// Creates a client that calls one controller on behalf of `tenant`.
+    ///
     /// # Errors
     /// When the endpoint or the token cannot be one.
     pub fn new(name: &str, endpoint: &str, access: &Access, tenant: &str, timeout: Duration) -> anyhow::Result<Self> {

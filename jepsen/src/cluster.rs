@@ -221,6 +221,8 @@ impl Cluster {
         Ok(process.stop(Duration::from_secs(20))?)
     }
 
+    /// Starts a controller's process again.
+    ///
     /// # Errors
     /// When the binary cannot be started.
     pub fn restart(&mut self, controller: usize) -> anyhow::Result<()> {
@@ -251,6 +253,8 @@ impl Cluster {
         Ok(self.controllers[controller].process.as_ref().context("it does not run")?.pause()?)
     }
 
+    /// Resumes a paused controller.
+    ///
     /// # Errors
     /// When it does not run.
     pub fn resume(&self, controller: usize) -> anyhow::Result<()> {
@@ -291,6 +295,8 @@ impl Cluster {
         self.switch.as_ref().context("links can be cut only between hosts")?.dropped()
     }
 
+    /// Restores all network links between the hosts.
+    ///
     /// # Errors
     /// When the cluster is not on hosts of its own.
     pub fn heal_links(&self) -> anyhow::Result<()> {
@@ -444,6 +450,8 @@ impl Cluster {
         Ok(Client::new(endpoints, &self.access.ca_pem, &self.access.token)?)
     }
 
+    /// Creates a tenant without specifying a quota.
+    ///
     /// # Errors
     /// When the cloud refuses.
     pub async fn create_tenant(&self, name: &str) -> anyhow::Result<()> {

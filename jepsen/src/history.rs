@@ -200,6 +200,8 @@ impl Recorder {
         done.map(|event| (event.key.clone(), event.value.clone())).collect()
     }
 
+    /// Flushes the history file, if there is one, and returns all recorded events.
+    ///
     /// # Errors
     /// When the file could not be written to its end.
     pub fn finish(&self) -> std::io::Result<Vec<Event>> {

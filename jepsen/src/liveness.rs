@@ -114,6 +114,8 @@ pub struct Report {
 /// Acknowledged writes, with their beginnings and ends.
 type Writes = Arc<Mutex<Vec<(u64, u64)>>>;
 
+/// Starts a cluster, holds it in each of the plan's fault states under write load, and reports on its liveness.
+///
 /// # Errors
 /// When the harness fails; that is no verdict.
 pub async fn run(plan: &Plan) -> anyhow::Result<Report> {

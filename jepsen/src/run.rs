@@ -42,6 +42,8 @@ pub struct Plan {
     pub folder: PathBuf,
 }
 
+/// Starts a cluster, runs the plan's workloads and faults, and reports the verdicts.
+///
 /// # Errors
 /// When the harness fails; that is no verdict.
 pub async fn run(plan: &Plan) -> anyhow::Result<Report> {

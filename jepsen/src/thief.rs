@@ -45,6 +45,8 @@ pub struct Loot {
 }
 
 impl Loot {
+    /// Steals the identity from a data directory, and the authority if it is there.
+    ///
     /// # Errors
     /// When there is no identity in the directory.
     pub fn take(data: &Path) -> anyhow::Result<Self> {
@@ -153,6 +155,8 @@ pub struct Impostor {
 }
 
 impl Impostor {
+    /// Listens at `address` under `identity` and counts the sessions that agents open.
+    ///
     /// # Errors
     /// When the address is taken.
     pub async fn sit(address: &str, identity: Identity) -> anyhow::Result<Self> {

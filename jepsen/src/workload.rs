@@ -152,6 +152,8 @@ impl Site<'_> {
         (0..self.cluster.size()).map(client).collect()
     }
 
+    /// Creates a worker with its own clients and random number generator.
+    ///
     /// # Errors
     /// As `clients`.
     pub fn worker(&self, chance: &mut Chance) -> anyhow::Result<Worker> {
@@ -174,6 +176,8 @@ impl Site<'_> {
         Ok(())
     }
 
+    /// Changes a setting of the cloud.
+    ///
     /// # Errors
     /// As `once`.
     pub async fn set(&self, name: &str, value: u64) -> anyhow::Result<()> {

@@ -164,6 +164,8 @@ pub fn booted(host: &Host) -> Result<Boot> {
     }
 }
 
+/// Finds a host by name.
+///
 /// # Errors
 /// When there is no such host.
 pub fn host_of<'a>(cloud: &'a mut Cloud, name: &str) -> Result<&'a mut Host> {

@@ -131,6 +131,8 @@ impl Cloud {
         Ok(cloud)
     }
 
+    /// Loads the record of the cloud in `dir`.
+    ///
     /// # Errors
     /// When there is none.
     pub fn load(dir: &Path) -> Result<Self> {
@@ -184,6 +186,8 @@ impl Cloud {
         access.save(&self.client_config()).context("cannot write the operator's access")
     }
 
+    /// Creates a client from the configuration that `trefoil up` wrote.
+    ///
     /// # Errors
     /// When `up` did not come that far.
     pub fn client(&self) -> Result<Client> {
@@ -229,6 +233,8 @@ impl Cloud {
         }
     }
 
+    /// Returns where the processes of `host` run.
+    ///
     /// # Errors
     /// When the host is switched off.
     pub fn place_of_host(&self, host: &Host) -> Result<Place> {

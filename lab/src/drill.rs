@@ -150,6 +150,8 @@ struct Outcome {
     left: Vec<String>,
 }
 
+/// Lists, schedules or runs drills.
+///
 /// # Errors
 /// `precondition` when it may not run, `failed` or `unproven` by its verdict.
 pub async fn drill(command: DrillCommand, global: &Global, format: Format) -> Result<()> {

@@ -46,6 +46,8 @@ pub struct HomesArgs {
     watch: bool,
 }
 
+/// Prints which hosts the guests are on, or with `--watch` each change of that.
+///
 /// # Errors
 /// When there is no such cloud.
 pub fn homes(args: &HomesArgs, format: Format) -> Result<()> {

@@ -50,6 +50,8 @@ pub async fn boot(cloud: &Cloud, host: &Host) -> Result<Boot> {
     Ok(Boot { unshare, init, libvirtd })
 }
 
+/// Starts libvirtd on a host and waits until its socket accepts connections.
+///
 /// # Errors
 /// When it does not answer in time.
 pub async fn start_libvirtd(cloud: &Cloud, host: &Host, init: ProcessId) -> Result<ProcessId> {

@@ -81,6 +81,8 @@ pub async fn recover(cloud: &Cloud, controller: &Controller, fenced: &[u64]) -> 
     trefoil(cloud, &cloud.place_of_controller(controller), words).await.map(|_| ())
 }
 
+/// Runs `trefoil agent join` for a host.
+///
 /// # Errors
 /// What the command said.
 pub async fn join_agent(cloud: &Cloud, host: &Host, token: &str) -> Result<()> {
@@ -90,6 +92,8 @@ pub async fn join_agent(cloud: &Cloud, host: &Host, token: &str) -> Result<()> {
     join(cloud, &cloud.place_of_host(host)?, &host.name, words, token).await.map(|_| ())
 }
 
+/// Starts the agent of a host.
+///
 /// # Errors
 /// When it does not start.
 pub async fn start_agent(cloud: &Cloud, host: &Host) -> Result<ProcessId> {

@@ -25,6 +25,8 @@ const JOINED: &str = "joined";
 /// File with the name servers that `/etc/resolv.conf` hides behind a server on the machine itself.
 const RESOLVERS: &str = "/run/systemd/resolve/resolv.conf";
 
+/// Checks that no local interface has an address in the range that `--internet` needs.
+///
 /// # Errors
 /// When the machine is in a network of the same range, as with another such cloud.
 pub fn check() -> Result<()> {
@@ -36,6 +38,8 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
+/// Connects the cloud to the outside through this machine, with IP forwarding and NAT.
+///
 /// # Errors
 /// When the kernel refuses.
 pub async fn join(cloud: &Cloud) -> Result<()> {

@@ -57,6 +57,8 @@ impl ProcessId {
         Self::of(self.pid) == Some(*self)
     }
 
+    /// Sends a signal to the process if it is still alive.
+    ///
     /// # Errors
     /// When the kernel refuses; a process that is gone needs no signal.
     pub fn signal(&self, signal: Signal) -> Result<()> {

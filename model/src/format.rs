@@ -31,6 +31,8 @@ pub enum FormatError {
     Invalid(String),
 }
 
+/// Serializes `value` into a new buffer.
+///
 /// # Panics
 /// For a type that the format does not have: a list of unknown length, or a structure that leaves out fields. Any test that
 /// writes one finds out.

@@ -163,6 +163,8 @@ async fn resume(store: &ImageStore, digest: Digest, size_bytes: u64) -> Result<B
     Ok(spawn_blocking(move || store.resume(digest, size_bytes)).await.map_err(|_| TransferError::Cancelled)??)
 }
 
+/// Runs `ImageStore::begin` on a blocking thread.
+///
 /// # Errors
 /// Same as for `ImageStore::begin`.
 pub async fn begin(store: &ImageStore, digest: Digest, size_bytes: u64) -> Result<Begun, TransferError> {
@@ -170,6 +172,8 @@ pub async fn begin(store: &ImageStore, digest: Digest, size_bytes: u64) -> Resul
     Ok(spawn_blocking(move || store.begin(digest, size_bytes)).await.map_err(|_| TransferError::Cancelled)??)
 }
 
+/// Runs `Incoming::finish` on a blocking thread.
+///
 /// # Errors
 /// Same as for `Incoming::finish`.
 pub async fn finish(incoming: Incoming) -> Result<PathBuf, TransferError> {

@@ -46,6 +46,8 @@ struct KeptMemory {
 }
 
 impl Journal {
+    /// Loads the journal from the data directory, or starts an empty one if there is no file.
+    ///
     /// # Errors
     /// When the file cannot be read, or is not one that this version writes: a host that does not know what it obeyed
     /// must not guess.

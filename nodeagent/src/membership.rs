@@ -122,12 +122,16 @@ impl DataDir {
         }
     }
 
+    /// Checks that the directory holds no identity yet.
+    ///
     /// # Errors
     /// `Joined` when there is one; `Malformed` or `Identity` when what is there cannot be read.
     pub fn must_be_free(&self) -> Result<(), MembershipError> {
         if Identity::load(&self.path)?.is_some() { Err(MembershipError::Joined(self.path.clone())) } else { Ok(()) }
     }
 
+    /// Loads the host's membership record and identity.
+    ///
     /// # Errors
     /// `NotJoined`, or what is there cannot be read.
     pub fn membership(&self) -> Result<Membership, MembershipError> {
@@ -163,6 +167,8 @@ impl DataDir {
         if record.beat_key == key.0 { Ok(()) } else { self.write("member.json", &Record { beat_key: key.0, ..record }) }
     }
 
+    /// Saves the addresses of the controllers.
+    ///
     /// # Errors
     /// When the disk fails.
     pub fn save_controllers(&self, controllers: &[String]) -> Result<(), MembershipError> {

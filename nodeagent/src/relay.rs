@@ -187,6 +187,8 @@ impl Arrivals {
     }
 }
 
+/// Returns the file paths and bridges that an incoming guest will use on this host.
+///
 /// # Errors
 /// When it is not expected, or not from who asks.
 pub fn describe(host: &Host, request: &Request<DescribeArrivalRequest>) -> Result<DescribeArrivalReply, Status> {
@@ -207,6 +209,8 @@ pub fn describe(host: &Host, request: &Request<DescribeArrivalRequest>) -> Resul
 
 pub type RelayStream = Pin<Box<dyn Stream<Item = Result<Chunk, Status>> + Send>>;
 
+/// Relays one channel of an incoming migration between the source host and a local Unix socket.
+///
 /// # Errors
 /// When it is not expected, not from who asks, or nothing listens on the socket.
 pub async fn serve(host: &Arc<Host>, request: Request<Streaming<RelayRequest>>) -> Result<RelayStream, Status> {

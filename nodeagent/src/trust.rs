@@ -37,6 +37,8 @@ pub struct Trust {
 }
 
 impl Trust {
+    /// Sets up the host's credentials and loads the highest authority number that it has seen.
+    ///
     /// # Errors
     /// When it cannot be read which authority counts, or the identity is malformed.
     pub fn open(data: &Path, identity: Identity) -> Result<Arc<Self>, MembershipError> {

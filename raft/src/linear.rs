@@ -28,6 +28,8 @@ const ATTEMPT_DEADLINE: Duration = Duration::from_secs(1);
 pub const READ_QUEUE: usize = 65_536;
 
 impl Core {
+    /// Obtains a read index, waits until it is applied locally, and returns it.
+    ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn linearize(&self) -> Result<u64, ReadError> {

@@ -79,6 +79,8 @@ struct Hashes {
 }
 
 impl Machine {
+    /// Creates the state machine from the state loaded from disk.
+    ///
     /// # Errors
     /// When the stored membership is damaged, or the state is of a later version.
     pub fn new(

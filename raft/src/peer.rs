@@ -92,6 +92,8 @@ impl Peers {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// Sends a call to another controller and waits at most `deadline` for the answer.
+    ///
     /// # Errors
     /// See [`CallError`].
     pub async fn call(&self, id: u64, address: &str, call: &Call, deadline: Duration) -> Result<Answer, CallError> {

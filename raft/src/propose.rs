@@ -97,6 +97,8 @@ impl InFlight {
 }
 
 impl Core {
+    /// Appends a proposal to the log, or forwards it to the leader, and waits until it is committed.
+    ///
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {

@@ -56,12 +56,16 @@ pub fn encode<T: Serialize>(message: &T) -> Frame {
     Frame { body: format::encode(message).into() }
 }
 
+/// Decodes a call from another controller, rejecting unknown fields.
+///
 /// # Errors
 /// When the caller is no controller, or one of a later version that asks for what this one does not know.
 pub fn decode_call<T: DeserializeOwned>(frame: &Frame) -> Result<T, Status> {
     format::decode(&frame.body).map_err(unclear)
 }
 
+/// Decodes an answer from another controller, ignoring unknown fields.
+///
 /// # Errors
 /// When no controller speaks on the other side. Fields of a later version are left out.
 pub fn decode_answer<T: DeserializeOwned>(frame: &Frame) -> Result<T, Status> {

@@ -27,6 +27,8 @@ impl Ledger {
         }
     }
 
+    /// Checks that each tenant's billed machine usage matches the ledger.
+    ///
     /// # Errors
     /// When a bill differs from it.
     pub fn agrees(&self, state: &State) -> Result<(), String> {

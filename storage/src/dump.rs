@@ -64,6 +64,8 @@ impl LogDump {
         Ok(Self { table, _stopped: stopped })
     }
 
+    /// Reads the vote and the committed, purged and last positions of the log.
+    ///
     /// # Errors
     /// When it is damaged.
     pub fn summary(&self) -> Result<LogSummary, StorageError> {

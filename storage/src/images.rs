@@ -125,6 +125,8 @@ pub enum Begun {
 }
 
 impl ImageStore {
+    /// Opens the image store in `dir/images`, creating the directory if needed.
+    ///
     /// # Errors
     /// When `dir/images` cannot be made.
     pub fn open(dir: &Path, reserve_bytes: u64) -> Result<Self> {

@@ -114,6 +114,8 @@ impl Log {
         self.guard(self.inner.table.meta(PURGED))
     }
 
+    /// Reads the stored Raft vote.
+    ///
     /// # Errors
     /// As [`Self::read`].
     pub fn vote(&self) -> Result<Option<Vote>, StorageError> {
@@ -131,6 +133,8 @@ impl Log {
         self.sync(done)
     }
 
+    /// Reads the stored commit position.
+    ///
     /// # Errors
     /// As [`Self::read`].
     pub fn committed(&self) -> Result<Option<Position>, StorageError> {

@@ -34,6 +34,8 @@ pub struct Remains {
 }
 
 impl Remains {
+    /// Loads a stopped controller's state and replays the rest of its log.
+    ///
     /// # Errors
     /// When the controller runs, when it was never in a quorum, or when anything of what it left is damaged.
     pub fn read(data: &Path) -> Result<Self, StorageError> {

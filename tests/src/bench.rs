@@ -118,6 +118,8 @@ pub struct Memory {
     pub resident_mib: f64,
 }
 
+/// Runs the benchmarks, then removes their data directory.
+///
 /// # Errors
 /// When a server does not start or stops by itself.
 pub async fn run(settings: &Settings) -> anyhow::Result<Results> {

@@ -20,6 +20,8 @@ pub struct Machines {
 }
 
 impl Machines {
+    /// Starts the test machines.
+    ///
     /// # Errors
     /// Why this machine cannot have any.
     ///

@@ -9,6 +9,8 @@ pub struct Manual {
 }
 
 impl Manual {
+    /// Reads and parses `docs/operating.md`.
+    ///
     /// # Panics
     /// When it cannot be read, or two blocks have one name.
     pub fn read() -> Self {

@@ -97,6 +97,8 @@ impl RecoveryKey {
         format!("{RECOVERY_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(self.0))
     }
 
+    /// Parses a recovery key from its text form.
+    ///
     /// # Errors
     /// When the text is not exactly what [`Self::to_text`] gives; space around it is ignored.
     pub fn parse(text: &str) -> Result<Self, TlsError> {
@@ -167,6 +169,8 @@ impl CertificateAuthority {
         proven_number(&self.cert_pem, &self.ca_pem).map(drop)
     }
 
+    /// Reads the authority's number from the common name of its certificate.
+    ///
     /// # Errors
     /// When its certificate is malformed.
     pub fn number(&self) -> Result<AuthorityNumber, TlsError> {

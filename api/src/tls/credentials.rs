@@ -43,6 +43,8 @@ struct Shown {
 }
 
 impl Credentials {
+    /// Creates shared TLS credentials from an identity.
+    ///
     /// # Errors
     /// When a part of the identity is malformed.
     pub fn new(identity: Identity) -> Result<Self, TlsError> {

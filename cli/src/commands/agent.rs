@@ -172,6 +172,8 @@ impl AgentCommand {
     }
 }
 
+/// Runs a `trefoil agent` subcommand.
+///
 /// # Errors
 /// As the agent tells them.
 pub async fn run(command: AgentCommand, format: Format) -> Result<()> {

@@ -31,6 +31,8 @@ pub struct Recovery {
 }
 
 impl Recovery {
+    /// Reads the key given by `--recovery-key`, as text or in a file.
+    ///
     /// # Errors
     /// When the file cannot be read, or it is no recovery key.
     pub fn key(&self) -> Result<RecoveryKey, ApiError> {

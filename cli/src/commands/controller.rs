@@ -139,6 +139,8 @@ impl ControllerCommand {
     }
 }
 
+/// Runs a `trefoil controller` subcommand.
+///
 /// # Errors
 /// As the controller tells them.
 pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {

@@ -29,6 +29,8 @@ pub const EXAMPLE: &str = "Example:\n  trefoil watch --output json\n  trefoil wa
 /// Pause before the watch is opened again: an election takes as long.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Prints changes as they happen, and resumes the watch after a retryable error.
+///
 /// # Errors
 /// What a controller refused; `compacted` when the changes after that index are not kept any more.
 pub async fn run(args: WatchArgs, context: &Context) -> Result<(), ApiError> {

@@ -35,6 +35,8 @@ pub fn is_one(head: &[u8]) -> bool {
     head.starts_with(&MAGIC)
 }
 
+/// Validates the header of a qcow2 image and checks that the file is not truncated.
+///
 /// # Errors
 /// Why the cloud cannot take it.
 pub fn judge(head: &[u8], file: &File, size_bytes: u64) -> Result<ImageFile, String> {

@@ -42,6 +42,8 @@ impl Cluster {
         self.root.join("effects")
     }
 
+    /// Kills an agent and returns whether it died of SIGKILL.
+    ///
     /// # Errors
     /// When it does not run.
     pub fn kill_agent(&mut self, agent: usize) -> anyhow::Result<bool> {
@@ -75,12 +77,16 @@ impl Cluster {
         Ok(self.agents[agent].process.as_ref().context("it does not run")?.pause()?)
     }
 
+    /// Resumes a paused agent.
+    ///
     /// # Errors
     /// When it does not run.
     pub fn resume_agent(&self, agent: usize) -> anyhow::Result<()> {
         Ok(self.agents[agent].process.as_ref().context("it does not run")?.resume()?)
     }
 
+    /// Starts an agent's process again.
+    ///
     /// # Errors
     /// When the binary cannot be started.
     pub fn restart_agent(&mut self, agent: usize) -> anyhow::Result<()> {
@@ -146,6 +152,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the relay that heartbeats pass through.
+    ///
     /// # Errors
     /// Before [`Self::relay_beats`].
     pub fn relay(&self) -> anyhow::Result<Arc<Relay>> {

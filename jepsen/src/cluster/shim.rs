@@ -110,6 +110,8 @@ impl Shim {
         ]
     }
 
+    /// Sets how disk syncs behave and how much delay is added to them.
+    ///
     /// # Errors
     /// When the page cannot be written.
     pub fn set_syncs(&self, syncs: Syncs, slower_by_micros: i64) -> std::io::Result<()> {
@@ -175,6 +177,8 @@ impl Shim {
         Ok((self.get(FAILED)?, self.get(PRETENDED)?))
     }
 
+    /// Returns the number of syncs that were delayed.
+    ///
     /// # Errors
     /// When the page cannot be read.
     pub fn slowed_syncs(&self) -> std::io::Result<i64> {

@@ -111,6 +111,8 @@ pub struct Held {
     replay: Option<Background>,
 }
 
+/// Injects the heartbeat fault `twist`.
+///
 /// # Errors
 /// When the harness itself fails.
 pub async fn begin(

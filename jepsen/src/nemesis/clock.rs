@@ -43,6 +43,8 @@ pub struct Held {
     read_before: i64,
 }
 
+/// Skews a controller's clock, or returns `None` when there is no suitable target.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn begin(cluster: &Cluster, wrong: Wrong, scene: &Scene, proof: &mut Proof) -> anyhow::Result<Option<Held>> {
@@ -62,6 +64,8 @@ pub fn begin(cluster: &Cluster, wrong: Wrong, scene: &Scene, proof: &mut Proof) 
 }
 
 impl Held {
+    /// Restores the clocks and records how often the skewed one was read.
+    ///
     /// # Errors
     /// When the harness itself fails.
     pub fn end(self, cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {

@@ -9,6 +9,8 @@ use crate::{chance::Chance, cluster::Cluster};
 /// Time for which all controllers are broken: several elections.
 const BROKEN: Duration = Duration::from_secs(3);
 
+/// Kills or pauses every controller, then heals a random majority before the rest.
+///
 /// # Errors
 /// When the harness itself fails, or the majority does not agree in time.
 pub async fn heal_majority_first(

@@ -77,6 +77,8 @@ pub enum Held {
     Flipped(usize),
 }
 
+/// Injects the disk fault `damage`, or returns `None` when there is no suitable target.
+///
 /// # Errors
 /// When the harness itself fails.
 pub async fn begin(
@@ -127,6 +129,8 @@ pub async fn begin(
 }
 
 impl Held {
+    /// Ends the disk fault, and restarts or replaces the affected controllers where needed.
+    ///
     /// # Errors
     /// When the harness itself fails.
     pub async fn end(self, cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Result<()> {

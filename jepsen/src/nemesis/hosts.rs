@@ -67,6 +67,8 @@ pub struct Held {
     dropped_before: u64,
 }
 
+/// Injects the fault `harm` on the busiest host.
+///
 /// # Errors
 /// When the harness itself fails.
 pub async fn begin(

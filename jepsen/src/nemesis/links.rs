@@ -126,6 +126,8 @@ pub enum Held {
     Late { leader: usize },
 }
 
+/// Injects the network fault `shape` between controllers.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn begin(
@@ -198,6 +200,8 @@ pub fn flap(cluster: &Cluster, (a, b): (usize, usize), mut chance: Chance) -> an
 }
 
 impl Held {
+    /// Restores the links and, unless they were only delayed, records how many packets were dropped.
+    ///
     /// # Errors
     /// When the harness itself fails.
     pub async fn end(self, cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {

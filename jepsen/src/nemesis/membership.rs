@@ -49,6 +49,8 @@ pub enum Held {
     Removed(usize),
 }
 
+/// Transfers the leadership, adds controllers or removes one, according to `change`.
+///
 /// # Errors
 /// When the harness itself fails, or the cloud refuses.
 pub async fn begin(
@@ -143,6 +145,8 @@ async fn gone(cluster: &Cluster, id: u64) -> anyhow::Result<()> {
 }
 
 impl Held {
+    /// Restores the quorum's size: removes the added controllers, or lets the removed one rejoin.
+    ///
     /// # Errors
     /// When the harness itself fails, or the cloud refuses.
     pub async fn end(self, cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -43,6 +43,8 @@ pub enum Held {
     Slowed(Background),
 }
 
+/// Kills one controller, and marks the fault as unproven unless it died of SIGKILL.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn kill_process(cluster: &mut Cluster, target: usize, proof: &mut Proof) -> anyhow::Result<()> {
@@ -52,6 +54,8 @@ pub fn kill_process(cluster: &mut Cluster, target: usize, proof: &mut Proof) -> 
     Ok(())
 }
 
+/// Kills the controllers that `whom` selects.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn kill(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof) -> anyhow::Result<Option<Held>> {
@@ -63,6 +67,8 @@ pub fn kill(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof)
     Ok(Some(Held::Killed(targets)))
 }
 
+/// Pauses the controllers that `whom` selects.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn pause(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof) -> anyhow::Result<Option<Held>> {
@@ -76,6 +82,8 @@ pub fn pause(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof
     Ok(Some(Held::Paused(targets)))
 }
 
+/// Slows a controller down by alternating SIGSTOP and SIGCONT.
+///
 /// # Errors
 /// When the harness itself fails.
 pub fn slow(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof) -> anyhow::Result<Option<Held>> {
@@ -94,6 +102,8 @@ pub fn slow(cluster: &mut Cluster, whom: Whom, scene: &Scene, proof: &mut Proof)
 }
 
 impl Held {
+    /// Restarts killed controllers, resumes paused ones, or ends the slowdown.
+    ///
     /// # Errors
     /// When the harness itself fails.
     pub async fn end(self, cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Result<()> {

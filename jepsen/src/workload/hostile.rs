@@ -126,6 +126,8 @@ impl Member {
         }
     }
 
+    /// Creates a member of the hostile tenant, with one client for each controller.
+    ///
     /// # Errors
     /// When an endpoint cannot be one.
     pub fn new(cluster: &Cluster, access: &Access, chance: Chance) -> anyhow::Result<Self> {

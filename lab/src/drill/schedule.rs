@@ -72,6 +72,8 @@ struct Schedule {
     newest: Option<(String, String)>,
 }
 
+/// Installs, lists or removes the systemd timers that run drills.
+///
 /// # Errors
 /// When the calendar is none, the drill may not run there, or the units cannot be written.
 pub async fn schedule(args: ScheduleArgs, global: &Global, format: Format) -> Result<()> {

@@ -42,6 +42,8 @@ impl Stage {
         eprintln!("{:7.1} s  {what}", self.record.now() as f64 / 1e6);
     }
 
+    /// Returns the local cloud that the drill runs on.
+    ///
     /// # Errors
     /// On a live cloud.
     pub fn cloud(&mut self) -> Result<&mut Cloud> {

@@ -41,6 +41,8 @@ pub struct Subject<'a> {
     pub hears_power_button: bool,
 }
 
+/// Tests a hypervisor against the contract that every implementation must meet.
+///
 /// # Panics
 /// When a promise is broken.
 pub fn run(subject: &Subject) {

@@ -33,6 +33,8 @@ pub struct GuestDirs {
 }
 
 impl GuestDirs {
+    /// Opens or creates the guest directories under `root` and completes interrupted removals.
+    ///
     /// # Errors
     /// When the folder cannot be made, or its path is not UTF-8 and so cannot be told to a hypervisor.
     pub fn open(root: &Path) -> Result<Self> {

@@ -18,6 +18,8 @@ use super::{
     migration::Destination,
 };
 
+/// Rewrites a guest's domain XML for the destination of a migration.
+///
 /// # Errors
 /// When it is not XML, or names no file of the guest: then it is not what libvirt says of it.
 pub fn moved_xml(xml: &str, here: &DomainPaths, to: &Destination) -> Result<String> {

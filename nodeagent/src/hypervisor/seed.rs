@@ -20,6 +20,8 @@ const STEP_BYTES: usize = 1 << 20;
 /// Far above what the API lets through, and far below what FAT16 could hold.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
+/// Builds the NoCloud seed disk that a guest's cloud-init reads.
+///
 /// # Errors
 /// Permanent, when the texts are absurdly long.
 pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {

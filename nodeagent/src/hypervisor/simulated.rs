@@ -80,6 +80,8 @@ struct State {
 }
 
 impl Simulated {
+    /// Opens the simulated hypervisor and loads its guests from disk.
+    ///
     /// # Errors
     /// When the folders cannot be made or read.
     pub fn open(config: SimulatedConfig) -> Result<Self> {

@@ -83,6 +83,8 @@ pub struct Stopped {
 }
 
 impl Page {
+    /// Maps the lease page as shared memory, creating its file if needed.
+    ///
     /// # Errors
     /// When the file cannot be made or mapped.
     pub fn open(data: &Path) -> io::Result<Self> {

@@ -73,6 +73,8 @@ impl Incoming {
         self.offset == self.size_bytes
     }
 
+    /// Appends `bytes` to the incoming image and updates its hash.
+    ///
     /// # Errors
     /// `Length` when more bytes come than were announced; `Io`.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {

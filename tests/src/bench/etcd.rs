@@ -37,6 +37,8 @@ impl Etcd {
         found.err().map(|_| "the command 'etcd' is not installed (Debian: etcd-server)".into())
     }
 
+    /// Starts an etcd cluster on local ports, with or without TLS.
+    ///
     /// # Errors
     /// When it does not come up within half a minute.
     pub async fn start(root: &Path, tls: bool) -> anyhow::Result<Self> {
@@ -110,12 +112,16 @@ impl Etcd {
         None
     }
 
+    /// Kills a member and returns whether it died of SIGKILL.
+    ///
     /// # Errors
     /// When it cannot be killed.
     pub fn kill(&mut self, member: usize) -> std::io::Result<bool> {
         self.members[member].process.kill()
     }
 
+    /// Starts a member again with the same arguments.
+    ///
     /// # Errors
     /// When it cannot be started.
     pub fn restart(&mut self, member: usize) -> anyhow::Result<()> {

@@ -55,6 +55,8 @@ pub struct Handovers {
     pub failed: usize,
 }
 
+/// Measures the longest gap between writes, with and without a leadership transfer.
+///
 /// # Errors
 /// When the cluster does not follow the new leader.
 pub async fn handovers(cluster: &mut Cluster, times: usize) -> anyhow::Result<Handovers> {
@@ -127,6 +129,8 @@ pub struct Joining {
     pub gap_millis: f64,
 }
 
+/// Measures how long a wiped follower takes to rejoin and catch up under write load.
+///
 /// # Errors
 /// When the new member does not join.
 pub async fn join_anew(cluster: &mut Cluster) -> anyhow::Result<Joining> {
@@ -163,6 +167,8 @@ async fn write_until(mut store: Store, done: Arc<AtomicBool>) -> Vec<Instant> {
     times
 }
 
+/// Measures Trefoil's failover time by killing the leader `kills` times.
+///
 /// # Errors
 /// When the cluster does not come back.
 pub async fn trefoil(cluster: &mut Cluster, kills: usize) -> anyhow::Result<Gaps> {
@@ -191,6 +197,8 @@ pub async fn kill_leader(cluster: &mut Cluster) -> anyhow::Result<f64> {
     Ok(millis)
 }
 
+/// Measures etcd's failover time by killing the leader `kills` times.
+///
 /// # Errors
 /// When etcd does not come back.
 pub async fn etcd(etcd: &mut Etcd, kills: usize) -> anyhow::Result<Gaps> {

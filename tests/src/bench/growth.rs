@@ -108,6 +108,8 @@ impl Quantiles {
     }
 }
 
+/// Starts a cluster and measures it as its state grows.
+///
 /// # Errors
 /// When the cloud does not come up or refuses.
 pub async fn measure(root: &Path, settings: &Settings) -> anyhow::Result<Growth> {

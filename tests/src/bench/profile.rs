@@ -46,6 +46,8 @@ pub fn obstacle() -> Option<String> {
     }
 }
 
+/// Profiles the controllers with `perf` under write load and returns the hottest symbols.
+///
 /// # Errors
 /// When `perf` fails.
 pub async fn measure(cluster: &Cluster, stores: &[Store], root: &Path, time: Duration) -> anyhow::Result<Vec<Hot>> {

@@ -67,6 +67,8 @@ fn key(number: usize) -> String {
 }
 
 impl Store {
+    /// Writes `value` under the key with this number.
+    ///
     /// # Errors
     /// With what the server or the transport said.
     pub async fn write(&mut self, number: usize, value: &str) -> anyhow::Result<()> {

@@ -28,6 +28,8 @@ pub struct Watching {
     pub all_millis: f64,
 }
 
+/// Measures how long changes take to reach `watchers` concurrent watchers.
+///
 /// # Errors
 /// When a watch ends, or a change does not reach everybody.
 pub async fn measure(cluster: &Cluster, watchers: usize) -> anyhow::Result<Watching> {

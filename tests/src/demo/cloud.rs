@@ -114,6 +114,8 @@ impl Cloud {
         self.run(&["up", "--hosts", "3", "--hypervisor", "libvirt"]).map(|_| ())
     }
 
+    /// Shuts the cloud down with `trefoil down`.
+    ///
     /// # Errors
     /// When `trefoil down` does not end well.
     pub fn down(&self) -> Result<()> {

@@ -75,6 +75,8 @@ impl Tenant {
 }
 
 impl Guest {
+    /// Looks up a tenant's machine by name, with its node and IP address.
+    ///
     /// # Errors
     /// When the machine is not there or has no node or address.
     pub fn find(cloud: &Cloud, tenant: &Tenant, name: &str) -> Result<Self> {
@@ -120,6 +122,8 @@ impl Guest {
         parse(&cloud.http(&self.node, &self.tenant.network, &url, None, ANSWER)?)
     }
 
+    /// Waits until the guest answers over HTTP, and checks its hostname.
+    ///
     /// # Errors
     /// When it does not answer in time, or somebody else answers.
     pub fn booted(&self, cloud: &Cloud) -> Result<Info> {

@@ -17,6 +17,8 @@ pub struct Status {
     pub applied: u64,
 }
 
+/// Runs `trefoil quorum status` and parses the reply.
+///
 /// # Errors
 /// What the cloud answered.
 pub fn status(cloud: &Cloud) -> Result<Status> {

@@ -24,6 +24,8 @@ const RANGE: &str = "10.0.0.0/24";
 const FLOATING: &str = "10.77.200.1";
 pub(super) const CHANGE: Duration = Duration::from_secs(120);
 
+/// Runs and verifies every step of the demonstration.
+///
 /// # Errors
 /// Of the first step that could not be verified.
 pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {

@@ -31,6 +31,8 @@ pub struct Side<'a> {
 
 const MOVED: GuestPower = GuestPower::Off(OffReason::Moved);
 
+/// Tests a pair of hypervisors against the migration contract.
+///
 /// # Panics
 /// When a promise is broken.
 pub fn run(pair: &Pair) {

@@ -26,6 +26,8 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Prepares a libvirt connection that is opened on first use.
+    ///
     /// # Errors
     /// Permanent, when the URI has a NUL byte; nothing is opened yet.
     pub fn new(uri: &str) -> Result<Self> {

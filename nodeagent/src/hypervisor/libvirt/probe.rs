@@ -90,6 +90,8 @@ pub fn remembered(dir: &Path) -> Option<HypervisorKind> {
     (found.boot == boot_id()).then_some(found.kind)
 }
 
+/// Caches the detected kind of hypervisor for the current boot.
+///
 /// # Errors
 /// When it cannot be written.
 pub fn remember(dir: &Path, kind: HypervisorKind) -> Result<()> {
