@@ -98,6 +98,7 @@ fn isolation() -> Seen {
         "equal_ranges",
         "speaks_under_its_own_addresses_alone",
         "a_vlan_and",
+        "no_dhcp_answer",
         "older_epoch_yields",
         "full_packets",
     ];

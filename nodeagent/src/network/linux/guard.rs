@@ -64,6 +64,14 @@ const MAPS: &[(&str, &str)] = &[
     ("inet", "map peers { typeof @th,96,24 : verdict; }"),
 ];
 
+/// What every guest lets in. Few packets need these rules, so they come late.
+const ALWAYS: [&str; 3] = [
+    "ether type arp accept",
+    // Only the first fragment of a packet tells its port. Without that one the others are of no use.
+    "ip frag-off & 0x1fff != 0 accept",
+    "icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept",
+];
+
 /// A chain or a set, with everything that stands in the table for it.
 #[derive(Debug, PartialEq, Eq)]
 struct Piece {
@@ -232,6 +240,7 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         rules.extend(provider::let_in(wish));
         rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(ipv6::let_in(wish, nic));
+        rules.extend(ALWAYS.map(String::from));
         rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
         let mut admits = chain(names, "bridge", ("admits", &tap), "goto", &rules);
@@ -281,15 +290,11 @@ fn hooks(table: &str, port: u16) -> Vec<Piece> {
     };
     let gateway = "\"tfg*\"";
     let forward = [
-        "iifname vmap @apart".into(),
+        "iifname \"tfx*\" iifname vmap @apart".into(),
         "oifname vmap @apart".into(),
         format!("oifname != {gateway} iifname vmap @opens"),
         // The gateway's namespace has rules of its own for what it sends on.
         format!("iifname {gateway} accept"),
-        "ether type arp accept".into(),
-        // Only the first fragment of a packet tells its port. Without that one the others are of no use.
-        "ip frag-off & 0x1fff != 0 accept".into(),
-        "icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept".into(),
         "oifname vmap @admits".into(),
     ];
     // Matches the ports of the bridges, because not every kernel can name a frame's bridge (`meta ibrname`).
@@ -311,6 +316,8 @@ fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<St
     let ips = allowed_ips.iter().map(ToString::to_string).reduce(|all, ip| format!("{all}, {ip}"));
     let ips = format!("{{ {} }}", ips.unwrap_or_else(|| Ipv4Addr::BROADCAST.to_string()));
     vec![
+        // Most packets need no other rule.
+        format!("ether saddr {mac} ether type ip ip saddr {ips} th dport != 68 accept"),
         // The rules below do not see what is inside a VLAN tag, and the host may take the tag off.
         // 0x8035, RARP: by it a hypervisor tells all switches where a guest is that has moved.
         "ether type != { ip, arp, ip6, 0x8035 } drop".into(),

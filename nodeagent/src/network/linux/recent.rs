@@ -32,14 +32,12 @@ impl Recent {
         self.whole_at = None;
     }
 
-    /// Answers for the look before a change of members, and for the one after it.
+    /// Answers for the look before a changed wish is carried out, and for the one after a change of members.
     fn answer(&mut self, wanted: &[NetworkWish]) -> Option<Vec<FoundNetwork>> {
         let changed = mem::take(&mut self.changed);
         self.whole_at.filter(|at| at.elapsed() < VALID && wanted.len() == self.right.len())?;
         let judge = |wish: &NetworkWish| {
-            let right = self.right.get(&wish.network)?;
-            let complete = right == wish;
-            (complete || members::alone_differ(right, wish)).then_some(FoundNetwork { network: wish.network, complete })
+            Some(FoundNetwork { network: wish.network, complete: self.right.get(&wish.network)? == wish })
         };
         let found: Vec<_> = wanted.iter().map(judge).collect::<Option<_>>()?;
         (changed || found.iter().any(|found| !found.complete)).then_some(found)

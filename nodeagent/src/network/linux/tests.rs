@@ -21,6 +21,7 @@ mod bridged;
 mod cards;
 mod clouds;
 mod cost;
+mod forged;
 mod groups;
 mod hosts;
 mod metadata;

@@ -14,6 +14,7 @@ fn what_a_guest_may_not_send() {
     assert_eq!(
         under_its_own_addresses(nic),
         [
+            "ether saddr 02:54:00:00:05:0b ether type ip ip saddr { 10.0.0.11 } th dport != 68 accept",
             "ether type != { ip, arp, ip6, 0x8035 } drop",
             "ether saddr != 02:54:00:00:05:0b drop",
             "arp saddr ether != 02:54:00:00:05:0b drop",

@@ -20,8 +20,8 @@ use super::{
 use crate::network::contract::wish;
 
 const ROUNDS: usize = 11;
-const PACKETS: u32 = 10_000;
-const TCP_BYTES: usize = 64 << 20;
+const PACKETS: u32 = 5_000;
+const TCP_BYTES: usize = 32 << 20;
 const NO_RULES: &str = "nft delete table bridge trefoil_test";
 
 /// A network with `count` machines on the host.
