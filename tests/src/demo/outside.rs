@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 
 use super::{
-    cloud::{Cloud, finish},
+    cloud::{Cloud, finish, until},
     story::CHANGE,
 };
 
@@ -63,6 +63,12 @@ impl Download {
         let mut page = BufReader::new(stream);
         (&mut page).lines().map_while(Result::ok).find(|line| line == "0").context("the download does not begin")?;
         Ok(Self { page, lines: 1 })
+    }
+
+    /// Reads until nothing has come for three seconds.
+    pub fn stalls(mut self) -> Result<u64> {
+        self.page.get_ref().set_read_timeout(Some(Duration::from_secs(3)))?;
+        until("the download stalls", CHANGE, || Ok(self.goes_on().is_err().then_some(self.lines)))
     }
 
     /// Reads until more has come than had arrived by now; returns the number of lines, of which none is missing.

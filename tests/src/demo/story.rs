@@ -67,6 +67,18 @@ pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
         cloud.run(&["floating-ip", "create", "--vm", &guests[0].name, "--tenant", acme.name])?;
         called(cloud, &guests[0], &guests[1].node)
     })?;
+    teller.step("the group closes the port: an open download ends", || {
+        let set = |change| cloud.run(&["security-group", "set", "default", change, "tcp/80", "--tenant", acme.name]);
+        let mut download = super::outside::Download::begin(cloud, FLOATING)?;
+        download.goes_on()?;
+        set("--remove")?;
+        let lines = download.stalls()?;
+        set("--add")?;
+        Ok(format!(
+            "nothing came after line {lines}; with the rule back, {}",
+            called(cloud, &guests[0], &guests[1].node)?
+        ))
+    })?;
     teller.step("a load balancer: one address, two machines, one of which fails and comes back", || {
         balancing::story(cloud, &guests)
     })?;
