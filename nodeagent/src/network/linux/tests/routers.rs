@@ -99,6 +99,7 @@ fn a_gateway_leads_out_the_machines_of_other_hosts_and_another_takes_its_connect
     let Some([one, two, three, outside]) = lab() else { return };
     let by = |node: u64, host: &Host| {
         let (mut gateway, mut home) = (on(node, &[]), on(1, &[11, 12]));
+        home.nics[0].lets_in[0].traffic = Traffic::All;
         float(&mut gateway, FLOATING, 12, &[WEB]);
         (gateway.router.egress, home.router.gateway) = (Some(FIXED), Some(NodeId(node)));
         gateway.router.claims = [(FLOATING, node), (FIXED, node)].into();
