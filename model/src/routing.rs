@@ -96,6 +96,11 @@ impl State {
         }
     }
 
+    /// Returns whether the host's tunnels carry the network's largest packet.
+    pub(crate) fn carries(&self, node: NodeId, network: NetworkId) -> bool {
+        self.nodes.get(&node).zip(self.networks.get(&network)).is_some_and(|(node, network)| node.mtu >= network.mtu)
+    }
+
     fn goes_out(&self, network: NetworkId) -> bool {
         self.networks.get(&network).is_some_and(|row| row.outside == Outside::Nat)
     }

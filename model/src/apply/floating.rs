@@ -68,7 +68,7 @@ impl State {
         if let Some((first, last)) = ranges.iter().find(|(first, last)| odd(first) || odd(last)) {
             return Err(check::invalid("ranges", format!("{first}-{last}"), "addresses that a machine may have"));
         }
-        for (network, bridge) in self.bridged().filter(|(_, bridge)| !bridge.external_dhcp) {
+        for (network, bridge) in self.bridged() {
             if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, bridge.pool)) {
                 let allowed = format!("addresses that network '{}' does not give to its machines", network.name);
                 return Err(check::invalid("ranges", format!("{first}-{last}"), allowed));

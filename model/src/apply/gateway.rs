@@ -61,7 +61,11 @@ impl State {
 
     fn place_gateway(&mut self, m: Moment, network: NetworkId, node: Option<NodeId>) -> Applied {
         let is_due = match node {
-            Some(node) => self.gateway_wants_host(network) && self.nodes.get(&node).is_some_and(takes_gateways),
+            Some(node) => {
+                self.gateway_wants_host(network)
+                    && self.nodes.get(&node).is_some_and(takes_gateways)
+                    && self.carries(node, network)
+            }
             None => self.gateways.contains(&network) && !self.needs_gateway(network),
         };
         if !is_due {

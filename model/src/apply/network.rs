@@ -144,15 +144,16 @@ impl State {
         if let Some(router) = router.filter(|router| !usable(*router)) {
             return Err(check::invalid("router", router, format!("an address of {range}")));
         }
-        let refuse = |allowed| Err(check::invalid("pool", format!("{}-{}", pool.0, pool.1), allowed));
+        // With external DHCP a guest may send from any address of the range, so the pool is all of it.
+        let refuse = |allowed| match external_dhcp {
+            true => Err(check::invalid("range", range, allowed)),
+            false => Err(check::invalid("pool", format!("{}-{}", pool.0, pool.1), allowed)),
+        };
         if !usable(pool.0) || !usable(pool.1) || pool.0 >= pool.1 {
             return refuse(format!("at least two addresses of {range}, from the first to the last"));
         }
-        if *external_dhcp {
-            return Ok(());
-        }
         let within = |ip: &Ipv4Addr| (pool.0..=pool.1).contains(ip);
-        if let Some(router) = router.as_ref().filter(|router| within(router)) {
+        if let Some(router) = router.as_ref().filter(|router| within(router) && !external_dhcp) {
             return refuse(format!("addresses without the router's, {router}"));
         }
         let held = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if within(ip));
@@ -163,9 +164,7 @@ impl State {
             return refuse(format!("addresses without {first}-{last}, which floating IPs are given from"));
         }
         let mut beside = self.bridged().filter(|(_, other)| {
-            (&other.device, other.attachment) == (device, *attachment)
-                && !other.external_dhcp
-                && overlap(other.pool, *pool)
+            (&other.device, other.attachment) == (device, *attachment) && overlap(other.pool, *pool)
         });
         match beside.next() {
             Some((network, _)) => refuse(format!("addresses that network '{}' does not give out", network.name)),

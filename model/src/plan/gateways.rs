@@ -20,7 +20,11 @@ pub(super) fn place(state: &State) -> Vec<Command> {
             let is_idle = state.gateways().contains(&network) && !state.needs_gateway(network);
             return is_idle.then_some(GatewayCommand::Place { network, node: None });
         }
-        let (node, load) = loads.get_or_insert_with(all_loads).iter_mut().min_by_key(|(_, load)| **load)?;
+        let (node, load) = loads
+            .get_or_insert_with(all_loads)
+            .iter_mut()
+            .filter(|(node, _)| state.carries(**node, network))
+            .min_by_key(|(_, load)| **load)?;
         *load += 1;
         Some(GatewayCommand::Place { network, node: Some(*node) })
     };

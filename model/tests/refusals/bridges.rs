@@ -218,3 +218,13 @@ fn a_range_that_hides_the_hosts_is_refused() {
         assert!(matches!(refused, Err(Rejection::Invalid { .. })), "{range}: {refused:?}");
     }
 }
+
+#[test]
+fn external_dhcp_is_refused_where_a_guest_could_take_the_address_of_a_host() {
+    let (device, attachment, pool) = ("eth1".into(), Attachment::Flat, (ip(1), ip(254)));
+    let outside = Outside::Bridge(HostBridge { device, router: Some(ip(9)), pool, attachment, external_dhcp: true });
+    let (tenant, name, range) = (TenantId(1), "office".into(), "192.0.2.0/24".parse().unwrap());
+    let refused =
+        Cloud::new().apply(Command::Network(NetworkCommand::Create { tenant, name, range, outside, range6: None }));
+    assert!(refused.unwrap_err().to_string().contains("which a host or controller has"));
+}

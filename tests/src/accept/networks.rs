@@ -104,7 +104,11 @@ fn isolation() -> Seen {
     ];
     let passed = format!(" {} passed", tests.len());
     let said = agents_tests(true, &tests);
-    if said.contains(&passed) { Seen::Reached(passed.trim().into()) } else { Seen::Missed(said) }
+    if said.contains(&passed) && !said.contains("skipped:") {
+        Seen::Reached(passed.trim().into())
+    } else {
+        Seen::Missed(said)
+    }
 }
 
 /// Builds the agent's tests and runs some of them; returns what they printed. The kernel does the work, so they are not optimised.

@@ -333,11 +333,12 @@ fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<St
 
 fn kept_apart(names: &Names, wish: &NetworkWish) -> Vec<String> {
     if wish.outside.has_external_dhcp() {
-        return vec![provider::TAGGED.into()];
+        return vec![provider::TAGGED.into(), provider::claims(names)];
     }
     let (gateway, mac) = (wish.host_address(), model::Mac(names.gateway_mac()));
     vec![
         provider::TAGGED.into(),
+        provider::claims(names),
         "udp dport { 67, 68, 546, 547 } drop".into(),
         format!("arp saddr ip {gateway} drop"),
         format!("arp daddr ip {gateway} drop"),

@@ -50,6 +50,11 @@ pub async fn ensure(netlink: &Netlink, names: &Names, to: &HostBridge) -> Result
     };
     // The host would take an address from the first router that advertises one there.
     switch_ipv6_off(&to.device)?;
+    // Nor may it answer there for the addresses that it has elsewhere.
+    for (name, value) in [("rp_filter", "1"), ("arp_ignore", "8")] {
+        let set = std::fs::write(format!("/proc/sys/net/ipv4/conf/{}/{name}", to.device), value);
+        set.map_err(failed(format!("set {name} of {}", to.device)))?;
+    }
     netlink.change(&to.device, LinkUnspec::new_with_index(interface.index).up().build()).await?;
     if find(&links, name).is_none() {
         let port = match to.vlan() {

@@ -26,3 +26,8 @@ pub fn own(wish: &NetworkWish, NicWish { mac, .. }: &NicWish) -> Vec<String> {
 pub fn let_in(wish: &NetworkWish) -> Option<String> {
     wish.outside.has_external_dhcp().then(|| "udp sport 67 udp dport 68 accept".into())
 }
+
+/// Returns the rule that keeps a guest on the uplink's wire from claiming floating IPs as a host does.
+pub fn claims(names: &super::Names) -> String {
+    format!("ether type arp @nh,224,32 {} drop", u32::from_be_bytes(names.cloud.0))
+}

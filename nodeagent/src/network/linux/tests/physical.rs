@@ -69,6 +69,13 @@ fn the_dhcp_server_of_a_provider_network_gives_the_addresses() {
     one.ensure(&wishes);
     assert_eq!(one.complete(&wishes), [(7, true)]);
     super::until("it reaches the router", || guest.reaches(1));
+    one.shell("ip netns exec office nft 'add table arp t; add chain arp t c { type filter hook input priority 0; }; add rule arp t c arp daddr ip 10.0.0.77 counter; add rule arp t c arp daddr ip 10.0.0.78 counter'");
+    for (cloud, last) in [(super::CLOUD, 77), (crate::network::CloudTag(*b"none"), 78)] {
+        guest.within(move || super::super::claim::remind(cloud, &[(ip(last), 9)].into(), &["eth0".into()]));
+    }
+    let heard = || one.shell("ip netns exec office nft list table arp t");
+    super::until("a probe with other padding passes", || heard().contains("78 counter packets 1"));
+    assert!(heard().contains("77 counter packets 0"), "a guest claims no floating IP");
     assert!(guest.does("ip link set eth0 address 02:54:00:99:99:99") && !guest.reaches(1));
     one.remove(&[7]);
     one.is_as_new();

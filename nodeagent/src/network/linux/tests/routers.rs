@@ -73,11 +73,16 @@ fn no_connection_is_cut_by_live_migrations() {
     // Each ring begins with the machines' next host.
     let moves: [(u64, &[u64]); 4] = [(1, &[2, 1]), (2, &[1, 2]), (1, &[3, 1, 2]), (3, &[2, 3, 1])];
     for (epoch, (from, ring)) in (2..).zip(moves) {
-        for (at, node) in ring.iter().enumerate() {
-            host(*node).ensure(&[wished(*node, ring[0], ring.get(at + 1).copied(), epoch)]);
+        // During the move the ring is closed, and both hosts have the machines.
+        for (&node, &next) in ring.iter().zip(ring.iter().cycle().skip(1)) {
+            let (at, epoch) = if node == from { (from, epoch - 1) } else { (ring[0], epoch) };
+            host(node).ensure(&[wished(node, at, Some(next), epoch)]);
         }
         for guest in [&shared, &public] {
             guest.migrate(host(from), host(ring[0]));
+        }
+        for (at, node) in ring.iter().enumerate() {
+            host(*node).ensure(&[wished(*node, ring[0], ring.get(at + 1).copied(), epoch)]);
         }
         let new = shared.call(outside.underlay, &far);
         assert_eq!(new.from, host(ring[0]).underlay, "a new connection leaves by the new host");
@@ -157,7 +162,8 @@ fn of_two_hosts_that_claim_an_address_the_older_epoch_yields() {
     until("it yields, although its wish is the same", || answer() == [false, true]);
     two.shell("nft add table netdev deaf; nft 'add chain netdev deaf in { type filter hook ingress device under0 priority 0; policy drop; }'");
     one.ensure(&claim(0x1_0000_0101));
-    two.shell("nft delete table netdev deaf");
+    // Outlasts the announcements.
+    two.shell("sleep 4; nft delete table netdev deaf");
     one.complete(&claim(0x1_0000_0101));
     until("a host that has missed the announcement yields to a reminder", || answer() == [true, false]);
 }
