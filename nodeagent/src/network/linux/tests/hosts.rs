@@ -177,7 +177,7 @@ impl Drop for Host {
     fn drop(&mut self) {
         let kill = "for p in /run/names.pid /run/trefoil/network/*/pid; do \
                     [ -e $p ] && kill -9 $(cat $p); done 2>/dev/null; true";
-        let _ = self.jobs.send(Box::new(|_| drop(Command::new("sh").args(["-c", kill]).status())));
+        self.run(async move || drop(Command::new("sh").args(["-c", kill]).status()));
     }
 }
 
