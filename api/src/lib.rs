@@ -53,5 +53,5 @@ pub mod token;
 mod pem_file;
 
 pub use model::{
-    Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity,
+    Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity, scaling,
 };

@@ -34,6 +34,7 @@ pub mod placement;
 pub mod plan;
 pub mod quantity;
 pub mod routing;
+pub mod scaling;
 pub mod setting;
 pub mod state;
 pub mod steps;

@@ -20,7 +20,6 @@ use crate::{
 use super::vm::{read_text, ssh_key};
 
 mod autoscale;
-mod judge;
 
 #[derive(Debug, Subcommand)]
 pub enum LbCommand {

@@ -9,11 +9,11 @@ use api::{
     client::new_request_id,
     error::ApiError,
     proto::{Balancer, BalancerServerRequest, GrowBalancerRequest, ListVmsRequest, NamedRef, Vm},
+    scaling::{Ask, Judge, Picture, Seen},
 };
 
 use serde_json::json;
 
-use super::judge::{Ask, Judge, Picture, Seen};
 use crate::context::{Context, all_pages, read};
 
 /// Looks at a load balancer so many times in a window.
