@@ -4,7 +4,8 @@
 #
 #   image/build.sh [--director] [--boot] [OUT.qcow2]      prints the path of the image on its last line
 #
-# --director makes the image of load balancers instead: the same with LVS and keepalived, and without a shell or a page.
+# --director makes the image of load balancers instead: the same with LVS, keepalived and the program of director/, and
+# without a shell or a page. That needs rustc.
 # OUT defaults to guest.qcow2 (director.qcow2) in the cache, ${XDG_CACHE_HOME:-$HOME/.cache}/trefoil/guest, where the
 # downloaded .deb files stay too. Nothing is built again while neither these sources nor the packages have changed.
 # --boot boots the result in QEMU and waits for its TREFOIL-READY line.
@@ -48,31 +49,36 @@ if [ -z "$(deb 'qemu-guest-agent_*.deb')" ]; then
   fetch qemu-guest-agent
 fi
 kernel_deb=$(deb 'linux-image-*-cloud-amd64_*.deb') agent_deb=$(deb 'qemu-guest-agent_*.deb')
-# keepalived and nft with all that they stand on, whatever this machine has installed.
-if [ $kind = director ] && [ -z "$(deb 'director/keepalived_*.deb')" ]; then
+# keepalived, ipvsadm and nft with all that they stand on, whatever this machine has installed.
+if [ $kind = director ] && [ -z "$(deb 'director/ipvsadm_*.deb')" ]; then
   say "downloading keepalived, nftables and their libraries"
   packages=$(apt-cache depends --recurse --no-recommends --no-suggests --no-conflicts --no-breaks --no-replaces --no-enhances \
-    keepalived nftables | grep '^[a-z]' | sort -u)
+    keepalived ipvsadm nftables | grep '^[a-z]' | sort -u)
   rm -rf "$cache/deb/coming"; mkdir "$cache/deb/coming"
   # shellcheck disable=SC2086
   (cd "$cache/deb/coming" && apt-get -qq -o APT::Sandbox::User=root download $packages) ||
     die "cannot download keepalived: as root, apt-get update may help"
-  mv "$cache/deb/coming" "$cache/deb/director"
+  rm -rf "$cache/deb/director"; mv "$cache/deb/coming" "$cache/deb/director"
 fi
 
 # ---- nothing to do?
-key=$({ cd "$here" && find . -type f | sort | xargs sha256sum; sha256sum "$busybox"; basename -a "$kernel_deb" "$agent_deb"; } | sha256sum | cut -c1-16)
+sources=(.); [ $kind = guest ] || sources+=(../director/src)
+key=$({ cd "$here" && find "${sources[@]}" -type f | sort | xargs sha256sum; sha256sum "$busybox"; basename -a "$kernel_deb" "$agent_deb"; } | sha256sum | cut -c1-16)
 made=$cache/$kind-$key.qcow2
 work=$(mktemp -d "$cache/work.XXXXXX"); trap 'rm -rf "$work"' EXIT
 
-# Puts LVS, keepalived and nft into the root file system.
+# Puts LVS, keepalived, ipvsadm, nft and our program into the root file system.
 add_director() {
   local all=$work/all todo found name lib
   mkdir "$all"; for lib in "$cache"/deb/director/*.deb; do dpkg-deb -x "$lib" "$all"; done
   rm -r "$root/www"; cp -r "$here/director/." "$root/"; chmod 755 "$root/etc/director"
   copy_modules "$root/lib/mods" nfnetlink libcrc32c nf_defrag_ipv4 nf_defrag_ipv6 nf_conntrack ip_vs ip_vs_wlc nf_tables nf_nat \
-    nft_chain_nat nft_masq
-  todo="usr/sbin/keepalived usr/sbin/nft" found=" "
+    nft_chain_nat nft_masq nft_ct
+  command -v rustc >/dev/null || die "rustc is missing: install Rust"
+  rustc --edition 2024 -C opt-level=1 -C panic=abort -C strip=symbols -C target-feature=+crt-static \
+    -o "$root/usr/sbin/director" "$here/../director/src/main.rs"
+  [ -e "$all/usr/sbin/ipvsadm" ] || mv "$all/sbin/ipvsadm" "$all/usr/sbin/"
+  todo="usr/sbin/keepalived usr/sbin/ipvsadm usr/sbin/nft" found=" "
   for lib in $todo; do install -m 755 "$all/$lib" "$root/$lib"; done
   # All libraries below one place: each names the next ones that it needs.
   while [ -n "$todo" ]; do

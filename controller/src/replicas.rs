@@ -39,6 +39,8 @@ const STALL: Duration = Duration::from_secs(60);
 /// Time for each node to sync and verify the image after the last byte.
 const SYNC: Duration = Duration::from_secs(300);
 const CONSOLE: Duration = Duration::from_secs(10);
+/// A load balancer is shown without its director's report after this time.
+const DIRECTOR: Duration = Duration::from_secs(1);
 /// Timeout for a reboot request. The agent replies when the quorum has noted that its host goes down, or after three seconds.
 const REBOOT: Duration = Duration::from_secs(10);
 
@@ -228,10 +230,10 @@ pub(crate) async fn reboot(core: &Core, target: &Target, grace_millis: u64) -> R
     }
 }
 
-/// Returns the director's table of servers as `/proc/net/ip_vs` has it; empty when its host has not heard it lately.
-pub(crate) async fn director_table(core: &Core, target: &Target, vm: VmId) -> Result<String, ApiError> {
+/// Returns the director's report; empty when its host has not heard it lately.
+pub(crate) async fn director_report(core: &Core, target: &Target, vm: VmId) -> Result<String, ApiError> {
     let request = proto::GuestConsoleLogRequest { vm: vm.to_string(), max_bytes: 0 };
-    match timeout(CONSOLE, node(core, target)?.director_table(request)).await {
+    match timeout(DIRECTOR, node(core, target)?.director_report(request)).await {
         Ok(Ok(reply)) => Ok(String::from_utf8_lossy(&reply.into_inner().log).into_owned()),
         Ok(Err(status)) => Err(status.into()),
         Err(_) => Err(ApiError::new("unavailable", "the node's agent does not answer")),

@@ -219,20 +219,28 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
 }
 
 pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
-    let director = state.vms().get(&row.director);
+    let directors: Vec<&Vm> = row.directors().filter_map(|id| state.vms().get(&id)).collect();
+    let best = directors.iter().min_by_key(|vm| vm.status() != model::Status::Running);
     let node = |vm: &Vm| vm.placement.map(|placement| node_name(state, placement.node)).unwrap_or_default();
-    let nic = director.and_then(|vm| vm.nics.first());
+    let address = |vm: &Vm| state.nic_at(row, vm.id).map(|nic| nic.ip.to_string()).unwrap_or_default();
+    let director = |vm: &&Vm| proto::Director {
+        vm: vm.name.clone(),
+        address: address(vm),
+        node: node(vm),
+        status: vm.status().to_string(),
+    };
     let server = |(vm, server): (&VmId, &Server)| {
         let vm = state.vms().get(vm)?;
         Some(proto::BalancerServer {
             vm: vm.name.clone(),
-            address: vm.nics.first().map(|nic| nic.ip.to_string()).unwrap_or_default(),
+            address: address(vm),
             node: node(vm),
             weight: server.weight.into(),
             state: if server.leaves_at.is_some() { "leaving" } else { "" }.into(),
             connections: 0,
             leaves_at_millis: server.leaves_at.unwrap_or_default().0,
             made: server.made,
+            reason: String::new(),
         })
     };
     let port = |(own, to): (&u16, &u16)| if own == to { own.to_string() } else { format!("{own}:{to}") };
@@ -240,20 +248,29 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
         name: row.name.clone(),
-        network: nic.and_then(|nic| state.networks().get(&nic.network)).map(|net| net.name.clone()).unwrap_or_default(),
-        address: nic.map(|nic| nic.ip.to_string()).unwrap_or_default(),
-        ports: row.ports.iter().map(port).collect(),
-        check: row.check.to_string(),
-        drain_millis: row.drain_millis,
-        director: director.map(|vm| vm.name.clone()).unwrap_or_default(),
-        status: director.map(|vm| vm.status().to_string()).unwrap_or_default(),
-        node: director.map(node).unwrap_or_default(),
+        network: state.networks().get(&row.network).map(|network| network.name.clone()).unwrap_or_default(),
+        address: row.vip.to_string(),
+        ports: row.listener.ports.iter().map(port).collect(),
+        forwarding: row.listener.forwarding.word().into(),
+        check: row.listener.check.to_string(),
+        check_port: row.listener.check_port.unwrap_or(0).into(),
+        check_interval_millis: row.listener.check_interval_millis,
+        check_timeout_millis: row.listener.check_timeout_millis,
+        rise: row.listener.rise,
+        fall: row.listener.fall,
+        min_healthy: row.listener.min_healthy,
+        drain_millis: row.listener.drain_millis,
+        directors: directors.iter().map(director).collect(),
+        status: best.map(|vm| vm.status().to_string()).unwrap_or_default(),
+        reason: best.map(|vm| vm.reason.clone()).unwrap_or_default(),
         servers: row.servers.iter().filter_map(server).collect(),
         read_at: None,
         scaling: row.scaling.as_ref().map(|scaling| proto::Scaling {
-            min: scaling.min.into(),
-            max: scaling.max.into(),
-            cpu_percent: scaling.cpu_percent.into(),
+            min: scaling.min,
+            max: scaling.max,
+            cpu_percent: if let model::Load::CpuPercent(percent) = scaling.target { percent } else { 0 },
+            connections: if let model::Load::Connections(count) = scaling.target { count } else { 0 },
+            halted: row.halted().unwrap_or_default(),
             image: state.images().get(&scaling.image).map(|image| image.name.clone()).unwrap_or_default(),
             flavor: scaling.flavor.clone(),
         }),

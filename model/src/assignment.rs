@@ -9,11 +9,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Balancer, Capacity, Check, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId,
-    Node, NodeId, Outside, Range6, Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, Server, State, Vm,
-    VmId, Wanted, setting,
+    Capacity, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId,
+    Outside, Range6, Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
 };
 
+pub use balancer::{DirectorWish, VipWish};
+
+mod balancer;
 mod told;
 
 /// Limits the VMs of a network that are known by name, because each host in the network is told all names.
@@ -106,16 +108,6 @@ pub struct VmWish {
     pub directs: Option<DirectorWish>,
     /// Hash of root's password at the first boot; empty: none.
     pub password_hash: String,
-}
-
-/// The desired state of a load balancer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DirectorWish {
-    /// Own ports, each with that of the servers.
-    pub ports: BTreeMap<u16, u16>,
-    pub check: Check,
-    /// Weight by address; 0: no new connections.
-    pub servers: BTreeMap<Ipv4Addr, u16>,
 }
 
 /// A requested copy of the VM's disk.
@@ -251,6 +243,8 @@ pub struct NicWish {
     pub floating: Option<Ipv4Addr>,
     /// The traffic that the VM lets in.
     pub lets_in: Vec<Rule>,
+    /// The addresses of load balancers whose packets pass the card.
+    pub vips: Vec<VipWish>,
     /// The VM runs on another host, and may come at any moment.
     pub arriving: bool,
     /// The card is not the VM's first: it gets no router and no name server.
@@ -361,17 +355,8 @@ impl State {
             user_data: vm.user_data.clone(),
             password_hash: vm.password_hash.clone(),
             deleted: own && vm.wanted == Wanted::Deleted,
-            directs: self.directed_by(vm.id).map(|balancer| self.director_wish(balancer)),
+            directs: self.directed_by(vm.id).map(|balancer| self.director_wish(balancer, vm.id)),
         })
-    }
-
-    fn director_wish(&self, balancer: &Balancer) -> DirectorWish {
-        let server = |(vm, server): (&VmId, &Server)| {
-            let weight = if server.leaves_at.is_some() { 0 } else { server.weight };
-            Some((self.vms().get(vm)?.nics.first()?.ip, weight))
-        };
-        let servers = balancer.servers.iter().filter_map(server).collect();
-        DirectorWish { ports: balancer.ports.clone(), check: balancer.check.clone(), servers }
     }
 
     fn rehearsal_wish(&self, node: &Node, image: &Image) -> Option<RehearsalWish> {
@@ -438,7 +423,9 @@ impl State {
                 let (hostname, lets_in) = (vm.name.clone(), self.lets_in(vm));
                 let (mac, ip, allowed_ips) = (nic.mac, nic.ip, vec![nic.ip]);
                 let (arriving, secondary, rates) = (!own, number > 0, self.rates_of(nic));
-                let wish = NicWish { mac, ip, allowed_ips, hostname, floating, lets_in, arriving, secondary, rates };
+                let vips = self.vip_wishes(vm.id, nic);
+                let wish =
+                    NicWish { mac, ip, allowed_ips, hostname, floating, lets_in, vips, arriving, secondary, rates };
                 nics.entry(nic.network).or_default().push(wish);
             }
         }
@@ -474,7 +461,7 @@ impl State {
     pub(crate) fn names_in(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, &str)> {
         let held = self.index.addresses.get(&network).into_iter().flatten();
         let named = held.filter_map(|(ip, vm)| Some(((*ip).into(), self.vms().get(vm).filter(|vm| !vm.ghost)?)));
-        named.take(MOST_NAMES).map(|(ip, vm)| (ip, vm.name.as_str()))
+        named.take(MOST_NAMES).filter_map(|(ip, vm)| Some((ip, self.name_at(ip, vm)?)))
     }
 }
 

@@ -219,14 +219,23 @@ fn groups_are_there(state: &State) -> Result<(), String> {
 }
 
 fn balancers_are_whole(state: &State) -> Result<(), String> {
-    let place = |id| state.vms().get(id).and_then(|vm| Some((vm.tenant, vm.nics.first()?.network)));
+    let mut held: BTreeSet<_> = state.vms().values().flat_map(|vm| &vm.nics).map(|nic| (nic.network, nic.ip)).collect();
     for row in state.balancers().values() {
-        let own = place(&row.director).ok_or_else(|| format!("{} has no director", row.id))?;
-        if let Some(vm) = row.servers.keys().find(|vm| place(vm) != Some(own) || state.directed_by(**vm).is_some()) {
+        let is_near = |id: crate::VmId| {
+            let stays =
+                state.vms().get(&id).is_some_and(|vm| vm.tenant == row.tenant && vm.wanted != crate::Wanted::Deleted);
+            stays && state.nic_at(row, id).is_some()
+        };
+        let serves =
+            |vm: crate::VmId| is_near(vm) && state.directed_by(vm).is_none() && state.has_ports_for(vm, row).is_ok();
+        if let Some(vm) = row.servers.keys().find(|vm| !serves(**vm)) {
             return Err(format!("{vm} cannot be a server of {}", row.id));
         }
-        if state.balancers_of(row.director).count() != 1 || own.0 != row.tenant {
-            return Err(format!("the director of {} is another's", row.id));
+        if let Some(vm) = row.directors().find(|vm| !is_near(*vm) || state.balancers_of(*vm).count() != 1) {
+            return Err(format!("{vm} cannot be a director of {}", row.id));
+        }
+        if !held.insert((row.network, row.vip)) {
+            return Err(format!("{} has {} which another has too", row.id, row.vip));
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp, VmId};
 
-pub use balancer::{Balancer, Check, Scaling, Server};
+pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
 pub use floating::FloatingIp;
 pub use gateway::{GatewayCommand, Lingering};
 pub use invoice::{Credit, Invoice, Seller};

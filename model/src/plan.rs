@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     BalancerCommand, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, ReplicaState, State,
-    Telemetry, Timestamp, Vm, VmCommand,
+    Telemetry, Timestamp, Vm, VmCommand, VmId,
     placement::{Need, Planned},
     setting,
     telemetry::Fitness,
@@ -156,7 +156,7 @@ fn release(state: &State, now: Timestamp) -> Vec<Command> {
 /// Finds deadlines that passed, back-offs that ended and backups that are due.
 fn due(state: &State, now: Timestamp) -> Vec<Command> {
     let passed = state.index.due.iter().take_while(|(at, _)| *at <= now).take(BATCH);
-    let judge = |(at, vm): &(Timestamp, crate::VmId)| {
+    let judge = |(at, vm): &(Timestamp, VmId)| {
         let row = state.vms().get(vm)?;
         Some(if row.deadline == Some(*at) {
             Command::Vm(VmCommand::Expire { vm: *vm })
@@ -175,9 +175,13 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
     let mut refused: BTreeMap<Need, String> = BTreeMap::new();
     let mut commands = Vec::new();
     let mut served = state.index.unplaced.served(state.cluster().last_served);
+    // Directors of load balancers come before all turns: many machines are of no use without one.
+    let directs = |id: &VmId| state.directed_by(*id).is_some();
+    let mut directors = state.index.unplaced.foremost.iter().copied().filter(directs).take(PLACED);
     for _ in 0..LOOKED_AT {
-        let Some((id, kind)) = served.next().filter(|_| commands.len() < PLACED) else { break };
-        let Some(vm) = state.vms().get(&id) else { continue };
+        let next = directors.next().map(|id| (id, None)).or_else(|| served.next().map(|(id, kind)| (id, Some(kind))));
+        let Some((id, kind)) = next.filter(|_| commands.len() < PLACED) else { break };
+        let Some(vm) = state.vms().get(&id).filter(|_| kind.is_none() || !directs(&id)) else { continue };
         let need = state.need(vm);
         let elsewhere = state.may_be_elsewhere(id);
         let found = match (&elsewhere, refused.get(&need)) {
@@ -195,7 +199,7 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
             Err(reason) if reason != vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),
             // Skips all other VMs of this kind. Their needs differ at most in bridges and MTU, which the recorded reason would name
             // if it mattered.
-            Err(_) if elsewhere.is_none() => served.close(kind),
+            Err(_) if elsewhere.is_none() => kind.into_iter().for_each(|kind| served.close(kind)),
             Err(_) => {}
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use crate::Load;
+
 /// A server as the API shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
@@ -12,6 +14,8 @@ pub struct Seen {
     pub state: String,
     /// Thousandths of its CPUs in use; `None` while that is not known.
     pub cpu_permille: Option<u64>,
+    /// Open connections.
+    pub connections: u64,
 }
 
 /// A load balancer's bounds, and its servers in the order of their creation.
@@ -19,7 +23,9 @@ pub struct Seen {
 pub struct Picture {
     pub min: u64,
     pub max: u64,
-    pub cpu_percent: u64,
+    pub target: Load,
+    /// It refuses to grow, because its last new servers failed.
+    pub halted: bool,
     pub servers: Vec<Seen>,
 }
 
@@ -28,6 +34,8 @@ pub struct Picture {
 pub enum Ask {
     Grow(u64),
     Remove(String),
+    /// Remove a server that never passed its check.
+    GiveUp(String),
 }
 
 /// Decides by what it has seen over some time, so that a short peak changes nothing.
@@ -37,8 +45,12 @@ pub struct Judge {
     window_millis: u64,
     /// How many servers were needed, and when.
     needed: VecDeque<(u64, u64)>,
-    /// Since when each server has been `out`.
-    out_since: BTreeMap<String, u64>,
+    /// Time that a new server has to pass its check, and one that is out to come back.
+    grace_millis: u64,
+    /// Since when each server has been `joining` or `out`.
+    failing_since: BTreeMap<String, u64>,
+    /// The number of servers that `needed` is about.
+    count: u64,
 }
 
 const LOW_WINDOWS: u64 = 5;
@@ -46,8 +58,8 @@ const LOW_WINDOWS: u64 = 5;
 const TOLERANCE_PERCENT: u64 = 110;
 
 impl Judge {
-    pub fn new(window_millis: u64) -> Self {
-        Self { window_millis, needed: VecDeque::new(), out_since: BTreeMap::new() }
+    pub fn new(window_millis: u64, grace_millis: u64) -> Self {
+        Self { window_millis, needed: VecDeque::new(), grace_millis, failing_since: BTreeMap::new(), count: 0 }
     }
 
     /// Returns what to ask for now. After that it waits for a whole window again.
@@ -62,34 +74,31 @@ impl Judge {
     fn decide(&mut self, now: u64, seen: &Picture) -> Option<Ask> {
         let stay: Vec<&Seen> = seen.servers.iter().filter(|server| server.state != "leaving").collect();
         let count = stay.len() as u64;
+        // A change by somebody else begins a new window too, so that two judges do what one does.
+        if std::mem::replace(&mut self.count, count) != count {
+            self.needed.clear();
+        }
+        if let Some(ask) = self.broken(now, &stay) {
+            return Some(ask);
+        }
         if count < seen.min {
-            return Some(Ask::Grow(seen.min - count));
-        }
-        let is_out = |name: &str| stay.iter().any(|server| server.name == name && server.state == "out");
-        self.out_since.retain(|name, _| is_out(name));
-        for server in stay.iter().filter(|server| server.state == "out") {
-            self.out_since.entry(server.name.clone()).or_insert(now);
-        }
-        // One that is broken for good would keep all others for ever.
-        let is_lost = |server: &&&Seen| {
-            let since = self.out_since.get(&server.name);
-            server.made && since.is_some_and(|since| now - since >= LOW_WINDOWS * self.window_millis)
-        };
-        if let Some(lost) = stay.iter().find(is_lost) {
-            return Some(Ask::Remove(lost.name.clone()));
+            return (!seen.halted).then_some(Ask::Grow(seen.min - count));
         }
         let serving: Vec<&&Seen> = stay.iter().filter(|server| server.state == "in").collect();
-        let loads: Option<Vec<u64>> = serving.iter().map(|server| server.cpu_permille).collect();
+        let (target, loads): (u64, Option<Vec<u64>>) = match seen.target {
+            Load::CpuPercent(percent) => (u64::from(percent) * 10, serving.iter().map(|it| it.cpu_permille).collect()),
+            Load::Connections(count) => (count.into(), Some(serving.iter().map(|it| it.connections).collect())),
+        };
         // While a server is on its way, or nothing is known, the load says nothing of the number that is needed.
-        let settled = stay.iter().all(|server| matches!(server.state.as_str(), "in" | "out"));
+        let settled = stay.iter().all(|it| matches!(it.state.as_str(), "in" | "out") || self.is_overdue(now, it));
         let Some(loads) = loads.filter(|loads| settled && !loads.is_empty()) else {
             self.needed.clear();
             return None;
         };
-        let (load, target) = (loads.iter().sum::<u64>(), seen.cpu_percent.max(1) * 10);
+        let (load, target) = (loads.iter().sum::<u64>(), target.max(1));
         let is_high = load * 100 > target * TOLERANCE_PERCENT * loads.len() as u64;
         let needed = if is_high { load.div_ceil(target).max(count + 1) } else { load.div_ceil(target).min(count) };
-        self.needed.push_back((now, needed.clamp(seen.min.max(1), seen.max)));
+        self.needed.push_back((now, needed.max(seen.min).min(seen.max)));
         self.needed.retain(|(at, _)| at + LOW_WINDOWS * self.window_millis >= now);
 
         // Looks come at intervals, so nearly a whole window is one.
@@ -99,11 +108,29 @@ impl Judge {
         let least =
             self.needed.iter().filter(|(at, _)| at + self.window_millis >= now).map(|(_, needed)| *needed).min()?;
         let most = self.needed.iter().map(|(_, needed)| *needed).max()?;
-        if covers(1) && least > count {
+        if covers(1) && least > count && !seen.halted {
             return Some(Ask::Grow((least - count).min(count)));
         }
         let newest = stay.iter().rev().find(|server| server.made)?;
-        (covers(LOW_WINDOWS) && most < count && serving.len() == stay.len()).then(|| Ask::Remove(newest.name.clone()))
+        (covers(LOW_WINDOWS) && most < count && serving.len() == seen.servers.len())
+            .then(|| Ask::Remove(newest.name.clone()))
+    }
+
+    /// Finds a created server that has failed for too long. None that has served is replaced while all fail: the check may be wrong.
+    fn broken(&mut self, now: u64, stay: &[&Seen]) -> Option<Ask> {
+        let failing = stay.iter().filter(|server| matches!(server.state.as_str(), "joining" | "out"));
+        let since = |server: &&Seen| (server.name.clone(), *self.failing_since.get(&server.name).unwrap_or(&now));
+        self.failing_since = failing.map(since).collect();
+        let one_serves = stay.iter().any(|server| server.state == "in");
+        let mut overdue = stay.iter().filter(|server| server.made && self.is_overdue(now, server));
+        overdue.find_map(|server| match server.state.as_str() {
+            "joining" => Some(Ask::GiveUp(server.name.clone())),
+            _ => one_serves.then(|| Ask::Remove(server.name.clone())),
+        })
+    }
+
+    fn is_overdue(&self, now: u64, server: &Seen) -> bool {
+        self.failing_since.get(&server.name).is_some_and(|since| now - since >= self.grace_millis)
     }
 }
 
@@ -119,8 +146,15 @@ mod tests {
             made: at > 0,
             state: "in".into(),
             cpu_permille: Some(*load),
+            connections: 30,
         };
-        Picture { min: 1, max: 4, cpu_percent: 50, servers: loads.iter().enumerate().map(server).collect() }
+        Picture {
+            min: 1,
+            max: 4,
+            target: Load::CpuPercent(50),
+            halted: false,
+            servers: loads.iter().enumerate().map(server).collect(),
+        }
     }
 
     /// The first ask while this is seen each second, and after how many.
@@ -130,7 +164,7 @@ mod tests {
 
     #[test]
     fn it_grows_after_a_whole_window_of_load_and_shrinks_after_five_without() {
-        let judge = || Judge::new(10 * SECOND);
+        let judge = || Judge::new(10 * SECOND, 50 * SECOND);
         assert_eq!(asked(&mut judge(), &picture(&[900]), 60), Some((9, Ask::Grow(1))));
         assert_eq!(asked(&mut judge(), &picture(&[900, 900]), 60), Some((9, Ask::Grow(2))), "2 × 90 % for 50 %");
         assert_eq!(asked(&mut judge(), &picture(&[520]), 600), None, "a little more than the target is no reason");
@@ -140,18 +174,32 @@ mod tests {
     }
 
     #[test]
+    fn it_grows_by_connections_and_waits_while_it_is_halted_one_leaves_or_all_fail() {
+        let first = |seen: &Picture| asked(&mut Judge::new(10 * SECOND, 50 * SECOND), seen, 600);
+        let busy = Picture { target: Load::Connections(20), ..picture(&[0, 0]) };
+        assert_eq!(first(&busy), Some((9, Ask::Grow(1))));
+        assert_eq!(first(&Picture { halted: true, ..busy.clone() }), None);
+        assert_eq!(first(&Picture { halted: true, min: 3, ..busy }), None);
+        let mut idle = picture(&[0, 0, 0]);
+        idle.servers[2].state = "leaving".into();
+        assert_eq!(first(&idle), None);
+        idle.servers.iter_mut().for_each(|server| server.state = "out".into());
+        assert_eq!(first(&idle), None);
+    }
+
+    #[test]
     fn a_peak_or_a_server_on_its_way_changes_nothing_and_the_least_number_is_kept() {
-        let mut judge = Judge::new(10 * SECOND);
+        let mut judge = Judge::new(10 * SECOND, 50 * SECOND);
         for at in 0..100 {
             let load = if at % 7 == 0 { 100 } else { 1000 };
             assert_eq!(judge.judge(at * SECOND, &picture(&[load])), None, "at {at} s");
         }
         let mut coming = picture(&[900, 0]);
         coming.servers[1].state = "joining".into();
-        assert_eq!(asked(&mut judge, &coming, 600), None);
+        assert_eq!(asked(&mut judge, &coming, 600), Some((50, Ask::GiveUp("web-1".into()))));
         let mut broken = picture(&[100, 100, 0]);
         broken.servers[2].state = "out".into();
-        let asked_for = asked(&mut Judge::new(10 * SECOND), &broken, 60);
+        let asked_for = asked(&mut Judge::new(10 * SECOND, 50 * SECOND), &broken, 60);
         assert_eq!(asked_for, Some((50, Ask::Remove("web-2".into()))), "one that is broken goes first");
         let few = Picture { min: 3, ..picture(&[10]) };
         assert_eq!(asked(&mut judge, &few, 1), Some((0, Ask::Grow(2))));

@@ -188,7 +188,7 @@ impl State {
     }
     /// Returns the load balancer whose director the VM is.
     pub fn directed_by(&self, vm: VmId) -> Option<&Balancer> {
-        self.balancers_of(vm).find(|row| row.director == vm)
+        self.balancers_of(vm).find(|row| row.is_directed_by(vm))
     }
     pub fn vms_of_image(&self, image: ImageId) -> usize {
         self.index.vms_by_image.get(&image).map_or(0, BTreeSet::len)
@@ -365,14 +365,14 @@ impl State {
             self.index.remove_balancer(old);
         }
         self.index.add_balancer(&row);
-        let tenant = row.tenant;
+        let network = row.network;
         self.balancers.put(row.id, row);
-        self.wake_hosts_of(tenant);
+        self.wake_members(&[network]);
     }
     pub(crate) fn remove_balancer(&mut self, id: BalancerId) {
         if let Some(row) = self.balancers.remove(&id, &mut self.hash) {
             self.index.remove_balancer(&row);
-            self.wake_hosts_of(row.tenant);
+            self.wake_members(&[row.network]);
         }
     }
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use crate::{
-    Balancer, NetworkId, Nic, Outside, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic, Vm,
-    assignment::NicWish, setting,
+    Balancer, Listener, NetworkId, Nic, Outside, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic,
+    Vm, assignment::NicWish, setting,
 };
 
 /// Somebody who calls a VM.
@@ -48,21 +48,29 @@ impl State {
         rules
     }
 
-    /// Returns what the VM has to let in for this load balancer: a server its port from the director, and a director its ports from
-    /// everybody, unless its owner has given it security groups.
+    /// Returns what the VM has to let in at its own address for this load balancer. A server lets in its ports and the check from the
+    /// directors. A director lets in its partner, and its ports from everybody unless its owner has given it security groups.
     fn let_in_by(&self, balancer: &Balancer, vm: &Vm) -> Vec<Rule> {
-        let directs = balancer.director == vm.id;
-        if directs && !vm.groups.is_empty() {
-            return Vec::new();
+        let others = balancer.directors().filter(|id| *id != vm.id).filter_map(|id| self.nic_at(balancer, id));
+        let directors = others.map(|nic| Sender::Range { first: nic.ip, prefix: 32 });
+        let tcp = |&port: &u16, from| Rule { traffic: Traffic::Tcp { first: port, last: port }, from };
+        let Listener { ports, check_port, .. } = &balancer.listener;
+        if balancer.is_directed_by(vm.id) {
+            let open = ports.keys().filter(|_| vm.groups.is_empty()).map(|port| tcp(port, Sender::Anyone));
+            return open.chain(directors.map(|from| Rule { traffic: Traffic::All, from })).collect();
         }
-        let director = self.vms().get(&balancer.director).and_then(|vm| vm.nics.first());
-        let from = match director {
-            Some(nic) if !directs => Sender::Range { first: nic.ip, prefix: 32 },
-            _ => Sender::Anyone,
-        };
-        let port = |(own, servers): (&u16, &u16)| if directs { *own } else { *servers };
-        let rule = |port| Rule { traffic: Traffic::Tcp { first: port, last: port }, from };
-        balancer.ports.iter().map(port).map(rule).collect()
+        directors.flat_map(|from| ports.values().chain(check_port).map(move |port| tcp(port, from))).collect()
+    }
+
+    /// Says by which load balancer this traffic reaches the VM, if one leads to it.
+    pub fn way_by_balancer(&self, caller: Caller, to: &Vm, traffic: Traffic) -> Option<String> {
+        let tcp = |&port: &u16| Traffic::Tcp { first: port, last: port };
+        self.balancers_of(to.id).filter(|row| !row.is_directed_by(to.id)).find_map(|row| {
+            let (port, _) = row.listener.ports.iter().find(|(_, to)| tcp(to) == traffic)?;
+            let mut directors = row.directors().filter_map(|id| self.vms().get(&id));
+            let reaches = directors.any(|director| self.explain_traffic(caller, director, tcp(port)).reaches);
+            reaches.then(|| format!("it is reached through port {port} of load balancer '{}'", row.name))
+        })
     }
 
     /// Returns the addresses, in this network, of the groups that the leases' rules name.
@@ -166,8 +174,8 @@ impl State {
         for balancer in self.balancers_of(to.id) {
             if let Some(rule) = self.let_in_by(balancer, to).iter().find(lets_in) {
                 let (rule, name) = (self.rule_text(rule), &balancer.name);
-                let why = match balancer.director == to.id {
-                    true => format!("load balancer '{name}' is open to everybody on {rule}"),
+                let why = match balancer.is_directed_by(to.id) {
+                    true => format!("load balancer '{name}' lets in {rule}"),
                     false => format!("'{}' serves load balancer '{name}', which reaches it by {rule}", to.name),
                 };
                 return Explanation { reaches: true, why, remedy: String::new() };

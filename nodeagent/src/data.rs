@@ -190,7 +190,7 @@ impl NodeData for DataService {
         Ok(Response::new(self.access.set_password(request.into_inner()).await?))
     }
 
-    async fn director_table(
+    async fn director_report(
         &self,
         request: Request<GuestConsoleLogRequest>,
     ) -> Result<Response<ConsoleLogReply>, Status> {

@@ -1,85 +1,39 @@
-//! The configuration of keepalived in the director of a load balancer.
-//!
-//! The kernel of the director spreads the connections (LVS). keepalived keeps the kernel's table: it checks each server, and gives one that
-//! fails no new connections.
+//! The wish of a load balancer as its director reads it (`director/src/wish.rs`).
 
-use std::{fmt::Write as _, net::Ipv4Addr};
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use model::{Check, assignment::DirectorWish};
+use model::{Check, Forwarding, assignment::DirectorWish};
 
-/// Returns the text of `keepalived.conf`. `own`: the director's address, which is the load balancer's.
+/// Writes the wish, one fact a line. `own`: the director's address.
 pub fn configuration(own: Ipv4Addr, wish: &DirectorWish) -> String {
-    let check = match &wish.check {
-        Check::Tcp => "TCP_CHECK {".to_owned(),
-        Check::Http(path) => {
-            format!("HTTP_GET {{\n      url {{\n        path {path}\n        status_code 200\n      }}")
-        }
-    };
-    let mut text = String::from("global_defs {\n  router_id trefoil\n}\n");
-    for (port, to) in &wish.ports {
-        // `alpha`: a server gets its first connection after it has passed a check.
-        let _ = writeln!(
-            text,
-            "virtual_server {own} {port} {{\n  delay_loop 2\n  lvs_sched wlc\n  lvs_method NAT\n  protocol TCP\n  alpha"
-        );
-        for (server, weight) in &wish.servers {
-            let _ = writeln!(text, "  real_server {server} {to} {{\n    weight {weight}");
-            // A server that leaves is not checked any more: a failure would change nothing.
-            if *weight > 0 {
-                let _ = writeln!(
-                    text,
-                    "    inhibit_on_failure\n    {check}\n      connect_timeout 2\n      retry 1\n      delay_before_retry 1\n    }}"
-                );
-            }
-            text += "  }\n";
-        }
-        text += "}\n";
+    let it = &wish.listener;
+    let method = if it.forwarding == Forwarding::Nat { "NAT" } else { "DR" };
+    let mut lines = vec![format!("address {} {own}", wish.vip), format!("method {method}")];
+    lines.extend(wish.peer.map(|peer| format!("peer {peer}")));
+    lines.extend(it.ports.iter().map(|(port, to)| format!("port {port} {to}")));
+    lines.push(format!("check {} {} {} {}", it.check_interval_millis, it.check_timeout_millis, it.rise, it.fall));
+    let checked: BTreeSet<u16> = it.ports.values().map(|port| it.check_port.unwrap_or(*port)).collect();
+    lines.extend(checked.iter().map(|port| format!("check-port {port}")));
+    if let Check::Http(path) = &it.check {
+        lines.push(format!("check-path {path}"));
     }
-    // By this line the director knows that it has heard all.
-    text + "# whole\n"
+    lines.push(format!("min-healthy {}", it.min_healthy));
+    lines.extend(wish.servers.iter().map(|(ip, weight)| format!("server {ip} {weight}")));
+    lines.join("\n") + "\nend\n"
 }
 
 #[cfg(test)]
 mod tests {
+    use model::Listener;
+
     use super::*;
 
     #[test]
-    fn each_port_has_all_servers_and_who_leaves_is_not_checked() {
-        let wish = DirectorWish {
-            ports: [(80, 8080)].into(),
-            check: Check::Http("/health".into()),
-            servers: [([10, 0, 0, 2].into(), 3), ([10, 0, 0, 4].into(), 0)].into(),
-        };
-        assert_eq!(
-            configuration([10, 0, 0, 9].into(), &wish),
-            "global_defs {
-  router_id trefoil
-}
-virtual_server 10.0.0.9 80 {
-  delay_loop 2
-  lvs_sched wlc
-  lvs_method NAT
-  protocol TCP
-  alpha
-  real_server 10.0.0.2 8080 {
-    weight 3
-    inhibit_on_failure
-    HTTP_GET {
-      url {
-        path /health
-        status_code 200
-      }
-      connect_timeout 2
-      retry 1
-      delay_before_retry 1
-    }
-  }
-  real_server 10.0.0.4 8080 {
-    weight 0
-  }
-}
-# whole
-"
-        );
+    fn the_wish_is_what_the_director_is_tested_with() {
+        let ip = |last| Ipv4Addr::new(10, 0, 0, last);
+        let listener =
+            Listener { ports: [(80, 8080)].into(), check: Check::Http("/health".into()), ..Listener::default() };
+        let wish = DirectorWish { vip: ip(9), peer: Some(ip(7)), listener, servers: [(ip(2), 3), (ip(4), 0)].into() };
+        assert_eq!(configuration(ip(8), &wish), include_str!("../../director/testdata/wish.txt"));
     }
 }

@@ -36,8 +36,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Limits the connections of a guest at a time, so that none keeps its neighbours waiting.
 const MOST_CONNECTIONS: usize = 4;
-/// A director with 250 servers on 16 ports tells 200 KiB.
-const MOST_BODY_BYTES: usize = 512 << 10;
+/// A director with 250 servers tells 20 KiB.
+const MOST_BODY_BYTES: usize = 64 << 10;
 const LONGEST_TOKEN_SECONDS: u64 = 21_600;
 
 /// What a guest asks.
@@ -167,7 +167,7 @@ impl Service {
         }
     }
 
-    /// Notes what the director's LVS does, and answers with the configuration that it should have.
+    /// Notes the director's report, and answers with the configuration that it should have.
     fn direct(&self, vm: &VmWish, asked: &Asked) -> Answer {
         match &vm.directs {
             Some(wish) if asked.method == Method::POST => {
@@ -264,7 +264,12 @@ mod tests {
         let network = contract::wish(5, &[11, 12], &[]);
         let lease = &network.nics[0];
         let nic = NicRef { network: network.network, mac: lease.mac };
-        let director = DirectorWish { ports: [(80, 80)].into(), check: model::Check::Tcp, servers: BTreeMap::new() };
+        let director = DirectorWish {
+            vip: [10, 0, 0, 9].into(),
+            peer: None,
+            listener: Default::default(),
+            servers: BTreeMap::new(),
+        };
         let vm = VmWish {
             nics: vec![nic],
             ssh_keys: vec!["ssh-ed25519 AAAA ann".into()],
@@ -280,8 +285,7 @@ mod tests {
     fn ask(service: &Service, from: u8, method: Method, path: &str, headers: &[(&'static str, &str)]) -> (u16, String) {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
         let from = [10, 0, 0, from].into();
-        let asked =
-            Asked { network: NetworkId(5), from, method: &method, path, headers: &headers, body: "IP Virtual Server" };
+        let asked = Asked { network: NetworkId(5), from, method: &method, path, headers: &headers, body: "active" };
         let (status, text) = service.answer(&asked);
         (status.as_u16(), text)
     }
@@ -322,8 +326,8 @@ mod tests {
     fn a_director_says_what_it_has_and_hears_what_it_should_have() {
         let service = service();
         let (status, text) = ask(&service, 11, Method::POST, "/director", &[]);
-        assert!(status == 200 && text.contains("virtual_server 10.0.0.11 80") && text.ends_with("# whole\n"), "{text}");
-        assert_eq!(service.view.director(model::VmId(7)).as_deref(), Some("IP Virtual Server"));
+        assert!(status == 200 && text.contains("address 10.0.0.9 10.0.0.11") && text.ends_with("end\n"), "{text}");
+        assert_eq!(service.view.director(model::VmId(7)).as_deref(), Some("active"));
         assert_eq!(ask(&service, 11, Method::GET, "/director", &[]).0, 404);
     }
 }

@@ -31,7 +31,7 @@ struct Seen {
     fetched_permille: BTreeMap<Digest, u64>,
     /// Bytes that have gone and bytes in all, of guests that go to another host.
     moved: BTreeMap<VmId, (u64, u64)>,
-    /// What the directors of load balancers said last: the kernel's table of servers.
+    /// What the directors of load balancers said last.
     directors: BTreeMap<VmId, (Instant, String)>,
 }
 
@@ -73,7 +73,7 @@ impl View {
         directors.insert(vm, (Instant::now(), table));
     }
 
-    /// Returns the table of a director that was heard lately.
+    /// Returns the report of a director that was heard lately.
     pub fn director(&self, vm: VmId) -> Option<String> {
         let seen = self.seen();
         seen.directors.get(&vm).filter(|(at, _)| at.elapsed() < DIRECTOR_SILENCE).map(|(_, table)| table.clone())

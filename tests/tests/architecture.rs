@@ -16,6 +16,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("storage", &["model"]),
     ("raft", &["model", "storage", "api"]),
     ("nodeagent", &["model", "api", "storage"]),
+    ("director", &[]),
     ("controller", &["model", "api", "raft", "storage"]),
     ("cli", &["api", "controller", "nodeagent"]),
     ("lab", &["api", "cli", "controller", "nodeagent"]),

@@ -18,7 +18,7 @@ pub enum FloatingIpCommand {
     /// The machine's security groups say what is let in.
     #[command(after_help = "Example:\n  trefoil floating-ip create --vm web")]
     Create {
-        /// Machine to attach it to, name or id
+        /// Machine or load balancer to attach it to, name or id
         #[arg(long)]
         vm: Option<String>,
     },
@@ -30,7 +30,7 @@ pub enum FloatingIpCommand {
     Set {
         /// Address or id
         floating_ip: String,
-        /// Machine to attach it to, name or id
+        /// Machine or load balancer to attach it to, name or id
         #[arg(long, conflicts_with = "detach", required_unless_present = "detach")]
         vm: Option<String>,
         /// Detach it from its machine

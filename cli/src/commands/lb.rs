@@ -5,8 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use api::{
     error::ApiError,
     proto::{
-        Balancer, BalancerRequest, BalancerServer, BalancerServerRequest, NamedRef, ScaleBalancerRequest, Scaling,
+        Balancer, BalancerRequest, BalancerServer, BalancerServerRequest, Director, NamedRef, ScaleBalancerRequest,
+        Scaling,
     },
+    scaling::Load,
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -25,8 +27,8 @@ mod autoscale;
 pub enum LbCommand {
     /// Creates a load balancer: one address whose TCP connections are spread over machines of its network
     ///
-    /// Whoever reaches it reaches its servers, whatever their security groups say, and servers see its address as the caller's. It
-    /// is a machine named lb-NAME: a floating IP can lead to that, and security groups of its own say who may call.
+    /// Whoever reaches it reaches its servers, whatever their security groups say. Its director is a machine named lb-NAME, whose
+    /// security groups say who may call; without any, everybody may.
     #[command(after_help = "Example:\n  trefoil lb create shop --network blue --port 80:8080 --check http:/health")]
     Create {
         /// Name
@@ -39,8 +41,11 @@ pub enum LbCommand {
         /// Flavor of the machine that spreads the connections
         #[arg(long, default_value = "tiny")]
         flavor: String,
+        /// Two directors on different nodes: when one fails, the other takes the address in seconds (VRRP)
+        #[arg(long)]
+        pair: bool,
     },
-    /// Changes ports, check or drain time; without an option nothing
+    /// Changes ports, forwarding, check or drain time; without an option nothing
     #[command(after_help = "Example:\n  trefoil lb set shop --drain 5m")]
     Set {
         #[command(flatten)]
@@ -91,6 +96,9 @@ pub enum LbCommand {
         /// Time for which the load must be high before servers are added; it must be low for five times as long
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
         window: Duration,
+        /// Time that a created server has to pass its check, before it is replaced
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10m")]
+        grace: Duration,
     },
     /// Deletes a load balancer with the servers that it created; the others stay
     #[command(after_help = "Example:\n  trefoil lb delete shop")]
@@ -114,7 +122,7 @@ pub struct ScaleArgs {
     #[command(flatten)]
     lb: Named,
     /// Stop creating and deleting servers; those that are there stay
-    #[arg(long, conflicts_with_all = ["min", "max", "cpu", "image"])]
+    #[arg(long, conflicts_with_all = ["min", "max", "cpu", "connections", "image"])]
     off: bool,
     /// Fewest servers
     #[arg(long, default_value_t = 1)]
@@ -125,6 +133,9 @@ pub struct ScaleArgs {
     /// Use of the servers' CPUs to aim at, in percent
     #[arg(long, default_value_t = 60)]
     cpu: u32,
+    /// Open connections of a server to aim at, instead of its CPU
+    #[arg(long, conflicts_with = "cpu", value_parser = clap::value_parser!(u32).range(1..))]
+    connections: Option<u32>,
     /// Image of new servers
     #[arg(long, required_unless_present = "off", default_value = "", hide_default_value = true)]
     image: String,
@@ -147,9 +158,31 @@ pub struct Options {
     /// TCP port, or PORT:SERVER_PORT; can be given several times [default: 80, or unchanged]
     #[arg(long = "port", value_delimiter = ',', value_name = "PORT")]
     ports: Vec<String>,
-    /// How a server shows that it works: tcp, or http:/PATH for status 200 [default: tcp, or unchanged]
+    /// host: servers stay as they are and see the caller; direct: they have the address on their loopback device; nat: they see the
+    /// director [default: host, or unchanged]
+    #[arg(long, value_name = "WAY")]
+    forwarding: Option<String>,
+    /// How a server shows that it works: tcp, or http:/PATH for status 200 to 399 [default: tcp, or unchanged]
     #[arg(long)]
     check: Option<String>,
+    /// Port to check; 0: each of the servers' ports [default: 0, or unchanged]
+    #[arg(long, value_name = "PORT")]
+    check_port: Option<u32>,
+    /// Time between two checks [default: 1s, or unchanged]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    check_interval: Option<Duration>,
+    /// Time that a server has to answer a check [default: 1s, or unchanged]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    check_timeout: Option<Duration>,
+    /// Passes in a row that take a server in again; a new one needs one [default: 2, or unchanged]
+    #[arg(long, value_name = "COUNT")]
+    rise: Option<u32>,
+    /// Failures in a row that take a server out [default: 2, or unchanged]
+    #[arg(long, value_name = "COUNT")]
+    fall: Option<u32>,
+    /// With fewer healthy servers all are used [default: 1, or unchanged]
+    #[arg(long, value_name = "COUNT")]
+    min_healthy: Option<u32>,
     /// Time that a server has to finish its connections when it is removed [default: 1m, or unchanged]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     drain: Option<Duration>,
@@ -157,19 +190,33 @@ pub struct Options {
 
 impl Options {
     fn request(self, tenant: String, name: String) -> BalancerRequest {
-        let drain_millis = self.drain.map(|drain| u64::try_from(drain.as_millis()).unwrap_or(u64::MAX));
-        BalancerRequest { tenant, name, ports: self.ports, check: self.check, drain_millis, ..Default::default() }
+        BalancerRequest {
+            tenant,
+            name,
+            ports: self.ports,
+            forwarding: self.forwarding,
+            check: self.check,
+            check_port: self.check_port,
+            check_interval_millis: self.check_interval.map(millis),
+            check_timeout_millis: self.check_timeout.map(millis),
+            rise: self.rise,
+            fall: self.fall,
+            min_healthy: self.min_healthy,
+            drain_millis: self.drain.map(millis),
+            ..Default::default()
+        }
     }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> {
     let tenant = context.tenant.clone();
     match command {
-        LbCommand::Create { name, network, mut options, flavor } => {
-            if options.ports.is_empty() {
-                options.ports.push("80".into());
-            }
-            let body = BalancerRequest { network, flavor, ..options.request(tenant, name) };
+        LbCommand::Create { name, network, options, flavor, pair } => {
+            let body = BalancerRequest { network, flavor, pair, ..options.request(tenant, name) };
             print(context, &change!(context, create_balancer, body)?)
         }
         LbCommand::Set { lb, options } => {
@@ -183,11 +230,11 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
             context.print(&shown, || page(&shown))
         }
         LbCommand::Add { lb, vms, weight } => {
-            let body = BalancerServerRequest { tenant, name: lb.lb, vms, weight, now: false };
+            let body = BalancerServerRequest { tenant, name: lb.lb, vms, weight, now: false, failed: false };
             print(context, &change!(context, join_balancer, body)?)
         }
         LbCommand::Remove { lb, vms, now } => {
-            let body = BalancerServerRequest { tenant, name: lb.lb, vms, weight: 0, now };
+            let body = BalancerServerRequest { tenant, name: lb.lb, vms, weight: 0, now, failed: false };
             print(context, &change!(context, leave_balancer, body)?)
         }
         LbCommand::Scale(args) => {
@@ -198,6 +245,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
                 min: args.min,
                 max: args.max,
                 cpu_percent: args.cpu,
+                connections: args.connections.unwrap_or(0),
                 image: args.image,
                 flavor: args.flavor,
                 ssh_keys: args.ssh_keys.iter().map(|key| ssh_key(key)).collect::<Result<_, _>>()?,
@@ -206,7 +254,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
             };
             print(context, &change!(context, scale_balancer, body)?)
         }
-        LbCommand::Autoscale { window } => autoscale::run(window, context).await,
+        LbCommand::Autoscale { window, grace } => autoscale::run(window, grace, context).await,
         LbCommand::Delete(Named { lb }) => delete!(context, delete_balancer, lb),
         LbCommand::Image { image } => {
             change!(context, set_balancer_image, context.named(image.clone()))?;
@@ -223,15 +271,23 @@ fn print(context: &Context, lb: &Balancer) -> Result<(), ApiError> {
 }
 
 fn page(lb: &Balancer) -> String {
-    let director = if lb.node.is_empty() { lb.status.clone() } else { format!("{} on {}", lb.status, lb.node) };
+    let director = |it: &Director| {
+        let node = if it.node.is_empty() { String::new() } else { format!(" on {}", it.node) };
+        format!("'{}' at {}, {}{node}", it.vm, it.address, it.status)
+    };
+    let prepare = format!("sysctl net.ipv4.conf.all.arp_announce=2; ip address add {}/32 dev lo", lb.address);
     let head = output::details(
         &[
             ("load balancer", format!("{} '{}'", lb.id, lb.name)),
+            ("status", lb.status.clone()),
+            ("reason", lb.reason.clone()),
             ("address", format!("{} in network '{}'", lb.address, lb.network)),
             ("ports", lb.ports.join(", ")),
-            ("check", lb.check.clone()),
+            ("forwarding", lb.forwarding.clone()),
+            ("in each server", if lb.forwarding == "direct" { prepare } else { String::new() }),
+            ("check", check_text(lb)),
             ("drain time", duration_text(lb.drain_millis)),
-            ("director", format!("'{}' {director}", lb.director)),
+            ("director", lb.directors.iter().map(director).collect::<Vec<_>>().join("; ")),
             ("scaling", lb.scaling.as_ref().map(scaling_text).unwrap_or_default()),
         ],
         None,
@@ -244,16 +300,28 @@ fn page(lb: &Balancer) -> String {
             server.weight.to_string(),
             server.state.clone(),
             server.connections.to_string(),
+            server.reason.clone(),
         ]
     };
-    let servers =
-        Rows::new(&["SERVER", "NODE", "ADDRESS", ">WEIGHT", "STATE", ">CONNECTIONS"], lb.servers.iter().map(row));
+    let servers = Rows::new(
+        &["SERVER", "NODE", "ADDRESS", ">WEIGHT", "STATE", ">CONNECTIONS", "REASON"],
+        lb.servers.iter().map(row),
+    );
     format!("{head}\n\n{}", servers.render(None))
 }
 
+fn check_text(lb: &Balancer) -> String {
+    let Balancer { check, rise, fall, min_healthy, .. } = lb;
+    let port = if lb.check_port == 0 { String::new() } else { format!(" on port {}", lb.check_port) };
+    let [interval, timeout] = [lb.check_interval_millis, lb.check_timeout_millis].map(duration_text);
+    format!("{check}{port} every {interval}, timeout {timeout}, rise {rise}, fall {fall}, min healthy {min_healthy}")
+}
+
 fn scaling_text(scaling: &Scaling) -> String {
-    let Scaling { min, max, cpu_percent, image, flavor } = scaling;
-    format!("{min} to {max} servers for {cpu_percent} % CPU, new ones from image '{image}', flavor '{flavor}'")
+    let Scaling { min, max, cpu_percent, connections, image, flavor, halted } = scaling;
+    let target = Load::of(*cpu_percent, *connections);
+    let halted = if halted.is_empty() { String::new() } else { format!("; halted: {halted}") };
+    format!("{min} to {max} servers for {target}, new ones from image '{image}', flavor '{flavor}'{halted}")
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {

@@ -128,22 +128,26 @@ pub(super) async fn balancer(visit: &Visit<'_>, name: &str) -> Result<Page, ApiE
     let rows = html! { @for server in &lb.servers {
         tr {
             td { (server.vm) small { (server.address) } }
-            td { (status(&server.state)) }
+            td { (status(&server.state)) small { (server.reason) } }
             td.number { (server.weight) }
             td.number { (server.connections) }
             td { @if visit.may_change() { (form::button("Remove", &server.vm, &format!("LeaveBalancer?{it}&vms={}", server.vm))) } }
         }
     } };
-    let scaling = |by: &proto::Scaling| format!("{} to {} servers, at {} % CPU", by.min, by.max, by.cpu_percent);
+    let scaling = |by: &proto::Scaling| {
+        format!("{} to {} servers, at {}", by.min, by.max, model::Load::of(by.cpu_percent, by.connections))
+    };
     let body = html! {
-        p { (status(&lb.status)) }
+        p { (status(&lb.status)) " " (lb.reason) }
         (facts(&[
             ("Address", format!("{} in {}", lb.address, lb.network)),
             ("Ports", lb.ports.join(", ")),
             ("Health check", lb.check.clone()),
             ("Drain time", duration_text(lb.drain_millis)),
             ("Scaling", lb.scaling.as_ref().map(scaling).unwrap_or_default()),
-            ("Director", lb.director.clone()),
+            ("Scaling halted", lb.scaling.as_ref().map(|by| by.halted.clone()).unwrap_or_default()),
+            ("Forwarding", lb.forwarding.clone()),
+            ("Directors", lb.directors.iter().map(|it| &*it.vm).collect::<Vec<_>>().join(", ")),
         ]))
         h2 { "Servers" }
         (table("servers", &["Machine", "State", ">Weight", ">Connections", "Actions"], rows))

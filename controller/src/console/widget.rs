@@ -36,8 +36,8 @@ pub(super) fn facts(pairs: &[(&str, String)]) -> Markup {
 /// Draws a status as a word, with a colour beside it.
 pub(super) fn status(word: &str) -> Markup {
     let class = match word {
-        "running" | "up" | "in" | "leader" | "voter" | "ok" => "good",
-        "failed" | "lost" | "interrupted" | "out" | "unreachable" | "silent" | "agent-away" => "bad",
+        "running" | "up" | "in" | "active" | "leader" | "voter" | "ok" => "good",
+        "failed" | "lost" | "interrupted" | "out" | "fail-open" | "unreachable" | "silent" | "agent-away" => "bad",
         "stopped" | "suspended" => "rest",
         _ => "busy",
     };

@@ -1,9 +1,12 @@
 //! Load balancers.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::collections::BTreeMap;
 
 use api::{error::ApiError, proto};
-use model::{Balancer, BalancerCommand, Check, Command, Image, Network, Scaling, State, Vm, VmId};
+use model::{
+    Balancer, BalancerCommand, Check, Command, Forwarding, Image, Listener, Load, Network, Scaling, State, Status, Vm,
+    VmId,
+};
 
 use super::{Service, security};
 use crate::{access::Caller, call::Call, name, replicas, view};
@@ -61,61 +64,52 @@ impl Service {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
             let row = name::owned::<Balancer>(state, &caller, &body.tenant, &body.name)?;
-            let director = state.vms().get(&row.director).and_then(|vm| state.nodes().get(&vm.placement?.node));
-            let shown = (view::balancer(state, row), row.director, director.map(replicas::Target::from));
-            Ok::<_, ApiError>(shown)
+            let host = |id| {
+                let vm = state.vms().get(&id).filter(|vm| vm.status() == Status::Running || vm.is_moving())?;
+                Some((id, replicas::Target::from(state.nodes().get(&vm.placement?.node)?)))
+            };
+            Ok::<_, ApiError>((view::balancer(state, row), row.directors().filter_map(host).collect::<Vec<_>>()))
         };
         let (found, read_at) = self.core.read(body.stale.into(), look).await?;
-        let (mut shown, director, target) = found?;
+        let (mut shown, directors) = found?;
         shown.read_at = Some(read_at);
         let silent = shown.servers.iter_mut().filter(|server| server.state.is_empty());
         silent.for_each(|server| server.state = "unknown".into());
-        if let Some(target) = target {
-            match replicas::director_table(&self.core, &target, director).await {
-                Ok(text) if text.is_empty() => {}
-                Ok(text) => tell(&mut shown, &table(&text)),
-                Err(error) => tracing::debug!(%director, %error, "a director's table cannot be had"),
+        if !directors.is_empty() {
+            (shown.status, shown.reason) = ("silent".into(), "its director boots, or is not heard".into());
+        }
+        for (director, target) in directors {
+            match replicas::director_report(&self.core, &target, director).await {
+                Ok(report) => tell(&mut shown, &report),
+                Err(error) => tracing::debug!(%director, %error, "a director's report cannot be had"),
             }
         }
         Ok(shown)
     }
 }
 
-/// A server as the director's kernel has it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Row {
-    weight: u64,
-    connections: u64,
-}
+/// Limits a reason from a director.
+const MOST_REASON_CHARS: usize = 100;
 
-/// Reads `/proc/net/ip_vs`: addresses are hexadecimal there. Rows of a server on several ports are added up, and the lowest
-/// weight counts.
-fn table(text: &str) -> BTreeMap<Ipv4Addr, Row> {
-    let mut rows: BTreeMap<Ipv4Addr, Row> = BTreeMap::new();
-    for line in text.lines() {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let ["->", place, _way, weight, active, ..] = words[..] else { continue };
-        let ip = place.split_once(':').and_then(|(ip, _port)| u32::from_str_radix(ip, 16).ok());
-        let (Some(ip), Ok(weight), Ok(connections)) = (ip, weight.parse(), active.parse::<u64>()) else { continue };
-        let row = rows.entry(ip.into()).or_insert(Row { weight, connections: 0 });
-        (row.weight, row.connections) = (row.weight.min(weight), row.connections + connections);
-    }
-    rows
-}
-
-fn tell(shown: &mut proto::Balancer, table: &BTreeMap<Ipv4Addr, Row>) {
-    for server in shown.servers.iter_mut().filter(|server| server.state != "leaving") {
-        let row = server.address.parse().ok().and_then(|ip: Ipv4Addr| table.get(&ip));
-        server.state = match row {
-            Some(row) if row.weight > 0 => "in",
-            Some(_) => "out",
-            None => "joining",
+/// Adds a director's report (`director/src/health.rs`). It comes from a guest, so only known words and plain text pass.
+fn tell(shown: &mut proto::Balancer, report: &str) {
+    let plain = |text: &str| text.chars().filter(|c| matches!(c, ' '..='~')).take(MOST_REASON_CHARS).collect();
+    let Some((head, servers)) = report.split_once('\n') else { return };
+    let (status @ ("active" | "degraded" | "fail-open" | "failed"), reason) =
+        head.split_once(' ').unwrap_or((head, ""))
+    else {
+        return;
+    };
+    (shown.status, shown.reason) = (status.into(), plain(reason));
+    let lines: BTreeMap<&str, &str> = servers.lines().filter_map(|line| line.split_once(' ')).collect();
+    for server in shown.servers.iter_mut().filter(|_| status != "failed") {
+        let words: Vec<&str> = lines.get(&*server.address).unwrap_or(&"joining 0 ").splitn(3, ' ').collect();
+        let [state @ ("joining" | "in" | "out"), connections, reason] = words[..] else { continue };
+        // The directors of a pair know each other's connections.
+        server.connections = server.connections.max(connections.parse::<u32>().unwrap_or(0).into());
+        if matches!(&*server.state, "unknown" | "joining") {
+            (server.state, server.reason) = (state.into(), plain(reason));
         }
-        .into();
-    }
-    for server in &mut shown.servers {
-        let row = server.address.parse().ok().and_then(|ip: Ipv4Addr| table.get(&ip));
-        server.connections = row.map_or(0, |row| row.connections);
     }
 }
 
@@ -129,28 +123,44 @@ fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Resu
         name: body.name.clone(),
         network: name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
         flavor: body.flavor.clone(),
-        ports: ports(&body.ports)?,
-        check: check(body.check.as_deref().unwrap_or("tcp"))?,
-        drain_millis: body.drain_millis.unwrap_or(DRAIN_MILLIS),
+        listener: listener(&Listener::default(), body)?,
+        pair: body.pair,
     }))
 }
 
-/// Time that a server has to finish its connections, unless the owner says another.
-const DRAIN_MILLIS: u64 = 60_000;
-
 fn set(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<Command, ApiError> {
     let row = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?;
-    Ok(Command::Balancer(BalancerCommand::Set {
-        balancer: row.id,
-        ports: if body.ports.is_empty() { row.ports.clone() } else { ports(&body.ports)? },
-        check: body.check.as_deref().map_or_else(|| Ok(row.check.clone()), check)?,
-        drain_millis: body.drain_millis.unwrap_or(row.drain_millis),
-    }))
+    Ok(Command::Balancer(BalancerCommand::Set { balancer: row.id, listener: listener(&row.listener, body)? }))
+}
+
+/// Returns `old` with what the request names.
+fn listener(old: &Listener, body: &proto::BalancerRequest) -> Result<Listener, ApiError> {
+    let forwarding = |text: &str| {
+        let known = Forwarding::ALL.into_iter().find(|known| known.word() == text);
+        known.ok_or_else(|| ApiError::invalid(format!("forwarding is '{text}', but must be host, direct or nat")))
+    };
+    let check_port = |port: u32| small("check_port", port).map(|port| (port > 0).then_some(port));
+    Ok(Listener {
+        ports: if body.ports.is_empty() { old.ports.clone() } else { ports(&body.ports)? },
+        forwarding: body.forwarding.as_deref().map_or(Ok(old.forwarding), forwarding)?,
+        check: body.check.as_deref().map_or_else(|| Ok(old.check.clone()), check)?,
+        check_port: body.check_port.map_or(Ok(old.check_port), check_port)?,
+        check_interval_millis: body.check_interval_millis.unwrap_or(old.check_interval_millis),
+        check_timeout_millis: body.check_timeout_millis.unwrap_or(old.check_timeout_millis),
+        rise: body.rise.unwrap_or(old.rise),
+        fall: body.fall.unwrap_or(old.fall),
+        min_healthy: body.min_healthy.unwrap_or(old.min_healthy),
+        drain_millis: body.drain_millis.unwrap_or(old.drain_millis),
+    })
+}
+
+fn small(field: &str, number: u32) -> Result<u16, ApiError> {
+    number.try_into().map_err(|_| ApiError::invalid(format!("{field} is '{number}', but must be below 65536")))
 }
 
 fn join(state: &State, caller: &Caller, body: &proto::BalancerServerRequest) -> Result<Command, ApiError> {
     let (balancer, vms) = named(state, caller, body)?;
-    let weight = u16::try_from(body.weight).unwrap_or(u16::MAX);
+    let weight = small("weight", body.weight)?;
     Ok(Command::Balancer(BalancerCommand::Join { balancer, vms, weight }))
 }
 
@@ -161,7 +171,7 @@ fn leave(state: &State, caller: &Caller, body: &proto::BalancerServerRequest) ->
     if let Some((_, name)) = stranger {
         return Err(ApiError::not_found(format!("'{name}' is not a server of load balancer '{}'", body.name)));
     }
-    Ok(Command::Balancer(BalancerCommand::Leave { balancer, vms, now: body.now }))
+    Ok(Command::Balancer(BalancerCommand::Leave { balancer, vms, now: body.now, failed: body.failed }))
 }
 
 fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> Result<Command, ApiError> {
@@ -170,11 +180,10 @@ fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> 
         return Ok(Command::Balancer(BalancerCommand::SetScaling { balancer, scaling: None }));
     }
     model::apply::ssh_keys(&body.ssh_keys)?;
-    let small = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
     let scaling = Some(Scaling {
-        min: small(body.min),
-        max: small(body.max),
-        cpu_percent: u8::try_from(body.cpu_percent).unwrap_or(u8::MAX),
+        min: body.min,
+        max: body.max,
+        target: Load::of(body.cpu_percent, body.connections),
         image: name::owned::<Image>(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
         ssh_keys: body.ssh_keys.clone(),
@@ -186,8 +195,11 @@ fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> 
 
 fn grow(state: &State, caller: &Caller, body: &proto::GrowBalancerRequest) -> Result<Command, ApiError> {
     let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
-    let small = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
-    Ok(Command::Balancer(BalancerCommand::Grow { balancer, present: small(body.present), by: small(body.by) }))
+    Ok(Command::Balancer(BalancerCommand::Grow {
+        balancer,
+        present: small("present", body.present)?,
+        by: small("by", body.by)?,
+    }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
@@ -199,6 +211,12 @@ pub(super) fn set_image(state: &State, caller: &Caller, body: &proto::NamedRef) 
     caller.must_be_operator()?;
     let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Balancer(BalancerCommand::SetImage { image }))
+}
+
+/// Finds the director that stands for a load balancer of this name: the one with a floating IP, else the first.
+pub(super) fn director(state: &State, caller: &Caller, tenant: &str, name: &str) -> Option<VmId> {
+    let row = name::owned::<Balancer>(state, caller, tenant, name).ok()?;
+    row.directors().min_by_key(|vm| state.floating_ip_of(*vm).is_none())
 }
 
 fn named(
@@ -230,19 +248,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_table_is_read() {
-        let text = "IP Virtual Server version 1.2.1 (size=4096)
-Prot LocalAddress:Port Scheduler Flags
-  -> RemoteAddress:Port Forward Weight ActiveConn InActConn
-TCP  0A000009:0050 wlc 
-  -> 0A000002:1F90      Masq    3      7          1
-  -> 0A000004:1F90      Masq    0      0          0
-TCP  0A000009:01BB wlc 
-  -> 0A000002:20FB      Masq    0      2          0
-";
-        let rows = table(text);
-        assert_eq!(rows[&[10, 0, 0, 2].into()], Row { weight: 0, connections: 9 });
-        assert_eq!((rows.len(), rows[&[10, 0, 0, 4].into()].weight), (2, 0));
-        assert_eq!(table("-> : x\n-> 0A000002:1F90 Masq -1 7\n->"), BTreeMap::new());
+    fn a_report_gives_states_and_reasons_in_plain_text() {
+        let server = |(address, state): (&str, &str)| proto::BalancerServer {
+            address: address.into(),
+            state: state.into(),
+            ..Default::default()
+        };
+        let servers = [("a", "unknown"), ("b", "leaving"), ("c", "unknown"), ("d", "unknown")].map(server).into();
+        let mut shown = proto::Balancer { servers, ..Default::default() };
+        tell(&mut shown, "odd\na in 9 \n");
+        tell(&mut shown, "degraded\na out 3 port 80:\x1b refused\nb in 7 \nd odd 1 \n");
+        let seen: Vec<_> = shown.servers.iter().map(|it| (&*it.state, it.connections, &*it.reason)).collect();
+        assert_eq!(seen, [("out", 3, "port 80: refused"), ("leaving", 7, ""), ("joining", 0, ""), ("unknown", 0, "")]);
+        assert_eq!(shown.status, "degraded");
     }
 }

@@ -81,5 +81,9 @@ pub(super) fn range(text: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
 
 fn target(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Option<VmId>, ApiError> {
     let vm = Some(body.vm.as_str()).filter(|vm| !vm.is_empty());
-    vm.map(|vm| name::owned::<Vm>(state, caller, &body.tenant, vm).map(|vm| vm.id)).transpose()
+    let find = |name| {
+        let vm = name::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
+        vm.or_else(|missing| super::balancer::director(state, caller, &body.tenant, name).ok_or(missing))
+    };
+    vm.map(find).transpose()
 }

@@ -2,8 +2,8 @@
 
 use api::{error::ApiError, proto};
 use model::{
-    Balancer, Command, FloatingIp, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender, State, Status,
-    Traffic, Vm, VmCommand,
+    Command, FloatingIp, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender, State, Status, Traffic,
+    Vm, VmCommand,
     traffic::{Caller as From, Explanation},
 };
 
@@ -49,6 +49,9 @@ impl Service {
                 Err(_) => From::Vm(name::owned::<Vm>(state, &caller, &body.tenant, &body.from)?),
             };
             let mut explained = state.explain_traffic(from, to, traffic);
+            if let Some(way) = state.way_by_balancer(from, to, traffic).filter(|_| !explained.reaches) {
+                explained.why += &format!("; {way}");
+            }
             if to.status() != Status::Running {
                 explained.why += &format!("; but it is {} now", to.status());
             }
@@ -63,7 +66,7 @@ impl Service {
 /// Finds the machine that is meant by its name, by that of a load balancer, or by a floating IP.
 fn called<'a>(state: &'a State, caller: &Caller, body: &proto::ExplainTrafficRequest) -> Result<&'a Vm, ApiError> {
     name::owned::<Vm>(state, caller, &body.tenant, &body.to).or_else(|missing| {
-        let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.to).ok().map(|row| row.director);
+        let balancer = super::balancer::director(state, caller, &body.tenant, &body.to);
         let floating = || name::owned::<FloatingIp>(state, caller, &body.tenant, &body.to).ok().and_then(|row| row.vm);
         balancer.or_else(floating).and_then(|vm| state.vms().get(&vm)).ok_or(missing)
     })

@@ -1,39 +1,59 @@
 //! Load balancers: made with their director, joined and left by servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, Moment, check, vm};
 use crate::{
-    Balancer, BalancerCommand, BalancerId, Check, ImageId, NetworkId, Noun, Recovery, Rejection, Reply, Scaling,
-    Server, State, TenantId, Timestamp, Vm, VmId, Wanted, setting,
+    Balancer, BalancerCommand, BalancerId, Check, FloatingIp, Forwarding, ImageId, Listener, Load, NetworkId, Noun,
+    Recovery, Rejection, Reply, Scaling, Server, State, Status, TenantId, Timestamp, Vm, VmId, setting,
 };
 
 const MOST_PORTS: u64 = 16;
-/// keepalived checks each server of each port by itself.
+/// A director has a thread for each server.
 const MOST_SERVERS: u64 = 250;
 const MOST_WEIGHT: u64 = 100;
 const MOST_DRAIN_MILLIS: u64 = 3_600_000;
-/// Directors are placed before the tenant's other machines.
-const PRIORITY: u8 = u8::MAX;
+/// Leaves room in the names of its machines for what is added to its own.
+const MOST_NAME_CHARS: usize = 48;
 
-/// What an owner says of a load balancer.
-struct Order<'a> {
-    ports: &'a BTreeMap<u16, u16>,
-    check: &'a Check,
-    drain_millis: u64,
-}
-
-impl Order<'_> {
+impl Listener {
     fn check(&self) -> Result<(), Rejection> {
         check::between("ports", self.ports.len() as u64, 1, MOST_PORTS)?;
-        if self.ports.iter().any(|(port, to)| *port == 0 || *to == 0) {
-            return Err(check::invalid("port", 0, "1 to 65535"));
+        let mut taken = BTreeSet::new();
+        for (port, to) in &self.ports {
+            let allowed = match self.forwarding {
+                _ if *port == 0 || *to == 0 => "1 to 65535",
+                Forwarding::Direct if port != to => "the same at the servers, for forwarding 'direct'",
+                Forwarding::Host if !taken.insert(to) => {
+                    "the only one for that port of the servers, unless forwarding is 'nat'"
+                }
+                _ => continue,
+            };
+            return Err(check::invalid("port", format!("{port}:{to}"), allowed));
         }
         // Parse it again: a check from the log can hold what the parser refuses.
-        if self.check.to_string().parse().as_ref() != Ok(self.check) {
-            return Err(check::invalid("check", self.check, Check::ALLOWED));
+        if self.check.to_string().parse().as_ref() != Ok(&self.check) {
+            return Err(check::invalid("check", &self.check, Check::ALLOWED));
         }
+        check::between("check_port", self.check_port.unwrap_or(1).into(), 1, u16::MAX.into())?;
+        check::between("check_interval_millis", self.check_interval_millis, 500, 300_000)?;
+        check::between("check_timeout_millis", self.check_timeout_millis, 100, 60_000)?;
+        check::between("rise", self.rise.into(), 1, 16)?;
+        check::between("fall", self.fall.into(), 1, 16)?;
+        check::between("min_healthy", self.min_healthy.into(), 0, MOST_SERVERS)?;
         check::between("drain_millis", self.drain_millis, 0, MOST_DRAIN_MILLIS)
+    }
+}
+
+impl Balancer {
+    /// Counts a server of its own that leaves. Failures are in a row unless a good server was created between them.
+    fn count_failure(&mut self, vm: VmId, failed: bool) {
+        let stays = |(id, server): (&VmId, &Server)| (server.made && server.leaves_at.is_none()).then_some(*id);
+        let good = if failed { self.servers.range(..vm).rev().find_map(stays) } else { Some(vm) };
+        if self.halted().is_none() {
+            self.failed.retain(|id| Some(*id) > good);
+            self.failed.extend(failed.then_some(vm));
+        }
     }
 }
 
@@ -41,16 +61,12 @@ impl State {
     pub(super) fn apply_balancer(&mut self, m: Moment, command: &BalancerCommand) -> Applied {
         use BalancerCommand as C;
         match command {
-            C::Create { tenant, name, network, flavor, ports, check, drain_millis } => {
-                let order = Order { ports, check, drain_millis: *drain_millis };
-                self.create_balancer(m, *tenant, name, (*network, flavor), &order)
+            C::Create { tenant, name, network, flavor, listener, pair } => {
+                self.create_balancer(m, *tenant, name, (*network, flavor, *pair), listener)
             }
-            C::Set { balancer, ports, check, drain_millis } => {
-                let order = Order { ports, check, drain_millis: *drain_millis };
-                self.set_balancer(m, *balancer, &order)
-            }
+            C::Set { balancer, listener } => self.set_balancer(m, *balancer, listener),
             C::Join { balancer, vms, weight } => self.join_balancer(m, *balancer, vms, *weight),
-            C::Leave { balancer, vms, now } => self.leave_balancer(m, *balancer, vms, *now),
+            C::Leave { balancer, vms, now, failed } => self.leave_balancer(m, *balancer, vms, *now, *failed),
             C::SetScaling { balancer, scaling } => self.set_scaling(m, *balancer, scaling.as_ref()),
             C::Grow { balancer, present, by } => self.grow_balancer(m, *balancer, *present, *by),
             C::Release { balancer, vm } => self.release_server(m, *balancer, *vm),
@@ -64,16 +80,28 @@ impl State {
         m: Moment,
         tenant: TenantId,
         name: &str,
-        (network, flavor): (NetworkId, &str),
-        order: &Order,
+        (network, flavor, pair): (NetworkId, &str, bool),
+        listener: &Listener,
     ) -> Applied {
         self.may_create::<Balancer>(m, tenant, name, (self.setting(setting::TENANT_BALANCERS), "load balancers"))?;
-        order.check()?;
+        if name.len() > MOST_NAME_CHARS {
+            return Err(check::invalid("name", name, format!("at most {MOST_NAME_CHARS} characters")));
+        }
+        listener.check()?;
+        let own = self.networks.get(&network).filter(|network| network.tenant == tenant);
+        let own = own.ok_or_else(|| check::missing(Noun::Network, network))?;
+        if !self.knows_addresses(network) {
+            return Err(check::invalid("network", &own.name, "one whose addresses the cloud gives out"));
+        }
+        // The directors take the addresses before it.
+        let vip = self.free_addresses(own, 2 + usize::from(pair)).ok().and_then(|mut free| free.pop());
+        let vip = vip.ok_or_else(|| Rejection::NoAddress { network: format!("network '{}'", own.name) })?;
         let image = self.cluster().director_image.filter(|image| self.images.contains(image));
         let image = image.ok_or_else(|| {
             Rejection::Stale("this cloud has no image for load balancers: an operator sets it with 'lb image'".into())
         })?;
-        let after_loss = vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: PRIORITY };
+        let after_loss =
+            vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: Balancer::PRIORITY };
         let (vm_name, groups) = (format!("lb-{name}"), &[]);
         let made = vm::Order {
             name: &vm_name,
@@ -85,9 +113,9 @@ impl State {
             after_loss,
             groups,
             password_hash: "",
-            anti_affinity_group: "",
+            anti_affinity_group: if pair { &vm_name } else { "" },
         };
-        let Reply::Vm(director) = self.create_vm(m, tenant, made)? else {
+        let Reply::Vm(director) = self.create_vms(m, tenant, made, pair.then_some(2))? else {
             return Err(Rejection::Stale("a director is a machine".into()));
         };
         let id = self.take_id::<Balancer>();
@@ -95,39 +123,53 @@ impl State {
             id,
             tenant,
             name: name.into(),
+            network,
+            vip,
             director,
-            ports: order.ports.clone(),
-            check: order.check.clone(),
+            partner: pair.then_some(VmId(director.0 + 1)),
+            listener: listener.clone(),
             servers: BTreeMap::new(),
-            drain_millis: order.drain_millis,
             created_at: m.now,
             scaling: None,
+            failed: Vec::new(),
         });
         Ok(Reply::Balancer(id))
     }
 
-    fn set_balancer(&mut self, m: Moment, id: BalancerId, order: &Order) -> Applied {
-        order.check()?;
-        let row = self.visible_balancer(m, id)?.clone();
-        let (ports, check) = (order.ports.clone(), order.check.clone());
-        self.put_balancer(Balancer { ports, check, drain_millis: order.drain_millis, ..row });
+    fn set_balancer(&mut self, m: Moment, id: BalancerId, listener: &Listener) -> Applied {
+        listener.check()?;
+        let row =
+            Balancer { listener: listener.clone(), failed: Vec::new(), ..self.visible::<Balancer>(m, id)?.clone() };
+        row.servers.keys().try_for_each(|vm| self.has_ports_for(*vm, &row))?;
+        self.put_balancer(row);
         Ok(Reply::Balancer(id))
+    }
+
+    /// Checks that no other load balancer leads to the same port of the VM: its replies can come from one VIP only.
+    pub(crate) fn has_ports_for(&self, vm: VmId, row: &Balancer) -> Result<(), Rejection> {
+        for other in self.balancers_of(vm).filter(|other| other.id != row.id) {
+            let is_taken = |port: &&u16| other.listener.ports.values().any(|taken| taken == *port);
+            if let Some(port) = row.listener.ports.values().find(is_taken) {
+                let by = format!("its port {port} serves load balancer '{}'", other.name);
+                return Err(check::in_use(Noun::Vm, &self.vm_name(vm), by));
+            }
+        }
+        Ok(())
     }
 
     fn join_balancer(&mut self, m: Moment, id: BalancerId, vms: &[VmId], weight: u16) -> Applied {
         check::between("weight", weight.into(), 1, MOST_WEIGHT)?;
-        let mut row = self.visible_balancer(m, id)?.clone();
-        let network = |vm: &Vm| vm.nics.first().map(|nic| nic.network);
-        let own = self.vms.get(&row.director).and_then(network);
+        let mut row = self.visible::<Balancer>(m, id)?.clone();
         for vm in vms {
             let vm = self.owned_vm(m, *vm)?;
-            if vm.tenant != row.tenant || network(vm) != own {
+            if self.nic_at(&row, vm.id).is_none() {
                 return Err(check::invalid("vm", &vm.name, format!("in the network of load balancer '{}'", row.name)));
             }
             if let Some(other) = self.directed_by(vm.id) {
                 let allowed = format!("a machine that is not the director of load balancer '{}'", other.name);
                 return Err(check::invalid("vm", &vm.name, allowed));
             }
+            self.has_ports_for(vm.id, &row)?;
             let made = row.servers.get(&vm.id).is_some_and(|server| server.made);
             row.servers.insert(vm.id, Server { weight, leaves_at: None, made });
         }
@@ -136,11 +178,14 @@ impl State {
         Ok(Reply::Balancer(id))
     }
 
-    fn leave_balancer(&mut self, m: Moment, id: BalancerId, vms: &[VmId], now: bool) -> Applied {
-        let mut row = self.visible_balancer(m, id)?.clone();
-        let drain = if now { 0 } else { row.drain_millis };
+    fn leave_balancer(&mut self, m: Moment, id: BalancerId, vms: &[VmId], now: bool, failed: bool) -> Applied {
+        let mut row = self.visible::<Balancer>(m, id)?.clone();
+        let drain = if now { 0 } else { row.listener.drain_millis };
         let mut made = Vec::new();
         for vm in vms {
+            if row.servers.get(vm).is_some_and(|server| server.made && server.leaves_at.is_none()) {
+                row.count_failure(*vm, failed);
+            }
             let server = row.servers.get_mut(vm).ok_or_else(|| {
                 Rejection::Stale(format!("{} is no server of load balancer '{}'", self.vm_name(*vm), row.name))
             })?;
@@ -168,33 +213,46 @@ impl State {
     }
 
     fn set_scaling(&mut self, m: Moment, id: BalancerId, scaling: Option<&Scaling>) -> Applied {
-        let row = self.visible_balancer(m, id)?;
+        let row = self.visible::<Balancer>(m, id)?;
         if let Some(scaling) = scaling {
             check::between("max", scaling.max.into(), 1, MOST_SERVERS)?;
-            check::between("min", scaling.min.into(), 0, scaling.max.into())?;
-            check::between("cpu_percent", scaling.cpu_percent.into(), 5, 95)?;
+            if !(1..=scaling.max).contains(&scaling.min) {
+                return Err(check::invalid("min", scaling.min, format!("from 1 to max, which is {}", scaling.max)));
+            }
+            match scaling.target {
+                Load::CpuPercent(percent) => check::between("cpu_percent", percent.into(), 5, 95)?,
+                Load::Connections(count) => check::between("connections", count.into(), 1, 1_000_000)?,
+            }
+            // Another tenant's image would be found or not, depending on who asks for the growth.
+            if self.images.get(&scaling.image).is_none_or(|image| image.tenant != row.tenant) {
+                return Err(check::missing(Noun::Image, scaling.image));
+            }
             check::ssh_keys(&scaling.ssh_keys)?;
+            check::ssh_keys_together(&scaling.ssh_keys)?;
             check::user_data(&scaling.user_data)?;
             self.check_groups(row.tenant, &scaling.groups)?;
             if !self.flavors.contains(&scaling.flavor) {
                 return Err(check::missing(Noun::Flavor, &scaling.flavor));
             }
         }
-        let row = Balancer { scaling: scaling.cloned(), ..row.clone() };
+        let row = Balancer { scaling: scaling.cloned(), failed: Vec::new(), ..row.clone() };
         self.put_balancer(row);
         Ok(Reply::Balancer(id))
     }
 
     fn grow_balancer(&mut self, m: Moment, id: BalancerId, present: u16, by: u16) -> Applied {
-        let mut row = self.visible_balancer(m, id)?.clone();
+        let mut row = self.visible::<Balancer>(m, id)?.clone();
         let stays = |server: &&Server| server.leaves_at.is_none();
         let count = row.servers.values().filter(stays).count();
         let Some(scaling) = row.scaling.clone().filter(|_| count == usize::from(present)) else {
             return Err(Rejection::Stale(format!("load balancer '{}' has {count} servers", row.name)));
         };
         check::between("by", by.into(), 1, u64::from(scaling.max).saturating_sub(count as u64))?;
-        let network = self.vms.get(&row.director).and_then(|vm| vm.nics.first()).map(|nic| nic.network);
-        let network = network.ok_or_else(|| check::missing(Noun::Vm, row.director))?;
+        check::between("servers", row.servers.len() as u64 + u64::from(by), 0, MOST_SERVERS)?;
+        if let Some(why) = row.halted() {
+            return Err(Rejection::Stale(why));
+        }
+        let network = row.network;
         let after_loss = vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: 0 };
         for _ in 0..by {
             let names = (self.cluster().last_vm + 1..).map(|number| format!("{}-{number}", row.name));
@@ -225,10 +283,10 @@ impl State {
     }
 
     fn delete_balancer(&mut self, m: Moment, id: BalancerId) -> Applied {
-        let row = self.visible_balancer(m, id)?.clone();
+        let row = self.visible::<Balancer>(m, id)?.clone();
         self.remove_balancer(id);
         let made = row.servers.iter().filter(|(_, server)| server.made).map(|(vm, _)| *vm);
-        made.chain([row.director]).try_for_each(|vm| self.delete_vm(m, vm, false).map(drop))?;
+        made.chain(row.directors()).try_for_each(|vm| self.delete_vm(m, vm, false).map(drop))?;
         Ok(Reply::Done)
     }
 
@@ -247,12 +305,29 @@ impl State {
         Ok(Reply::Image(image))
     }
 
+    /// Refuses for a director what would leave its load balancer without one.
+    pub(super) fn directs_nothing(&self, vm: &Vm) -> Result<(), Rejection> {
+        let by = self.directed_by(vm.id).map(|row| format!("it directs load balancer '{}'", row.name));
+        by.map_or(Ok(()), |by| Err(check::in_use(Noun::Vm, &vm.name, by)))
+    }
+
     /// Takes a VM that is deleted out of all load balancers.
     pub(super) fn leave_all_balancers(&mut self, now: Timestamp, vm: VmId) {
-        let rows: Vec<Balancer> = self.balancers_of(vm).filter(|row| row.director != vm).cloned().collect();
+        let rows: Vec<Balancer> = self.balancers_of(vm).cloned().collect();
         for mut row in rows {
             row.servers.remove(&vm);
             self.change_servers(now, row);
+        }
+    }
+
+    /// Leads the floating IP of a director whose host is lost to the other one of its pair, if that runs and has none.
+    pub(super) fn pass_on_floating_ip(&mut self, m: Moment, from: VmId) {
+        let is_free = |vm: &VmId| {
+            self.floating_ip_of(*vm).is_none() && self.vms.get(vm).is_some_and(|vm| vm.status() == Status::Running)
+        };
+        let other = self.directed_by(from).and_then(|row| row.directors().find(is_free));
+        if let Some(row) = self.floating_ip_of(from).filter(|_| other.is_some()) {
+            self.put_floating_ip(FloatingIp { vm: other, epoch: m.index, ..row.clone() });
         }
     }
 
@@ -267,11 +342,5 @@ impl State {
 
     fn vm_name(&self, id: VmId) -> String {
         self.vms.get(&id).map_or_else(|| id.to_string(), |vm| vm.name.clone())
-    }
-
-    fn visible_balancer(&self, m: Moment, id: BalancerId) -> Result<&Balancer, Rejection> {
-        let row = self.visible::<Balancer>(m, id)?;
-        let goes = self.vms.get(&row.director).is_none_or(|vm| vm.wanted == Wanted::Deleted);
-        if goes { Err(Rejection::Stale(format!("load balancer '{}' is being deleted", row.name))) } else { Ok(row) }
     }
 }

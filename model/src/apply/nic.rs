@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Returns the lowest free addresses.
-    fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
+    pub(super) fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
         let (first, last) = network.addresses();
         let (first, last) = (u32::from(first), u32::from(last));
         let none = BTreeMap::new();

@@ -84,6 +84,7 @@ impl State {
         }
         self.meter_vm(m.now, &vm);
         self.put_vm(vm);
+        self.pass_on_floating_ip(m, id);
         Ok(Reply::Done)
     }
 

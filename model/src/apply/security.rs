@@ -64,8 +64,11 @@ impl State {
     pub(super) fn set_vm_groups(&mut self, m: Moment, id: VmId, groups: &[SecurityGroupId]) -> Applied {
         let vm = self.owned_vm(m, id)?;
         self.check_groups(vm.tenant, groups)?;
-        let vm = Vm { groups: groups.to_vec(), request: m.request, ..vm.clone() };
-        self.put_vm(vm);
+        // Both directors of a pair let in the same callers.
+        let alike: Vec<VmId> = self.directed_by(id).map_or(vec![id], |row| row.directors().collect());
+        for vm in alike.iter().filter_map(|id| self.vms.get(id)).cloned().collect::<Vec<_>>() {
+            self.put_vm(Vm { groups: groups.to_vec(), request: m.request, ..vm });
+        }
         Ok(Reply::Vm(id))
     }
 

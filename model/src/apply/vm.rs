@@ -191,7 +191,8 @@ impl State {
         disk_bytes: Option<u64>,
     ) -> Applied {
         let mut vm = self.owned_vm(m, id)?.clone();
-        let made_it = |row: &&Balancer| row.director == id || row.servers.get(&id).is_some_and(|server| server.made);
+        let made_it =
+            |row: &&Balancer| row.is_directed_by(id) || row.servers.get(&id).is_some_and(|server| server.made);
         if let Some(balancer) = self.balancers_of(id).find(made_it) {
             return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' manages it", balancer.name)));
         }
@@ -246,6 +247,7 @@ impl State {
         after_loss.check()?;
         let AfterLoss { recovery, disposable, priority } = after_loss;
         let mut vm = self.owned_vm(m, id)?.clone();
+        self.directs_nothing(&vm)?;
         let becomes_exclusive = recovery == Recovery::Exclusive && vm.recovery != recovery;
         // A host that does not hear of the change would let the guest run beyond its lease, beside a second copy.
         if becomes_exclusive && vm.placement.is_some() && vm.status() != Status::Stopped {
@@ -302,9 +304,7 @@ impl State {
 
     pub(super) fn delete_vm(&mut self, m: Moment, id: VmId, force: bool) -> Applied {
         let mut vm = self.visible_vm(m, id)?.clone();
-        if let Some(balancer) = self.directed_by(id) {
-            return Err(check::in_use(Noun::Vm, &vm.name, format!("it directs load balancer '{}'", balancer.name)));
-        }
+        self.directs_nothing(&vm)?;
         if vm.protected {
             let by = format!("it is protected from deletion; 'vm set {} --protected false' ends that", vm.name);
             return Err(check::in_use(Noun::Vm, &vm.name, by));

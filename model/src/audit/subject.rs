@@ -244,15 +244,24 @@ fn of_group(state: &State, group: &SecurityGroup) -> Facts {
 }
 
 fn of_balancer(state: &State, row: &Balancer) -> Facts {
-    let mut facts = vec![("check", row.check.to_string()), ("drain", duration_text(row.drain_millis))];
-    facts.extend(row.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
+    let it = &row.listener;
+    let mut facts = vec![
+        ("forwarding", it.forwarding.word().into()),
+        ("check", it.check.to_string()),
+        ("check interval", duration_text(it.check_interval_millis)),
+        ("check timeout", duration_text(it.check_timeout_millis)),
+        ("rise", it.rise.to_string()),
+        ("fall", it.fall.to_string()),
+        ("min healthy", it.min_healthy.to_string()),
+        ("drain", duration_text(it.drain_millis)),
+    ];
+    facts.extend(it.check_port.map(|port| ("check port", port.to_string())));
+    facts.extend(it.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
     let staying = row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
     facts.extend(
         staying.map(|(id, server)| ("servers", format!("{} (weight {})", name_of::<Vm>(state, id), server.weight))),
     );
-    facts.extend(
-        row.scaling.iter().map(|by| ("scaling", format!("{} to {} at {} % CPU", by.min, by.max, by.cpu_percent))),
-    );
+    facts.extend(row.scaling.iter().map(|by| ("scaling", format!("{} to {} at {}", by.min, by.max, by.target))));
     facts
 }
 

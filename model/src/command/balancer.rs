@@ -1,10 +1,8 @@
 //! Commands for load balancers.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use crate::{BalancerId, Check, ImageId, NetworkId, Scaling, TenantId, VmId};
+use crate::{BalancerId, ImageId, Listener, NetworkId, Scaling, TenantId, VmId};
 
 /// Load balancers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,15 +14,13 @@ pub enum BalancerCommand {
         network: NetworkId,
         /// Size of the director.
         flavor: String,
-        ports: BTreeMap<u16, u16>,
-        check: Check,
-        drain_millis: u64,
+        listener: Listener,
+        /// Two directors, on different nodes.
+        pair: bool,
     },
     Set {
         balancer: BalancerId,
-        ports: BTreeMap<u16, u16>,
-        check: Check,
-        drain_millis: u64,
+        listener: Listener,
     },
     /// Make the VMs servers, or give them another weight.
     Join {
@@ -37,6 +33,8 @@ pub enum BalancerCommand {
         balancer: BalancerId,
         vms: Vec<VmId>,
         now: bool,
+        /// They never passed their check.
+        failed: bool,
     },
     /// End a server's time to finish its connections.
     Release {

@@ -1,36 +1,144 @@
 //! Load balancers: an address whose connections are spread over VMs that do not know each other.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BalancerId, ImageId, SecurityGroupId, TenantId, Timestamp, VmId};
+use crate::{BalancerId, ImageId, NetworkId, SecurityGroupId, TenantId, Timestamp, VmId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
     pub id: BalancerId,
     pub tenant: TenantId,
     pub name: String,
-    /// The VM that spreads the connections. Its address is the balancer's.
+    pub network: NetworkId,
+    /// The address that callers use. It is no VM's own.
+    pub vip: Ipv4Addr,
+    /// The VM that spreads the connections.
     pub director: VmId,
-    /// TCP ports of the balancer, each with that of its servers.
-    pub ports: BTreeMap<u16, u16>,
-    pub check: Check,
+    /// The second director of a pair. VRRP chooses which of the two has the VIP.
+    pub partner: Option<VmId>,
+    pub listener: Listener,
     pub servers: BTreeMap<VmId, Server>,
-    /// Time for which a server that leaves keeps its open connections.
-    pub drain_millis: u64,
     pub created_at: Timestamp,
     /// Servers are created and deleted by their load.
     pub scaling: Option<Scaling>,
+    /// The last servers in a row that it created and that never passed their check.
+    pub failed: Vec<VmId>,
+}
+
+impl Balancer {
+    /// Priority of directors.
+    pub(crate) const PRIORITY: u8 = u8::MAX;
+    /// After so many failed servers no more are created, because each one is paid for.
+    pub const MOST_FAILED: usize = 3;
+
+    pub fn directors(&self) -> impl Iterator<Item = VmId> + use<> {
+        [self.director].into_iter().chain(self.partner)
+    }
+
+    pub fn is_directed_by(&self, vm: VmId) -> bool {
+        self.director == vm || self.partner == Some(vm)
+    }
+
+    /// Returns why it creates no more servers, if that is so.
+    pub fn halted(&self) -> Option<String> {
+        let why = "new servers in a row never passed their check; 'lb scale' or 'lb set' lets it grow again";
+        (self.failed.len() >= Self::MOST_FAILED).then(|| format!("{} {why}", self.failed.len()))
+    }
+}
+
+/// What a load balancer does with connections. Its owner may change all of it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Listener {
+    /// TCP ports of the load balancer, each with that of its servers.
+    pub ports: BTreeMap<u16, u16>,
+    pub forwarding: Forwarding,
+    pub check: Check,
+    /// The port that is checked; `None`: each of the servers' ports.
+    pub check_port: Option<u16>,
+    pub check_interval_millis: u64,
+    pub check_timeout_millis: u64,
+    /// Passes in a row that take a server in again. A new server needs one.
+    pub rise: u32,
+    /// Failures in a row that take a server out.
+    pub fall: u32,
+    /// With fewer healthy servers all are used.
+    pub min_healthy: u32,
+    /// Time for which a server that leaves keeps its open connections.
+    pub drain_millis: u64,
+}
+
+impl Default for Listener {
+    fn default() -> Self {
+        Self {
+            ports: [(80, 80)].into(),
+            forwarding: Forwarding::Host,
+            check: Check::Tcp,
+            check_port: None,
+            check_interval_millis: 1000,
+            check_timeout_millis: 1000,
+            rise: 2,
+            fall: 2,
+            min_healthy: 1,
+            drain_millis: 60_000,
+        }
+    }
+}
+
+/// How a connection to the VIP gets to its server (ADR 0061).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Forwarding {
+    /// Direct routing; the server's host translates between the VIP and the server's own address.
+    Host,
+    /// Classic direct routing: the server has the VIP on its loopback device.
+    Direct,
+    /// The director calls the server under its own address, and replies pass through it.
+    Nat,
+}
+
+impl Forwarding {
+    pub const ALL: [Self; 3] = [Self::Host, Self::Direct, Self::Nat];
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Direct => "direct",
+            Self::Nat => "nat",
+        }
+    }
+}
+
+/// The mean load of a server that scaling aims at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Load {
+    CpuPercent(u32),
+    /// Open connections.
+    Connections(u32),
+}
+
+impl Load {
+    /// Reads the two fields of the API: `connections` counts unless it is 0.
+    pub fn of(cpu_percent: u32, connections: u32) -> Self {
+        if connections == 0 { Self::CpuPercent(cpu_percent) } else { Self::Connections(connections) }
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CpuPercent(percent) => write!(f, "{percent} % CPU"),
+            Self::Connections(count) => write!(f, "{count} connections each"),
+        }
+    }
 }
 
 /// Bounds for the number of servers, and what new ones are made of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scaling {
-    pub min: u16,
-    pub max: u16,
-    /// Mean use of the servers' CPUs that more servers should bring about.
-    pub cpu_percent: u8,
+    pub min: u32,
+    pub max: u32,
+    pub target: Load,
     pub image: ImageId,
     pub flavor: String,
     pub ssh_keys: Vec<String>,
@@ -55,7 +163,7 @@ pub enum Check {
     /// It accepts a connection.
     #[default]
     Tcp,
-    /// It answers a GET of this path with status 200.
+    /// It answers a GET of this path with a status from 200 to 399.
     Http(String),
 }
 
@@ -79,7 +187,7 @@ impl FromStr for Check {
         let good = |b: u8| b.is_ascii_alphanumeric() || b"-._~/?=&%".contains(&b);
         match text.strip_prefix("http:") {
             None if text == "tcp" => Ok(Self::Tcp),
-            // The path becomes part of a configuration file.
+            // The path becomes a word in the wish of a director.
             Some(path) if path.starts_with('/') && path.len() <= 200 && path.bytes().all(good) => {
                 Ok(Self::Http(path.into()))
             }

@@ -49,6 +49,7 @@ pub struct Index {
     /// The backups that are being rehearsed; those that have a host, by host.
     pub(crate) rehearsing: BTreeSet<ImageId>,
     pub(crate) rehearsing_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
+    /// A load balancer's VIP stands under its first director.
     pub(crate) addresses: BTreeMap<NetworkId, BTreeMap<u32, VmId>>,
     /// Number of a network's VMs, gateways and lingerings on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
@@ -177,16 +178,20 @@ impl Index {
     }
     pub(super) fn add_balancer(&mut self, row: &Balancer) {
         self.add_name(row);
-        for vm in row.servers.keys().chain([&row.director]) {
-            self.balancers_by_vm.entry(*vm).or_default().insert(row.id);
+        self.addresses.entry(row.network).or_default().insert(row.vip.into(), row.director);
+        for vm in row.servers.keys().copied().chain(row.directors()) {
+            self.balancers_by_vm.entry(vm).or_default().insert(row.id);
         }
         let leaving = row.servers.iter().filter_map(|(vm, server)| Some((server.leaves_at?, row.id, *vm)));
         self.leaving_servers.extend(leaving);
     }
     pub(super) fn remove_balancer(&mut self, row: &Balancer) {
         self.remove_name(row);
-        for vm in row.servers.keys().chain([&row.director]) {
-            forget(&mut self.balancers_by_vm, *vm, row.id);
+        if let Some(addresses) = self.addresses.get_mut(&row.network) {
+            addresses.remove(&row.vip.into());
+        }
+        for vm in row.servers.keys().copied().chain(row.directors()) {
+            forget(&mut self.balancers_by_vm, vm, row.id);
         }
         for (vm, server) in &row.servers {
             if let Some(at) = server.leaves_at {

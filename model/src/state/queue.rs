@@ -10,7 +10,7 @@ use std::{
     ops::Bound,
 };
 
-use crate::{TenantId, Vm, VmId, placement::Need};
+use crate::{Balancer, TenantId, Vm, VmId, placement::Need};
 
 /// Sorts by priority, then age.
 type Turn = (Reverse<u8>, VmId);
@@ -23,15 +23,19 @@ type Lines = BTreeMap<Kind, BTreeSet<Turn>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Queue {
     tenants: BTreeMap<TenantId, Lines>,
+    /// The VMs with the priority of directors.
+    pub(crate) foremost: BTreeSet<VmId>,
 }
 
 impl Queue {
     pub(super) fn insert(&mut self, vm: &Vm) {
+        self.foremost.extend((vm.priority == Balancer::PRIORITY).then_some(vm.id));
         let lines = self.tenants.entry(vm.tenant).or_default();
         lines.entry(kind_of(vm)).or_default().insert((Reverse(vm.priority), vm.id));
     }
 
     pub(super) fn remove(&mut self, vm: &Vm) {
+        self.foremost.remove(&vm.id);
         let Some(lines) = self.tenants.get_mut(&vm.tenant) else { return };
         super::forget(lines, kind_of(vm), (Reverse(vm.priority), vm.id));
         if lines.is_empty() {

@@ -1,10 +1,8 @@
 //! Commands that any cloud begins with.
 
-use std::collections::BTreeMap;
-
 use model::{
-    BalancerCommand, BalancerId, Check, Cidr, CloudCommand, Command, Digest, FloatingIpCommand, FloatingIpId,
-    ImageCommand, ImageFormat, ImageId, NetworkCommand, NetworkId, NodeId, Outside, Rule, Scaling,
+    BalancerCommand, BalancerId, Cidr, CloudCommand, Command, Digest, FloatingIpCommand, FloatingIpId, ImageCommand,
+    ImageFormat, ImageId, Listener, Load, NetworkCommand, NetworkId, NodeId, Outside, Rule, Scaling,
     SecurityGroupCommand, SecurityGroupId, Sender, TenantId, Traffic, VmCommand, VmId,
 };
 
@@ -53,22 +51,22 @@ pub fn security_group(which: usize, tenant: TenantId, name: String, group: Secur
 
 fn scaling() -> Scaling {
     let (image, flavor, user_data) = (ImageId(1), "tiny".into(), String::new());
-    Scaling { min: 0, max: 3, cpu_percent: 50, image, flavor, ssh_keys: vec![], user_data, groups: vec![] }
+    Scaling { min: 1, max: 3, target: Load::CpuPercent(50), image, flavor, ssh_keys: vec![], user_data, groups: vec![] }
 }
 
 /// One of the things that are done with load balancers.
 pub fn balancer(which: usize, tenant: TenantId, name: String, balancer: BalancerId, vm: VmId) -> Command {
-    let (ports, check, drain_millis) = (BTreeMap::from([(80, 80)]), Check::Tcp, 1000);
+    let (listener, pair) = (Listener { drain_millis: 1000, ..Listener::default() }, vm.0.is_multiple_of(2));
     Command::Balancer(match which {
         0 => BalancerCommand::SetImage { image: ImageId(1) },
         1 => {
             let (network, flavor) = (NetworkId(1), "tiny".into());
-            BalancerCommand::Create { tenant, name, network, flavor, ports, check, drain_millis }
+            BalancerCommand::Create { tenant, name, network, flavor, listener, pair }
         }
-        2 => BalancerCommand::Set { balancer, ports, check, drain_millis },
+        2 => BalancerCommand::Set { balancer, listener },
         3 | 4 => BalancerCommand::Join { balancer, vms: vec![vm], weight: 1 },
-        5 => BalancerCommand::Leave { balancer, vms: vec![vm], now: false },
-        6 => BalancerCommand::Leave { balancer, vms: vec![vm], now: true },
+        5 => BalancerCommand::Leave { balancer, vms: vec![vm], now: false, failed: false },
+        6 => BalancerCommand::Leave { balancer, vms: vec![vm], now: true, failed: true },
         7 => BalancerCommand::Grow { balancer, present: 1, by: 1 },
         8 => BalancerCommand::SetScaling { balancer, scaling: Some(scaling()) },
         _ => BalancerCommand::Delete { balancer },

@@ -12,11 +12,10 @@ fn create(name: &str, check: Check) -> Command {
     Command::Balancer(BalancerCommand::Create {
         tenant: TENANT,
         name: name.into(),
-        network: NetworkId(1),
+        network: NetworkId(if name == "pair" { 2 } else { 1 }),
         flavor: "tiny".into(),
-        ports: BTreeMap::from([(80, 8080)]),
-        check,
-        drain_millis: 60_000,
+        listener: Listener { ports: [(80, 8080)].into(), check, ..Listener::default() },
+        pair: name == "pair",
     })
 }
 
@@ -25,7 +24,21 @@ fn join(vm: VmId) -> Command {
 }
 
 fn leave(now: bool) -> Command {
-    Command::Balancer(BalancerCommand::Leave { balancer: LB, vms: vec![VM], now })
+    Command::Balancer(BalancerCommand::Leave { balancer: LB, vms: vec![VM], now, failed: false })
+}
+
+fn scale() -> Command {
+    let scaling = Some(Scaling {
+        min: 1,
+        max: 3,
+        target: Load::CpuPercent(60),
+        image: ImageId(1),
+        flavor: "tiny".into(),
+        ssh_keys: vec![],
+        user_data: String::new(),
+        groups: vec![],
+    });
+    Command::Balancer(BalancerCommand::SetScaling { balancer: LB, scaling })
 }
 
 impl Cloud {
@@ -122,17 +135,7 @@ fn servers_that_a_load_balancer_created_go_with_it() {
     cloud.done(join(VM));
     let grow = |present, by| Command::Balancer(BalancerCommand::Grow { balancer: LB, present, by });
     assert!(matches!(cloud.apply(grow(1, 1)), Err(Rejection::Stale(_))), "nobody has said what of");
-    let scaling = Some(Scaling {
-        min: 1,
-        max: 3,
-        cpu_percent: 60,
-        image: ImageId(1),
-        flavor: "tiny".into(),
-        ssh_keys: vec![],
-        user_data: String::new(),
-        groups: vec![],
-    });
-    cloud.done(Command::Balancer(BalancerCommand::SetScaling { balancer: LB, scaling }));
+    cloud.done(scale());
     assert!(matches!(cloud.apply(grow(1, 3)), Err(Rejection::Invalid { .. })), "more than it may have");
     let flavor = Command::Flavor(FlavorCommand::Delete { name: "tiny".into() });
     assert!(matches!(cloud.apply(flavor), Err(Rejection::InUse { by, .. }) if by.contains("'shop'")), "it needs that");
@@ -143,9 +146,68 @@ fn servers_that_a_load_balancer_created_go_with_it() {
         servers.iter().filter(|(_, server)| server.made).map(|(vm, _)| *vm).collect::<Vec<VmId>>()
     };
     let [one, two] = made(&cloud)[..] else { panic!("two were created") };
-    cloud.done(Command::Balancer(BalancerCommand::Leave { balancer: LB, vms: vec![one], now: true }));
+    cloud.done(Command::Balancer(BalancerCommand::Leave { balancer: LB, vms: vec![one], now: true, failed: false }));
     assert!(cloud.state.vms().get(&one).is_none(), "it had no host yet");
     cloud.done(Command::Balancer(BalancerCommand::Delete { balancer: LB }));
     assert!(cloud.state.vms().get(&two).is_none() && cloud.vm().wanted == Wanted::Running);
+    invariant::check(&cloud.state).unwrap();
+}
+
+#[test]
+fn three_servers_in_a_row_that_never_came_up_halt_the_growth() {
+    let (mut cloud, _) = Cloud::with_balancer();
+    cloud.done(scale());
+    let grow = |present| Command::Balancer(BalancerCommand::Grow { balancer: LB, present, by: 1 });
+    for (present, failed) in [(0, true), (0, true), (0, false), (1, true), (1, true), (1, true)] {
+        cloud.done(grow(present));
+        if failed {
+            let vms = vec![VmId(cloud.state.cluster().last_vm)];
+            cloud.done(Command::Balancer(BalancerCommand::Leave { balancer: LB, vms, now: true, failed }));
+        }
+    }
+    assert!(matches!(cloud.apply(grow(1)), Err(Rejection::Stale(why)) if why.contains("3 new servers in a row")));
+    cloud.done(scale());
+    cloud.done(grow(1));
+}
+
+#[test]
+fn a_port_of_a_machine_serves_one_load_balancer() {
+    let (mut cloud, _) = Cloud::with_balancer();
+    cloud.done(join(VM));
+    cloud.done(create("other", Check::Tcp));
+    let balancer = BalancerId(2);
+    let join = Command::Balancer(BalancerCommand::Join { balancer, vms: vec![VM], weight: 1 });
+    let set = |port| {
+        let listener = Listener { ports: [(80, port)].into(), ..Listener::default() };
+        Command::Balancer(BalancerCommand::Set { balancer, listener })
+    };
+    assert!(matches!(cloud.apply(join.clone()), Err(Rejection::InUse { .. })));
+    cloud.done(set(8081));
+    cloud.done(join);
+    assert!(matches!(cloud.apply(set(8080)), Err(Rejection::InUse { .. })));
+}
+
+#[test]
+fn directors_are_placed_first_and_those_of_a_pair_apart() {
+    let (mut cloud, _) = Cloud::with_balancer();
+    cloud.done(scale());
+    cloud.done(Command::Balancer(BalancerCommand::Grow { balancer: LB, present: 0, by: 1 }));
+    let (vm, recovery) = (VmId(cloud.state.cluster().last_vm), Recovery::Available);
+    cloud.done(Command::Vm(VmCommand::SetRecovery { vm, recovery, disposable: true, priority: u8::MAX }));
+    let (name, range) = ("green".into(), "10.1.0.0/29".parse().unwrap());
+    cloud.done(Command::Network(NetworkCommand::Create {
+        tenant: TENANT,
+        name,
+        range,
+        outside: Outside::Nat,
+        range6: None,
+    }));
+    cloud.done(create("pair", Check::Tcp));
+    let place =
+        |command| if let Command::Vm(VmCommand::Place { vm, node }) = command { Some((vm, node)) } else { None };
+    let planned = plan::work(&cloud.state, &Telemetry::default(), cloud.state.now());
+    let (vms, nodes): (Vec<_>, Vec<_>) = planned.into_iter().filter_map(place).unzip();
+    assert_eq!(vms, [VmId(vm.0 + 1), VmId(vm.0 + 2), vm]);
+    assert_ne!(nodes[0], nodes[1]);
     invariant::check(&cloud.state).unwrap();
 }

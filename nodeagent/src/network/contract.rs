@@ -24,6 +24,7 @@ pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
         hostname: format!("n{id}-m{last}"),
         floating: None,
         lets_in: vec![Rule { traffic: Traffic::Icmp, from: Sender::Anyone }],
+        vips: Vec::new(),
         arriving: false,
         secondary: false,
         rates: Default::default(),

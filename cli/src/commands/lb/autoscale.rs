@@ -8,12 +8,13 @@ use std::{
 use api::{
     client::new_request_id,
     error::ApiError,
-    proto::{Balancer, BalancerServerRequest, GrowBalancerRequest, ListVmsRequest, NamedRef, Vm},
-    scaling::{Ask, Judge, Picture, Seen},
+    proto::{Balancer, BalancerServerRequest, GetVmRequest, GrowBalancerRequest, NamedRef, Vm},
+    scaling::{Ask, Judge, Load, Picture, Seen},
 };
 
 use serde_json::json;
 
+use super::millis;
 use crate::context::{Context, all_pages, read};
 
 /// Looks at a load balancer so many times in a window.
@@ -28,11 +29,15 @@ const SPAN: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// When nothing can be printed any more.
-pub async fn run(window: Duration, context: &Context) -> Result<(), ApiError> {
+pub async fn run(window: Duration, grace: Duration, context: &Context) -> Result<(), ApiError> {
+    for (field, time) in [("window", window), ("grace", grace)] {
+        if !(1..=86_400).contains(&time.as_secs()) {
+            return Err(ApiError::invalid(format!("{field} is '{time:?}', but must be from a second to a day")));
+        }
+    }
     let began = Instant::now();
     let pause = format!("{:.1} s", (window / LOOKS).as_secs_f64());
     context.print(&json!({ "looks_every": pause }), || format!("looks every {pause} at load balancers that scale"))?;
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let mut judges: BTreeMap<String, Judge> = BTreeMap::new();
     let mut samples: BTreeMap<String, VecDeque<Sample>> = BTreeMap::new();
     loop {
@@ -40,7 +45,8 @@ pub async fn run(window: Duration, context: &Context) -> Result<(), ApiError> {
             Ok(seen) => {
                 judges.retain(|id, _| seen.iter().any(|(lb, _)| lb.id == *id));
                 for (lb, picture) in seen {
-                    let judge = judges.entry(lb.id.clone()).or_insert_with(|| Judge::new(millis(window)));
+                    let judge =
+                        judges.entry(lb.id.clone()).or_insert_with(|| Judge::new(millis(window), millis(grace)));
                     if let Some(ask) = judge.judge(millis(began.elapsed()), &picture) {
                         let refused = carry_out(context, &lb, &ask).await.err().map(|error| error.to_string());
                         tell(context, &lb, &ask, refused)?;
@@ -61,6 +67,9 @@ fn tell(context: &Context, lb: &Balancer, ask: &Ask, refused: Option<String>) ->
     let (told, mut shown) = match ask {
         Ask::Grow(by) => (format!("{by} more"), json!({ "add": by })),
         Ask::Remove(vm) => (format!("without {vm}"), json!({ "remove": vm })),
+        Ask::GiveUp(vm) => {
+            (format!("without {vm}, which never passed its check"), json!({ "remove": vm, "failed": true }))
+        }
     };
     (shown["lb"], shown["refused"]) = (json!(lb.id), json!(refused));
     let why = refused.map(|why| format!(", but {why}")).unwrap_or_default();
@@ -77,34 +86,35 @@ async fn look(
         Ok((page.balancers, page.next))
     })
     .await?;
-    let scaled: Vec<Balancer> = listed.into_iter().filter(|lb| lb.scaling.is_some()).collect();
-    if scaled.is_empty() {
-        return Ok(Vec::new());
-    }
-    let asked = ListVmsRequest { tenant: context.tenant.clone(), stale: true, ..ListVmsRequest::default() };
-    let vms = context.client.all_vms(asked).await?.vms;
-    let loads: BTreeMap<(String, String), u64> = vms.iter().filter_map(|vm| load(vm, samples)).collect();
-    samples.retain(|id, _| vms.iter().any(|vm| vm.id == *id));
-    let mut seen = Vec::new();
-    for lb in scaled {
-        let body = NamedRef { tenant: lb.tenant.clone(), name: lb.id.clone(), stale: false };
-        let lb = read!(context, get_balancer, body)?;
+    let (mut seen, began) = (Vec::new(), Instant::now());
+    for listed in listed.into_iter().filter(|lb| lb.scaling.is_some()) {
+        let body = NamedRef { tenant: listed.tenant.clone(), name: listed.id.clone(), stale: false };
+        // One that cannot be seen must not hold up the others.
+        let Ok(lb) = read!(context, get_balancer, body) else { continue };
         let Some(scaling) = &lb.scaling else { continue };
-        let server = |server: &api::proto::BalancerServer| Seen {
-            name: server.vm.clone(),
-            made: server.made,
-            state: server.state.clone(),
-            cpu_permille: loads.get(&(lb.tenant.clone(), server.vm.clone())).copied(),
-        };
-        let servers = lb.servers.iter().map(server).collect();
-        let (min, max, cpu_percent) = (scaling.min.into(), scaling.max.into(), scaling.cpu_percent.into());
-        seen.push((lb.clone(), Picture { min, max, cpu_percent, servers }));
+        let mut servers = Vec::new();
+        for server in &lb.servers {
+            let body = GetVmRequest { tenant: lb.tenant.clone(), vm: server.vm.clone(), stale: true };
+            let vm =
+                if scaling.connections == 0 && server.state == "in" { read!(context, get_vm, body).ok() } else { None };
+            servers.push(Seen {
+                name: server.vm.clone(),
+                made: server.made,
+                state: server.state.clone(),
+                cpu_permille: vm.and_then(|vm| load(&vm, samples)),
+                connections: server.connections,
+            });
+        }
+        let (target, halted) = (Load::of(scaling.cpu_percent, scaling.connections), !scaling.halted.is_empty());
+        let picture = Picture { min: scaling.min.into(), max: scaling.max.into(), target, halted, servers };
+        seen.push((lb, picture));
     }
+    samples.retain(|_, samples| samples.back().is_some_and(|(at, _)| *at >= began));
     Ok(seen)
 }
 
 /// Returns the use of the machine's CPUs over the last `SPAN`, in thousandths.
-fn load(vm: &Vm, samples: &mut BTreeMap<String, VecDeque<Sample>>) -> Option<((String, String), u64)> {
+fn load(vm: &Vm, samples: &mut BTreeMap<String, VecDeque<Sample>>) -> Option<u64> {
     let used = vm.usage.as_ref()?.cpu_time_millis;
     let samples = samples.entry(vm.id.clone()).or_default();
     // After a reboot the count begins anew.
@@ -118,7 +128,7 @@ fn load(vm: &Vm, samples: &mut BTreeMap<String, VecDeque<Sample>>) -> Option<((S
     let (at, before) = samples.front().filter(|(at, _)| at.elapsed() >= SPAN)?;
     let elapsed = u64::try_from(at.elapsed().as_millis()).ok()?;
     let permille = (used - before).saturating_mul(1000) / (elapsed * vm.vcpus.max(1));
-    Some(((vm.tenant.clone(), vm.name.clone()), permille.min(1000)))
+    Some(permille.min(1000))
 }
 
 async fn carry_out(context: &Context, lb: &Balancer, ask: &Ask) -> Result<(), ApiError> {
@@ -133,8 +143,9 @@ async fn carry_out(context: &Context, lb: &Balancer, ask: &Ask) -> Result<(), Ap
                 .mutate(new_request_id(), body, async |mut stub, body| stub.grow_balancer(body).await)
                 .await?;
         }
-        Ask::Remove(vm) => {
-            let body = BalancerServerRequest { tenant, name, vms: vec![vm.clone()], weight: 0, now: false };
+        Ask::Remove(vm) | Ask::GiveUp(vm) => {
+            let failed = matches!(ask, Ask::GiveUp(_));
+            let body = BalancerServerRequest { tenant, name, vms: vec![vm.clone()], weight: 0, now: failed, failed };
             context
                 .client
                 .mutate(new_request_id(), body, async |mut stub, body| stub.leave_balancer(body).await)

@@ -31,6 +31,7 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
             hostname: "web".into(),
             floating,
             lets_in: vec![],
+            vips: Vec::new(),
             arriving: false,
             secondary: false,
             rates: Default::default(),

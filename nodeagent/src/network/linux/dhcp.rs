@@ -358,6 +358,7 @@ mod tests {
             hostname: hostname.into(),
             floating: None,
             lets_in: vec![],
+            vips: Vec::new(),
             arriving: false,
             secondary: false,
             rates: Default::default(),

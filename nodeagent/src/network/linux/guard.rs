@@ -5,6 +5,7 @@
 //!           forward     apart    over a tunnel        no DHCP, and nothing from or to the gateway
 //!                       opens    from a guest's tap   is remembered, when the guest begins something
 //!                       admits   to a guest's tap     what its security groups let in, and replies
+//!           postrouting serves   to a server's tap    a load balancer's address becomes the guest's own (`vip`)
 //!           input                from any port        nothing: guests do not reach the host itself
 //!   inet    input       peers    a tunnel's packet    from hosts that have a VM in the network now
 //! ```
@@ -49,6 +50,7 @@ use super::{
 mod ipv6;
 pub mod members;
 mod provider;
+mod vip;
 
 /// The number that stands in the names of what all networks share; no network has it.
 const SHARED: u64 = 0;
@@ -59,6 +61,7 @@ const MAPS: &[(&str, &str)] = &[
     ("bridge", "map apart { type ifname : verdict; }"),
     ("bridge", "map opens { type ifname : verdict; }"),
     ("bridge", "map admits { type ifname : verdict; }"),
+    ("bridge", "map serves { type ifname : verdict; }"),
     // Guests that came while they ran: what they had begun elsewhere is not remembered here.
     ("bridge", "set arrived { type ifname; flags timeout; timeout 1d; }"),
     ("inet", "map peers { typeof @th,96,24 : verdict; }"),
@@ -150,7 +153,7 @@ fn is_chain(name: &str) -> bool {
 fn element_of(name: &str) -> Option<(&str, String)> {
     let (kind, key) = (part(name, 0)?, part(name, 2)?);
     match kind {
-        "own" | "apart" | "opens" | "admits" => Some((kind, format!("\"{key}\""))),
+        "own" | "apart" | "opens" | "admits" | "serves" => Some((kind, format!("\"{key}\""))),
         // Every frame is looked up in this map anyway, so a guest without a limit pays nothing for them.
         "rate" => Some(("apart", format!("\"{key}\""))),
         "peers" => Some((kind, key.to_owned())),
@@ -223,8 +226,13 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     let versions: &[_] = if wish.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &wish.nics {
         let tap = names.cloud.tap(nic.mac);
-        let own =
-            limit(nic.rates.out_mbit).into_iter().chain(provider::own(wish, nic)).chain(under_its_own_addresses(nic));
+        let vips = vip::Rules::of(names, nic);
+        pieces.extend(vips.pieces);
+        let own = limit(nic.rates.out_mbit)
+            .into_iter()
+            .chain(provider::own(wish, nic))
+            .chain(vips.own)
+            .chain(under_its_own_addresses(nic));
         let own: Vec<_> = own.chain(ipv6::under_its_own_addresses(names, wish, nic)).collect();
         pieces.push(chain(names, "bridge", ("own", &tap), "goto", &own));
         if let Some(limit) = limit(nic.rates.in_mbit) {
@@ -233,10 +241,10 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         let group = |id| members::set(wish, id, 4);
         let opened: Vec<_> = versions.iter().map(|version| Opened::of(names.network.0, &tap, *version)).collect();
         pieces.extend(opened.iter().flat_map(|opened| opened.sets(table)));
-        let remember: Vec<_> = opened.iter().flat_map(Opened::remember).collect();
+        let remember: Vec<_> = vips.opens.into_iter().chain(opened.iter().flat_map(Opened::remember)).collect();
         pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &remember));
         // Replies come first. So a connection is remembered when the rule that lets it in as well is removed.
-        let mut rules: Vec<_> = opened.iter().flat_map(Opened::replies).collect();
+        let mut rules: Vec<_> = opened.iter().flat_map(Opened::replies).chain(vips.admits).collect();
         rules.extend(provider::let_in(wish));
         rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(ipv6::let_in(wish, nic));
@@ -304,6 +312,7 @@ fn hooks(table: &str, port: u16) -> Vec<Piece> {
     vec![
         hook("bridge", "prerouting", &["iifname vmap @own".into()]),
         hook("bridge", "forward", &forward),
+        hook("bridge", "postrouting", &["oifname vmap @serves".into()]),
         hook("bridge", "input", &input),
         hook("inet", "input", &tunnels),
     ]

@@ -29,6 +29,7 @@ mod physical;
 mod routers;
 mod second_kernel;
 mod sockets;
+mod vips;
 
 #[test]
 fn keeps_the_contract() {

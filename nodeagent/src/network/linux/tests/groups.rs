@@ -21,7 +21,7 @@ fn closed(rules: &[Rule], members: &[u8], lasts: &[u8]) -> [NetworkWish; 1] {
 }
 
 impl Guest<'_> {
-    fn opens(&self, last: u8, port: u16) -> bool {
+    pub fn opens(&self, last: u8, port: u16) -> bool {
         self.does(&format!("timeout 2 bash -c ': </dev/tcp/10.0.0.{last}/{port}'"))
     }
 

@@ -1,0 +1,64 @@
+//! The exchange with the director's host: a report goes to its metadata service, and the wish comes back.
+
+use std::{
+    fs,
+    io::{Read, Write},
+    net::{Ipv4Addr, TcpStream},
+    sync::{Arc, Mutex, mpsc::SyncSender},
+    thread,
+    time::Duration,
+};
+
+use crate::wish::Wish;
+
+const PAUSE: Duration = Duration::from_millis(400);
+const PATIENCE: Duration = Duration::from_secs(2);
+/// A wish with 250 servers has 7 KiB.
+const MOST_BYTES: u64 = 64 << 10;
+
+#[derive(Default)]
+pub struct Host {
+    wish: Mutex<Option<Wish>>,
+    report: Mutex<String>,
+}
+
+impl Host {
+    /// Asks again and again on a thread of its own, so that a silent host delays no verdict.
+    pub fn ask(wake: SyncSender<()>) -> Arc<Self> {
+        let host = Arc::new(Self::default());
+        let shared = host.clone();
+        thread::spawn(move || {
+            loop {
+                let report = host.report.lock().expect("a panic ends the program").clone();
+                let wish = exchange(&report);
+                if wish.is_some() && wish != host.wish() {
+                    *host.wish.lock().expect("a panic ends the program") = wish;
+                    let _ = wake.try_send(());
+                }
+                thread::sleep(PAUSE);
+            }
+        });
+        shared
+    }
+
+    /// Returns the wish that was heard last.
+    pub fn wish(&self) -> Option<Wish> {
+        self.wish.lock().expect("a panic ends the program").clone()
+    }
+
+    /// Sets the report for the next exchanges.
+    pub fn tell(&self, report: String) {
+        *self.report.lock().expect("a panic ends the program") = report;
+    }
+}
+
+fn exchange(report: &str) -> Option<Wish> {
+    let host: Ipv4Addr = fs::read_to_string("/run/dhcp-server").ok()?.trim().parse().ok()?;
+    let mut stream = TcpStream::connect_timeout(&(host, 80).into(), PATIENCE).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).and(stream.set_write_timeout(Some(PATIENCE))).ok()?;
+    let request = format!("POST /director HTTP/1.0\r\nContent-Length: {}\r\n\r\n{report}", report.len());
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut answer = String::new();
+    stream.take(MOST_BYTES).read_to_string(&mut answer).ok()?;
+    Wish::read(answer.split_once("\r\n\r\n")?.1)
+}

@@ -1,0 +1,225 @@
+//! The data path: the kernel's LVS, whose table keepalived keeps.
+//!
+//! Each port has two virtual servers. One is at the VIP. The other is at the director's own address, where a floating IP leads, and
+//! always forwards by NAT: replies to the outside must pass the gateway that saw the request.
+//!
+//! In a pair a second keepalived holds the VIP by VRRP. It is never reloaded, so a change of servers cannot move the VIP.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::{Ipv4Addr, SocketAddrV4},
+    process::{Child, Command},
+    time::{Duration, Instant},
+};
+
+use crate::wish::Wish;
+
+/// Time after which keepalived is told again, when the kernel's table is still not right.
+const AGAIN: Duration = Duration::from_secs(3);
+/// Time after which a wrong table is reported, and keepalived is started anew.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Real servers by virtual server.
+type Table = BTreeMap<SocketAddrV4, BTreeMap<SocketAddrV4, Real>>;
+/// Open connections by server.
+type Connections = BTreeMap<Ipv4Addr, u64>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Real {
+    nat: bool,
+    weight: u16,
+}
+
+#[derive(Default)]
+pub struct Lvs {
+    keepalived: Option<Child>,
+    vrrp: Option<Child>,
+    /// The table that keepalived was given last, and when.
+    told: Option<(Table, Instant)>,
+    wrong_since: Option<Instant>,
+    /// The value of `Wish::nat` that the packet filter is set for.
+    filter: Option<bool>,
+    has_address: bool,
+}
+
+impl Lvs {
+    /// Takes the next step towards forwarding by these weights. Returns the open connections once the kernel does so.
+    ///
+    /// # Errors
+    /// When a program fails, or the kernel's table stays wrong. The next call tries again.
+    pub fn forward(&mut self, wish: &Wish, weights: &BTreeMap<Ipv4Addr, u16>) -> io::Result<Option<Connections>> {
+        let wanted = table(wish, weights);
+        let (found, connections) = read(&fs::read_to_string("/proc/net/ip_vs")?);
+        let is_right = found == wanted;
+        self.configure(wanted, is_right)?;
+        if self.filter != Some(wish.nat) {
+            run("nft", [filter(wish).as_str()])?;
+            self.filter = Some(wish.nat);
+        }
+        if is_right {
+            self.wrong_since = None;
+            // The address comes last: without a table, callers would be refused.
+            self.hold_address(wish)?;
+        } else if self.wrong_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+            self.wrong_since = None;
+            self.signal("-TERM")?;
+            run("ipvsadm", ["-C"])?;
+            return Err(io::Error::other("keepalived does not make the table"));
+        }
+        Ok(is_right.then_some(connections))
+    }
+
+    fn configure(&mut self, wanted: Table, is_right: bool) -> io::Result<()> {
+        let runs = runs(&mut self.keepalived);
+        let knows = |(told, at): &(Table, Instant)| *told == wanted && (is_right || at.elapsed() < AGAIN);
+        // A signal would end a keepalived that is still starting.
+        if runs && (self.told.as_ref().is_some_and(knows) || !fs::exists("/run/lvs-child.pid")?) {
+            return Ok(());
+        }
+        fs::write("/run/lvs.new", configuration(&wanted))?;
+        fs::rename("/run/lvs.new", "/run/lvs.conf")?;
+        if self.told.replace((wanted.clone(), Instant::now())).is_none_or(|(told, _)| told != wanted) {
+            self.wrong_since = None;
+        }
+        if runs {
+            return self.signal("-HUP");
+        }
+        self.keepalived = Some(keepalived("lvs", ["--check", "--checkers_pid"])?);
+        Ok(())
+    }
+
+    fn signal(&self, signal: &str) -> io::Result<()> {
+        self.keepalived.iter().try_for_each(|child| run("kill", [signal, &child.id().to_string()]))
+    }
+
+    fn hold_address(&mut self, wish: &Wish) -> io::Result<()> {
+        let vip = wish.vip;
+        match wish.peer {
+            Some(peer) if !runs(&mut self.vrrp) => {
+                fs::write("/run/vrrp.conf", vrrp(wish, peer))?;
+                self.vrrp = Some(keepalived("vrrp", ["--vrrp", "--vrrp_pid"])?);
+                // Each director learns the other's connections. A daemon that runs already refuses.
+                for role in ["master", "backup"] {
+                    let _ = run("ipvsadm", ["--start-daemon", role]);
+                }
+            }
+            None if !self.has_address => {
+                run("ip", format!("address replace {vip}/32 dev lo").split(' '))?;
+                // Neighbours may know the address as that of a deleted machine.
+                run("sh", ["-c", &format!("arping -qU -c 2 -I eth0 -s {vip} {vip} &")])?;
+                self.has_address = true;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn runs(child: &mut Option<Child>) -> bool {
+    child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+}
+
+/// Starts one part of keepalived. `part`: the option that selects it, and the one for the file with its process id.
+fn keepalived(name: &str, part: [&str; 2]) -> io::Result<Child> {
+    let [child, parent, file] = ["-child.pid", ".pid", ".conf"].map(|end| format!("/run/{name}{end}"));
+    let _ = (fs::remove_file(&child), fs::remove_file(&parent));
+    Command::new("keepalived").args(part).args([&child, "--pid", &parent, "--use-file", &file, "--dont-fork"]).spawn()
+}
+
+fn run<'a>(program: &str, arguments: impl IntoIterator<Item = &'a str>) -> io::Result<()> {
+    let status = Command::new(program).args(arguments).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("{program} ended with {status}"))) }
+}
+
+fn table(wish: &Wish, weights: &BTreeMap<Ipv4Addr, u16>) -> Table {
+    let mut table = Table::new();
+    for (address, nat) in [(wish.vip, wish.nat), (wish.own, true)] {
+        for (&port, &to) in &wish.ports {
+            for (&ip, &weight) in weights {
+                // Direct routing leaves the packet as it is. The server's host changes the port.
+                let server = SocketAddrV4::new(ip, if nat { to } else { port });
+                table.entry(SocketAddrV4::new(address, port)).or_default().insert(server, Real { nat, weight });
+            }
+        }
+    }
+    table
+}
+
+/// Reads `/proc/net/ip_vs`, where addresses and ports are hexadecimal.
+fn read(text: &str) -> (Table, Connections) {
+    let place = |text: &str| {
+        let (ip, port) = text.split_once(':')?;
+        Some(SocketAddrV4::new(u32::from_str_radix(ip, 16).ok()?.into(), u16::from_str_radix(port, 16).ok()?))
+    };
+    let (mut table, mut connections, mut service) = (Table::new(), Connections::new(), None);
+    for line in text.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["TCP", address, ..] => service = place(address),
+            ["->", server, method, weight, open, ..] => {
+                let (Some(service), Some(server), Ok(weight)) = (service, place(server), weight.parse()) else {
+                    continue;
+                };
+                table.entry(service).or_default().insert(server, Real { nat: method == "Masq", weight });
+                *connections.entry(*server.ip()).or_default() += open.parse().unwrap_or(0);
+            }
+            _ => {}
+        }
+    }
+    (table, connections)
+}
+
+fn configuration(table: &Table) -> String {
+    let mut text = String::from("global_defs {\n router_id trefoil\n}\n");
+    for (service, servers) in table {
+        text += &format!("virtual_server {} {} {{\n lvs_sched wlc\n protocol TCP\n", service.ip(), service.port());
+        for (server, Real { nat, weight }) in servers {
+            let (ip, port, method) = (server.ip(), server.port(), if *nat { "NAT" } else { "DR" });
+            text += &format!(" real_server {ip} {port} {{\n  lvs_method {method}\n  weight {weight}\n }}\n");
+        }
+        text += "}\n";
+    }
+    text
+}
+
+/// A director that comes back leaves the VIP where it is. The other takes over after 1.8 s of silence.
+fn vrrp(Wish { vip, own, .. }: &Wish, peer: Ipv4Addr) -> String {
+    format!(
+        "global_defs {{\n router_id trefoil\n vrrp_version 3\n}}\n\
+         vrrp_instance vip {{\n state BACKUP\n nopreempt\n interface eth0\n virtual_router_id 1\n advert_int 0.5\n \
+         garp_master_refresh 10\n unicast_src_ip {own}\n unicast_peer {{\n  {peer}\n }}\n virtual_ipaddress {{\n  {vip}/32\n }}\n}}\n"
+    )
+}
+
+/// With NAT the director sends under its own address, so that replies come back. With direct routing it sees no replies, and
+/// tracks nothing.
+fn filter(wish: &Wish) -> String {
+    let untracked = if wish.nat { String::new() } else { format!("ip daddr {} notrack;", wish.vip) };
+    format!(
+        "flush ruleset; table ip director {{ chain in {{ type filter hook prerouting priority raw; {untracked} }}; \
+         chain out {{ type nat hook postrouting priority srcnat; meta l4proto tcp masquerade; }}; }}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wish::tests::example;
+
+    #[test]
+    fn the_vip_is_routed_directly_and_the_own_address_by_nat() {
+        let (found, connections) = read(
+            "IP Virtual Server version 1.2.1 (size=4096)
+             Prot LocalAddress:Port Scheduler Flags
+               -> RemoteAddress:Port Forward Weight ActiveConn InActConn
+             TCP  0A000009:0050 wlc
+               -> 0A000002:0050      Route   3      7          1
+               -> 0A000004:0050      Route   0      1          0
+             TCP  0A000008:0050 wlc
+               -> 0A000004:1F90      Masq    0      0          0
+               -> 0A000002:1F90      Masq    3      2          0",
+        );
+        assert_eq!(found, table(&example(), &example().servers));
+        assert_eq!(connections.into_values().collect::<Vec<_>>(), [9, 1]);
+    }
+}

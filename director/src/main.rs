@@ -1,0 +1,35 @@
+//! The program in the director of a load balancer.
+//!
+//! ```text
+//!   host ── wish ──► health: a check for each server ──► weights ──► lvs: keepalived, the kernel's table
+//!        ◄─ report ───────────┴──────────────────────────────────────┘
+//! ```
+//! Only `lvs` knows how connections are forwarded. A director whose host does not answer goes on with the last wish.
+
+mod health;
+mod host;
+mod lvs;
+mod probe;
+mod wish;
+
+use std::{sync::mpsc, time::Duration};
+
+/// Longest pause between two looks at the kernel's table. A new wish or verdict ends it.
+const PAUSE: Duration = Duration::from_millis(500);
+
+fn main() {
+    let (wake, woken) = mpsc::sync_channel(1);
+    let host = host::Host::ask(wake.clone());
+    let (mut checks, mut lvs) = (health::Checks::new(wake), lvs::Lvs::default());
+    loop {
+        let _ = woken.recv_timeout(PAUSE);
+        let Some(wish) = host.wish() else { continue };
+        let servers = checks.follow(&wish);
+        match lvs.forward(&wish, &health::weights(&wish, &servers)) {
+            Ok(Some(connections)) => host.tell(health::report(&wish, &servers, &connections)),
+            // The report waits until the kernel does what it says.
+            Ok(None) => {}
+            Err(error) => host.tell(format!("failed {error}\n")),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! One check of one server.
+
+use std::{
+    io::{self, ErrorKind, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    time::Instant,
+};
+
+use crate::wish::Check;
+
+/// Checks each port of the server.
+///
+/// # Errors
+/// The reason of the first failure, for people.
+pub fn probe(server: Ipv4Addr, check: &Check) -> Result<(), String> {
+    check.ports.iter().try_for_each(|port| {
+        ask((server, *port).into(), check).map_err(|error| match error.kind() {
+            ErrorKind::TimedOut | ErrorKind::WouldBlock => {
+                format!("port {port}: no answer within {} ms", check.timeout.as_millis())
+            }
+            ErrorKind::Other => format!("port {port}: {error}"),
+            kind => format!("port {port}: {kind}"),
+        })
+    })
+}
+
+fn ask(server: SocketAddr, check: &Check) -> io::Result<()> {
+    let deadline = Instant::now() + check.timeout;
+    let mut stream = TcpStream::connect_timeout(&server, check.timeout)?;
+    let Some(path) = &check.path else { return Ok(()) };
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
+    let (mut head, mut length) = ([0; 1024], 0);
+    while length < "HTTP/1.0 200".len() {
+        let left = deadline.checked_duration_since(Instant::now()).ok_or(ErrorKind::TimedOut)?;
+        stream.set_read_timeout(Some(left))?;
+        match stream.read(&mut head[length..])? {
+            0 => break,
+            more => length += more,
+        }
+    }
+    let status = str::from_utf8(&head[9..12]).ok().and_then(|status| status.parse::<u16>().ok());
+    match status.filter(|_| head.starts_with(b"HTTP/")) {
+        Some(200..400) => Ok(()),
+        Some(status) => Err(io::Error::other(format!("HTTP status {status}"))),
+        None => Err(io::Error::other("the answer is not HTTP")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::TcpListener, thread, time::Duration};
+
+    use super::*;
+
+    #[test]
+    fn each_failure_has_its_reason() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let check = |timeout| Check { ports: vec![port], path: Some("/".into()), timeout, ..Check::default() };
+        for (answer, verdict) in [
+            ("HTTP/1.1 204 No Content", Ok(())),
+            ("HTTP/1.1 503 Busy", Err("HTTP status 503")),
+            ("SSH-2.0", Err("the answer is not HTTP")),
+        ] {
+            let check = check(Duration::from_secs(60));
+            let asking = thread::spawn(move || probe(Ipv4Addr::LOCALHOST, &check));
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.write_all(answer.as_bytes()).and(stream.shutdown(std::net::Shutdown::Write)).unwrap();
+            assert_eq!(asking.join().unwrap(), verdict.map_err(|why| format!("port {port}: {why}")));
+        }
+        let silent = probe(Ipv4Addr::LOCALHOST, &check(Duration::from_millis(20)));
+        assert_eq!(silent, Err(format!("port {port}: no answer within 20 ms")));
+    }
+}

@@ -1,0 +1,79 @@
+//! What the director should do, as its host writes it: `testdata/wish.txt` is an example.
+
+use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wish {
+    pub vip: Ipv4Addr,
+    /// The director's own address.
+    pub own: Ipv4Addr,
+    /// Connections to the VIP are forwarded by NAT, not by direct routing.
+    pub nat: bool,
+    /// The other director of a pair.
+    pub peer: Option<Ipv4Addr>,
+    /// Own ports, each with that of the servers.
+    pub ports: BTreeMap<u16, u16>,
+    pub check: Check,
+    /// With fewer healthy servers all are used.
+    pub min_healthy: usize,
+    /// Weight by address; 0: the server leaves.
+    pub servers: BTreeMap<Ipv4Addr, u16>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Check {
+    pub ports: Vec<u16>,
+    /// The path for HTTP; `None`: a connection is enough.
+    pub path: Option<String>,
+    pub interval: Duration,
+    pub timeout: Duration,
+    /// Passes in a row that take a server in again.
+    pub rise: u8,
+    /// Failures in a row that take a server out.
+    pub fall: u8,
+}
+
+impl Wish {
+    /// Reads a wish; `None` unless it is whole, because half of one would take servers away. Skips lines of later versions.
+    pub fn read(text: &str) -> Option<Self> {
+        let (mut addresses, mut nat, mut peer, mut min_healthy) = (None, false, None, 0);
+        let (mut ports, mut servers, mut check) = (BTreeMap::new(), BTreeMap::new(), Check::default());
+        let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
+        for line in text.strip_suffix("\nend\n")?.lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["address", vip, own] => addresses = vip.parse().ok().zip(own.parse().ok()),
+                ["method", method] => nat = method == "NAT",
+                ["peer", ip] => peer = Some(ip.parse().ok()?),
+                ["port", own, to] => drop(ports.insert(own.parse().ok()?, to.parse().ok()?)),
+                ["check", interval, timeout, rise, fall] => {
+                    (check.interval, check.timeout) = (millis(interval)?, millis(timeout)?);
+                    (check.rise, check.fall) = (rise.parse().ok()?, fall.parse().ok()?);
+                }
+                ["check-port", port] => check.ports.push(port.parse().ok()?),
+                ["check-path", path] => check.path = Some(path.into()),
+                ["min-healthy", count] => min_healthy = count.parse().ok()?,
+                ["server", ip, weight] => drop(servers.insert(ip.parse().ok()?, weight.parse().ok()?)),
+                _ => {}
+            }
+        }
+        addresses.map(|(vip, own)| Self { vip, own, nat, peer, ports, check, min_healthy, servers })
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    const TEXT: &str = include_str!("../testdata/wish.txt");
+
+    pub fn example() -> Wish {
+        Wish::read(TEXT).unwrap()
+    }
+
+    #[test]
+    fn only_a_whole_wish_is_read() {
+        let wish = example();
+        assert_eq!((wish.peer, wish.check.ports), (Some([10, 0, 0, 7].into()), vec![8080]));
+        assert!((0..TEXT.len()).all(|length| Wish::read(&TEXT[..length]).is_none()));
+    }
+}

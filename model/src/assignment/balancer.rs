@@ -1,0 +1,76 @@
+//! What hosts are told of load balancers: the wish of a director, and what a card may do with a VIP.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Balancer, Forwarding, Listener, Mac, Nic, Server, State, Vm, VmId};
+
+/// The desired state of a load balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DirectorWish {
+    pub vip: Ipv4Addr,
+    /// The other director of a pair.
+    pub peer: Option<Ipv4Addr>,
+    pub listener: Listener,
+    /// Weight by address; 0: no new connections.
+    pub servers: BTreeMap<Ipv4Addr, u16>,
+}
+
+/// The part that a card has in the traffic of a VIP.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum VipWish {
+    /// The guest answers ARP for the VIP, and sends on what others have sent to it.
+    Directs { vip: Ipv4Addr },
+    /// The guest gets packets for the VIP from these directors, and replies to the callers themselves.
+    Serves {
+        vip: Ipv4Addr,
+        directors: Vec<(Mac, Ipv4Addr)>,
+        /// Ports at the VIP, each with the guest's own.
+        ports: BTreeMap<u16, u16>,
+        /// The host translates, and the guest sees its own address.
+        translated: bool,
+    },
+}
+
+impl State {
+    /// Returns the VM's card in the load balancer's network.
+    pub fn nic_at(&self, balancer: &Balancer, vm: VmId) -> Option<&Nic> {
+        self.vms().get(&vm)?.nics.iter().find(|nic| nic.network == balancer.network)
+    }
+
+    pub(super) fn director_wish(&self, balancer: &Balancer, director: VmId) -> DirectorWish {
+        let ip = |vm| self.nic_at(balancer, vm).map(|nic| nic.ip);
+        let server = |(vm, server): (&VmId, &Server)| {
+            let weight = if server.leaves_at.is_some() { 0 } else { server.weight };
+            Some((ip(*vm)?, weight))
+        };
+        DirectorWish {
+            vip: balancer.vip,
+            peer: balancer.directors().find(|vm| *vm != director).and_then(ip),
+            listener: balancer.listener.clone(),
+            servers: balancer.servers.iter().filter_map(server).collect(),
+        }
+    }
+
+    pub(crate) fn vip_wishes(&self, vm: VmId, nic: &Nic) -> Vec<VipWish> {
+        let wish = |row: &Balancer| match row.listener.forwarding {
+            _ if row.is_directed_by(vm) => Some(VipWish::Directs { vip: row.vip }),
+            Forwarding::Nat => None,
+            forwarding => Some(VipWish::Serves {
+                vip: row.vip,
+                directors: row.directors().filter_map(|vm| self.nic_at(row, vm)).map(|nic| (nic.mac, nic.ip)).collect(),
+                ports: row.listener.ports.clone(),
+                translated: forwarding == Forwarding::Host,
+            }),
+        };
+        self.balancers_of(vm).filter(|row| self.nic_at(row, vm) == Some(nic)).filter_map(wish).collect()
+    }
+
+    /// Names an address that stands under this VM. A VIP has the name of its load balancer, unless a VM of its network has that.
+    pub(crate) fn name_at<'a>(&'a self, ip: Ipv4Addr, vm: &'a Vm) -> Option<&'a str> {
+        let Some(row) = self.directed_by(vm.id).filter(|row| row.vip == ip) else { return Some(&vm.name) };
+        let namesake = self.named::<Vm>(row.tenant, &row.name).and_then(|vm| self.nic_at(row, vm.id));
+        namesake.is_none().then_some(&row.name)
+    }
+}

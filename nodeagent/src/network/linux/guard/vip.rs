@@ -1,0 +1,97 @@
+//! The rules for the addresses of load balancers (ADR 0061).
+//!
+//! ```text
+//!   caller ──► director ── same packet, server's MAC ──► admits ──► serves: VIP → own address ──► server
+//!   caller ◄──────────────────────────────────────────────────────── own: own address → VIP ◄──────┘
+//! ```
+//! A reply does not tell whether its caller used the VIP. The host remembers the connections that did *not*: so those that did need
+//! no state, and outlast a migration and any flood.
+
+use std::net::Ipv4Addr;
+
+use model::assignment::{NicWish, VipWish};
+
+use super::{Names, Piece, chain, table};
+
+/// A connection as the caller's packets name it, and as the server's do.
+const ASKED: &str = "ip saddr . tcp sport . tcp dport";
+const REPLIED: &str = "ip daddr . tcp dport . tcp sport";
+
+/// Rules for the chains of one card. Those of `own` and `opens` come first in theirs.
+#[derive(Default)]
+pub(super) struct Rules {
+    pub own: Vec<String>,
+    pub opens: Vec<String>,
+    pub admits: Vec<String>,
+    serves: Vec<String>,
+    /// The sets that the rules look into, and the chain `serves`.
+    pub pieces: Vec<Piece>,
+}
+
+impl Rules {
+    pub fn of(names: &Names, nic: &NicWish) -> Self {
+        let (mut rules, mac, tap) = (Self::default(), nic.mac, names.cloud.tap(nic.mac));
+        let sets = ["direct", "closed"].map(|kind| format!("{kind}_{}_{tap}", names.network.0));
+        for wish in &nic.vips {
+            match wish {
+                VipWish::Directs { vip } => {
+                    rules.own.push(format!("ether type arp arp saddr ether {mac} arp saddr ip {vip} accept"));
+                    rules.own.push(format!("ether type ip ip saddr {vip} accept"));
+                    rules.own.push(format!("ether type ip ip daddr {vip} accept"));
+                    // These connections are the callers', and would fill the director's set.
+                    rules.opens.push(format!("ip daddr {vip} return"));
+                }
+                VipWish::Serves { vip, directors, ports, translated } => {
+                    let (macs, ips): (Vec<_>, Vec<_>) =
+                        directors.iter().map(|(mac, ip)| (mac.to_string(), ip.to_string())).unzip();
+                    let (macs, ips) = (macs.join(", "), ips.join(", "));
+                    for (port, to) in ports {
+                        rules.admits.push(format!("ether saddr {{ {macs} }} ip daddr {vip} tcp dport {port} accept"));
+                        match translated {
+                            true => rules.translate((*vip, *port), (nic.ip, *to), &ips, &sets),
+                            false => rules.own.push(format!("ether type ip ip saddr {vip} tcp sport {port} accept")),
+                        }
+                    }
+                }
+            }
+        }
+        if !rules.own.is_empty() {
+            rules.own.insert(0, format!("ether saddr != {mac} drop"));
+        }
+        if !rules.serves.is_empty() {
+            let kind = "type ipv4_addr . inet_service . inet_service; flags dynamic,timeout;";
+            let text = |name: &str| format!("add set bridge {} {name} {{ {kind} }}\n", table(names.cloud));
+            rules.pieces.extend(sets.map(|name| Piece { family: "bridge", text: text(&name), name }));
+            rules.pieces.push(chain(names, "bridge", ("serves", &tap), "goto", &rules.serves));
+        }
+        rules
+    }
+
+    /// Translates one port. Connections of the `directors` themselves are never translated, so checks depend on no set.
+    fn translate(
+        &mut self,
+        (vip, port): (Ipv4Addr, u16),
+        (ip, to): (Ipv4Addr, u16),
+        directors: &str,
+        sets: &[String; 2],
+    ) {
+        let [direct, closed] = sets;
+        let asks = format!("ip daddr {ip} ip saddr != {{ {directors} }} tcp dport {to}");
+        let keep = |time: &str| format!("update @{direct} {{ {ASKED} timeout {time} }} accept");
+        self.serves.extend([
+            format!("{asks} tcp flags & (syn|rst) != 0 delete @{closed} {{ {ASKED} }} {}", keep("1m")),
+            format!("{asks} {ASKED} @{closed} {}", keep("20s")),
+            // Longer than TCP's keepalive.
+            format!("{asks} {}", keep("3h")),
+            format!("ip daddr {vip} tcp dport {port} tcp dport set {to} ip daddr set {ip} delete @{direct} {{ {ASKED} }} accept"),
+        ]);
+        let replies = format!("ether type ip ip saddr {ip} ip daddr != {{ {directors} }} tcp sport {to}");
+        let ends = |set: &str| format!("update @{set} {{ {REPLIED} timeout 20s }}");
+        self.own.extend([
+            // The server itself begins a connection from that port.
+            format!("{replies} tcp flags & (syn|ack) == syn accept"),
+            format!("{replies} {REPLIED} != @{direct} tcp sport set {port} ip saddr set {vip} accept"),
+            format!("{replies} tcp flags & (fin|rst) != 0 {} {}", ends(closed), ends(direct)),
+        ]);
+    }
+}
