@@ -1,6 +1,7 @@
 //! Checkers: each judges one promise by a history. Pure: no clock, no network, no chance.
 
 pub mod address;
+pub mod balancer;
 pub mod capacity;
 pub mod floating;
 pub mod home;

@@ -64,6 +64,12 @@ pub enum Function {
     Import,
     /// The answer is the digest of the bytes that came.
     Export,
+    /// Adds a server to a load balancer. The value is `[machine, weight]`; without a weight the server is removed.
+    Weigh,
+    /// Has a load balancer create a server.
+    Grow,
+    /// The answer is the servers of a load balancer.
+    Servers,
     /// A message of a watch: the value is the index after which it goes on, then `[index, kind, id, present]` of each change.
     Watch,
     /// An operation of a hostile member of another tenant.
@@ -87,6 +93,8 @@ impl Function {
                 | Self::CreateNetwork
                 | Self::DeleteNetwork
                 | Self::Import
+                | Self::Weigh
+                | Self::Grow
         )
     }
 }

@@ -35,7 +35,7 @@ struct Run {
     /// Families of faults; by default all, in turn.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Family::value_variants().to_vec())]
     nemesis: Vec<Family>,
-    /// Workloads; by default all.
+    /// Workloads; by default all but lb, which runs apart with register.
     #[arg(long, value_delimiter = ',', value_parser = workload_names())]
     workload: Vec<String>,
     #[command(flatten)]
@@ -114,12 +114,17 @@ async fn main() -> ExitCode {
 
 async fn strike(arguments: &Run, seed: u64, folder: &Path) -> anyhow::Result<Verdict> {
     let wanted = |name: &str| arguments.workload.is_empty() || arguments.workload.iter().any(|asked| asked == name);
+    let mut workloads: Vec<_> = workload::ALL.iter().copied().filter(|workload| wanted(workload.name())).collect();
+    if arguments.workload.iter().any(|name| name == "lb") {
+        anyhow::ensure!(workloads.iter().all(|it| it.name() == "register"), "workload lb runs with register alone");
+        workloads = workload::BALANCING.to_vec();
+    }
     let plan = run::Plan {
         seconds: arguments.seconds,
         seed,
         families: arguments.nemesis.clone(),
         controllers: arguments.place.controllers(),
-        workloads: workload::ALL.iter().copied().filter(|workload| wanted(workload.name())).collect(),
+        workloads,
         folder: folder.to_owned(),
     };
     let report = run::run(&plan).await?;
@@ -140,5 +145,5 @@ async fn hold_links(arguments: &Liveness, seed: u64, folder: &Path) -> anyhow::R
 }
 
 fn workload_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()))
+    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()).chain(["lb"]))
 }

@@ -28,6 +28,7 @@ use crate::{
     nemesis::Unsettled,
 };
 
+pub mod balancers;
 pub mod hostile;
 pub mod images;
 pub mod machines;
@@ -36,7 +37,7 @@ pub mod register;
 pub mod set;
 pub mod watch;
 
-/// Every workload that there is.
+/// The workloads that run together.
 pub const ALL: &[&dyn Workload] = &[
     // This one is the first, so that it still holds what it can when the others are asked at the end.
     &hostile::Hostile,
@@ -47,6 +48,9 @@ pub const ALL: &[&dyn Workload] = &[
     &networks::Networks,
     &images::Images,
 ];
+
+/// Load balancers run apart, because `machines` accounts for every machine of the cloud. Registers give the disks' checkers work.
+pub const BALANCING: &[&dyn Workload] = &[&register::Registers, &balancers::Balancers];
 
 /// The tenant in which all of them work.
 pub const TENANT: &str = "jepsen";

@@ -134,6 +134,9 @@ fn unsettled(cloud: &Cloud) -> Option<String> {
     if let Some(node) = state.nodes().values().find(|node| node.state != NodeState::Up) {
         return Some(format!("{} is {:?}", node.id, node.state));
     }
+    if let Some(what) = cloud.balancing.as_ref().and_then(|balancing| balancing.unsettled()) {
+        return Some(what);
+    }
     state
         .vms()
         .values()

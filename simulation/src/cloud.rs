@@ -9,6 +9,7 @@ use model::{
 
 use crate::{
     Outcome, TICK,
+    balancing::{self, Balancing},
     controller::Controller,
     coverage::{self, Coverage},
     dice::{Dice, MILLI, SECOND},
@@ -31,6 +32,8 @@ pub struct Cloud {
     pub hosts: BTreeMap<NodeId, Host>,
     pub people: People,
     pub faults: Faults,
+    /// Every fourth seed has a load balancer.
+    pub balancing: Option<Balancing>,
     /// Ticks that each VM has run on its disk, if that disk counts.
     pub written: BTreeMap<VmId, u64>,
 }
@@ -54,6 +57,7 @@ impl Cloud {
             hosts: BTreeMap::new(),
             people: People::default(),
             faults: Faults::default(),
+            balancing: None,
             written: BTreeMap::new(),
         }
     }
@@ -173,6 +177,7 @@ impl Cloud {
         self.controllers.iter_mut().for_each(|controller| controller.tick(&mut self.around));
         self.hosts.values_mut().for_each(|host| host.tick(&mut self.around));
         self.around.wires.sweep();
+        balancing::tick(self);
         truth::look(self);
     }
 

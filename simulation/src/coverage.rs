@@ -43,6 +43,7 @@ pub const REQUIRED: &[&str] = &[
     RECOVERY_HALTED,
     REPORT_STALE,
     REQUEST_REPEATED,
+    SERVER_DRAINED,
     STALE_ASSIGNMENT,
     VNI_GIVEN_AGAIN,
     WALL_STEPPED,
@@ -85,6 +86,7 @@ pub const QUARANTINED: &str = "stale guests set aside";
 pub const RECOVERY_HALTED: &str = "recoveries refused";
 pub const REPORT_STALE: &str = "reports refused as stale";
 pub const REQUEST_REPEATED: &str = "requests repeated";
+pub const SERVER_DRAINED: &str = "servers that left a load balancer";
 pub const STALE_ASSIGNMENT: &str = "assignments refused as stale";
 pub const VNI_GIVEN_AGAIN: &str = "networks that got the VNI of an earlier one";
 pub const WALL_STEPPED: &str = "wall clocks stepped";

@@ -23,7 +23,10 @@ impl Ledger {
                 Some(Phase::Stopped) => state.setting(setting::BILL_STOPPED),
                 _ => 0,
             };
-            *self.0.entry(vm.tenant).or_default() += u128::from(vm.weight_milli * permille / 1000) * millis;
+            let servers: usize =
+                state.balancers().values().filter(|row| row.director == vm.id).map(|row| row.servers.len()).sum();
+            let weight_milli = vm.weight_milli * (1000 + servers as u64 * state.setting(setting::BILL_SERVER)) / 1000;
+            *self.0.entry(vm.tenant).or_default() += u128::from(weight_milli * permille / 1000) * millis;
         }
     }
 

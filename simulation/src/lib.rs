@@ -23,6 +23,7 @@ pub mod scale;
 
 mod addresses;
 mod agent;
+mod balancing;
 mod controller;
 mod executor;
 mod faults;
@@ -65,6 +66,9 @@ pub struct Outcome {
 pub fn run(seed: u64, tell: bool) -> Outcome {
     let mut cloud = Cloud::new(seed, tell);
     cloud.found();
+    if seed % 4 == 3 {
+        balancing::begin(&mut cloud, seed % 8 == 7);
+    }
     while cloud.around.now < TROUBLE && cloud.is_whole() {
         cloud.make_trouble();
         cloud.tick();
@@ -75,6 +79,7 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     }
     if cloud.is_whole() {
         calm::start_what_is_stopped(&mut cloud);
+        balancing::ebb(&mut cloud);
     }
     cloud.finish(seed)
 }

@@ -72,7 +72,9 @@ fn choose(cloud: &mut Cloud) -> Option<Command> {
         return crate::addresses::choose(cloud);
     }
     let state = &cloud.around.quorum.state;
-    let vms: Vec<VmId> = state.vms().iter().map(|(id, _)| *id).collect();
+    // People leave alone what a load balancer has made.
+    let vms: Vec<VmId> =
+        state.vms().iter().map(|(id, _)| *id).filter(|id| state.balancers_of(*id).next().is_none()).collect();
     let nodes: Vec<NodeId> = state.nodes().iter().map(|(id, _)| *id).collect();
     let networks: Vec<NetworkId> = state.networks().iter().map(|(id, _)| *id).collect();
     let automatic = state.cluster().auto_recovery;

@@ -18,7 +18,7 @@ const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
 const ROUNDING_MILLIS: u64 = 2;
 
 #[derive(Debug)]
-struct Line<'a> {
+pub(super) struct Line<'a> {
     status: &'a str,
     from: u64,
     to: u64,
@@ -51,7 +51,7 @@ fn stands_for_several(line: &Value) -> bool {
 }
 
 /// Returns the lines by machine, after adding each up again.
-fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, String> {
+pub(super) fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, String> {
     let price = u128::from(number(&bill["nano_per_hour"]));
     let mut lines: BTreeMap<&str, Vec<Line>> = BTreeMap::new();
     let mut sum = 0;

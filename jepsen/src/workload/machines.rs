@@ -21,7 +21,7 @@ use crate::{
     history::{Function, Kind},
 };
 
-mod census;
+pub(super) mod census;
 mod floating;
 mod owner;
 
@@ -188,7 +188,7 @@ async fn finish(site: &Site<'_>) -> anyhow::Result<()> {
 }
 
 /// Waits until the condition is true; if it is not in time, that is for the checkers.
-async fn wait(so: impl AsyncFn() -> bool) {
+pub(super) async fn wait(so: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + REST.max(SETTLE);
     while Instant::now() < deadline && !so().await {
         tokio::time::sleep(LOOK_AGAIN).await;
@@ -222,7 +222,7 @@ async fn everything(client: &Client) -> Answer<Value> {
     quota.map(|(quota, _)| json!({"machines": machines, "nodes": nodes, "quota": quota}))
 }
 
-async fn bill(client: &Client, to_millis: u64) -> Answer<Value> {
+pub(super) async fn bill(client: &Client, to_millis: u64) -> Answer<Value> {
     let request = GetBillRequest { tenant: client.tenant(), from_millis: 0, to_millis, stale: false };
     let asked = client.ask("", request, |mut api: Api, request| async move { api.get_bill(request).await }).await;
     let bill = match asked {
@@ -235,7 +235,7 @@ async fn bill(client: &Client, to_millis: u64) -> Answer<Value> {
     let line = |line: &BillLine| {
         json!({
             "resource": line.resource, "status": line.status, "weight_milli": line.weight_milli, "exact": line.exact,
-            "from": line.from_millis, "to": line.to_millis, "millis": line.millis,
+            "from": line.from_millis, "to": line.to_millis, "millis": line.millis, "name": line.name,
         })
     };
     let lines: Vec<Value> = bill.lines.iter().map(line).collect();
