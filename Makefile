@@ -14,9 +14,9 @@ UNITS ?= /etc/systemd/system
 .PHONY: help deps build install package picture demo accept check test test-long simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
 
 help:
-	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root)'
+	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=trust|surfaces|guests|house|networks ONLY=part of a line)'
+	@echo '              (PART=balancing|trust|surfaces|guests|house|networks ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check and test; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
@@ -75,7 +75,7 @@ demo:
 	@scripts/deps demo && scripts/rocksdb
 	@echo 'building: a few minutes the first time, on two cores'
 	cargo build --locked --workspace --bin trefoil --bin demo
-	@$(CARGO_TARGET_DIR)/debug/demo
+	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))
 
 # Crates that need neither RocksDB nor libvirt.
 QUICK := -p model -p api -p jepsen

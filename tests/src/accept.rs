@@ -14,6 +14,7 @@ use std::{
 use futures::{FutureExt, future::LocalBoxFuture};
 use jepsen::verdict::skipped;
 
+pub mod balancing;
 pub mod guests;
 mod hostile;
 pub mod house;
@@ -24,6 +25,8 @@ pub mod trust;
 /// Parts that can be asked for by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
+    /// Load balancers with real guests, and their growth while leaders are killed.
+    Balancing,
     /// The images that people bring, the ways into a guest, and many machines at once.
     Guests,
     /// Stolen keys, wrong certificates, wrong clocks, and a tenant who means harm.
@@ -39,6 +42,7 @@ pub enum Part {
 impl Part {
     fn lines(self) -> Vec<Line> {
         match self {
+            Self::Balancing => balancing::lines(),
             Self::Guests => guests::lines(),
             Self::Trust => trust::lines(),
             Self::House => house::lines(),
@@ -103,6 +107,7 @@ pub async fn run(parts: &[Part], only: &str) -> Count {
     let (began, mut count) = (Instant::now(), Count::default());
     tell("what | bar | seen | verdict\n");
     for part in parts {
+        let _cloud = balancing::Shared;
         for line in part.lines().iter().filter(|line| line.what.contains(only)) {
             // Print this before the attempt, for people who wait.
             tell(&format!("{} | {} | ", line.what, line.bar));

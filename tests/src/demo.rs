@@ -7,14 +7,25 @@ use anyhow::{Context, Result, ensure};
 use self::{cloud::Cloud, teller::Teller};
 
 mod balancing;
+pub(crate) mod caller;
 pub mod cloud;
 mod guest;
 mod moving;
 pub(crate) mod outside;
 mod quorum;
 mod recovery;
+pub(crate) mod shop;
 pub(crate) mod story;
 mod teller;
+
+/// What a demonstration tells.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Story {
+    /// A little of everything.
+    All,
+    /// A load balancer under a client that counts what it loses.
+    Balancing,
+}
 
 /// Returns why this machine cannot carry real hosts, if it cannot.
 pub fn obstacle() -> Option<String> {
@@ -34,9 +45,12 @@ pub fn obstacle() -> Option<String> {
 }
 
 /// Runs the demonstration and prints each step; true when every step was verified.
-pub fn tell(cloud: &Cloud, keep: bool) -> bool {
+pub fn tell(cloud: &Cloud, story: Story, keep: bool) -> bool {
     let mut teller = Teller::begin("Trefoil: three controllers, three hosts, real guests, from nothing");
-    let outcome = story::all(cloud, &mut teller);
+    let outcome = match story {
+        Story::All => story::all(cloud, &mut teller),
+        Story::Balancing => shop::story(cloud, &mut teller),
+    };
     if keep && outcome.is_ok() {
         teller.note(&format!("left running: export TREFOIL_CONFIG={}", cloud.config().display()));
         teller.note(&format!("remove it with: {} down --dir {}", cloud.binary().display(), cloud.dir().display()));

@@ -31,15 +31,33 @@ async fn a_load_balancer_is_made_changed_and_deleted_and_its_servers_stay() {
         if shown["servers"].as_array().map(Vec::len) == Some(1) { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
+    stage.create_network("green", "10.1.0.0/24").await.unwrap();
+    stage.trefoil_ok(&["lb", "create", "far", "--network", "green"]);
+    stage.trefoil_ok(&["lb", "create", "twin", "--network", &network, "--port", "8443:443"]);
+    let why = stage.trefoil_ok(&["network", "explain", "web-2", "--to", "web-1", "--port", "443"])["why"].to_string();
+    assert!(why.contains("through port 443 of load balancer 'shop'"), "{why}");
     for (arguments, named) in [
         (&["lb", "create", "x", "--network", &network, "--port", "http"][..], "'http'"),
         (&["lb", "create", "x", "--network", &network, "--check", "ping"], "'ping'"),
         (&["lb", "add", "shop", "web-1", "--weight", "0"], "'0'"),
         (&["lb", "remove", "shop", "web-2"], "web-2"),
         (&["vm", "delete", "lb-shop"], "'shop'"),
+        (&["lb", "add", "far", "web-1"], "in the network of load balancer 'far'"),
+        (&["lb", "add", "twin", "web-2", "web-1"], "its port 443 serves load balancer 'shop'"),
+        (&["lb", "scale", "shop", "--min", "5", "--max", "2", "--image", &image], "from 1 to max, which is 2"),
+        (&["lb", "set", "shop", "--check-timeout", "0s"], "check_timeout_millis is '0'"),
+        (&["lb", "set", "shop", "--check", "http:health"], "'http:health'"),
+        (&["lb", "set", "twin", "--forwarding", "direct"], "'8443:443'"),
+        (&["lb", "set", "shop", "--forwarding", "tunnel"], "host, direct or nat"),
+        (&["lb", "autoscale", "--window", "0s"], "window"),
+        (&["vm", "recovery", "lb-shop", "available"], "'shop'"),
         (&["lb", "show", "bar"], "'bar'"),
     ] {
         assert!(refused(arguments).contains(named), "{arguments:?}: {}", refused(arguments));
+    }
+    for name in ["far", "twin"] {
+        assert_eq!(stage.trefoil_ok(&["lb", "show", name])["servers"].as_array().map(Vec::len), Some(0));
+        stage.trefoil_ok(&["lb", "delete", name]);
     }
     let scaled = ["lb", "scale", "shop", "--min", "2", "--max", "3", "--image", &image];
     assert_eq!(stage.trefoil_ok(&scaled)["scaling"]["cpu_percent"], 60);

@@ -9,6 +9,9 @@ use tests::demo::{self, cloud::Cloud};
 /// A cloud from nothing: three controllers, three hosts with real guests, every step verified.
 #[derive(Parser)]
 struct Arguments {
+    /// What to show
+    #[arg(long, value_enum, default_value = "all")]
+    story: demo::Story,
     /// Folder for the cloud while it runs, which must not exist; by default a new one under the temporary folder
     #[arg(long)]
     dir: Option<std::path::PathBuf>,
@@ -29,7 +32,7 @@ async fn main() -> ExitCode {
         }
     };
     let told = cloud.clone();
-    let story = tokio::task::spawn_blocking(move || demo::tell(&told, arguments.keep));
+    let story = tokio::task::spawn_blocking(move || demo::tell(&told, arguments.story, arguments.keep));
     let verified = tokio::select! {
         outcome = story => outcome.unwrap_or(false),
         () = asked_to_end() => demo::interrupted(),

@@ -22,7 +22,7 @@ use super::{
 const RANGE: &str = "10.0.0.0/24";
 /// An address of the hosts' own network that none of them has.
 const FLOATING: &str = "10.77.200.1";
-pub(super) const CHANGE: Duration = Duration::from_secs(120);
+pub(crate) const CHANGE: Duration = Duration::from_secs(120);
 
 /// Runs and verifies every step of the demonstration.
 ///
@@ -127,7 +127,7 @@ fn whole_cloud(cloud: &Cloud) -> Result<String> {
 }
 
 /// Returns the rows of a list, whether it comes bare or with its page.
-pub(super) fn rows(reply: Value, name: &str) -> Result<Vec<Value>> {
+pub(crate) fn rows(reply: Value, name: &str) -> Result<Vec<Value>> {
     let rows = if reply.is_array() { reply } else { reply[name].clone() };
     rows.as_array().cloned().with_context(|| format!("no list of {name}"))
 }

@@ -1,0 +1,196 @@
+//! Three real servers behind a load balancer, and a caller: for `make demo STORY=balancing` and `make accept PART=balancing`.
+//!
+//! The caller and `web-1` are on `h1`, the other servers on `h2`, and the director begins alone on `h3`. No security group lets
+//! anything in, so whatever reaches a server was let in for the load balancer.
+
+use std::{
+    net::SocketAddr,
+    process::Child,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{
+    caller::{Caller, Load},
+    cloud::{Cloud, until},
+    guest::{BOOT, Guest, Tenant},
+    story::{CHANGE, build_image, rows},
+    teller::Teller,
+};
+
+/// Starts a server that answers with its name on port 8080.
+pub const SERVE: &str = "mkdir -p /run/shop; hostname >/run/shop/index.html; httpd -f -p 8080 -h /run/shop >/dev/null 2>&1 & echo $! >/run/shop.pid";
+pub const KILL: &str = "kill -9 $(cat /run/shop.pid)";
+/// The options of the load balancer. Held connections end within its drain time.
+pub const LISTENER: &str = "--port 80:8080 --check http:/ --drain 8s --forwarding host";
+
+pub struct Shop {
+    pub cloud: Cloud,
+    pub caller: Caller,
+    pub address: SocketAddr,
+    pub servers: Vec<Guest>,
+}
+
+/// `trefoil lb autoscale`, until this is dropped.
+pub struct Scaler(Child);
+
+impl Drop for Scaler {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+fn ask(cloud: &Cloud, line: &str) -> Result<Value> {
+    let script = cloud.dir().join("serve").display().to_string();
+    let words = line.split(' ').map(|word| if word == "SERVE" { &script } else { word });
+    cloud.ask(&words.chain(["--tenant", "acme"]).collect::<Vec<_>>())
+}
+
+/// Lets new machines go to these hosts only.
+pub fn only_on(cloud: &Cloud, hosts: &str) -> Result<()> {
+    let set = |host| cloud.run(&["node", if hosts.contains(host) { "uncordon" } else { "cordon" }, host]).map(drop);
+    ["h1", "h2", "h3"].into_iter().try_for_each(set)
+}
+
+/// Returns a port at the address of a load balancer, a director or a server.
+pub fn port_of(shown: &Value, port: u16) -> Result<SocketAddr> {
+    Ok(SocketAddr::new(shown["address"].as_str().context("no address")?.parse()?, port))
+}
+
+impl Shop {
+    /// Starts the cloud, and waits until all servers are in.
+    pub fn open(cloud: &Cloud) -> Result<Self> {
+        let images = [("guest", build_image(&[])?), ("director", build_image(&["--director"])?)];
+        cloud.up()?;
+        std::fs::write(cloud.dir().join("serve"), format!("#!/bin/sh\n{SERVE}\n"))?;
+        ask(cloud, "setting set recovery-pause-count 100")?;
+        let tenant = Tenant::create(cloud, "acme", "10.0.0.0/24")?;
+        ask(cloud, "security-group set default --remove tcp/80")?;
+        for (name, path) in &images {
+            cloud.run(&["image", "import", path, "--name", name, "--tenant", tenant.name])?;
+        }
+        ask(cloud, "lb image director")?;
+        let create = |name: &str, host| {
+            only_on(cloud, host)?;
+            ask(
+                cloud,
+                &format!("vm create {name} --image guest --flavor tiny --network blue --user-data SERVE --wait"),
+            )?;
+            Guest::find(cloud, &tenant, name)
+        };
+        let caller = create("caller", "h1")?;
+        ask(cloud, "vm stop caller --grace 0s --wait")?;
+        let caller = Caller::instead_of(cloud, &caller)?;
+        let servers = vec![create("web-1", "h1")?, create("web-2", "h2")?, create("web-3", "h2")?];
+        only_on(cloud, "h3")?;
+        let address = port_of(&ask(cloud, &format!("lb create shop --network blue {LISTENER}"))?, 80)?;
+        let shop = Self { cloud: cloud.clone(), caller, address, servers };
+        shop.ask("lb add shop web-1 web-2 web-3")?;
+        shop.has("in in in")?;
+        only_on(cloud, "h1 h2")?;
+        Ok(shop)
+    }
+
+    /// Runs a command line in the tenant. The word `SERVE` stands for the servers' user data.
+    pub fn ask(&self, line: &str) -> Result<Value> {
+        ask(&self.cloud, line)
+    }
+
+    /// Waits until the servers have these states, and returns the load balancer.
+    pub fn has(&self, states: &str) -> Result<Value> {
+        until(&format!("the servers are '{states}'"), BOOT, || {
+            let shown = self.ask("lb show shop")?;
+            let servers = rows(shown.clone(), "servers")?;
+            ensure!(servers.iter().map(|server| &server["state"]).eq(states.split(' ')), "{shown}");
+            Ok(Some(shown))
+        })
+    }
+
+    /// Runs a script in a server.
+    pub fn inside(&self, server: usize, script: &str) -> Result<()> {
+        let Guest { ip, node, tenant, name, .. } = &self.servers[server];
+        let said = self.cloud.http(node, &tenant.network, &format!("http://{ip}/cgi-bin/sh"), Some(script), CHANGE);
+        ensure!(said.as_ref().is_some_and(|said| said.trim().ends_with("rc=0")), "{name}: {script}: {said:?}");
+        Ok(())
+    }
+
+    /// Runs a script in `web-2`; returns the seconds until it has this state, and the reason.
+    pub fn turn(&self, script: &str, state: &str) -> Result<(f64, String)> {
+        let began = Instant::now();
+        self.inside(1, script)?;
+        let shown = self.has(&format!("in {state} in"))?;
+        Ok((began.elapsed().as_secs_f64(), shown["servers"][1]["reason"].as_str().unwrap_or_default().into()))
+    }
+
+    pub fn load(&self, rate: u32, held: u32) -> Load {
+        self.caller.load(self.address, rate, held)
+    }
+
+    /// Has a fourth server come and go by this target.
+    pub fn scale(&self, target: &str) -> Result<Scaler> {
+        self.ask(&format!("lb scale shop --min 3 --max 4 {target} --image guest --user-data SERVE"))?;
+        Ok(Scaler(self.cloud.start(&["lb", "autoscale", "--window", "3s"])?))
+    }
+
+    /// Cuts the power of a host; returns the seconds until the address answers.
+    pub fn power_cut(&self, host: &str, address: SocketAddr) -> Result<f64> {
+        let began = Instant::now();
+        self.cloud.run(&["lab", "poweroff", host])?;
+        until("the address answers", BOOT, || Ok(Some(self.caller.get(address, "/", Duration::from_millis(200))?)))?;
+        Ok(began.elapsed().as_secs_f64())
+    }
+}
+
+/// Waits until so many servers have answered.
+pub fn served_by(load: &Load, servers: usize) -> Result<()> {
+    until(&format!("{servers} servers answer"), CHANGE, || {
+        ensure!(load.tally().served.len() >= servers, "{}", load.tally());
+        Ok(Some(()))
+    })
+}
+
+/// Ends a load of which nothing may be lost.
+fn whole(load: Load, servers: usize) -> Result<String> {
+    served_by(&load, servers)?;
+    let tally = load.end();
+    ensure!(tally.lost.is_empty(), "{tally}");
+    Ok(tally.to_string())
+}
+
+/// Tells the story of a load balancer.
+pub fn story(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
+    let (mut shop, show) = (None, || cloud.run(&["lb", "show", "shop", "--tenant", "acme"]));
+    teller.step("a cloud with three servers behind one address", || {
+        shop = Some(Shop::open(cloud)?);
+        show()
+    })?;
+    let shop = shop.context("it was opened")?;
+    teller.step("a client calls ten times a second, and holds eight connections", || whole(shop.load(10, 8), 3))?;
+    teller.step("one server is killed, and started again", || {
+        let load = shop.load(10, 8);
+        let (out, why) = shop.turn(KILL, "out")?;
+        let (before, load) = (load.end(), shop.load(10, 8));
+        let (back, _) = shop.turn(SERVE, "in")?;
+        Ok(format!("out after {out:.1} s ({why}): {before}\nin after {back:.1} s: {}", whole(load, 3)?))
+    })?;
+    teller.step("the load doubles, and a fourth server joins", || {
+        let (_scaler, load) = (shop.scale("--connections 4")?, shop.load(20, 16));
+        shop.has("in in in in")?;
+        Ok(format!("{}{}", show()?, whole(load, 4)?))
+    })?;
+    teller.step("the director's host loses power", || {
+        let load = shop.load(10, 8);
+        let gap = shop.power_cut("h3", shop.address)?;
+        Ok(format!("the address answers after {gap:.1} s: {}\nthen: {}", load.end(), whole(shop.load(10, 8), 4)?))
+    })?;
+    teller.step("delete: what it made goes with it, what was added stays", || {
+        shop.ask("lb delete shop")?;
+        until("only the machines of people are left", CHANGE, || {
+            let vms = rows(shop.ask("vm list")?, "vms")?;
+            Ok(vms.iter().map(|vm| &vm["name"]).eq(["caller", "web-1", "web-2", "web-3"]).then_some(()))
+        })?;
+        cloud.run(&["bill", "show", "--tenant", "acme"])
+    })
+}
