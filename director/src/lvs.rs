@@ -192,11 +192,12 @@ fn vrrp(Wish { vip, own, .. }: &Wish, peer: Ipv4Addr) -> String {
 }
 
 /// With NAT the director sends under its own address, so that replies come back. With direct routing it sees no replies, and
-/// tracks nothing.
+/// tracks nothing. It is no router: a neighbour would reach the servers under its address.
 fn filter(wish: &Wish) -> String {
     let untracked = if wish.nat { String::new() } else { format!("ip daddr {} notrack;", wish.vip) };
     format!(
         "flush ruleset; table ip director {{ chain in {{ type filter hook prerouting priority raw; {untracked} }}; \
+         chain through {{ type filter hook forward priority filter; ct state new drop; }}; \
          chain out {{ type nat hook postrouting priority srcnat; meta l4proto tcp masquerade; }}; }}"
     )
 }

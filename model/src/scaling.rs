@@ -1,6 +1,6 @@
 //! When a load balancer needs more servers, or fewer. Decided outside of the quorum, by a program that sees only what the public API shows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use crate::Load;
 
@@ -49,6 +49,8 @@ pub struct Judge {
     grace_millis: u64,
     /// Since when each server has been `joining` or `out`.
     failing_since: BTreeMap<String, u64>,
+    /// Servers that have passed a check. A new director calls them `joining` again.
+    passed: BTreeSet<String>,
     /// The number of servers that `needed` is about.
     count: u64,
 }
@@ -59,7 +61,14 @@ const TOLERANCE_PERCENT: u64 = 110;
 
 impl Judge {
     pub fn new(window_millis: u64, grace_millis: u64) -> Self {
-        Self { window_millis, needed: VecDeque::new(), grace_millis, failing_since: BTreeMap::new(), count: 0 }
+        Self {
+            window_millis,
+            needed: VecDeque::new(),
+            grace_millis,
+            failing_since: BTreeMap::new(),
+            passed: BTreeSet::new(),
+            count: 0,
+        }
     }
 
     /// Returns what to ask for now. After that it waits for a whole window again.
@@ -78,7 +87,7 @@ impl Judge {
         if std::mem::replace(&mut self.count, count) != count {
             self.needed.clear();
         }
-        if let Some(ask) = self.broken(now, &stay) {
+        if let Some(ask) = self.broken(now, &stay).filter(|_| !seen.halted) {
             return Some(ask);
         }
         if count < seen.min {
@@ -121,10 +130,13 @@ impl Judge {
         let failing = stay.iter().filter(|server| matches!(server.state.as_str(), "joining" | "out"));
         let since = |server: &&Seen| (server.name.clone(), *self.failing_since.get(&server.name).unwrap_or(&now));
         self.failing_since = failing.map(since).collect();
+        let passed =
+            stay.iter().filter(|it| matches!(it.state.as_str(), "in" | "out") || self.passed.contains(&it.name));
+        self.passed = passed.map(|server| server.name.clone()).collect();
         let one_serves = stay.iter().any(|server| server.state == "in");
         let mut overdue = stay.iter().filter(|server| server.made && self.is_overdue(now, server));
         overdue.find_map(|server| match server.state.as_str() {
-            "joining" => Some(Ask::GiveUp(server.name.clone())),
+            "joining" if !self.passed.contains(&server.name) => Some(Ask::GiveUp(server.name.clone())),
             _ => one_serves.then(|| Ask::Remove(server.name.clone())),
         })
     }
@@ -185,6 +197,11 @@ mod tests {
         assert_eq!(first(&idle), None);
         idle.servers.iter_mut().for_each(|server| server.state = "out".into());
         assert_eq!(first(&idle), None);
+        let mut judge = Judge::new(10 * SECOND, 50 * SECOND);
+        judge.judge(0, &idle);
+        idle.servers.iter_mut().for_each(|server| server.state = "joining".into());
+        assert_eq!(asked(&mut judge, &idle, 600), None, "only the director is new");
+        assert_eq!(first(&Picture { halted: true, ..idle }), None);
     }
 
     #[test]

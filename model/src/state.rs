@@ -366,6 +366,8 @@ impl State {
         }
         self.index.add_balancer(&row);
         let network = row.network;
+        // A late assignment must not bring back an older list of servers.
+        self.renumber_hosts(row.directors());
         self.balancers.put(row.id, row);
         self.wake_members(&[network]);
     }

@@ -23,9 +23,12 @@ async fn a_load_balancer_is_made_changed_and_deleted_and_its_servers_stay() {
     assert_eq!(joined["servers"].as_array().map(Vec::len), Some(2));
     let shown = stage.trefoil_ok(&["lb", "show", "shop"]);
     assert_eq!((&shown["servers"][0]["state"], &shown["servers"][0]["weight"]), (&"unknown".into(), &2.into()));
-    assert_eq!(stage.trefoil_ok(&["lb", "set", "shop", "--drain", "2s", "--port", "443"])["ports"][0], "443");
+    assert_eq!(stage.trefoil_ok(&["lb", "set", "shop", "--drain", "1h", "--port", "443"])["ports"][0], "443");
     let leaving = stage.trefoil_ok(&["lb", "remove", "shop", "web-2"]);
     assert_eq!(leaving["servers"][1]["state"], "leaving");
+    stage.trefoil_ok(&["lb", "add", "shop", "web-2"]);
+    stage.trefoil_ok(&["lb", "set", "shop", "--drain", "1s"]);
+    stage.trefoil_ok(&["lb", "remove", "shop", "web-2"]);
     until("its time is over", async || {
         let shown = stage.trefoil_ok(&["lb", "show", "shop"]);
         if shown["servers"].as_array().map(Vec::len) == Some(1) { Ok(()) } else { Err(shown.to_string()) }

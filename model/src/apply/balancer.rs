@@ -169,6 +169,11 @@ impl State {
                 let allowed = format!("a machine that is not the director of load balancer '{}'", other.name);
                 return Err(check::invalid("vm", &vm.name, allowed));
             }
+            // Replies to callers behind the network's router would leave by the first card.
+            let is_bridged = self.networks.get(&row.network).is_some_and(|network| network.outside.bridge().is_some());
+            if is_bridged && self.nic_at(&row, vm.id) != vm.nics.first() {
+                return Err(check::invalid("vm", &vm.name, "in a provider network by its first card"));
+            }
             self.has_ports_for(vm.id, &row)?;
             let made = row.servers.get(&vm.id).is_some_and(|server| server.made);
             row.servers.insert(vm.id, Server { weight, leaves_at: None, made });

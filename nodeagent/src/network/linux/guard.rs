@@ -226,7 +226,7 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     let versions: &[_] = if wish.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &wish.nics {
         let tap = names.cloud.tap(nic.mac);
-        let vips = vip::Rules::of(names, nic);
+        let vips = vip::Rules::of(names, wish, nic);
         pieces.extend(vips.pieces);
         let own = limit(nic.rates.out_mbit)
             .into_iter()

@@ -9,7 +9,7 @@
 
 use std::net::Ipv4Addr;
 
-use model::assignment::{NicWish, VipWish};
+use model::assignment::{NetworkWish, NicWish, VipWish};
 
 use super::{Names, Piece, chain, table};
 
@@ -29,7 +29,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    pub fn of(names: &Names, nic: &NicWish) -> Self {
+    pub fn of(names: &Names, network: &NetworkWish, nic: &NicWish) -> Self {
         let (mut rules, mac, tap) = (Self::default(), nic.mac, names.cloud.tap(nic.mac));
         let sets = ["direct", "closed"].map(|kind| format!("{kind}_{}_{tap}", names.network.0));
         for wish in &nic.vips {
@@ -54,6 +54,11 @@ impl Rules {
                     }
                 }
             }
+        }
+        // Nobody outside a tunnelled network calls the VIP, so connections by the server's floating IP depend on no set.
+        if !rules.serves.is_empty() && network.outside.bridge().is_none() {
+            rules.own.insert(0, format!("ether type ip ip saddr {} ip daddr != {} accept", nic.ip, network.range));
+            rules.serves.insert(0, format!("ip saddr != {} accept", network.range));
         }
         if !rules.own.is_empty() {
             rules.own.insert(0, format!("ether saddr != {mac} drop"));
