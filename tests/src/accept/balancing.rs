@@ -63,7 +63,7 @@ pub fn lines() -> Vec<Line> {
         },
         Line {
             what: "Guests: the host of a pair's master loses power",
-            bar: "the address answers within 4 s",
+            bar: "the address answers within 4 s; some of 8 held connections go on",
             attempt: || Box::pin(with_shop(pair)),
         },
     ]
@@ -122,6 +122,8 @@ fn forwarding(shop: &Shop) -> Measured {
             everywhere(&format!("sysctl net.ipv4.conf.all.arp_announce=2; ip address add {vip}/32 dev lo"))?;
         }
         shop.ask(&format!("lb set shop --port 80 --forwarding {way}"))?;
+        // A connection that the change has cut still counts. Without others, its server would never have the fewest.
+        let others = shop.load(1, 8);
         let mut unheard: Vec<_> = shop.servers.iter().collect();
         until(&format!("by {way} each server sees {peer}"), CHANGE, || {
             let info: Value = serde_json::from_str(&shop.caller.get(shop.address, "/cgi-bin/info", PATIENCE)?.1)?;
@@ -129,6 +131,7 @@ fn forwarding(shop: &Shop) -> Measured {
             unheard.retain(|server| info["hostname"] != server.name);
             Ok(unheard.is_empty().then_some(()))
         })?;
+        others.end();
         from_outside(shop)?;
         ensure!(shop.caller.get(server, "/", Duration::from_secs(1)).is_err(), "by {way} a server is open to all");
     }
@@ -241,11 +244,13 @@ fn changes(shop: &Shop) -> Measured {
         shop.has(states)?;
         sleep(Duration::from_secs(3));
     }
+    shop.inside(0, "(while :; do :; done) >/dev/null 2>&1 & echo $! >/run/busy.pid; renice 19 $!")?;
     for (target, states) in [("--cpu 5", "in in in in"), ("--connections 100", "in in in")] {
         let _scaler = shop.scale(target)?;
         shop.has(states)?;
         served_by(&load, 4)?;
     }
+    shop.inside(0, "kill $(cat /run/busy.pid)")?;
     shop.ask("lb scale shop --off")?;
     let tally = load.end();
     Ok((tally.lost.is_empty(), tally.to_string()))
@@ -283,7 +288,12 @@ fn pair(shop: &Shop) -> Measured {
     let seconds = shop.power_cut(master["node"].as_str().context("no node")?, address)?;
     from_outside(shop)?;
     let outside = began.elapsed().as_secs_f64();
-    Ok((seconds <= 4.0, format!("{seconds:.1} s, the floating IP {outside:.1} s; {}", load.end())))
+    // LVS tells the other director of a connection within two seconds, and they are held for four.
+    let tally = load.end();
+    Ok((
+        seconds <= 4.0 && tally.lost.values().sum::<u64>() < 8,
+        format!("{seconds:.1} s, the floating IP {outside:.1} s; {tally}"),
+    ))
 }
 
 /// Runs a script in a director by its guest agent, as only the host's root can; returns what it printed.

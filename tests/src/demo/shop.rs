@@ -5,7 +5,7 @@
 
 use std::{
     net::SocketAddr,
-    process::Child,
+    process::{Child, Command},
     time::{Duration, Instant},
 };
 
@@ -14,14 +14,14 @@ use serde_json::Value;
 
 use super::{
     caller::{Caller, Load},
-    cloud::{Cloud, until},
+    cloud::{Cloud, finish, until},
     guest::{BOOT, Guest, Tenant},
     story::{CHANGE, build_image, rows},
     teller::Teller,
 };
 
 /// Starts a server that answers with its name on port 8080.
-pub const SERVE: &str = "mkdir -p /run/shop; hostname >/run/shop/index.html; httpd -f -p 8080 -h /run/shop >/dev/null 2>&1 & echo $! >/run/shop.pid";
+pub const SERVE: &str = "/run/shop >/dev/null 2>&1 & echo $! >/run/shop.pid";
 pub const KILL: &str = "kill -9 $(cat /run/shop.pid)";
 /// The options of the load balancer. Held connections end within its drain time.
 pub const LISTENER: &str = "--port 80:8080 --check http:/ --drain 8s --forwarding host";
@@ -48,6 +48,17 @@ fn ask(cloud: &Cloud, line: &str) -> Result<Value> {
     cloud.ask(&words.chain(["--tenant", "acme"]).collect::<Vec<_>>())
 }
 
+/// Returns a script that carries the server. The guest image has this machine's C library.
+fn user_data(cloud: &Cloud) -> Result<String> {
+    let build = [
+        "-ec",
+        "cc -Os -s -o shop \"$0\"; gzip <shop | base64",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/src/demo/shop.c"),
+    ];
+    let packed = finish("cc", &Command::new("sh").args(build).current_dir(cloud.dir()).output()?)?;
+    Ok(format!("#!/bin/sh\necho '{packed}' | base64 -d | gunzip >/run/shop; chmod +x /run/shop\n{SERVE}\n"))
+}
+
 /// Lets new machines go to these hosts only.
 pub fn only_on(cloud: &Cloud, hosts: &str) -> Result<()> {
     let set = |host| cloud.run(&["node", if hosts.contains(host) { "uncordon" } else { "cordon" }, host]).map(drop);
@@ -64,7 +75,7 @@ impl Shop {
     pub fn open(cloud: &Cloud) -> Result<Self> {
         let images = [("guest", build_image(&[])?), ("director", build_image(&["--director"])?)];
         cloud.up()?;
-        std::fs::write(cloud.dir().join("serve"), format!("#!/bin/sh\n{SERVE}\n"))?;
+        std::fs::write(cloud.dir().join("serve"), user_data(cloud)?)?;
         ask(cloud, "setting set recovery-pause-count 100")?;
         let tenant = Tenant::create(cloud, "acme", "10.0.0.0/24")?;
         ask(cloud, "security-group set default --remove tcp/80")?;
