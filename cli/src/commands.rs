@@ -9,6 +9,8 @@ pub mod backup;
 pub mod bill;
 #[cfg(feature = "controller")]
 pub mod controller;
+#[cfg(any(feature = "controller", feature = "agent"))]
+pub mod doctor;
 pub mod flavor;
 pub mod floating_ip;
 pub mod gateway;
@@ -112,6 +114,10 @@ pub enum Command {
     /// The certificate authority of controllers and hosts
     #[command(subcommand)]
     Authority(authority::AuthorityCommand),
+    /// Checks that this machine is fit to be a controller and a host, and says what to mend
+    #[cfg(any(feature = "controller", feature = "agent"))]
+    #[command(after_help = "Example:\n  trefoil doctor --agent")]
+    Doctor(doctor::DoctorArgs),
     /// Sets up or runs a controller on this machine
     #[cfg(feature = "controller")]
     #[command(subcommand)]
@@ -177,6 +183,8 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Watch(args) => watch::run(args, &context()?).await,
         Command::Authority(command) => authority::run(command, &context()?).await,
         Command::Quorum(command) => quorum::run(command, context, format).await,
+        #[cfg(any(feature = "controller", feature = "agent"))]
+        Command::Doctor(args) => doctor::run(&args, format),
         #[cfg(feature = "controller")]
         Command::Controller(command) => controller::run(command, format).await.map_err(local),
         #[cfg(feature = "agent")]

@@ -1,0 +1,267 @@
+//! `trefoil doctor`: checks this machine against the manual, before or after it joins a cloud. It needs no controller.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use api::error::ApiError;
+use clap::Args;
+use nix::{sys::statvfs::statvfs, unistd::Uid};
+use serde::Serialize;
+
+use crate::{
+    output::{self, Format, Rows},
+    quantity::size_text,
+};
+
+/// Programs that a host needs, each with its Debian package.
+const PROGRAMS: [(&str, &str); 5] = [
+    ("qemu-system-x86_64", "qemu-system-x86"),
+    ("qemu-img", "qemu-utils"),
+    ("dnsmasq", "dnsmasq-base"),
+    ("nft", "nftables"),
+    ("ip", "iproute2"),
+];
+/// The manual's lines for `qemu.conf`.
+const SETTINGS: [(&str, &str); 6] = [
+    ("stdio_handler", "\"file\""),
+    ("security_driver", "\"none\""),
+    ("user", "\"root\""),
+    ("group", "\"root\""),
+    ("dynamic_ownership", "0"),
+    ("remember_owner", "0"),
+];
+/// A third of the shortest election timeout: an election waits for two syncs, one after the other.
+const SLOWEST_SYNC: Duration = Duration::from_millis(50);
+const LEAST_FREE_BYTES: u64 = 2 << 30;
+
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Check only what a controller needs
+    #[arg(long, conflicts_with = "agent")]
+    controller: bool,
+    /// Check only what a host needs
+    #[arg(long)]
+    agent: bool,
+    /// Data directory; the nearest one above it counts while it does not exist
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/trefoil")]
+    data: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+struct Check {
+    name: &'static str,
+    /// `good`, `bad` or `not-checked`.
+    result: &'static str,
+    found: String,
+    /// Empty unless the result is bad.
+    remedy: String,
+}
+
+/// What a check found, with the remedy when that is bad. An error: it could not look.
+type Finding = io::Result<(String, Option<String>)>;
+
+fn good(found: impl Into<String>) -> Finding {
+    Ok((found.into(), None))
+}
+
+fn bad(found: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Ok((found.into(), Some(remedy.into())))
+}
+
+/// # Errors
+/// `failed` when a check is bad, after all were printed.
+pub fn run(args: &DoctorArgs, format: Format) -> Result<(), ApiError> {
+    let data = args.data.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
+    let mut findings = vec![("clock", clock()), ("free-disk", free_disk(data))];
+    if !args.agent {
+        findings.push(("disk-sync", disk_sync(data)));
+    }
+    if !args.controller {
+        findings.extend(of_host(Path::new("/")));
+        findings.push(("kernel", kernel()));
+    }
+    let check = |(name, finding): (_, Finding)| match finding {
+        Ok((found, None)) => Check { name, result: "good", found, remedy: String::new() },
+        Ok((found, Some(remedy))) => Check { name, result: "bad", found, remedy },
+        Err(error) => Check { name, result: "not-checked", found: error.to_string(), remedy: String::new() },
+    };
+    let checks: Vec<Check> = findings.into_iter().map(check).collect();
+    let row = |it: &Check| vec![it.name.into(), it.result.into(), format!("{}\n{}", it.found, it.remedy).trim().into()];
+    output::print(format, &checks, || {
+        Rows::new(&["CHECK", "RESULT", "FOUND, AND WHAT TO DO"], checks.iter().map(row)).render(None)
+    })?;
+    let bad: Vec<_> = checks.iter().filter(|check| check.result == "bad").map(|check| check.name).collect();
+    if bad.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::new("failed", format!("these checks are bad: {}", bad.join(", "))))
+    }
+}
+
+/// Checks the files of a host whose file system begins at `root`.
+fn of_host(root: &Path) -> [(&'static str, Finding); 6] {
+    let opens = |tried: io::Result<()>, what: &str, remedy| match tried {
+        Ok(()) => good(format!("{what} opens")),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+        Err(error) => bad(format!("{what}: {error}"), remedy),
+    };
+    let kvm = File::open(root.join("dev/kvm")).map(drop);
+    let connect = |name| UnixStream::connect(root.join("run/libvirt").join(name)).map(drop);
+    let libvirt = connect("virtqemud-sock").or_else(|_| connect("libvirt-sock"));
+    [
+        ("programs", programs(root)),
+        ("kvm", opens(kvm, "/dev/kvm", "switch virtualisation on in the firmware; guests are emulated until then")),
+        ("libvirt", opens(libvirt, "libvirt's socket", "systemctl enable --now libvirtd")),
+        ("libvirt-settings", libvirt_settings(root)),
+        ("libvirt-guests", libvirt_guests(root)),
+        ("firewall", firewall(root)),
+    ]
+}
+
+fn programs(root: &Path) -> Finding {
+    // The folders in which systemd's units find programs.
+    let folders = ["usr/local/sbin", "usr/local/bin", "usr/sbin", "usr/bin", "sbin", "bin"];
+    let is_there = |name: &str| folders.iter().any(|folder| root.join(folder).join(name).exists());
+    let (names, packages): (Vec<_>, Vec<_>) = PROGRAMS.into_iter().filter(|(name, _)| !is_there(name)).unzip();
+    if names.is_empty() {
+        return good("all are installed");
+    }
+    bad(
+        format!("missing: {}", names.join(", ")),
+        format!("apt-get install --no-install-recommends {}", packages.join(" ")),
+    )
+}
+
+fn libvirt_settings(root: &Path) -> Finding {
+    let text = fs::read_to_string(root.join("etc/libvirt/qemu.conf"))?;
+    let pairs = || text.lines().filter_map(|line| line.split('#').next()?.split_once('='));
+    // A name may be there twice. Each of its lines must then have the value.
+    let is_set = |(name, value): &(&str, &str)| {
+        let mut set = pairs().filter(|(key, _)| key.trim() == *name).peekable();
+        set.peek().is_some() && set.all(|(_, found)| found.trim() == *value)
+    };
+    let wrong: Vec<_> =
+        SETTINGS.iter().filter(|pair| !is_set(pair)).map(|(name, value)| format!("{name} = {value}")).collect();
+    if wrong.is_empty() {
+        return good("qemu.conf has the tested settings");
+    }
+    bad(
+        "qemu.conf differs from the tested settings",
+        format!("set in /etc/libvirt/qemu.conf, and restart libvirtd:\n{}", wrong.join("\n")),
+    )
+}
+
+fn libvirt_guests(root: &Path) -> Finding {
+    match fs::read_link(root.join("etc/systemd/system/libvirt-guests.service")) {
+        Ok(target) if target == Path::new("/dev/null") => good("the unit is masked"),
+        _ => bad("the unit may start and stop guests without the agent", "systemctl mask --now libvirt-guests"),
+    }
+}
+
+fn firewall(root: &Path) -> Finding {
+    let is_loaded = root.join("etc/systemd/system/sysinit.target.wants/nftables.service").is_symlink();
+    if is_loaded
+        && fs::read_to_string(root.join("etc/nftables.conf"))?.lines().any(|line| line.trim() == "flush ruleset")
+    {
+        let remedy = "replace that line by 'table inet filter' and 'flush table inet filter'";
+        return bad("'flush ruleset' in /etc/nftables.conf removes the agent's rules", remedy);
+    }
+    good("nftables.service leaves the agent's rules alone")
+}
+
+/// Makes one of each thing that networks need, in a network namespace that ends with the try.
+fn kernel() -> Finding {
+    if !Uid::effective().is_root() {
+        return Err(io::Error::other("it needs root"));
+    }
+    for (module, command) in [
+        ("bridge", "ip link add try type bridge"),
+        ("veth", "ip link add try type veth"),
+        ("vxlan", "ip link add try type vxlan id 1 dstport 4789"),
+        ("tun", "ip tuntap add try mode tap"),
+        ("nf_tables", "nft table bridge t { chain c { type filter hook forward priority 0; }; }"),
+        ("nft_masq", "nft table inet t { chain c { type nat hook postrouting priority 0; masquerade; }; }"),
+    ] {
+        let tried = Command::new("unshare").arg("--net").args(command.split(' ')).output()?;
+        let said = String::from_utf8_lossy(&tried.stderr).lines().next().unwrap_or_default().to_owned();
+        if said.starts_with("unshare:") {
+            return Err(io::Error::other(said));
+        }
+        if !tried.status.success() {
+            return bad(format!("{module}: {said}"), format!("modprobe {module}"));
+        }
+    }
+    good("bridges, tunnels, taps, rules and NAT work")
+}
+
+fn clock() -> Finding {
+    let asked = Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
+    match asked.as_ref().map(|said| said.stdout.trim_ascii()) {
+        Ok(b"yes") => good("it follows a time server"),
+        Ok(b"no") => bad("it follows no time server", "apt-get install chrony"),
+        _ => Err(io::Error::other("timedatectl does not answer")),
+    }
+}
+
+fn free_disk(data: &Path) -> Finding {
+    let disk = statvfs(data)?;
+    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    let remedy = (free < LEAST_FREE_BYTES).then(|| format!("keep at least {} free", size_text(LEAST_FREE_BYTES)));
+    Ok((format!("{} free in {}", size_text(free), data.display()), remedy))
+}
+
+fn disk_sync(data: &Path) -> Finding {
+    let mut file = tempfile::tempfile_in(data)?;
+    let mut times = [Duration::ZERO; 50];
+    for time in &mut times {
+        let began = Instant::now();
+        file.write_all(&[1; 4096]).and_then(|()| file.sync_data())?;
+        *time = began.elapsed();
+    }
+    times.sort_unstable();
+    let took = times[times.len() * 9 / 10];
+    let remedy = (took > SLOWEST_SYNC).then(|| "use a faster disk, or '--timing noisy' on all controllers".into());
+    Ok((format!("nine of ten syncs take at most {took:.1?}"), remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn a_host_by_the_manual_is_good_and_each_fault_is_found_alone() {
+        let manual = include_str!("../../../docs/operating.md");
+        let settings = manual.split_once("qemu.conf <<'END'\n").unwrap().1.split_once("END\n").unwrap().0;
+        let set_up = format!(
+            "units=etc/systemd/system; mkdir -p dev bin run/libvirt etc/libvirt $units/sysinit.target.wants
+             touch dev/kvm bin/qemu-system-x86_64 bin/qemu-img bin/dnsmasq bin/nft bin/ip; mv socket run/libvirt/libvirt-sock
+             ln -s /dev/null $units/libvirt-guests.service; echo 'flush ruleset' >etc/nftables.conf
+             echo '#user = \"x\"\n{settings}' >etc/libvirt/qemu.conf"
+        );
+        for (fault, wanted) in [
+            ("true", ""),
+            ("rm bin/dnsmasq", "programs"),
+            ("rm dev/kvm", "kvm"),
+            ("rm run/libvirt/*", "libvirt"),
+            ("sed -i s/^remember/#remember/ etc/libvirt/qemu.conf", "libvirt-settings"),
+            ("echo dynamic_ownership=1 >>etc/libvirt/qemu.conf", "libvirt-settings"),
+            ("rm $units/libvirt-guests.service", "libvirt-guests"),
+            ("ln -s unit $units/sysinit.target.wants/nftables.service", "firewall"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let _libvirt = UnixListener::bind(root.path().join("socket")).unwrap();
+            let made = Command::new("sh").args(["-ec", &format!("{set_up}\n{fault}")]).current_dir(&root).status();
+            assert!(made.unwrap().success());
+            let bad = of_host(root.path()).into_iter().filter_map(|(name, finding)| finding.unwrap().1.map(|_| name));
+            assert_eq!(bad.collect::<String>(), wanted, "after '{fault}'");
+        }
+    }
+}
