@@ -109,8 +109,8 @@ scale:
 
 sabotage:
 	@scripts/deps build && scripts/rocksdb
-	cargo build --release --locked --workspace --bin sabotage
-	@$(CARGO_TARGET_DIR)/release/sabotage --release $(if $(ONLY),--only '$(ONLY)')
+	cargo build --locked --workspace --bin sabotage
+	@$(CARGO_TARGET_DIR)/debug/sabotage $(if $(ONLY),--only '$(ONLY)')
 
 bench: build
 	@$(CARGO_TARGET_DIR)/release/bench --json $(CARGO_TARGET_DIR)/bench.json $(ARGS)

@@ -56,7 +56,9 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<bool> {
     let (root, tree) = places()?;
-    let list: Sabotages = toml::from_str(&fs::read_to_string(root.join("tests/sabotages.toml"))?)?;
+    let mut list: Sabotages = toml::from_str(&fs::read_to_string(root.join("tests/sabotages.toml"))?)?;
+    // Neighbours then need the same crates, so less is built anew.
+    list.sabotage.sort_by(|a, b| a.caught_by.cmp(&b.caught_by));
     copy(root, &tree)?;
     let (mut caught, mut others) = (0, 0);
     for sabotage in &list.sabotage {
@@ -100,6 +102,11 @@ fn notice(tree: &Path, test: &str, release: bool) -> Result<Verdict> {
             let binary = ["-p", "simulation", "--bin", "simulate"];
             ([&["build"], &binary[..]].concat(), [&["run"], &binary[..]].concat())
         }
+        // These tests start the program, which `cargo test` does not build for them.
+        ["tests", file, name] if file != "lib" => (
+            vec!["build", "--workspace", "--bin", "trefoil", "--test", file],
+            vec!["test", "--workspace", "--test", file, name],
+        ),
         [package, "lib", name] => {
             let target = ["test", "-p", package, "--lib"];
             ([&target[..], &["--no-run"]].concat(), [&target[..], &[name]].concat())
