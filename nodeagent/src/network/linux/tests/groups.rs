@@ -93,7 +93,9 @@ fn a_guest_lets_in_what_its_groups_say_and_the_replies_to_what_it_began() {
     assert!(!server.opens(12, 80), "the friend lets nothing in");
     // Not by way of the gateway either.
     assert!(stranger.does("ip route add 10.0.0.11/32 via 10.0.0.1"));
-    assert!(!stranger.opens(11, 80));
+    // The reply would be dropped anyway, so the server counts what arrives.
+    assert!(server.does("nft 'table ip t { chain c { type filter hook input priority 0; tcp dport 82 counter; }; }'"));
+    assert!(!stranger.opens(11, 82) && server.does("sh -c 'nft list table ip t | grep \"packets 0 \"'"));
     stranger.does("ip route delete 10.0.0.11/32");
 
     // The stranger joins the group, and a connection of the friend ends when that one leaves it.
