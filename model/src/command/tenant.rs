@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capacity, Digest, Quota, Role, Scope, Seller, TenantId, Timestamp};
 
-/// Tenants.
+/// Creates or deletes a tenant, or sets its quota.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantCommand {
     Create {

@@ -96,7 +96,7 @@ impl<'a> Idlest<'a> {
         self.ranked.get_or_insert_with(|| Ranked::of(self.state, self.telemetry)).idlest(size, &room)
     }
 
-    /// Returns the node's weighted load, in thousandths; `None` before the first question, and for a node that takes no VM.
+    /// Returns the node's weighted load, in thousandths; `None` until the nodes were ranked, and for a node that takes no VM.
     pub fn load_permille(&self, node: NodeId) -> Option<u64> {
         let ranked = self.ranked.as_ref()?;
         Some(ranked.seats[ranked.place_of(node)?].load / ranked.weights.iter().sum::<u64>().max(1))

@@ -58,7 +58,7 @@ pub fn keep(h: &Libvirt, vm: VmId, digest: Digest) -> Result<()> {
     domain.map_or(Ok(()), |domain| if domain.seen()?.is_on() { tidy(h, vm, &domain) } else { Ok(()) })
 }
 
-/// Deletes every checkpoint but the one that is remembered under a digest. The guest must be on. A checkpoint that
+/// Deletes every checkpoint but the one that the next incremental backup starts from. The guest must be on. A checkpoint that
 /// cannot be deleted now costs QEMU a little, and is tried again with the next backup.
 pub fn tidy(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
     h.amend(vm, |record| record.begun = None)?;
