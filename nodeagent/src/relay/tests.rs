@@ -87,5 +87,5 @@ async fn a_connection_ends_when_its_guest_is_not_expected_or_its_source_is_remov
     let long = Duration::from_secs(3600);
     assert!(timeout(LOOK_EVERY * 3, ends(long)).await.is_err(), "its source may still ask how it ended");
     trust.set_gone(vec![(coming.source, coming.source)]);
-    ends(long).await;
+    timeout(Duration::from_secs(30), ends(long)).await.expect("its source was removed");
 }
