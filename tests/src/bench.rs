@@ -123,9 +123,11 @@ pub struct Memory {
 /// # Errors
 /// When a server does not start or stops by itself.
 pub async fn run(settings: &Settings) -> anyhow::Result<Results> {
+    // The folder is removed at the end, so it is never the one that the user named.
+    let own = format!("bench-{}", std::process::id());
     let root = match &settings.data {
-        Some(path) => path.clone(),
-        None => std::env::current_exe()?.with_file_name(format!("bench-{}", std::process::id())),
+        Some(path) => path.join(own),
+        None => std::env::current_exe()?.with_file_name(own),
     };
     std::fs::create_dir_all(&root)?;
     let results = measure(settings, &root).await;
