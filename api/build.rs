@@ -9,11 +9,25 @@ fn is_printed(message: &MessageDescriptor) -> bool {
     })
 }
 
+/// Lists the routes of HTTP/JSON, from the comments behind the calls of the public service. Fails for a call without one.
+fn routes(proto: &str) -> Result<String, String> {
+    let service =
+        proto.lines().skip_while(|line| !line.starts_with("service Trefoil ")).take_while(|line| *line != "}");
+    let calls = service.filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
+    let route = |(name, rest): (&str, &str)| match rest.split_once("; // ") {
+        Some((_, "gRPC only")) => Ok(String::new()),
+        Some((_, route)) => Ok(format!("{route} {name}\n")),
+        None => Err(format!("{name} has no route: end its line with '// GET /v1/things' or '// gRPC only'")),
+    };
+    calls.map(route).collect()
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(["proto/trefoil.proto"], ["proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
+    std::fs::write(out.join("routes.txt"), routes(&std::fs::read_to_string("proto/trefoil.proto")?)?)?;
     let mut servers =
         tonic_prost_build::configure().bytes(".").build_client(false).codec_path("crate::codec::ServerCodec");
     for message in DescriptorPool::from_file_descriptor_set(descriptors.clone())?.all_messages().filter(is_printed) {

@@ -31,6 +31,8 @@ pub mod proto {
 
     /// The services and messages as data: an encoded `FileDescriptorSet`.
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+    /// The routes of HTTP/JSON, one a line: verb, path, name of the call.
+    pub const ROUTES: &str = include_str!(concat!(env!("OUT_DIR"), "/routes.txt"));
 }
 
 /// Limits one input to a serial console: what the line carries in a tenth of a second.

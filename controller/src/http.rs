@@ -1,7 +1,7 @@
 //! The public API as HTTP/JSON. No call is written twice: a request becomes a message by the descriptor of the gRPC service, and goes to that
 //! service in this process, with the same token, the same checks and the same codes.
 //!
-//! `http/routes.txt` says which path is which call. Parts of a path and of the query are fields of its message, and the body has the rest.
+//! `trefoil.proto` says which path is which call. Parts of a path and of the query are fields of its message, and the body has the rest.
 //! Answers have the fields that the command line prints with `--output json`. A stream is sent as server-sent events.
 //!
 //! Deliberately not here: images, which are bytes and not JSON, and the calls that repair a quorum.
@@ -61,7 +61,6 @@ pub(crate) use listen::listen;
 
 /// Time for a request to arrive, and for a connection to show a valid token.
 const IDLE: Duration = Duration::from_secs(30);
-const ROUTES: &str = include_str!("http/routes.txt");
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
 /// Fields of a message, and their texts.
@@ -273,7 +272,7 @@ fn routes() -> Result<Vec<Route>> {
         }
         Ok(Route { verb: verb.parse()?, path, method })
     };
-    ROUTES.lines().map(route).collect()
+    api::proto::ROUTES.lines().map(route).collect()
 }
 
 /// Makes the call's message of the body and of single fields, which count more.

@@ -110,7 +110,15 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Cloud(C::PauseRecovery { paused: false }) => ("recovery resume", see.cloud()),
         Of::Cloud(C::RaiseLevel { .. }) => ("quorum upgrade", see.cloud()),
         Of::Cloud(C::EndRebuilding) => ("recovery settle", see.cloud()),
-        _ => return None,
+        // Hosts and controllers ask for the rest. Parameters change too often for the trail.
+        Of::Vm(_)
+        | Of::Balancer(_)
+        | Of::Image(_)
+        | Of::Parameter(_)
+        | Of::Node(_)
+        | Of::Cloud(_)
+        | Of::Host(_)
+        | Of::Gateway(_) => return None,
     };
     Some(Subject { action, ..subject })
 }
