@@ -18,7 +18,7 @@ help:
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
 	@echo '              (PART=balancing|trust|surfaces|guests|house|networks ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
-	@echo 'make test     every check and test; ends with a line of counts'
+	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
@@ -95,7 +95,7 @@ test:
 test-long:
 	@scripts/deps demo && scripts/rocksdb
 	cargo build --locked --workspace --bins
-	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test drill --test jepsen -- --include-ignored
+	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen -- --include-ignored
 
 simulate:
 	@scripts/deps build && scripts/rocksdb
