@@ -23,6 +23,8 @@ const TARGET: u32 = 10;
 const MOST: u32 = 6;
 const WINDOW_MILLIS: u64 = 2000;
 const DRAIN_MILLIS: u64 = 3000;
+/// Longer than all faults, so that only a server for which the cloud has no room is given up.
+const GRACE_MILLIS: u64 = 600_000;
 
 pub struct Balancing {
     /// The servers that the load asks for.
@@ -67,7 +69,7 @@ pub fn begin(cloud: &mut Cloud, pair: bool) {
     ] {
         cloud.write(Command::Balancer(command));
     }
-    let scalers = [(); 2].map(|()| (Judge::new(WINDOW_MILLIS, u64::MAX), None));
+    let scalers = [(); 2].map(|()| (Judge::new(WINDOW_MILLIS, GRACE_MILLIS), None));
     let (passed, stayed) = Default::default();
     cloud.balancing = Some(Balancing { needed: 3, justified: 0, heard: None, passed, stayed, staying: 0, scalers });
 }
