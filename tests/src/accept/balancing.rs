@@ -122,7 +122,11 @@ fn forwarding(shop: &Shop) -> Measured {
             everywhere(&format!("sysctl net.ipv4.conf.all.arp_announce=2; ip address add {vip}/32 dev lo"))?;
         }
         shop.ask(&format!("lb set shop --port 80 --forwarding {way}"))?;
-        // A connection that the change has cut still counts. Without others, its server would never have the fewest.
+        // Nobody calls during the change: LVS would go on counting the connections that it cuts, and avoid their servers.
+        until("the director has changed over", CHANGE, || {
+            let table = in_director(shop, &shown["directors"][0], "ipvsadm -Sn")?;
+            Ok((table.contains(" -g ") != (way == "nat") && !table.contains(":8080")).then_some(()))
+        })?;
         let others = shop.load(1, 8);
         let mut unheard: Vec<_> = shop.servers.iter().collect();
         until(&format!("by {way} each server sees {peer}"), CHANGE, || {
