@@ -97,7 +97,7 @@ fn measure<'a>(pairs: &[Pair<'a>], units: u32, work: fn(&Pair<'a>)) {
 
 /// Prints a packet's time with 3 guests, with 300, with 300 in the plain way, and without rules.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
 fn rules_cost() {
     let Some(hosts) = lab() else { return };
     let [few, many, plain, none] = &hosts;
@@ -112,7 +112,7 @@ fn rules_cost() {
 
 /// Prints the time of a MiB by TCP, then that of a small packet: each through a security group, and on a plain bridge.
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
 fn groups_cost() {
     let Some(hosts) = lab::<2>() else { return };
     let group = SecurityGroupId(4);
