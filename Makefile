@@ -14,7 +14,7 @@ UNITS ?= /etc/systemd/system
 .PHONY: help deps build install package picture demo accept check test test-long simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
 
 help:
-	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing)'
+	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
 	@echo '              (PART=balancing|trust|surfaces|guests|house|networks ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'

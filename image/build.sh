@@ -22,7 +22,7 @@ say() { echo "guest image: $*" >&2; }
 die() { say "$*"; exit 1; }
 
 for tool in busybox:busybox-static cpio:cpio mke2fs:e2fsprogs mkfs.vfat:dosfstools mcopy:mtools sfdisk:fdisk \
-  syslinux:syslinux qemu-img:qemu-utils strip:binutils dpkg-deb:dpkg sha256sum:coreutils; do
+  syslinux:syslinux qemu-img:qemu-utils strip:binutils gcc:gcc dpkg-deb:dpkg sha256sum:coreutils; do
   command -v "${tool%%:*}" >/dev/null || die "${tool%%:*} is missing: install the package ${tool##*:}"
 done
 mbr=/usr/lib/syslinux/mbr/mbr.bin
@@ -123,7 +123,8 @@ build() {
   ln -s /bin/busybox "$root/sbin/init"; ln -s ../bin/shutdown "$root/sbin/shutdown"
   ln -s /bin/busybox "$root/sbin/hwclock" # Without it the guest agent does not take the time.
   copy_modules "$root/lib/mods" failover net_failover virtio_net button evdev virtio_balloon virtio-rng \
-    virtio_console virtio_mem nls_cp437 nls_ascii fat vfat cdrom isofs
+    virtio_console virtio_mem nls_cp437 nls_ascii fat vfat cdrom isofs efivarfs
+  gcc -Os -Wall -static -s -o "$root/usr/sbin/wake" "$here/wake.c"; ln -s ../run/who "$root/www/who"
   install -m 755 "$work/x/usr/sbin/qemu-ga" "$root/usr/sbin/qemu-ga"
   ldd "$root/usr/sbin/qemu-ga" | grep 'not found' >&2 && die "the guest agent's libraries are missing: install libglib2.0-0 and liburing2"
   ldd "$root/usr/sbin/qemu-ga" | awk '/=>/ {print $3} /ld-linux/ {print $1}' | while read -r l; do

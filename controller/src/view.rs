@@ -338,6 +338,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
             memory_bytes: image.needs.memory_bytes,
             disk_bytes: image.needs.disk_bytes,
             firmware: image.needs.firmware.to_string(),
+            warm: image.needs.warm,
         }),
     }
 }

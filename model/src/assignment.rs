@@ -164,6 +164,8 @@ pub struct ImageWish {
     /// Parents of an increment, the nearest first; the last is a full copy. The increment cannot be opened without them.
     pub parents: Vec<ParentWish>,
     pub firmware: Firmware,
+    /// New machines may start from a frozen one.
+    pub warm: bool,
 }
 
 /// An image that another stands on. Its disk has the same length.
@@ -388,6 +390,7 @@ impl State {
             sources: sources(image),
             parents: self.chain(image).skip(1).map(parent).collect(),
             firmware: image.needs.firmware,
+            warm: image.needs.warm,
         }
     }
 

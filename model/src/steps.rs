@@ -29,7 +29,7 @@ use std::{
 };
 
 use crate::{
-    Assignment, Digest, ImageId, ImageWish, NetworkId, Phase, Power, VmId, VmWish,
+    Assignment, Capacity, Digest, ImageId, ImageWish, NetworkId, Phase, Power, VmId, VmWish,
     command::{BackupReport, ImageReport, RehearsalReport, Report, Topic, VmReport},
 };
 
@@ -86,6 +86,8 @@ pub struct Observed {
     pub leaving: BTreeSet<VmId>,
     /// Moves that failed, with their epoch and the reason, as long as this process remembers them.
     pub moves_failed: BTreeMap<VmId, (u64, String)>,
+    /// The size that each guest was last started with or asked to grow to, even if it could not.
+    pub sizes: BTreeMap<VmId, Capacity>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -284,7 +284,8 @@ pub async fn run_in(
     let mut parts = JoinSet::new();
     let (assignments, incarnation) = (heard.assignment.subscribe(), heard.incarnation.subscribe());
     parts.spawn(async move { executor.run(assignments, incarnation).await.context("the journal cannot be written") });
-    parts.spawn(metadata::serve(host.clone(), heard.assignment.subscribe()));
+    let assigned = heard.assignment.subscribe();
+    parts.spawn(metadata::serve(host.clone(), assigned.clone()));
     parts.spawn(async move { beats.run().await.context("heartbeats cannot be sent") });
     parts.spawn(async move {
         session.keep().await;
@@ -297,6 +298,7 @@ pub async fn run_in(
     parts.spawn(sweep_images(host.images.clone()));
     match config.hypervisor {
         HypervisorChoice::Libvirt { guard, .. } => {
+            parts.spawn(crate::freezer::run(host.clone(), assigned));
             let supervisor = Supervisor::new(config.data, guard, leases);
             parts.spawn(async move { supervisor.keep().await.context("the guard cannot be supervised") })
         }

@@ -4,7 +4,8 @@
 //! succeeds. Deliberately not here: deciding anything, retrying, and the difference between wanted and found.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
@@ -21,6 +22,8 @@ use rehearsal::{Rehearsal, Rehearsed};
 pub mod access;
 pub mod contract;
 pub mod domain_xml;
+pub mod frozen;
+pub mod growth;
 pub mod guest_dir;
 pub mod job;
 #[cfg(feature = "libvirt")]
@@ -57,6 +60,15 @@ pub struct GuestSpec {
     pub user_data: String,
     /// Hash of root's password; empty: none.
     pub password_hash: String,
+    /// Set when the image is warm (ADR 0064).
+    pub warm: Option<WakeAddress>,
+}
+
+/// The address of the first card, which a guest that starts warm takes without waiting for DHCP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WakeAddress {
+    pub ip: Ipv4Addr,
+    pub prefix: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,6 +202,14 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     /// request to go off no longer counts. Refused while a guest of another placement is there, or this one was not
     /// handed over. A first start that fails leaves no guest.
     fn start(&self, spec: &GuestSpec) -> Result<()>;
+    /// The size that each guest was last started with or asked to grow to. Never waits for a guest.
+    fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>>;
+    /// Give a running guest as much of these vCPUs and this memory as it can take. Succeeds too when that is nothing.
+    fn grow(&self, vm: VmId, size: Capacity) -> Result<()>;
+    /// Take the next step in freezing a machine, and drop frozen ones that are of no use. Guests have `reserved` memory, in bytes.
+    fn keep_warm(&self, _reserved: u64) -> Result<()> {
+        Ok(())
+    }
     /// Pause the guest. Refused when it is off, or not all here.
     fn suspend(&self, vm: VmId) -> Result<()>;
     /// Let a suspended guest go on, or wake one that put itself to sleep. Refused when it is off or not all here.

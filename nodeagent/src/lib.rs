@@ -4,7 +4,8 @@
 //! accepts), `session` and `beat` (its connections to the quorum), `lease` (until when it may run what must not run
 //! twice), `guard` (a process of its own that sees to that), `outbox` and `view` (what is reported), `executor`
 //! (carries out the steps that `model::steps` decided), `journal` (what survives a restart), `data` and `images` (bytes
-//! in and out), `relay` (guests in and out), `metadata` (what guests ask about themselves), `summary`, `clock`, `durable`. `hypervisor` and `network` are the host's
+//! in and out), `relay` (guests in and out), `metadata` (what guests ask about themselves), `freezer` (frozen machines),
+//! `summary`, `clock`, `durable`. `hypervisor` and `network` are the host's
 //! world, each with a real and a simulated implementation behind one trait.
 
 pub mod agent;
@@ -14,6 +15,7 @@ pub mod data;
 mod director;
 pub mod durable;
 pub mod executor;
+mod freezer;
 pub mod guard;
 pub mod host;
 pub mod hypervisor;

@@ -6,7 +6,7 @@
     <trefoil:guest xmlns:trefoil="urn:trefoil:guest:1" cluster="demo" vm="vm-17" epoch="4242" tenant="acme"/>
   </metadata>
   <memory unit="b">100663296</memory>
-  <vcpu placement="static">2</vcpu>
+  <vcpu placement="static" current="2">2</vcpu>
   <os>
     <type arch="x86_64" machine="pc">hvm</type>
     <boot dev="hd"/>

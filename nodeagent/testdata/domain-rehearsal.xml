@@ -3,7 +3,7 @@
   <uuid>6c587db9-4090-8eed-b22c-2be610f3ed73</uuid>
   <title>web-1</title>
   <memory unit="b">100663296</memory>
-  <vcpu placement="static">2</vcpu>
+  <vcpu placement="static" current="2">2</vcpu>
   <os>
     <type arch="x86_64" machine="pc">hvm</type>
     <boot dev="hd"/>

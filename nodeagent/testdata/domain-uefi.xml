@@ -6,10 +6,11 @@
     <trefoil:guest xmlns:trefoil="urn:trefoil:guest:1" cluster="demo" vm="vm-17" epoch="4242" tenant="acme"/>
   </metadata>
   <memory unit="b">100663296</memory>
-  <vcpu placement="static">2</vcpu>
+  <vcpu placement="static" current="2">2</vcpu>
   <os>
     <type arch="x86_64" machine="pc">hvm</type>
-    <loader type="rom">/usr/share/ovmf/OVMF.fd</loader>
+    <loader readonly="yes" type="pflash">/usr/share/OVMF/OVMF_CODE_4M.fd</loader>
+    <nvram template="/usr/share/OVMF/OVMF_VARS_4M.fd">/srv/trefoil/vms/vm-17/variables.fd</nvram>
     <boot dev="hd"/>
   </os>
   <features>

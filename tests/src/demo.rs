@@ -10,6 +10,7 @@ mod balancing;
 pub(crate) mod caller;
 pub mod cloud;
 mod guest;
+pub(crate) mod guests;
 mod moving;
 pub(crate) mod outside;
 mod quorum;
@@ -25,6 +26,8 @@ pub enum Story {
     All,
     /// A load balancer under a client that counts what it loses.
     Balancing,
+    /// A warm machine beside a cold one, and a machine that grows while it runs.
+    Guests,
 }
 
 /// Returns why this machine cannot carry real hosts, if it cannot.
@@ -50,6 +53,7 @@ pub fn tell(cloud: &Cloud, story: Story, keep: bool) -> bool {
     let outcome = match story {
         Story::All => story::all(cloud, &mut teller),
         Story::Balancing => shop::story(cloud, &mut teller),
+        Story::Guests => guests::story(cloud, &mut teller),
     };
     if keep && outcome.is_ok() {
         teller.note(&format!("left running: export TREFOIL_CONFIG={}", cloud.config().display()));

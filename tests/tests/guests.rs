@@ -8,6 +8,7 @@ use api::{
     error::ApiError,
     proto::{ConsoleInput, ConsoleOutput, Done, FollowConsoleRequest},
 };
+use nodeagent::hypervisor::{GuestNic, GuestSpec, seed::seed_image};
 use tests::stage::{PATIENCE, Stage, Stub, TENANT, until};
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -65,6 +66,14 @@ async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
     drop(many);
     until("the places are given back", async || follow(&ann, 2, "").await.map_err(|e| e.message)).await;
 
+    let cat = stage.member("cat", TENANT);
+    until("another user is refused while ann types", async || {
+        press(&ann, new_request_id(), " ").await.map_err(|e| e.message)?;
+        let refused = press(&cat, new_request_id(), " ").await.err();
+        refused.filter(|e| e.message.contains("ann types")).ok_or_else(String::new)
+    })
+    .await;
+
     stage.trefoil_ok(&["vm", "migrate", "web", "--wait"]);
     let keys = File::open(stage.file("keys", b"from a pipe\n")).unwrap();
     let piped = stage.cluster.trefoil(&["vm", "console", "web", "--tenant", TENANT]).stdin(keys).output().unwrap();
@@ -112,6 +121,60 @@ async fn a_machine_has_what_its_image_needs_and_its_backups_need_the_same() {
     done(&stage, "backup create web --wait");
     assert_eq!(done(&stage, "backup list")[0]["needs"], image["needs"]);
     stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_is_warm_and_the_backups_of_its_machines_are_not() {
+    let stage = Stage::furnished(1).await;
+    let import = format!("image import {} --name warm --format raw --warm", stage.file("warm.raw", &[2; 512]));
+    assert!(refused(&stage, &format!("{import} --firmware uefi")).contains("must be bios for a warm image"));
+    assert_eq!(done(&stage, &import)["needs"]["warm"], true);
+    done(&stage, "vm create web --image warm --network blue --flavor tiny --wait-for boot");
+    done(&stage, "backup create web --wait");
+    assert_eq!(done(&stage, "backup list")[0]["needs"]["warm"], false);
+    stage.strike().await;
+}
+
+#[test]
+fn debians_cloud_init_reads_the_seeds() {
+    const KEY: &str = "ssh-ed25519 AAAA ann: #1";
+    let (dir, names) = (tempfile::tempdir().unwrap(), ["1234", "on", "2026-12-17", "007", "no", "web-1"]);
+    // Without quotes, YAML takes these addresses for numbers to the base 60.
+    let mac = |last| model::Mac([0x12, 0x54, 0, 0, 0, last]);
+    let nics =
+        [1, 2].map(|last| GuestNic { network: model::NetworkId(1), mac: mac(last), bridge: "b".into(), mtu: 1450 });
+    for name in names {
+        let spec = GuestSpec {
+            cluster: "demo".into(),
+            vm: model::VmId(1),
+            epoch: 1,
+            tenant: TENANT.into(),
+            hostname: name.into(),
+            size: Default::default(),
+            base: Default::default(),
+            base_format: model::ImageFormat::Raw,
+            base_parents: vec![],
+            base_virtual_bytes: 0,
+            firmware: Default::default(),
+            warm: None,
+            nics: nics.to_vec(),
+            ssh_keys: vec![KEY.into()],
+            user_data: String::new(),
+            password_hash: "$6$a$b".into(),
+        };
+        std::fs::write(dir.path().join(name), seed_image(&spec).unwrap()).unwrap();
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/read-seeds");
+    let output = Command::new(script).args(names).current_dir(&dir).output().unwrap();
+    let complaints = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(77) {
+        return jepsen::verdict::skipped("debians_cloud_init_reads_the_seeds", complaints.trim());
+    }
+    assert!(output.status.success(), "{complaints}");
+    let cards = serde_json::json!({ "eth0": mac(1).to_string(), "eth1": mac(2).to_string() });
+    let wanted = names
+        .map(|name| serde_json::json!({ "hostname": name, "keys": [KEY], "cards": cards, "passwords": ["$6$a$b"] }));
+    assert_eq!(serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout).unwrap(), wanted);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,11 +1,11 @@
-//! Converted images, consoles, passwords and UEFI, with guests that boot.
+//! Converted images, consoles, passwords, UEFI and warm starts, with guests that boot.
 
-use tests::accept::guests::booted;
+use tests::accept::guests::{booted, warm};
 
 #[test]
 #[ignore = "boots real guests, which takes minutes: make test-long"]
 fn images_of_other_hypervisors_boot_and_let_their_owner_in() {
-    for attempt in [booted::from_a_vmdk, booted::by_uefi] {
+    for attempt in [booted::from_a_vmdk, booted::by_uefi, warm::copies] {
         attempt().expect("images_of_other_hypervisors_boot_and_let_their_owner_in");
     }
 }

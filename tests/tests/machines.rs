@@ -419,16 +419,21 @@ async fn a_host_that_boots_after_all_controllers_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_stopped_machine_gets_another_size() {
+async fn a_machine_grows_at_once_or_at_its_next_start_and_shrinks_when_stopped() {
     let stage = Stage::furnished(1).await;
     stage.create_vm("web", "tiny").await.unwrap();
     let small = stage.vm_is("web", "running").await;
-    let refused = String::from_utf8_lossy(&stage.trefoil(&["vm", "resize", "web", "normal"]).stderr).into_owned();
+    let resize = |flavor| stage.trefoil_ok(&["vm", "resize", "web", flavor])["guest"]["process"].clone();
+    assert_eq!(resize("normal")["memory_bytes"], small.memory_bytes, "so small a guest has no room to grow");
+    stage.trefoil_ok(&["vm", "reboot", "web", "--wait"]);
+    stage.trefoil_ok(&["flavor", "create", "double", "--vcpus", "2", "--memory", "2G", "--disk", "1G"]);
+    let grown = resize("double");
+    assert!(grown["vcpus"] == 2 && grown["memory_bytes"] == 2_u64 << 30, "{grown}");
+    let refused = String::from_utf8_lossy(&stage.trefoil(&["vm", "resize", "web", "tiny"]).stderr).into_owned();
     assert!(refused.contains("only a stopped machine"), "{refused}");
     stage.trefoil_ok(&["vm", "stop", "web", "--wait"]);
-    stage.trefoil_ok(&["vm", "resize", "web", "normal"]);
+    resize("tiny");
     stage.trefoil_ok(&["vm", "start", "web", "--wait"]);
-    let large = stage.vm_is("web", "running").await;
-    assert_eq!((large.flavor.as_str(), large.memory_bytes > small.memory_bytes), ("normal", true));
+    assert_eq!(stage.vm_is("web", "running").await.memory_bytes, small.memory_bytes);
     stage.strike().await;
 }

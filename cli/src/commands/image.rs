@@ -76,6 +76,9 @@ pub struct ImportArgs {
     /// Firmware that boots it, bios or uefi [default: by its partition table]
     #[arg(long)]
     firmware: Option<Firmware>,
+    /// Start its machines from a frozen one, without a boot; the image must have a wake program
+    #[arg(long)]
+    warm: bool,
 }
 
 pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiError> {
@@ -109,6 +112,7 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
         memory_bytes: args.min_memory.unwrap_or(prepared.memory_bytes),
         disk_bytes: args.min_disk.unwrap_or(0),
         firmware: firmware.to_string(),
+        warm: args.warm,
     };
     let bar = progress_bar(found.size_bytes);
     bar.set_message("checking");
@@ -194,6 +198,7 @@ fn describe(image: &Image) -> String {
             ("size", size_text(image.size_bytes)),
             ("disk", size_text(image.virtual_bytes)),
             ("firmware", needs.firmware),
+            ("warm", if needs.warm { "yes" } else { "" }.into()),
             ("min memory", least(needs.memory_bytes)),
             ("min disk", least(needs.disk_bytes)),
             ("digest", image.digest.clone()),

@@ -139,7 +139,7 @@ pub enum VmCommand {
         #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
         disk: Option<u64>,
     },
-    /// Gives a stopped machine the vCPUs and the memory of another flavor; its disk stays as it is
+    /// Gives a machine the vCPUs and the memory of another flavor; a running one can only grow
     #[command(after_help = "Example:\n  trefoil vm resize web normal")]
     Resize {
         #[command(flatten)]
@@ -257,7 +257,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         VmCommand::Resize { target, flavor } => {
             let body = ResizeVmRequest { tenant: context.tenant.clone(), vm: target.vm, flavor };
             let vm = change!(context, resize_vm, body)?;
-            context.print(&vm, || describe(&vm))
+            guest::show_resized(&vm, context).await
         }
         VmCommand::SecurityGroups { target, groups, default: _ } => {
             let (tenant, vm) = (context.tenant.clone(), target.vm);

@@ -208,7 +208,7 @@ fn changes(visit: &Visit, vm: &proto::Vm, flavors: Vec<(String, String)>) -> Mar
     html! {
         @let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
         (login.folded("Set a password", user, "Make password", &format!("SetVmPassword?{it}")))
-        @if vm.status == "stopped" {
+        @if vm.status == "stopped" || vm.status == "running" {
             (resize.folded("Change flavor", resize.choice("flavor", "Flavor", &vm.flavor, flavors), "Resize", &format!("ResizeVm?{it}")))
         } @else { p.faint { "Stop the machine to change its flavor." } }
         (groups.folded("Change security groups", names, "Save groups", &format!("SetVmSecurityGroups?{it}")))

@@ -82,7 +82,12 @@ impl Service {
         }
         let guest = self.guest(&caller, &body.tenant, &body.vm).await?;
         guest.may_be_entered_by(&caller)?;
-        let input = proto::WriteConsoleRequest { vm: guest.vm.to_string(), data: body.data, request };
+        let input = proto::WriteConsoleRequest {
+            vm: guest.vm.to_string(),
+            data: body.data,
+            request,
+            user: caller.name.clone(),
+        };
         answer(replicas::node(&self.core, &guest.host)?.write_console(input)).await
     }
 

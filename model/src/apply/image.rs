@@ -33,7 +33,7 @@ impl Image {
 impl State {
     /// Returns what a copy of the VM's disk needs.
     pub fn needs_of(&self, vm: &Vm) -> ImageNeeds {
-        self.images.get(&vm.base()).map(|image| image.needs).unwrap_or_default()
+        self.images.get(&vm.base()).map(|image| ImageNeeds { warm: false, ..image.needs }).unwrap_or_default()
     }
 
     pub(super) fn import_image(

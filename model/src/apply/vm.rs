@@ -162,12 +162,17 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
-    /// Checks that the VM is at rest, and that its tenant and its host have room for this size.
+    /// Checks that the VM is at rest or only grows, and that its tenant and its host have room for this size.
     fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
-        if !at_rest {
-            let status = vm.status();
-            return Err(Rejection::Stale(format!("{} is {status}; only a stopped machine can be resized", vm.name)));
+        let grows = vm.status() == Status::Running && vm.size.fits_in(size) && size.disk_bytes == vm.size.disk_bytes;
+        if !at_rest && !grows {
+            let allowed = "a running machine can get more vCPUs and memory, but only a stopped machine any other size";
+            return Err(Rejection::Stale(format!("{} is {}; {allowed}", vm.name, vm.status())));
+        }
+        // The other host of a move reserves the VM's size until it has cleared up.
+        if grows && vm.migration.is_some() {
+            return Err(Rejection::Stale(format!("{} can grow when its last move is cleared away", vm.name)));
         }
         let more = size.minus(vm.size);
         self.within_quota(self.visible_tenant(m, vm.tenant)?, 0, more)?;

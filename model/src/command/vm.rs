@@ -29,7 +29,7 @@ pub enum VmCommand {
         /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
         count: Option<u32>,
     },
-    /// Give a stopped VM another size. Its disk stays as it is.
+    /// Give a stopped VM another size, or a running one a larger one. Its disk stays as it is.
     Resize { vm: VmId, flavor: String },
     /// Set the VM's security groups.
     SetGroups { vm: VmId, groups: Vec<SecurityGroupId> },

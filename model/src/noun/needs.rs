@@ -10,6 +10,8 @@ pub struct ImageNeeds {
     pub memory_bytes: u64,
     pub disk_bytes: u64,
     pub firmware: Firmware,
+    /// The image has a wake program, so its machines may start from a frozen one (ADR 0064). Backups do not inherit this.
+    pub warm: bool,
 }
 
 /// The program that starts a machine's boot loader.

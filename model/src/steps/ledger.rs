@@ -19,7 +19,7 @@ use super::{
     steps,
 };
 use crate::{
-    Assignment, Digest, ImageId, NetworkId, NetworkWish, Phase, Power, VmId, VmWish,
+    Assignment, Capacity, Digest, ImageId, NetworkId, NetworkWish, Phase, Power, VmId, VmWish,
     command::{BackupReport, Report, Topic},
 };
 
@@ -54,6 +54,7 @@ pub struct Look {
     pub images: BTreeMap<Digest, u64>,
     pub pinned_images: BTreeSet<Digest>,
     pub expected: BTreeMap<VmId, u64>,
+    pub sizes: BTreeMap<VmId, Capacity>,
 }
 
 /// The work of an executor after a look.
@@ -160,7 +161,7 @@ impl Ledger {
         }
         let found = &mut self.found;
         (found.now_millis, found.guests, found.expected) = (now_millis, look.guests, look.expected);
-        (found.images, found.pinned_images) = (look.images, look.pinned_images);
+        (found.images, found.pinned_images, found.sizes) = (look.images, look.pinned_images, look.sizes);
         found.set_going = self.busy.values().filter_map(Step::sets_going).collect();
         let Some(assignment) = self.assignment.clone() else { return Vec::new() };
         let wishes = Wishes::of(&assignment);

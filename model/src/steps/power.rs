@@ -76,6 +76,9 @@ pub(super) fn keep_on(wish: &VmWish, power: FoundPower, found: &Observed, memory
             let reset = Next::Do(Step::Reset { vm: wish.vm, reboots: wish.reboots });
             ask(wish, memory, found.now_millis).unwrap_or(reset)
         }
+        (FoundPower::Running, _) if found.sizes.get(&wish.vm).is_some_and(|size| *size != wish.size) => {
+            Next::Do(Step::Grow { vm: wish.vm, size: wish.size })
+        }
         (FoundPower::Running, _) => rest(Phase::Running),
     }
 }

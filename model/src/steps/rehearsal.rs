@@ -38,6 +38,7 @@ mod tests {
             sources: vec![],
             parents: vec![],
             firmware: Default::default(),
+            warm: false,
         };
         let rehearsal = RehearsalWish {
             image,

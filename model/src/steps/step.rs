@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Digest, ImageId, ImageWish, NetworkId, NetworkWish, Report, VmId};
+use crate::{Capacity, Digest, ImageId, ImageWish, NetworkId, NetworkWish, Report, VmId};
 
 /// A step. Each prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +70,11 @@ pub enum Step {
     },
     /// Tell the quorum what became of something.
     Report(Report),
+    /// Give a running guest as much of these vCPUs and this memory as it can take.
+    Grow {
+        vm: VmId,
+        size: Capacity,
+    },
 }
 
 impl Step {
@@ -89,6 +94,7 @@ impl Step {
             | Self::PowerOff(vm)
             | Self::Reset { vm, .. }
             | Self::Remove(vm)
+            | Self::Grow { vm, .. }
             | Self::PrepareMigration(vm)
             | Self::Migrate { vm, .. }
             | Self::FinishMigration { vm, .. }
@@ -109,6 +115,7 @@ impl Step {
             | Self::Reset { vm, .. }
             | Self::Migrate { vm, .. }
             | Self::CancelMigration(vm)
+            | Self::Grow { vm, .. }
             | Self::BackUp { vm, .. } => Some(*vm),
             _ => self.sets_going(),
         }
@@ -139,6 +146,7 @@ impl fmt::Display for Step {
             Self::PressPower(vm) => write!(f, "press power {vm}"),
             Self::PowerOff(vm) => write!(f, "power off {vm}"),
             Self::Reset { vm, reboots } => write!(f, "reset {vm} for reboot {reboots}"),
+            Self::Grow { vm, .. } => write!(f, "grow {vm}"),
             Self::Remove(vm) => write!(f, "remove {vm}"),
             Self::Quarantine { vm, epoch } => write!(f, "quarantine {vm} epoch {epoch}"),
             Self::PrepareMigration(vm) => write!(f, "prepare for {vm} to come"),

@@ -23,6 +23,7 @@ fn image(n: u8) -> ImageWish {
         sources: vec![],
         parents: vec![],
         firmware: Default::default(),
+        warm: false,
     }
 }
 

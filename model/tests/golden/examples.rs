@@ -239,7 +239,7 @@ fn life() -> Vec<Command> {
             virtual_bytes: 2 * GIB,
             digest,
             replicas: vec![node_id],
-            needs: ImageNeeds { memory_bytes: 64 << 20, disk_bytes: GIB, firmware: Firmware::Uefi },
+            needs: ImageNeeds { memory_bytes: 64 << 20, disk_bytes: GIB, firmware: Firmware::Uefi, warm: true },
         }),
         Command::Vm(VmCommand::Create {
             groups: vec![],

@@ -127,14 +127,9 @@ fn a_backup_without_room_is_not_even_made() {
 }
 
 #[test]
-fn a_stopped_machine_gets_another_size_if_its_host_and_its_tenant_have_room() {
+fn a_machine_gets_another_size_if_its_host_and_its_tenant_have_room() {
     let mut cloud = Cloud::new();
     let resize = |flavor: &str| Command::Vm(VmCommand::Resize { vm: VM, flavor: flavor.into() });
-    assert!(
-        matches!(cloud.apply(resize("normal")), Err(Rejection::Stale(why)) if why.contains("only a stopped machine"))
-    );
-    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
-    assert_eq!(cloud.report(1, cloud.epoch(), Phase::Stopped), Ok(Reply::Done));
     let disk = cloud.vm().size.disk_bytes;
     let generation = |cloud: &Cloud| cloud.state.nodes().get(&NODE).unwrap().generation;
     let (before, weight) = (generation(&cloud), cloud.state.meters().get(&Resource::Vm(VM)).unwrap().weight_milli);
@@ -151,6 +146,10 @@ fn a_stopped_machine_gets_another_size_if_its_host_and_its_tenant_have_room() {
     cloud.done(Command::Flavor(FlavorCommand::Create { name: "huge".into(), size: huge, weight_milli: 1 }));
     assert!(matches!(cloud.apply(resize("huge")), Err(Rejection::NoRoom { .. })));
     assert!(matches!(cloud.apply(resize("none")), Err(Rejection::NotFound { .. })));
+    assert!(matches!(cloud.apply(resize("tiny")), Err(Rejection::Stale(why)) if why.contains("only a stopped")));
     assert_eq!(cloud.vm().size, size);
+    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    assert_eq!(cloud.report(1, cloud.epoch(), Phase::Stopped), Ok(Reply::Done));
+    cloud.done(resize("tiny"));
     invariant::check(&cloud.state).unwrap();
 }

@@ -224,6 +224,7 @@ fn base(sources: Vec<String>) -> ImageWish {
         sources,
         parents: vec![],
         firmware: Default::default(),
+        warm: false,
     }
 }
 

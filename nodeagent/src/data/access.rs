@@ -1,7 +1,7 @@
 //! Serves the ways into a guest, within bounds: a guest decides how long a call to it takes.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -15,7 +15,10 @@ use tokio::{
 };
 
 use super::parse_vm;
-use crate::hypervisor::{self, Hypervisor};
+use crate::hypervisor::{
+    self, Hypervisor,
+    access::{GuestProcess, Started},
+};
 
 /// Output in one reply: some screens full.
 const OUTPUT_BYTES: usize = 64 << 10;
@@ -25,6 +28,8 @@ const OUTPUT_WAIT: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(30);
 /// Inputs whose request ids are kept. A retry comes within seconds, in which people type far fewer keys.
 const REMEMBERED_INPUTS: usize = 1024;
+/// A console belongs to the user who types, until this long after the last key.
+const WRITER_KEEPS: Duration = Duration::from_secs(10);
 /// Limits calls to guests' agents at once. libvirtd serves five calls of a connection at a time, and the executor needs the rest.
 const MOST_AGENT_CALLS: usize = 2;
 /// Limits what is passed on of a guest's answer.
@@ -36,6 +41,7 @@ pub(super) struct Access {
     /// Allows one input at a time for each guest, so that a guest holds at most one thread.
     typing: Places<VmId>,
     typed: Arc<Mutex<VecDeque<(VmId, String)>>>,
+    writers: Writers,
     /// Allows each tenant one call to a guest's agent at a time.
     asking: Places<String>,
     agent_calls: Arc<Semaphore>,
@@ -47,6 +53,7 @@ impl Access {
             hypervisor,
             typing: Places::new(usize::MAX, 1),
             typed: Arc::default(),
+            writers: Writers::default(),
             asking: Places::new(usize::MAX, 1),
             agent_calls: Arc::new(Semaphore::new(MOST_AGENT_CALLS)),
         }
@@ -65,6 +72,7 @@ impl Access {
 
     pub async fn write_console(&self, asked: proto::WriteConsoleRequest) -> Result<proto::Done, ApiError> {
         let vm = parse_vm(&asked.vm)?;
+        self.writers.admit(vm, &asked.user, Instant::now())?;
         let busy = || ApiError::overloaded(format!("{vm} has not read the last input yet"));
         let (place, typed) = (self.typing.take(vm).ok_or_else(busy)?, self.typed.clone());
         self.call(move |h| {
@@ -82,11 +90,24 @@ impl Access {
 
     pub async fn describe(&self, asked: proto::DescribeGuestRequest) -> Result<proto::Guest, ApiError> {
         let vm = parse_vm(&asked.vm)?;
-        let facts = self.call_agent(asked.share, move |h| h.facts(vm)).await?;
+        let (process, facts) = self.call_agent(asked.share, move |h| Ok((h.process(vm)?, h.facts(vm)))).await?;
+        let known = proto::Guest { process: Some(told(process)), ..Default::default() };
         let line = |text: String| text.chars().filter(|c| !c.is_control()).take(MOST_FACT_CHARS).collect();
+        let facts = match facts {
+            Ok(facts) => facts,
+            Err(error) => return Ok(proto::Guest { reason: line(error.to_string()), ..known }),
+        };
         let [hostname, system, kernel] = [facts.hostname, facts.system, facts.kernel].map(line);
         let addresses = facts.addresses.iter().take(MOST_ADDRESSES).map(ToString::to_string).collect();
-        Ok(proto::Guest { answers: true, reason: String::new(), hostname, system, kernel, addresses })
+        Ok(proto::Guest {
+            answers: true,
+            hostname,
+            system,
+            kernel,
+            addresses,
+            boot_finished: facts.boot_finished,
+            ..known
+        })
     }
 
     pub async fn set_password(&self, asked: proto::SetGuestPasswordRequest) -> Result<proto::Done, ApiError> {
@@ -119,5 +140,46 @@ impl Access {
         let done = spawn_blocking(move || call(&*hypervisor)).await;
         let done = done.map_err(|_| ApiError::new("unavailable", "the agent is stopping"))?;
         done.map_err(|error| ApiError::new("precondition", error.to_string()))
+    }
+}
+
+fn told(GuestProcess { vcpus, memory_bytes, assigned, started }: GuestProcess) -> proto::GuestProcess {
+    let (warm_millis, cold_reason) = match started {
+        Some(Started::Warm { millis }) => (millis, String::new()),
+        Some(Started::Cold { reason }) => (0, reason),
+        None => Default::default(),
+    };
+    let (assigned_vcpus, assigned_memory_bytes) = (assigned.vcpus, assigned.memory_bytes);
+    proto::GuestProcess { vcpus, memory_bytes, assigned_vcpus, assigned_memory_bytes, warm_millis, cold_reason }
+}
+
+/// The user who types on each console, and until when it is theirs.
+#[derive(Default)]
+struct Writers(Mutex<BTreeMap<VmId, (String, Instant)>>);
+
+impl Writers {
+    fn admit(&self, vm: VmId, user: &str, now: Instant) -> Result<(), ApiError> {
+        let mut writers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        writers.retain(|_, (_, until)| now < *until);
+        if let Some((other, _)) = writers.get(&vm).filter(|(other, _)| other != user) {
+            let free = format!("it is free {} s after the last key", WRITER_KEEPS.as_secs());
+            return Err(ApiError::new("precondition", format!("{other} types on the console of {vm}; {free}")));
+        }
+        writers.insert(vm, (user.into(), now + WRITER_KEEPS));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_console_has_one_writer_until_that_one_pauses() {
+        let (writers, began) = (Writers::default(), Instant::now());
+        let types = |vm, user, second| writers.admit(VmId(vm), user, began + Duration::from_secs(second)).is_ok();
+        assert!(types(1, "ann", 0) && !types(1, "bob", 1) && types(2, "bob", 1));
+        assert!(types(1, "ann", 9) && !types(1, "bob", 18), "each key keeps it");
+        assert!(types(1, "bob", 19) && !types(1, "ann", 20));
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     host::Host,
     hypervisor::quarantine,
     hypervisor::{
-        GuestNic, GuestSpec, Hypervisor, HypervisorError, Parent,
+        GuestNic, GuestSpec, Hypervisor, HypervisorError, Parent, WakeAddress,
         job::Job,
         qcow2,
         rehearsal::{Rehearsal, Rehearsed},
@@ -81,6 +81,11 @@ async fn perform(
         Step::PressPower(vm) => hypervisor(host, move |hypervisor| hypervisor.press_power(vm)).await,
         Step::PowerOff(vm) => hypervisor(host, move |hypervisor| hypervisor.power_off(vm)).await,
         Step::Reset { vm, .. } => hypervisor(host, move |hypervisor| hypervisor.reset(vm)).await,
+        // A machine that runs has not failed because it did not grow.
+        Step::Grow { vm, size } => {
+            let grown = hypervisor(host, move |hypervisor| hypervisor.grow(vm, size)).await;
+            grown.map_err(|failed| fault(FaultKind::NotNow, failed.reason))
+        }
         Step::Remove(vm) => {
             let removed = hypervisor(host.clone(), move |hypervisor| hypervisor.remove(vm)).await;
             let is_deleted = assignment.vms.iter().any(|wish| wish.vm == vm && wish.deleted);
@@ -153,6 +158,7 @@ async fn rehearse(
             base_parents: wish.base.parents.iter().map(|parent| parent.digest).collect(),
             base_virtual_bytes: wish.base.virtual_bytes,
             firmware: wish.base.firmware,
+            warm: None,
             nics: vec![],
             ssh_keys: vec![],
             user_data: String::new(),
@@ -250,11 +256,17 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         base_parents: wish.image.parents.iter().map(|parent| parent.digest).collect(),
         base_virtual_bytes: wish.image.virtual_bytes,
         firmware: wish.image.firmware,
+        warm: wish.nics.first().filter(|_| wish.image.warm).and_then(|nic| address(assignment, nic)),
         nics: wish.nics.iter().map(nic).collect(),
         ssh_keys: wish.ssh_keys.clone(),
         user_data: wish.user_data.clone(),
         password_hash: wish.password_hash.clone(),
     })
+}
+
+fn address(assignment: &Assignment, nic: &model::NicRef) -> Option<WakeAddress> {
+    let network = assignment.networks.iter().find(|network| network.network == nic.network)?;
+    Some(WakeAddress { ip: network.nics.iter().find(|card| card.mac == nic.mac)?.ip, prefix: network.range.prefix })
 }
 
 pub fn hypervisor_fault(error: HypervisorError) -> Fault {

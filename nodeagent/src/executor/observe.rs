@@ -43,7 +43,7 @@ pub async fn look(
         let guests = blocking.hypervisor.guests()?;
         let images = images(&blocking.images);
         let pinned_images = pinned(&images, &*blocking.hypervisor)?;
-        Ok((guests, images, pinned_images))
+        Ok((guests, images, pinned_images, blocking.hypervisor.sizes()?))
     });
     // Both looks run side by side: a machine that is being made waits for a look after each of its steps.
     let networks = async {
@@ -53,7 +53,7 @@ pub async fn look(
         }
     };
     let (looked, networks) = tokio::join!(looked, networks);
-    let (guests, images, pinned_images) =
+    let (guests, images, pinned_images, sizes) =
         looked.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
     let all_networks = networks.as_ref().is_some_and(Result::is_ok);
     let networks = networks.map(|networks| match networks {
@@ -65,7 +65,7 @@ pub async fn look(
         }
     });
     let guests = guests.into_iter().map(|guest| (guest.vm, found_guest(&guest))).collect();
-    let look = Look { guests, networks, images, pinned_images, expected: host.arrivals.epochs() };
+    let look = Look { guests, networks, images, pinned_images, expected: host.arrivals.epochs(), sizes };
     Ok(Looked { look, under, all_networks })
 }
 

@@ -259,6 +259,7 @@ fn vm(epoch: u64, power: Power) -> VmWish {
             sources: vec![],
             parents: vec![],
             firmware: Default::default(),
+            warm: false,
         },
         nics: vec![NicRef { network: NetworkId(1), mac: MAC }],
         ..contract::vm(VmId(1), "web")

@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::VmId;
+use model::{Capacity, VmId};
+use serde::{Deserialize, Serialize};
 
 use super::Result;
 
@@ -23,6 +24,25 @@ pub struct GuestFacts {
     pub kernel: String,
     /// Without loopback and link-local ones.
     pub addresses: Vec<IpAddr>,
+    /// cloud-init has ended its last stage.
+    pub boot_finished: bool,
+}
+
+/// What the host knows of a running guest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GuestProcess {
+    pub vcpus: u64,
+    pub memory_bytes: u64,
+    /// The size that the guest was last started with or asked to grow to.
+    pub assigned: Capacity,
+    pub started: Option<Started>,
+}
+
+/// How the first start from a warm image went.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Started {
+    Warm { millis: u64 },
+    Cold { reason: String },
 }
 
 /// Calls block, some for as long as the guest makes them wait.
@@ -31,6 +51,8 @@ pub trait GuestAccess {
     fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput>;
     /// Types on the serial console. Fails when the guest is off, or does not read; a part may have been typed then.
     fn write_console(&self, vm: VmId, data: &[u8]) -> Result<()>;
+    /// Describes a running guest without asking it.
+    fn process(&self, vm: VmId) -> Result<GuestProcess>;
     /// Asks the guest's agent. Fails when there is none, or it does not answer.
     fn facts(&self, vm: VmId) -> Result<GuestFacts>;
     /// Has the guest's agent set a user's password; `hash` is as in /etc/shadow. Fails as `facts`, and for an unknown user.

@@ -10,14 +10,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Firmware, HypervisorKind, ImageId, VmId};
+use model::{Capacity, Firmware, HypervisorKind, ImageId, VmId};
 use quick_xml::{
     NsReader, Writer, XmlVersion,
     events::{BytesText, Event},
     name::{Namespace, ResolveResult},
 };
 
-use super::{GuestNic, GuestSpec};
+use super::{GuestNic, GuestSpec, growth};
 use crate::network::CloudTag;
 
 /// Namespace of the mark inside a domain's `<metadata>`. The number rises when the mark changes its meaning.
@@ -30,8 +30,12 @@ const TRANSLATION_CACHE_MIB: &str = "32";
 /// Interval at which the balloon asks the guest for its memory use: as often as a host's status is sent.
 const BALLOON_PERIOD_SECONDS: &str = "5";
 
-/// The UEFI firmware, from the package `ovmf`. As a ROM it needs no file of variables beside the disk (ADR 0051).
-const OVMF: &str = "/usr/share/ovmf/OVMF.fd";
+/// The UEFI firmware, and the variables that a machine begins with, from the package `ovmf`.
+const OVMF_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
+const OVMF_VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
+
+/// PCI slot of the first card of a warm image's machine. libvirt then gives all other devices the slots of the frozen machine.
+const WARM_CARD_SLOT: usize = 0x10;
 
 /// Names that libvirt has for the guest's own disk, and for the seed.
 pub const DISK: &str = "vda";
@@ -48,6 +52,11 @@ pub struct DomainPaths {
 /// Returns the socket on which QEMU takes the input of the console that has this log.
 pub fn console_socket(log: &Path) -> PathBuf {
     log.with_extension("sock")
+}
+
+/// Returns the file with the UEFI variables of the guest that has this disk.
+pub fn uefi_variables(disk: &Path) -> PathBuf {
+    disk.with_file_name("variables.fd")
 }
 
 /// Mark in a domain's metadata: the cloud, machine, placement and tenant that it belongs to.
@@ -102,6 +111,22 @@ pub fn rehearsal_xml(spec: &GuestSpec, image: ImageId, paths: &DomainPaths, kind
     guest_xml(spec, paths, kind, (rehearsal_name(&spec.cluster, image), uuid), |_| Ok(()))
 }
 
+/// Defines the machine that boots to be frozen: no mark, no card, nothing of `spec`'s identity. It is cleared away as a rehearsal.
+pub fn frozen_xml(spec: &GuestSpec, paths: &DomainPaths, kind: HypervisorKind) -> String {
+    let nobody = GuestSpec { vm: VmId(0), hostname: "frozen".into(), nics: vec![], ..spec.clone() };
+    guest_xml(&nobody, paths, kind, (frozen_name(&spec.cluster), uuid_of("frozen", &spec.cluster, "")), |_| Ok(()))
+}
+
+/// Names the domain of [`frozen_xml`].
+pub fn frozen_name(cluster: &str) -> String {
+    format!("{}frozen", rehearsal_prefix(cluster))
+}
+
+/// Describes the card that is plugged into a guest which starts warm.
+pub fn warm_card_xml(cluster: &str, nic: &GuestNic) -> String {
+    document(|w| interface(w, CloudTag::of(cluster), nic, Some(WARM_CARD_SLOT)))
+}
+
 pub fn rehearsal_name(cluster: &str, image: ImageId) -> String {
     format!("{}{image}", rehearsal_prefix(cluster))
 }
@@ -122,11 +147,11 @@ fn guest_xml(
         element(w, "domain", &[("type", type_of(kind))], |w| {
             text(w, "name", &[], &name)?;
             text(w, "uuid", &[], &uuid)?;
+            spec.warm.map_or(Ok(()), |_| leaf(w, "genid", &[]))?;
             text(w, "title", &[], &spec.hostname)?;
             mark(w)?;
-            text(w, "memory", &[("unit", "b")], &spec.size.memory_bytes.to_string())?;
-            text(w, "vcpu", &[("placement", "static")], &spec.size.vcpus.to_string())?;
-            machine(w, kind, spec.firmware)?;
+            let cell = size(w, spec.size)?;
+            machine(w, kind, (spec.firmware == Firmware::Uefi).then(|| uefi_variables(&paths.disk)), cell)?;
             lifecycle(w)?;
             element(w, "devices", &[], |w| devices(w, spec, paths))
         })
@@ -141,7 +166,7 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
             text(w, "uuid", &[], uuid)?;
             text(w, "memory", &[("unit", "MiB")], "16")?;
             text(w, "vcpu", &[], "1")?;
-            machine(w, kind, Firmware::Bios)?;
+            machine(w, kind, None, None)?;
             element(w, "devices", &[], |w| {
                 file_disk(w, "raw", disk, ("vda", "virtio"), false)?;
                 element(w, "serial", &[("type", "file")], |w| {
@@ -218,7 +243,8 @@ pub fn read_mark(xml: &str) -> Option<Mark> {
 
 type Xml = Writer<Vec<u8>>;
 
-fn type_of(kind: HypervisorKind) -> &'static str {
+/// Returns libvirt's name for a kind of hypervisor.
+pub fn type_of(kind: HypervisorKind) -> &'static str {
     match kind {
         HypervisorKind::Kvm => "kvm",
         HypervisorKind::Qemu | HypervisorKind::Simulated => "qemu",
@@ -241,11 +267,27 @@ fn mark(w: &mut Xml, spec: &GuestSpec) -> io::Result<()> {
     })
 }
 
-fn machine(w: &mut Xml, kind: HypervisorKind, firmware: Firmware) -> io::Result<()> {
+/// Writes memory and vCPUs, with room to grow. Returns the NUMA cell, which libvirt needs before it adds memory.
+fn size(w: &mut Xml, size: Capacity) -> io::Result<Option<Capacity>> {
+    let most = growth::ceiling(size);
+    let cell = (growth::module_bytes(size.memory_bytes, most.memory_bytes) > 0)
+        .then_some(Capacity { vcpus: most.vcpus, ..size });
+    if cell.is_some() {
+        let slots = growth::MEMORY_SLOTS.to_string();
+        text(w, "maxMemory", &[("slots", &slots), ("unit", "b")], &most.memory_bytes.to_string())?;
+    }
+    text(w, "memory", &[("unit", "b")], &size.memory_bytes.to_string())?;
+    text(w, "vcpu", &[("placement", "static"), ("current", &size.vcpus.to_string())], &most.vcpus.to_string())?;
+    Ok(cell)
+}
+
+/// Writes firmware and CPU. A machine with a file of `variables` boots by UEFI.
+fn machine(w: &mut Xml, kind: HypervisorKind, variables: Option<PathBuf>, cell: Option<Capacity>) -> io::Result<()> {
     element(w, "os", &[], |w| {
         text(w, "type", &[("arch", "x86_64"), ("machine", "pc")], "hvm")?;
-        if firmware == Firmware::Uefi {
-            text(w, "loader", &[("type", "rom")], OVMF)?;
+        if let Some(variables) = variables {
+            text(w, "loader", &[("readonly", "yes"), ("type", "pflash")], OVMF_CODE)?;
+            text(w, "nvram", &[("template", OVMF_VARIABLES)], &variables.to_string_lossy())?;
         }
         leaf(w, "boot", &[("dev", "hd")])
     })?;
@@ -258,7 +300,13 @@ fn machine(w: &mut Xml, kind: HypervisorKind, firmware: Firmware) -> io::Result<
         element(w, "tcg", &[], |w| text(w, "tb-cache", &[("unit", "MiB")], TRANSLATION_CACHE_MIB))
     })?;
     // Distributions no longer start on QEMU's default CPU: they want x86-64-v2 at least.
-    leaf(w, "cpu", &[("mode", if kind == HypervisorKind::Kvm { "host-model" } else { "maximum" })])?;
+    let mode = [("mode", if kind == HypervisorKind::Kvm { "host-model" } else { "maximum" })];
+    match cell.map(|cell| (format!("0-{}", cell.vcpus.saturating_sub(1)), cell.memory_bytes.to_string())) {
+        None => leaf(w, "cpu", &mode)?,
+        Some((cpus, memory)) => element(w, "cpu", &mode, |w| {
+            element(w, "numa", &[], |w| leaf(w, "cell", &[("cpus", &cpus), ("memory", &memory), ("unit", "b")]))
+        })?,
+    }
     leaf(w, "clock", &[("offset", "utc")])
 }
 
@@ -272,7 +320,9 @@ fn lifecycle(w: &mut Xml) -> io::Result<()> {
 fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     file_disk(w, "qcow2", &paths.disk, (DISK, "virtio"), false)?;
     file_disk(w, "raw", &paths.seed, (SEED, "virtio"), true)?;
-    spec.nics.iter().try_for_each(|nic| interface(w, CloudTag::of(&spec.cluster), nic))?;
+    for (nic, slot) in spec.nics.iter().zip(WARM_CARD_SLOT..) {
+        interface(w, CloudTag::of(&spec.cluster), nic, spec.warm.map(|_| slot))?;
+    }
     element(w, "serial", &[("type", "unix")], |w| {
         leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
         leaf(w, "log", &[("file", &paths.console.to_string_lossy()), ("append", "on")])?;
@@ -298,13 +348,14 @@ fn file_disk(w: &mut Xml, format: &str, file: &Path, target: (&str, &str), read_
 }
 
 /// No option ROM: nothing here boots from the network, and the BIOS need not look.
-fn interface(w: &mut Xml, cloud: CloudTag, nic: &GuestNic) -> io::Result<()> {
+fn interface(w: &mut Xml, cloud: CloudTag, nic: &GuestNic, slot: Option<usize>) -> io::Result<()> {
     element(w, "interface", &[("type", "bridge")], |w| {
         leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
         leaf(w, "source", &[("bridge", &nic.bridge)])?;
         leaf(w, "target", &[("dev", &cloud.tap(nic.mac))])?;
         leaf(w, "model", &[("type", "virtio")])?;
         leaf(w, "mtu", &[("size", &nic.mtu.to_string())])?;
+        slot.map_or(Ok(()), |slot| leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())]))?;
         leaf(w, "rom", &[("enabled", "no")])
     })
 }
@@ -346,112 +397,4 @@ fn legal(value: &str) -> Cow<'_, str> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use model::{Capacity, ImageFormat, Mac, NetworkId};
-
-    use super::*;
-
-    fn spec() -> GuestSpec {
-        GuestSpec {
-            cluster: "demo".into(),
-            vm: VmId(17),
-            epoch: 4242,
-            tenant: "acme".into(),
-            hostname: "web-1".into(),
-            size: Capacity { vcpus: 2, memory_bytes: 96 << 20, disk_bytes: 1 << 30 },
-            base: "/srv/trefoil/images/base".into(),
-            base_format: ImageFormat::Qcow2,
-            base_parents: vec![],
-            base_virtual_bytes: 45 << 20,
-            nics: vec![GuestNic {
-                network: NetworkId(3),
-                mac: Mac([2, 0x54, 0, 0, 1, 4]),
-                bridge: "tfbr100".into(),
-                mtu: 1450,
-            }],
-            ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
-            user_data: String::new(),
-            firmware: Default::default(),
-            password_hash: String::new(),
-        }
-    }
-
-    fn paths() -> DomainPaths {
-        let dir = Path::new("/srv/trefoil/vms/vm-17");
-        DomainPaths { disk: dir.join("disk.qcow2"), seed: dir.join("seed.img"), console: dir.join("console.log") }
-    }
-
-    /// Compares with the file under `testdata`; with UPDATE_GOLDEN=1 in the environment it is rewritten instead.
-    #[track_caller]
-    fn check(file: &str, xml: &str) {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(file);
-        if std::env::var_os("UPDATE_GOLDEN").is_some_and(|v| v == "1") {
-            fs::write(&path, xml).unwrap();
-        }
-        assert_eq!(xml, fs::read_to_string(&path).unwrap(), "{file} differs: UPDATE_GOLDEN=1 rewrites it");
-    }
-
-    #[test]
-    fn the_xml_is_the_golden_one() {
-        check("domain-qemu.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Qemu));
-        check("domain-kvm.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Kvm));
-        check("domain-no-nic.xml", &domain_xml(&GuestSpec { nics: vec![], ..spec() }, &paths(), HypervisorKind::Qemu));
-        let uefi = GuestSpec { firmware: Firmware::Uefi, ..spec() };
-        check("domain-uefi.xml", &domain_xml(&uefi, &paths(), HypervisorKind::Kvm));
-        let alone = GuestSpec { nics: vec![], ..spec() };
-        check("domain-rehearsal.xml", &rehearsal_xml(&alone, ImageId(12), &paths(), HypervisorKind::Kvm));
-        let output = Path::new("/srv/trefoil/probe/output");
-        let uuid = uuid_of("probe", "demo", "kvm");
-        let part = Path::new("/srv/trefoil/vms/vm-17/backup.part");
-        check("backup.xml", &backup_xml(part, None));
-        check("backup-increment.xml", &backup_xml(part, Some(&checkpoint_name(17))));
-        check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18)));
-        check("probe-kvm.xml", &probe_xml("trefoil-probe", &uuid, HypervisorKind::Kvm, Path::new("/d"), output));
-    }
-
-    #[test]
-    fn hostile_strings_stay_data() {
-        let hostile = GuestSpec {
-            tenant: "a\"/><b>&\0\u{1b}\n]]>".into(),
-            hostname: "</title><on_crash>preserve</on_crash>".into(),
-            cluster: "c'<!--".into(),
-            ..spec()
-        };
-        let xml = domain_xml(&hostile, &paths(), HypervisorKind::Qemu);
-        check("domain-hostile.xml", &xml);
-        let mark = read_mark(&xml).unwrap();
-        assert_eq!(mark.cluster, hostile.cluster);
-        assert_eq!(mark.tenant, "a\"/><b>&\u{fffd}\u{fffd}\u{fffd}]]>");
-    }
-
-    #[test]
-    fn the_mark_reads_back_and_nothing_else_is_taken_for_one() {
-        let expected = Mark { cluster: "demo".into(), vm: VmId(17), epoch: 4242, tenant: "acme".into() };
-        assert_eq!(read_mark(&domain_xml(&spec(), &paths(), HypervisorKind::Kvm)), Some(expected.clone()));
-        let start = format!("xmlns:x='{MARK_NAMESPACE}' cluster='demo' epoch='4242' tenant='acme'");
-        assert_eq!(read_mark(&format!("<x:guest {start} vm='vm-17'/>")), Some(expected.clone()));
-        assert_eq!(read_mark("<guest cluster='demo' vm='vm-17' epoch='4242' tenant='acme'/>"), Some(expected));
-        for other in [
-            "",
-            "<",
-            "<domain/>",
-            "<guest cluster='demo' vm='vm-17' epoch='-1' tenant='acme'/>",
-            "<t:guest xmlns:t='urn:other' cluster='demo' vm='vm-17' epoch='1' tenant='acme'/>",
-            &format!("<x:guest {start} vm='17'/>"),
-            &format!("<x:guest {start}/>"),
-        ] {
-            assert_eq!(read_mark(other), None, "{other}");
-        }
-    }
-
-    #[test]
-    fn names_differ_by_cloud_and_machine() {
-        assert_eq!(domain_name("demo", VmId(17)), format!("{}vm-17", name_prefix("demo")));
-        assert_ne!(domain_name("demo", VmId(1)), domain_name("other", VmId(1)));
-        assert_ne!(domain_uuid("demo", VmId(1)), domain_uuid("demo", VmId(2)));
-        assert_ne!(domain_uuid("demo", VmId(1)), domain_uuid("other", VmId(1)));
-        assert_eq!(domain_uuid("demo", VmId(1)).as_bytes()[14], b'8');
-    }
-}
+mod tests;

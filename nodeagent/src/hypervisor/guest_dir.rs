@@ -1,7 +1,7 @@
 //! Keeps guests' files on the host's disk: one folder each, a small record in it, and the folder of what was set aside.
 //!
 //! ```text
-//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (backup.qcow2)
+//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (backup.qcow2  variables.fd)
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```
@@ -185,7 +185,7 @@ pub(super) fn failed(what: &str, path: &Path, error: io::Error) -> HypervisorErr
     HypervisorError::Transient(format!("cannot {what} {}: {error}", path.display()))
 }
 
-fn names(dir: &Path) -> Result<Vec<String>> {
+pub(super) fn names(dir: &Path) -> Result<Vec<String>> {
     let list = || -> io::Result<_> {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     };
@@ -210,7 +210,7 @@ pub(super) fn remove_file(file: &Path) -> Result<()> {
     }
 }
 
-fn remove_tree(dir: &Path) -> Result<()> {
+pub(super) fn remove_tree(dir: &Path) -> Result<()> {
     match fs::remove_dir_all(dir) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir, e)),
         _ => Ok(()),

@@ -6,7 +6,7 @@
 //! looking is what survives restarts of either side.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
 };
@@ -17,12 +17,11 @@ use virt::sys;
 use super::{
     Backup, Guest, GuestPower, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent, Result,
     domain_xml::{Mark, domain_uuid, domain_xml, name_prefix},
-    guest_dir::{GuestDirs, write_whole},
+    guest_dir::GuestDirs,
     job::Job,
     migration::{Destination, Route},
     qcow2,
     rehearsal::{Rehearsal, Rehearsed},
-    seed::seed_image,
 };
 
 mod access;
@@ -31,6 +30,8 @@ mod backup;
 mod connection;
 mod disk;
 mod domain_job;
+mod freeze;
+mod grow;
 mod handle;
 mod host;
 mod increment;
@@ -39,8 +40,10 @@ mod pause;
 mod power;
 mod probe;
 mod rehearsal;
+mod start;
 mod stopped;
 mod usage;
+mod warm;
 
 use connection::{Connection, is_missing};
 use handle::Handle;
@@ -71,6 +74,9 @@ pub struct Libvirt {
     found_at_start: Mutex<Vec<VmId>>,
     /// Set once the remains of earlier agents' rehearsals were looked for.
     rehearsals_cleared: AtomicBool,
+    freezer: freeze::Freezer,
+    /// Guests that this process is starting warm.
+    waking: Mutex<BTreeSet<VmId>>,
 }
 
 impl Libvirt {
@@ -90,6 +96,8 @@ impl Libvirt {
             cpu: Mutex::new(host::cpu_ticks()?),
             found_at_start: Mutex::new(dirs.vms()?),
             rehearsals_cleared: AtomicBool::new(false),
+            freezer: freeze::Freezer::new(dirs.root()),
+            waking: Mutex::default(),
             dirs,
         })
     }
@@ -173,6 +181,9 @@ impl Libvirt {
     /// Returns a guest's power, and records it when it is news.
     fn observe(&self, vm: VmId, domain: &Handle) -> Result<GuestPower> {
         let record: Option<Record> = self.dirs.read(vm)?;
+        if record.as_ref().is_some_and(|record| record.waking) && warm::goes_on(self, vm, domain)? {
+            return Ok(GuestPower::Running);
+        }
         if record.as_ref().is_some_and(|record| record.arriving)
             && let Some(power) = migration::arrival(domain)?
         {
@@ -241,16 +252,6 @@ impl Libvirt {
             Ok(domain) => Ok(Handle { connection: &self.connection, connect, domain }),
             Err(e) => Err(self.connection.explain(&connect, &format!("defining {}", spec.vm), e)),
         }
-    }
-
-    /// A disk that an older placement made and never started gives way: nothing was written to it.
-    fn clear_unused(&self, spec: &GuestSpec) -> Result<()> {
-        let record: Option<Record> = self.dirs.read(spec.vm)?;
-        let unused = |r: Record| r.epoch < spec.epoch && r.remembered == Remembered::Asked;
-        if record.is_some_and(unused) && self.domain(spec.vm)?.is_none() {
-            self.dirs.remove(spec.vm)?;
-        }
-        Ok(())
     }
 
     /// The record of this placement, made if there is none.
@@ -330,13 +331,7 @@ impl Hypervisor for Libvirt {
     }
 
     fn make_disk(&self, spec: &GuestSpec) -> Result<()> {
-        self.clear_unused(spec)?;
-        self.claim(spec)?;
-        let paths = self.dirs.paths(spec.vm);
-        if !paths.seed.exists() {
-            write_whole(&paths.seed, &seed_image(spec)?)?;
-        }
-        if paths.disk.exists() { Ok(()) } else { disk::make_overlay(spec, &paths.disk) }
+        start::make_disk(self, spec)
     }
 
     fn check_disk(&self, vm: VmId) -> Result<()> {
@@ -344,32 +339,19 @@ impl Hypervisor for Libvirt {
     }
 
     fn start(&self, spec: &GuestSpec) -> Result<()> {
-        let vm = spec.vm;
-        let found = self.domain(vm)?;
-        if let Some(domain) = &found {
-            if let Some(mark) = domain.mark()?.filter(|mark| mark.epoch != spec.epoch) {
-                return Err(other_placement(spec, mark.epoch));
-            }
-            let seen = domain.seen()?;
-            migration::must_not_be_coming(self, vm, seen)?;
-            if seen.is_on() {
-                return self.amend(vm, |record| record.stopping = false);
-            }
-            // A crashed guest can have a process still.
-            domain.destroy()?;
-        }
-        disk::prepare_start(self, spec)?;
-        self.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
-        let domain = self.define(spec)?;
-        if let Err(e) = domain.create() {
-            if found.is_none()
-                && let Err(e) = domain.undefine()
-            {
-                tracing::warn!(%vm, error = %e, "a guest that did not start stays defined");
-            }
-            return Err(e);
-        }
-        self.amend(vm, |record| record.remembered = Remembered::On)
+        start::start(self, spec)
+    }
+
+    fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>> {
+        grow::sizes(self)
+    }
+
+    fn grow(&self, vm: VmId, size: Capacity) -> Result<()> {
+        grow::grow(self, vm, size)
+    }
+
+    fn keep_warm(&self, reserved: u64) -> Result<()> {
+        freeze::turn(self, reserved)
     }
 
     fn suspend(&self, vm: VmId) -> Result<()> {

@@ -8,13 +8,14 @@ use std::{io, path::Path};
 
 use quick_xml::{
     NsReader, Writer, XmlVersion,
+    escape::escape,
     events::{BytesStart, Event},
     name::{Namespace, ResolveResult},
 };
 
 use super::{
     HypervisorError, Result,
-    domain_xml::{DomainPaths, MARK_NAMESPACE, console_socket},
+    domain_xml::{DomainPaths, MARK_NAMESPACE, console_socket, uefi_variables},
     migration::Destination,
 };
 
@@ -23,7 +24,9 @@ use super::{
 /// # Errors
 /// When it is not XML, or names no file of the guest: then it is not what libvirt says of it.
 pub fn moved_xml(xml: &str, here: &DomainPaths, to: &Destination) -> Result<String> {
-    let mut reader = NsReader::from_str(xml);
+    let nvram = |disk| format!(">{}</nvram>", escape(uefi_variables(disk).to_string_lossy()));
+    let xml = xml.replace(&nvram(&here.disk), &nvram(&to.disk));
+    let mut reader = NsReader::from_str(&xml);
     let mut writer = Writer::new(Vec::new());
     let mut changes = Changes { here, to, mac: None, files: 0, marks: 0 };
     loop {
@@ -153,7 +156,8 @@ mod tests {
             }],
             ssh_keys: vec![],
             user_data: String::new(),
-            firmware: Default::default(),
+            firmware: model::Firmware::Uefi,
+            warm: None,
             password_hash: String::new(),
         }
     }

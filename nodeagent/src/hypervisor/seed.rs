@@ -9,13 +9,17 @@ use std::io::{Cursor, Write};
 
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
 
-use super::{GuestSpec, HypervisorError, Result, domain_xml::domain_name};
+use super::{GuestSpec, HypervisorError, Result, WakeAddress, domain_xml::domain_name};
 
 /// Room for the FAT's own tables and the directory.
 const OVERHEAD_BYTES: usize = 128 << 10;
 
 /// Volumes are whole mebibytes, as partitioning tools and hypervisors like them.
 const STEP_BYTES: usize = 1 << 20;
+
+/// The wake program reads this much at the seed's end, which the overhead keeps free of files. The random bytes come last.
+const BLOCK_BYTES: usize = 4096;
+const RANDOM_BYTES: usize = 64;
 
 /// Far above what the API lets through, and far below what FAT16 could hold.
 const MAX_TEXT_BYTES: usize = 16 << 20;
@@ -37,6 +41,32 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
     let network_config = network_config(spec);
     files.extend(network_config.as_deref().map(|text| ("network-config", text)));
     write_volume(&files, text_bytes).map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
+}
+
+/// Builds the seed of a machine that boots to be frozen: no volume, only the sign for its wake program.
+pub fn freeze_seed() -> Vec<u8> {
+    with_last_block(vec![0; STEP_BYTES], b"TREFOIL-FREEZE\n")
+}
+
+/// Builds the seed of a machine that starts warm: the ordinary one, and the identity that `image/wake.c` reads.
+///
+/// # Errors
+/// When the seed is longer than that of the frozen machine, or the host has no random numbers.
+pub fn wake_seed(spec: &GuestSpec, WakeAddress { ip, prefix }: WakeAddress) -> Result<Vec<u8>> {
+    let seed = seed_image(spec)?;
+    if seed.len() != STEP_BYTES {
+        return Err(HypervisorError::Permanent("the seed is too long for a warm start".into()));
+    }
+    let mut block = format!("TREFOIL-IDENTITY\nname {:.64}\naddress {ip}/{prefix}\n", host_name(spec)).into_bytes();
+    block.resize(BLOCK_BYTES, 0);
+    let drawn = getrandom::fill(&mut block[BLOCK_BYTES - RANDOM_BYTES..]);
+    drawn.map_err(|e| HypervisorError::Transient(format!("cannot draw random numbers: {e}")))?;
+    Ok(with_last_block(seed, &block))
+}
+
+fn with_last_block(mut seed: Vec<u8>, block: &[u8]) -> Vec<u8> {
+    seed[STEP_BYTES - BLOCK_BYTES..][..block.len()].copy_from_slice(block);
+    seed
 }
 
 /// The instance id is the machine's, not the placement's: a guest that keeps its disk is not configured a second time.
@@ -139,6 +169,7 @@ mod tests {
             ssh_keys: ssh_keys.iter().map(|k| k.to_string()).collect(),
             user_data: user_data.into(),
             firmware: Default::default(),
+            warm: None,
             password_hash: String::new(),
         }
     }
@@ -236,6 +267,16 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn each_warm_start_gets_other_random_bytes_and_the_same_files() {
+        let (text, address) = ("x".repeat(800 << 10), WakeAddress { ip: [10, 0, 0, 2].into(), prefix: 24 });
+        let [one, two] = [(); 2].map(|()| wake_seed(&spec("web", &[], &text), address).unwrap());
+        assert!(one[STEP_BYTES - BLOCK_BYTES..].starts_with(b"TREFOIL-IDENTITY\nname web\naddress 10.0.0.2/24\n\0"));
+        assert_ne!(one[STEP_BYTES - RANDOM_BYTES..], two[STEP_BYTES - RANDOM_BYTES..]);
+        assert_eq!(read(one, "user-data"), text);
+        assert!(wake_seed(&spec("web", &[], &text.repeat(2)), address).is_err());
     }
 
     #[test]

@@ -309,6 +309,14 @@ impl Hypervisor for Simulated {
         Ok(())
     }
 
+    fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>> {
+        Ok(self.lock().guests.values().map(|guest| (guest.vm, guest.assigned)).collect())
+    }
+
+    fn grow(&self, vm: VmId, size: Capacity) -> Result<()> {
+        self.change(vm, |guest| guest.grow(size))
+    }
+
     fn suspend(&self, vm: VmId) -> Result<()> {
         // A guest that is asleep or without room stands still already.
         let stands = |guest: &SimGuest| matches!(guest.power, Power::Asleep | Power::Stalled);

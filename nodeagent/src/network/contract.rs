@@ -64,6 +64,7 @@ pub fn vm(vm: VmId, name: &str) -> VmWish {
         sources: vec![],
         parents: vec![],
         firmware: Default::default(),
+        warm: false,
     };
     VmWish {
         vm,

@@ -29,8 +29,9 @@ use tonic::{Request, Status, Streaming, transport::Channel};
 
 use super::{Arrival, DepartureError, HEADER_LIMIT};
 use crate::{
+    durable,
     host::Host,
-    hypervisor::{HypervisorError, job::Job},
+    hypervisor::{HypervisorError, domain_xml::uefi_variables, job::Job},
     images::{CHUNK_BYTES, CHUNKS_UNDER_WAY, IDLE_TIMEOUT},
 };
 
@@ -52,7 +53,8 @@ pub async fn send(
         let read = |disk: &Path| {
             let mut file = File::open(disk)?;
             let size_bytes = file.metadata()?.len();
-            let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes };
+            let uefi_variables = durable::read(&uefi_variables(disk))?.unwrap_or_default().into();
+            let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes, uefi_variables };
             let _ = parts.blocking_send(SendDiskRequest { part: Some(Part::Header(header)) });
             read(&mut file, |part, done| {
                 job.note(done, size_bytes);
@@ -119,7 +121,14 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
     host.arrivals.find(&header.vm, header.epoch, &peer)?;
     let working = host.clone();
     let Arrival { spec, .. } = arrival;
-    let taken = spawn_blocking(move || working.hypervisor.take_in(&spec, &file)).await;
+    let taken = spawn_blocking(move || {
+        if !header.uefi_variables.is_empty() {
+            let kept = durable::replace(&uefi_variables(&file), &header.uefi_variables);
+            kept.map_err(|e| HypervisorError::Transient(format!("cannot write the UEFI variables: {e}")))?;
+        }
+        working.hypervisor.take_in(&spec, &file)
+    })
+    .await;
     let refused = |error: HypervisorError| Status::from(ApiError::new("unavailable", error.to_string()));
     taken.map_err(|_| ApiError::internal("a blocking task was cut short"))?.map_err(refused)?;
     tracing::info!(%vm, epoch = header.epoch, bytes = size_bytes, "the disk of a machine has come");

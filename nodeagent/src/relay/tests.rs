@@ -21,6 +21,7 @@ pub fn spec() -> GuestSpec {
         ssh_keys: vec![],
         user_data: String::new(),
         firmware: Default::default(),
+        warm: None,
         password_hash: String::new(),
     }
 }

@@ -130,6 +130,7 @@ impl Host {
             ssh_keys: vec!["ssh-ed25519 AAAA test".into()],
             user_data: String::new(),
             firmware: Default::default(),
+            warm: None,
             password_hash: String::new(),
         }
     }

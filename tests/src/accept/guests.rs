@@ -12,6 +12,7 @@ use super::{Line, Seen};
 use crate::stage::{Stage, until};
 
 pub mod booted;
+pub mod warm;
 
 const MACHINES: usize = 1000;
 
@@ -34,8 +35,18 @@ pub fn lines() -> Vec<Line> {
         },
         Line {
             what: "A VHDX that only UEFI boots, on real hosts",
-            bar: "boots without an option, moves live, and its backup boots",
+            bar: "boots without an option, moves live and stopped with its variables, and its backup boots",
             attempt: || async { booted::by_uefi() }.boxed_local(),
+        },
+        Line {
+            what: "Warm beside cold, from vm create until name and address answer over HTTP, medians of 10 in turn",
+            bar: "at most 1/4 of the time, and 1/5 of the host's CPU time",
+            attempt: || async { warm::beside_cold() }.boxed_local(),
+        },
+        Line {
+            what: "Warm machines whose kernel has no driver for the generation id",
+            bar: "have their own random numbers and the time; grow, move and reboot; boot cold after damage; outlive a killed agent",
+            attempt: || async { warm::copies() }.boxed_local(),
         },
     ]
 }

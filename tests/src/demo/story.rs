@@ -95,6 +95,7 @@ pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
         Ok(format!("{said}\n{}", called(cloud, &guests[0], &guests[1].node)?))
     })?;
     teller.step("delete: nothing of it is left", || delete(cloud, &guests[2]))?;
+    super::guests::steps(cloud, teller)?;
     teller.step("a host loses power: its machine goes on elsewhere, from its backup", || {
         recovery::power_cut(cloud, &guests[1])
     })?;

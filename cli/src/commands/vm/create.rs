@@ -67,6 +67,8 @@ enum WaitFor {
     Running,
     /// Its QEMU guest agent answers
     Guest,
+    /// Its guest agent answers, and cloud-init has finished
+    Boot,
 }
 
 pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), ApiError> {
@@ -120,8 +122,8 @@ async fn wait(vms: &mut [Vm], goal: Option<WaitFor>, args: &WaitArgs, context: &
         if let Some(running) = until_deadline(context, vm, Goal::Status("running"), args, give_up).await? {
             *vm = running;
         }
-        if goal == WaitFor::Guest {
-            guest::until_it_answers(vm, give_up, context).await?;
+        if goal != WaitFor::Running {
+            guest::until_it_answers(vm, goal == WaitFor::Boot, give_up, context).await?;
         }
     }
     Ok(())

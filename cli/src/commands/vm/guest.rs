@@ -10,7 +10,10 @@ use api::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{get, page::describe_with};
+use super::{
+    get,
+    page::{describe_with, is_assigned},
+};
 use crate::{
     context::{Context, change},
     output,
@@ -19,6 +22,8 @@ use crate::{
 
 /// Time that `vm show` waits for the guest. An agent answers in a tenth of it.
 const SHOW_WAITS: Duration = Duration::from_secs(2);
+/// Time that `vm resize` waits for the node, which needs less than a second.
+const RESIZE_WAITS: Duration = Duration::from_secs(30);
 
 #[derive(Serialize)]
 struct Shown<'a> {
@@ -39,20 +44,45 @@ pub(super) async fn show(vm: String, context: &Context) -> Result<(), ApiError> 
     context.print(&Shown { vm: &vm, guest: guest.as_ref() }, || describe_with(&vm, guest.as_ref()))
 }
 
-pub(super) async fn until_it_answers(vm: &Vm, give_up: Instant, context: &Context) -> Result<(), ApiError> {
-    let bar = progress_bar().with_prefix(format!("{} running", vm.name)).with_message("waiting for its guest agent");
+/// Shows a resized machine. Waits for the node of a running one, to say what it got at once.
+pub(super) async fn show_resized(vm: &Vm, context: &Context) -> Result<(), ApiError> {
+    let (client, give_up) = (context.client.clone().with_deadline(RESIZE_WAITS), Instant::now() + RESIZE_WAITS);
+    let mut guest = None;
+    while vm.status == "running" && Instant::now() < give_up {
+        guest = ask(&client, vm).await.ok();
+        if guest.iter().flat_map(|guest| &guest.process).any(|process| is_assigned(vm, process)) {
+            break;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    let verdict = match guest.iter().flat_map(|guest| &guest.process).find(|process| is_assigned(vm, process)) {
+        _ if vm.status != "running" => "gets this size at its next start",
+        None => "waits for its node; 'trefoil vm show' says when it has grown",
+        Some(now) if now.vcpus >= vm.vcpus && now.memory_bytes >= vm.memory_bytes => "has grown while it runs",
+        Some(_) => "cannot take all of this while it runs; 'trefoil vm reboot' gives it the rest",
+    };
+    let text = || format!("{}\n{} {verdict}", describe_with(vm, guest.as_ref()).trim_end(), vm.name);
+    context.print(&Shown { vm, guest: guest.as_ref() }, text)
+}
+
+/// Waits for the guest's agent, and with `boot` for the end of the boot.
+pub(super) async fn until_it_answers(vm: &Vm, boot: bool, give_up: Instant, context: &Context) -> Result<(), ApiError> {
+    let bar = progress_bar().with_prefix(format!("{} running", vm.name)).with_message("waiting for its guest");
     bar.set_position(100);
     loop {
         let guest = ask(&context.client, vm).await?;
-        if guest.answers {
+        if guest.answers && (guest.boot_finished || !boot) {
             return Ok(());
         }
         if Instant::now() >= give_up {
             let (name, reason) = (&vm.name, guest.reason);
             let help = format!("'trefoil vm console {name} --log' shows its boot");
-            return Err(ApiError::timeout(format!(
-                "{name} runs, but its guest agent has not answered ({reason}); {help}"
-            )));
+            let lacks = if guest.answers {
+                "its boot has not finished".into()
+            } else {
+                format!("its guest agent has not answered ({reason})")
+            };
+            return Err(ApiError::timeout(format!("{name} runs, but {lacks}; {help}")));
         }
         sleep(LOOK_EVERY).await;
     }

@@ -1,6 +1,6 @@
 //! A machine's page: what `vm show` prints of it.
 
-use api::proto::{Guest, Vm};
+use api::proto::{Guest, GuestProcess, Vm};
 
 use crate::{
     commands::backup::outcome,
@@ -39,6 +39,8 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
         format!("{}: its disk{on} was given up; {data}", moment_text(loss.at_millis))
     });
     let retry = (vm.retry_at_millis > 0).then(|| moment_text(vm.retry_at_millis));
+    let process = guest.and_then(|guest| guest.process.as_ref());
+    let [vcpus, memory] = sizes(vm, process);
     details(
         &[
             ("id", vm.id.clone()),
@@ -47,6 +49,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("status", vm.status.clone()),
             ("reason", vm.reason.clone()),
             ("guest", guest.map(said).unwrap_or_default()),
+            ("started", process.map(started).unwrap_or_default()),
             ("progress", progress.unwrap_or_default()),
             ("tried again at", retry.unwrap_or_default()),
             ("node", vm.node.clone()),
@@ -62,8 +65,8 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("last recovery", loss.unwrap_or_default()),
             ("protected", if vm.protected { "from deletion" } else { "" }.into()),
             ("anti-affinity group", vm.anti_affinity_group.clone()),
-            ("vcpus", vm.vcpus.to_string()),
-            ("memory", size_text(vm.memory_bytes)),
+            ("vcpus", vcpus),
+            ("memory", memory),
             ("disk", size_text(vm.disk_bytes)),
             ("networks", nics.join("\n")),
             ("floating ip", vm.floating_ip.clone()),
@@ -82,7 +85,33 @@ fn said(guest: &Guest) -> String {
     }
     let facts = [&guest.hostname, &guest.system, &guest.kernel].into_iter().chain(&guest.addresses);
     let facts: Vec<&str> = facts.map(String::as_str).filter(|fact| !fact.is_empty()).collect();
-    format!("its agent answers: {}", facts.join(", "))
+    format!("its agent answers: {}{}", facts.join(", "), if guest.boot_finished { "; boot finished" } else { "" })
+}
+
+fn started(process: &GuestProcess) -> String {
+    match process.warm_millis {
+        0 if process.cold_reason.is_empty() => String::new(),
+        0 => format!("cold: {}", process.cold_reason),
+        millis => format!("warm in {:.1} s", millis as f64 / 1000.0),
+    }
+}
+
+/// Returns whether the node has tried to give the guest the machine's present size.
+pub(super) fn is_assigned(vm: &Vm, process: &GuestProcess) -> bool {
+    (process.assigned_vcpus, process.assigned_memory_bytes) == (vm.vcpus, vm.memory_bytes)
+}
+
+/// Describes vCPUs and memory, with what the guest has now where that is less.
+fn sizes(vm: &Vm, process: Option<&GuestProcess>) -> [String; 2] {
+    let when = if process.is_some_and(|it| is_assigned(vm, it)) { "at the next start" } else { "asked for" };
+    let line = |wanted: u64, now: Option<u64>, text: fn(u64) -> String| match now.filter(|now| *now < wanted) {
+        Some(now) => format!("{} now, {} {when}", text(now), text(wanted)),
+        None => text(wanted),
+    };
+    [
+        line(vm.vcpus, process.map(|it| it.vcpus), |count| count.to_string()),
+        line(vm.memory_bytes, process.map(|it| it.memory_bytes), size_text),
+    ]
 }
 
 /// Describes a migration: the other node, and how far it is.

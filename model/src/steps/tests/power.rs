@@ -100,3 +100,13 @@ fn while_the_host_is_shut_down_nothing_is_done_but_to_say_what_waits_for_it() {
     let told = "report vm-1 epoch 7 Interrupted rebooted 0: its host is shut down as planned, and starts it again when it is back";
     assert_eq!(lines(FoundPower::OffByAgent), [told]);
 }
+
+#[test]
+fn a_guest_is_asked_to_grow_once_and_only_while_it_runs() {
+    let wish = wish(vec![vm(1, 7, Power::Running)]);
+    let sized = |power, size| Observed { sizes: [(VmId(1), size)].into(), ..with(ready(), 7, power) };
+    let other = Capacity { vcpus: 99, ..wish.vms[0].size };
+    check(&wish, &sized(FoundPower::Running, other), &["grow vm-1"]);
+    check(&wish, &sized(FoundPower::Suspended, other), &["resume vm-1"]);
+    check(&wish, &sized(FoundPower::Running, wish.vms[0].size), &["report vm-1 epoch 7 Running rebooted 0"]);
+}

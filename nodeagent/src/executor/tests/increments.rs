@@ -34,6 +34,7 @@ fn chained(world: &World, named_by_the_last: &str) -> (VmWish, Vec<Digest>) {
         sources: vec![],
         parents,
         firmware: Default::default(),
+        warm: false,
     };
     (VmWish { image: wish, ..vm(7, Power::Running) }, vec![last, middle, full])
 }

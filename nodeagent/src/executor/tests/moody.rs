@@ -14,7 +14,7 @@ use model::{Capacity, Digest, HypervisorKind, VmId, telemetry::NodeStatus};
 
 use crate::hypervisor::{
     Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
-    access::{ConsoleOutput, GuestAccess, GuestFacts},
+    access::{ConsoleOutput, GuestAccess, GuestFacts, GuestProcess},
     job::Job,
     migration::{Destination, Route},
     rehearsal::{Rehearsal, Rehearsed},
@@ -205,6 +205,12 @@ impl Hypervisor for Moody {
     fn save(&self, folder: &Path, job: &Job) -> Hyper<Backup> {
         self.inner.save(folder, job)
     }
+    fn sizes(&self) -> Hyper<std::collections::BTreeMap<VmId, Capacity>> {
+        self.inner.sizes()
+    }
+    fn grow(&self, vm: VmId, size: Capacity) -> Hyper<()> {
+        self.inner.grow(vm, size)
+    }
     fn console_log(&self, vm: VmId, max_bytes: usize) -> Hyper<Vec<u8>> {
         self.inner.console_log(vm, max_bytes)
     }
@@ -216,6 +222,9 @@ impl GuestAccess for Moody {
     }
     fn write_console(&self, vm: VmId, data: &[u8]) -> Hyper<()> {
         self.inner.write_console(vm, data)
+    }
+    fn process(&self, vm: VmId) -> Hyper<GuestProcess> {
+        self.inner.process(vm)
     }
     fn facts(&self, vm: VmId) -> Hyper<GuestFacts> {
         self.inner.facts(vm)

@@ -23,6 +23,7 @@ fn wish(world: &World, epoch: u64, expect: &str) -> RehearsalWish {
             sources: vec![],
             parents: vec![],
             firmware: Default::default(),
+            warm: false,
         },
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::CStr,
+    ffi::{CStr, CString, c_char, c_int, c_uint},
     io::{self, Read, Write},
     net::{IpAddr, Shutdown},
     os::unix::net::UnixStream,
@@ -12,20 +12,37 @@ use std::{
 };
 
 use model::VmId;
+use serde_json::{Value, json};
 use virt::{domain::Domain, error::Error, sys};
 
 use super::{
     super::{
         HypervisorError, Result,
-        access::{ConsoleOutput, GuestAccess, GuestFacts},
+        access::{ConsoleOutput, GuestAccess, GuestFacts, GuestProcess},
         domain_xml::console_socket,
     },
     Libvirt,
     domain_job::set_agent_patience,
+    grow,
 };
 
 /// Time for a guest to read one input. An emulated guest on a busy host needs a part of a second.
 const INPUT_LIMIT: Duration = Duration::from_secs(3);
+
+/// cloud-init makes this file at the end of each boot.
+const BOOT_RESULT: &str = "/run/cloud-init/result.json";
+/// Time for a guest's agent to open or close a file.
+const FILE_SECONDS: c_int = 2;
+
+#[link(name = "virt-qemu")]
+unsafe extern "C" {
+    fn virDomainQemuAgentCommand(
+        domain: sys::virDomainPtr,
+        json: *const c_char,
+        seconds: c_int,
+        flags: c_uint,
+    ) -> *mut c_char;
+}
 
 impl GuestAccess for Libvirt {
     fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
@@ -41,14 +58,18 @@ impl GuestAccess for Libvirt {
         })
     }
 
+    fn process(&self, vm: VmId) -> Result<GuestProcess> {
+        grow::process(self, vm)
+    }
+
     fn facts(&self, vm: VmId) -> Result<GuestFacts> {
-        let mut texts = self.ask_agent(vm, guest_info)?;
+        let (mut texts, boot_finished) = self.ask_agent(vm, |domain| Ok((guest_info(domain)?, has_booted(domain))))?;
         let of_cards = texts.iter().filter(|(name, _)| name.starts_with("if.") && name.ends_with(".addr"));
         let is_local = |ip: &IpAddr| ip.is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         let addresses = of_cards.filter_map(|(_, text)| text.parse().ok()).filter(|ip| !is_local(ip)).collect();
         let [hostname, system, kernel] =
             ["hostname", "os.pretty-name", "os.kernel-release"].map(|name| texts.remove(name).unwrap_or_default());
-        Ok(GuestFacts { hostname, system, kernel, addresses })
+        Ok(GuestFacts { hostname, system, kernel, addresses, boot_finished })
     }
 
     fn set_password(&self, vm: VmId, user: &str, hash: &str) -> Result<()> {
@@ -61,6 +82,24 @@ impl Libvirt {
         let (handle, _) = self.running(vm)?;
         let answer = set_agent_patience(&handle.domain).and_then(|()| ask(&handle.domain));
         answer.map_err(|e| HypervisorError::Transient(e.message().into()))
+    }
+}
+
+fn has_booted(domain: &Domain) -> bool {
+    let handle =
+        execute(domain, "guest-file-open", json!({ "path": BOOT_RESULT })).and_then(|it| it["return"].as_i64());
+    handle.inspect(|handle| drop(execute(domain, "guest-file-close", json!({ "handle": handle })))).is_some()
+}
+
+/// Sends the guest's agent a command for which libvirt has no call; `None` when it fails.
+fn execute(domain: &Domain, command: &str, arguments: Value) -> Option<Value> {
+    let asked = CString::new(json!({ "execute": command, "arguments": arguments }).to_string()).ok()?;
+    // SAFETY: the domain and the text outlive the call. An answer ends with a NUL, and is the caller's to free.
+    unsafe {
+        let answer = ptr::NonNull::new(virDomainQemuAgentCommand(domain.as_ptr(), asked.as_ptr(), FILE_SECONDS, 0))?;
+        let value = serde_json::from_slice(CStr::from_ptr(answer.as_ptr()).to_bytes());
+        nix::libc::free(answer.as_ptr().cast());
+        value.ok()
     }
 }
 

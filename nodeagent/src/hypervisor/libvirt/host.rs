@@ -68,7 +68,7 @@ fn memory() -> Result<(u64, u64)> {
 }
 
 /// Total and used bytes of the file system that holds `dir`.
-fn disk(dir: &Path) -> Result<(u64, u64)> {
+pub fn disk(dir: &Path) -> Result<(u64, u64)> {
     let found = statvfs(dir).map_err(|e| unreadable(&dir.display().to_string(), e.desc()))?;
     let block = found.fragment_size();
     let total = found.blocks() * block;

@@ -79,7 +79,8 @@ pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
         }
         None => {
             h.make_disk(spec)?;
-            h.amend(vm, |record| record.arriving = true)?;
+            // The guest may come before it has grown, so its size is not known.
+            h.amend(vm, |record| (record.arriving, record.blank, record.assigned) = (true, false, Default::default()))?;
         }
     }
     let paths = h.dirs.paths(vm);

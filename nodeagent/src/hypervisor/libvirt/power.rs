@@ -10,14 +10,14 @@
 //!                          └─────────────────┴──────────── start asked ◀──────────┘
 //! ```
 
-use model::VmId;
+use model::{Capacity, VmId};
 use serde::{Deserialize, Serialize};
 use virt::domain::{
     DomainPausedReason, DomainShutoffReason, DomainState, DomainStateEnum, DomainStateReason, DomainStateReasonEnum,
 };
 
 use super::{
-    super::{GuestPower, GuestSpec, OffReason, Result},
+    super::{GuestPower, GuestSpec, OffReason, Result, access::Started},
     Libvirt,
     increment::Since,
     lock,
@@ -46,6 +46,17 @@ pub struct Record {
     /// Checkpoint of the last backup, while its bytes have no digest yet.
     #[serde(default)]
     pub begun: Option<String>,
+    /// The size that the guest was last started with or asked to grow to.
+    #[serde(default)]
+    pub assigned: Capacity,
+    /// Set from the making of a warm image's disk until the first start: a frozen machine's disk may replace it.
+    #[serde(default)]
+    pub blank: bool,
+    /// Set while the guest may be a copy of a frozen machine that has no identity yet.
+    #[serde(default)]
+    pub waking: bool,
+    #[serde(default)]
+    pub started: Option<Started>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +105,10 @@ impl Record {
             frozen: false,
             since: None,
             begun: None,
+            assigned: spec.size,
+            blank: false,
+            waking: false,
+            started: None,
         }
     }
 }
@@ -208,6 +223,7 @@ mod tests {
             ssh_keys: vec![],
             user_data: String::new(),
             firmware: Default::default(),
+            warm: None,
             password_hash: String::new(),
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })

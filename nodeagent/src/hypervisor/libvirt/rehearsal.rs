@@ -122,7 +122,7 @@ fn agent_answers(domain: &Domain) -> bool {
 }
 
 /// Ends a rehearsal; succeeds too when it is gone already.
-fn end(h: &Libvirt, name: &str) -> Result<()> {
+pub fn end(h: &Libvirt, name: &str) -> Result<()> {
     let connect = h.connection.get()?;
     let ended = match connect.lookup_domain_by_name(name) {
         Ok(domain) => domain.destroy(),

@@ -7,7 +7,7 @@ use model::VmId;
 use super::{
     super::{
         Result,
-        access::{ConsoleOutput, GuestAccess, GuestFacts},
+        access::{ConsoleOutput, GuestAccess, GuestFacts, GuestProcess},
         guest_dir::{failed, write_whole},
     },
     SimGuest, Simulated,
@@ -29,9 +29,14 @@ impl GuestAccess for Simulated {
         self.dirs.bound_console(vm)
     }
 
+    fn process(&self, vm: VmId) -> Result<GuestProcess> {
+        let SimGuest { vcpus, memory_bytes, assigned, .. } = *self.running(&mut *self.look()?, vm)?;
+        Ok(GuestProcess { vcpus, memory_bytes, assigned, started: None })
+    }
+
     fn facts(&self, vm: VmId) -> Result<GuestFacts> {
         let hostname = self.running(&mut *self.look()?, vm)?.hostname.clone();
-        Ok(GuestFacts { hostname, system: "simulated".into(), ..GuestFacts::default() })
+        Ok(GuestFacts { hostname, system: "simulated".into(), boot_finished: true, ..GuestFacts::default() })
     }
 
     fn set_password(&self, vm: VmId, user: &str, _hash: &str) -> Result<()> {

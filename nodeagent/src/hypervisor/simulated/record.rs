@@ -5,10 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Digest, Mac, VmId};
+use model::{Capacity, Digest, Mac, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::super::{Guest, GuestPower, GuestSpec, GuestUsage, HypervisorError, OffReason, Result};
+use super::super::{Guest, GuestPower, GuestSpec, GuestUsage, HypervisorError, OffReason, Result, growth};
 use crate::clock::boot_id;
 
 /// Load of each CPU of a simulated guest, in thousandths: what an idle Linux guest was seen to use.
@@ -49,6 +49,12 @@ pub struct SimGuest {
     pub held: bool,
     /// Boot of the machine under which the guest runs: after another boot it does not run any more.
     pub boot: String,
+    /// The size that the guest was last started with or asked to grow to.
+    #[serde(default)]
+    pub assigned: Capacity,
+    /// The size that the guest can grow to while it runs.
+    #[serde(default)]
+    pub ceiling: Capacity,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +103,16 @@ impl SimGuest {
             held: false,
             since: None,
             boot: boot_id(),
+            assigned: spec.size,
+            ceiling: growth::ceiling(spec.size),
         }
+    }
+
+    /// Grows within the limits of a real guest.
+    pub fn grow(&mut self, size: Capacity) {
+        self.assigned = size;
+        self.vcpus = self.vcpus.max(size.vcpus.min(self.ceiling.vcpus));
+        self.memory_bytes += growth::module_bytes(self.memory_bytes, size.memory_bytes.min(self.ceiling.memory_bytes));
     }
 
     pub fn is_on(&self) -> bool {

@@ -42,6 +42,7 @@ fn spec(vm: u64) -> GuestSpec {
         ssh_keys: vec![],
         user_data: String::new(),
         firmware: Default::default(),
+        warm: None,
         password_hash: String::new(),
     }
 }

@@ -21,6 +21,10 @@ const UEFI_ONLY: &str = r#"
     mcopy -i raw@@1M startup.nsh ::; mren -i raw@@1M ::vmlinuz ::vmlinuz.efi
     qemu-img convert -O vhdx raw image"#;
 
+/// Makes `$v` the file of a UEFI variable.
+const VARIABLE: &str =
+    "insmod /lib/mods/efivarfs.ko; mount -t efivarfs none /mnt; v=/mnt/Test-7ef011ed-0000-4000-8000-000000000001";
+
 pub fn from_a_vmdk() -> Seen {
     with_image(r#"qemu-img convert -O vmdk "$small" vmdk; zstd -1 <vmdk >image"#, |lab| {
         let first = lab.ask("vm create web --image it --flavor it --network it --password --wait-for guest");
@@ -52,8 +56,17 @@ pub fn from_a_vmdk() -> Seen {
 pub fn by_uefi() -> Seen {
     with_image(UEFI_ONLY, |lab| {
         lab.ask("vm create web --image it --flavor it --network it --wait-for guest");
+        // The first four bytes say that the variable is not volatile.
+        lab.types(&format!(r"{VARIABLE}; printf '\7\0\0\0%s' $((6 * 7))kept >$v; cat $v"), "42kept");
         lab.ask("vm migrate web --wait");
-        lab.types("ls /sys/firmware/efi", "fw_platform_size");
+        lab.ask("vm stop web --wait");
+        until("it has moved back", PATIENCE, || {
+            lab.0.run(&["vm", "migrate", "vm-1", "--tenant", "acme", "--wait"]).map(Some)
+        })
+        .unwrap();
+        lab.ask("vm start web --wait");
+        lab.says("boots=2", 0);
+        lab.types(&format!("{VARIABLE}; cat $v"), "42kept");
         lab.ask("backup create web --wait");
         let rehearsed = &lab.ask("backup rehearse web --wait")["rehearsed"];
         assert_eq!(rehearsed["verdict"], "ok");
@@ -62,10 +75,15 @@ pub fn by_uefi() -> Seen {
 }
 
 /// A cloud that is removed at the end. Its console is that of the first machine.
-struct Lab(Cloud);
+pub(super) struct Lab(pub Cloud);
 
 /// Starts a cloud, and imports the file `image` that the script makes of `$small`.
 fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
+    judged_with_image(script, |lab| Seen::Reached(attempt(lab)))
+}
+
+/// Does the same as `with_image` for an attempt that has a bar to reach.
+pub(super) fn judged_with_image(script: &str, attempt: impl FnOnce(&Lab) -> Seen) -> Seen {
     if !nix::unistd::geteuid().is_root()
         || !["/usr/sbin/libvirtd", "/usr/share/ovmf"].iter().all(|it| Path::new(it).exists())
     {
@@ -79,7 +97,7 @@ fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
     lab.ask("flavor create it --vcpus 1 --memory 256M --disk 1G");
     lab.ask("network create it --range 10.0.0.0/24");
     lab.sh("\"$0\" image import image --name it", "");
-    Seen::Reached(attempt(&lab))
+    attempt(&lab)
 }
 
 impl Lab {
@@ -107,7 +125,7 @@ impl Lab {
 
     fn types(&self, line: &str, answer: &str) {
         let before = self.log().matches(answer).count();
-        self.sh("echo \"$1\" | \"$0\" vm console vm-1", line);
+        self.sh(r#"printf '%s\n' "$1" | "$0" vm console vm-1"#, line);
         self.says(answer, before);
     }
 

@@ -1,0 +1,113 @@
+//! The XML beside its golden files, and the mark read back.
+
+use std::fs;
+
+use model::{Capacity, ImageFormat, Mac, NetworkId};
+
+use super::*;
+
+fn spec() -> GuestSpec {
+    GuestSpec {
+        cluster: "demo".into(),
+        vm: VmId(17),
+        epoch: 4242,
+        tenant: "acme".into(),
+        hostname: "web-1".into(),
+        size: Capacity { vcpus: 2, memory_bytes: 96 << 20, disk_bytes: 1 << 30 },
+        base: "/srv/trefoil/images/base".into(),
+        base_format: ImageFormat::Qcow2,
+        base_parents: vec![],
+        base_virtual_bytes: 45 << 20,
+        nics: vec![GuestNic {
+            network: NetworkId(3),
+            mac: Mac([2, 0x54, 0, 0, 1, 4]),
+            bridge: "tfbr100".into(),
+            mtu: 1450,
+        }],
+        ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
+        user_data: String::new(),
+        firmware: Default::default(),
+        warm: None,
+        password_hash: String::new(),
+    }
+}
+
+fn paths() -> DomainPaths {
+    let dir = Path::new("/srv/trefoil/vms/vm-17");
+    DomainPaths { disk: dir.join("disk.qcow2"), seed: dir.join("seed.img"), console: dir.join("console.log") }
+}
+
+/// Compares with the file under `testdata`; with UPDATE_GOLDEN=1 in the environment it is rewritten instead.
+#[track_caller]
+fn check(file: &str, xml: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(file);
+    if std::env::var_os("UPDATE_GOLDEN").is_some_and(|v| v == "1") {
+        fs::write(&path, xml).unwrap();
+    }
+    assert_eq!(xml, fs::read_to_string(&path).unwrap(), "{file} differs: UPDATE_GOLDEN=1 rewrites it");
+}
+
+#[test]
+fn the_xml_is_the_golden_one() {
+    check("domain-qemu.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Qemu));
+    check("domain-kvm.xml", &domain_xml(&spec(), &paths(), HypervisorKind::Kvm));
+    check("domain-no-nic.xml", &domain_xml(&GuestSpec { nics: vec![], ..spec() }, &paths(), HypervisorKind::Qemu));
+    let uefi = GuestSpec { firmware: Firmware::Uefi, ..spec() };
+    check("domain-uefi.xml", &domain_xml(&uefi, &paths(), HypervisorKind::Kvm));
+    let size = Capacity { memory_bytes: 1 << 30, ..spec().size };
+    let warm = Some(crate::hypervisor::WakeAddress { ip: [10, 0, 0, 2].into(), prefix: 24 });
+    check("domain-warm.xml", &domain_xml(&GuestSpec { size, warm, ..spec() }, &paths(), HypervisorKind::Kvm));
+    let alone = GuestSpec { nics: vec![], ..spec() };
+    check("domain-rehearsal.xml", &rehearsal_xml(&alone, ImageId(12), &paths(), HypervisorKind::Kvm));
+    let output = Path::new("/srv/trefoil/probe/output");
+    let uuid = uuid_of("probe", "demo", "kvm");
+    let part = Path::new("/srv/trefoil/vms/vm-17/backup.part");
+    check("backup.xml", &backup_xml(part, None));
+    check("backup-increment.xml", &backup_xml(part, Some(&checkpoint_name(17))));
+    check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18)));
+    check("probe-kvm.xml", &probe_xml("trefoil-probe", &uuid, HypervisorKind::Kvm, Path::new("/d"), output));
+}
+
+#[test]
+fn hostile_strings_stay_data() {
+    let hostile = GuestSpec {
+        tenant: "a\"/><b>&\0\u{1b}\n]]>".into(),
+        hostname: "</title><on_crash>preserve</on_crash>".into(),
+        cluster: "c'<!--".into(),
+        ..spec()
+    };
+    let xml = domain_xml(&hostile, &paths(), HypervisorKind::Qemu);
+    check("domain-hostile.xml", &xml);
+    let mark = read_mark(&xml).unwrap();
+    assert_eq!(mark.cluster, hostile.cluster);
+    assert_eq!(mark.tenant, "a\"/><b>&\u{fffd}\u{fffd}\u{fffd}]]>");
+}
+
+#[test]
+fn the_mark_reads_back_and_nothing_else_is_taken_for_one() {
+    let expected = Mark { cluster: "demo".into(), vm: VmId(17), epoch: 4242, tenant: "acme".into() };
+    assert_eq!(read_mark(&domain_xml(&spec(), &paths(), HypervisorKind::Kvm)), Some(expected.clone()));
+    let start = format!("xmlns:x='{MARK_NAMESPACE}' cluster='demo' epoch='4242' tenant='acme'");
+    assert_eq!(read_mark(&format!("<x:guest {start} vm='vm-17'/>")), Some(expected.clone()));
+    assert_eq!(read_mark("<guest cluster='demo' vm='vm-17' epoch='4242' tenant='acme'/>"), Some(expected));
+    for other in [
+        "",
+        "<",
+        "<domain/>",
+        "<guest cluster='demo' vm='vm-17' epoch='-1' tenant='acme'/>",
+        "<t:guest xmlns:t='urn:other' cluster='demo' vm='vm-17' epoch='1' tenant='acme'/>",
+        &format!("<x:guest {start} vm='17'/>"),
+        &format!("<x:guest {start}/>"),
+    ] {
+        assert_eq!(read_mark(other), None, "{other}");
+    }
+}
+
+#[test]
+fn names_differ_by_cloud_and_machine() {
+    assert_eq!(domain_name("demo", VmId(17)), format!("{}vm-17", name_prefix("demo")));
+    assert_ne!(domain_name("demo", VmId(1)), domain_name("other", VmId(1)));
+    assert_ne!(domain_uuid("demo", VmId(1)), domain_uuid("demo", VmId(2)));
+    assert_ne!(domain_uuid("demo", VmId(1)), domain_uuid("other", VmId(1)));
+    assert_eq!(domain_uuid("demo", VmId(1)).as_bytes()[14], b'8');
+}

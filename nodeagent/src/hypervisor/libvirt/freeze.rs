@@ -1,0 +1,185 @@
+//! Freezes a machine for each warm image and size that had to boot cold here, one at a time (ADR 0064).
+//!
+//! ```text
+//!  asked for ── the cold boot has finished, and there is room ──▶ booting ── "TREFOIL-ASLEEP" ──▶ saved
+//!                                                                    └── no word, or no room any more: given up for a while
+//! ```
+
+use std::{
+    collections::VecDeque,
+    ffi::CString,
+    fs::{self, DirBuilder},
+    os::unix::{ffi::OsStrExt, fs::DirBuilderExt},
+    path::Path,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use virt::{domain::Domain, error::Error, sys};
+
+use super::{
+    super::{
+        GuestSpec, Hypervisor, HypervisorError, Result,
+        access::GuestAccess,
+        domain_xml::{frozen_name, frozen_xml, type_of},
+        frozen::FrozenStore,
+        guest_dir::{failed, remove_tree, write_whole},
+        seed::freeze_seed,
+    },
+    Libvirt, disk, host, lock, rehearsal,
+};
+
+/// The wake program says this on the console when the machine may be frozen.
+const ASLEEP: &str = "TREFOIL-ASLEEP";
+/// Longest wait for the tenant's own machine, whose boot a second one would slow down.
+const YIELD_LIMIT: Duration = Duration::from_secs(60);
+/// Limit a machine that boots to be frozen: nobody pays for it.
+const BOOT_LIMIT: Duration = Duration::from_secs(300);
+const MOST_CONSOLE_BYTES: u64 = 1 << 20;
+/// Time after a failure in which the same machine is not frozen again.
+const PAUSE: Duration = Duration::from_secs(3600);
+/// Limits the requests that wait, and the failures that are remembered. The next cold boot asks again.
+const MOST_REMEMBERED: usize = 64;
+/// Frozen machines take at most one part in twenty of the disk.
+const DISK_SHARE: u64 = 20;
+
+/// The frozen machines, and those that are to come.
+pub struct Freezer {
+    pub store: FrozenStore,
+    asked: Mutex<VecDeque<Request>>,
+    failures: Mutex<VecDeque<(String, Instant)>>,
+    booting: Mutex<Option<(Request, Domain)>>,
+}
+
+#[derive(Clone)]
+struct Request {
+    key: String,
+    spec: GuestSpec,
+    since: Instant,
+}
+
+impl Freezer {
+    pub fn new(root: &Path) -> Self {
+        let (asked, failures, booting) = Default::default();
+        Self { store: FrozenStore::new(root), asked, failures, booting }
+    }
+
+    /// Asks for a frozen machine like this guest. Returns why there is none, for the guest's owner.
+    pub fn ask(&self, key: String, spec: &GuestSpec) -> &'static str {
+        if self.has_failed(&key) {
+            return "its image did not freeze or wake on its node within the last hour";
+        }
+        let mut asked = lock(&self.asked);
+        if asked.len() < MOST_REMEMBERED && asked.iter().all(|request| request.key != key) {
+            asked.push_back(Request { key, spec: spec.clone(), since: Instant::now() });
+        }
+        "its node had no frozen machine of this image and size yet"
+    }
+
+    /// Deletes a frozen machine, and makes none like it for a while.
+    pub fn give_up(&self, key: &str) {
+        let mut failures = lock(&self.failures);
+        failures.push_front((key.into(), Instant::now()));
+        failures.truncate(MOST_REMEMBERED);
+        if let Err(error) = self.store.remove(key) {
+            tracing::warn!(%error, "a frozen machine cannot be deleted");
+        }
+    }
+
+    fn has_failed(&self, key: &str) -> bool {
+        lock(&self.failures).iter().any(|(failed, at)| failed == key && at.elapsed() < PAUSE)
+    }
+}
+
+/// Returns the hash of all that a guest must have in common with a frozen machine. QEMU itself would accept another CPU.
+pub fn key(h: &Libvirt, spec: &GuestSpec) -> Result<String> {
+    let (connect, kind) = (h.connection.get()?, h.proven_kind()?);
+    // The capabilities say what `pc` and `host-model` stand for.
+    let host = connect
+        .domain_capabilities(None, Some("x86_64"), Some("pc"), Some(type_of(kind)), 0)
+        .and_then(|capabilities| Ok((capabilities, connect.lib_version()?, connect.hyp_version()?)))
+        .map_err(|e| h.connection.explain(&connect, "asking for capabilities", e))?;
+    let xml = frozen_xml(spec, &h.freezer.store.boot_paths().0, kind);
+    let all = (host, env!("CARGO_PKG_VERSION"), xml, &spec.tenant, &spec.base, spec.base_format, spec.size);
+    Ok(blake3::hash(format!("{all:?}").as_bytes()).to_hex().to_string())
+}
+
+/// Takes the next step, without waiting for a boot.
+pub fn turn(h: &Libvirt, reserved: u64) -> Result<()> {
+    let (freezer, (total, used)) = (&h.freezer, host::disk(h.dirs.root())?);
+    let most_bytes = (total / DISK_SHARE).min(total - used);
+    freezer.store.prune(most_bytes)?;
+    let room = h.capacity()?.memory_bytes.saturating_sub(reserved).min((total - used) / 2);
+    let mut booting = lock(&freezer.booting);
+    let (request, goes_on) = match booting.take() {
+        Some((request, _)) if request.spec.size.memory_bytes > room => (request, Ok(None)),
+        Some((request, domain)) => {
+            let saved = save_when_asleep(h, &request, &domain, most_bytes);
+            (request, saved.map(|saved| (!saved).then_some(domain)))
+        }
+        None => {
+            remove_tree(&freezer.store.boot_dir())?;
+            let Some(request) = next(h).filter(|it| it.spec.size.memory_bytes <= room) else { return Ok(()) };
+            let domain = boot(h, &request.spec);
+            (Request { since: Instant::now(), ..request }, domain.map(Some))
+        }
+    };
+    match goes_on {
+        Ok(Some(domain)) => {
+            *booting = Some((request, domain));
+            Ok(())
+        }
+        ended => {
+            let ended = ended.inspect_err(|_| freezer.give_up(&request.key));
+            ended.and(rehearsal::end(h, &frozen_name(&h.cluster)))
+        }
+    }
+}
+
+fn next(h: &Libvirt) -> Option<Request> {
+    let first = lock(&h.freezer.asked).front()?.clone();
+    if first.since.elapsed() < YIELD_LIMIT && !h.facts(first.spec.vm).is_ok_and(|facts| facts.boot_finished) {
+        return None;
+    }
+    lock(&h.freezer.asked).pop_front();
+    (!h.freezer.store.has(&first.key) && !h.freezer.has_failed(&first.key)).then_some(first)
+}
+
+fn boot(h: &Libvirt, spec: &GuestSpec) -> Result<Domain> {
+    rehearsal::clear_once(h);
+    rehearsal::end(h, &frozen_name(&h.cluster))?;
+    let (dir, (paths, _)) = (h.freezer.store.boot_dir(), h.freezer.store.boot_paths());
+    DirBuilder::new().recursive(true).mode(0o711).create(&dir).map_err(|e| failed("make", &dir, e))?;
+    write_whole(&paths.seed, &freeze_seed())?;
+    disk::make_overlay(spec, &paths.disk)?;
+    let (connect, xml) = (h.connection.get()?, frozen_xml(spec, &paths, h.proven_kind()?));
+    let created = connect.create_domain_xml(&xml, sys::VIR_DOMAIN_START_AUTODESTROY);
+    created.map_err(|e| h.connection.explain(&connect, "booting a machine to freeze", e))
+}
+
+/// Returns whether the machine was saved.
+fn save_when_asleep(h: &Libvirt, request: &Request, domain: &Domain, most_bytes: u64) -> Result<bool> {
+    let (paths, memory) = h.freezer.store.boot_paths();
+    let unfit = |why: &str| HypervisorError::Transient(format!("the image of {} {why}", request.spec.vm));
+    if disk::allocated_bytes(&paths.console) > MOST_CONSOLE_BYTES || disk::allocated_bytes(&paths.disk) > most_bytes {
+        return Err(unfit("writes too much"));
+    }
+    if !String::from_utf8_lossy(&fs::read(&paths.console).unwrap_or_default()).contains(ASLEEP) {
+        let boots = request.since.elapsed() < BOOT_LIMIT && domain.is_active().unwrap_or(false);
+        return if boots { Ok(false) } else { Err(unfit(&format!("did not say {ASLEEP}"))) };
+    }
+    save(domain, &memory).map_err(|e| unfit(&format!("cannot be saved: {}", e.message())))?;
+    if disk::allocated_bytes(&memory) + disk::allocated_bytes(&paths.disk) > most_bytes {
+        return Err(unfit("is too large to be kept"));
+    }
+    h.freezer.store.keep(&request.key, &request.spec.base)?;
+    tracing::info!(like = %request.spec.vm, "a machine was frozen");
+    Ok(true)
+}
+
+/// Calls `virDomainSave`, which the `virt` crate does not have.
+fn save(domain: &Domain, file: &Path) -> std::result::Result<(), Error> {
+    let file = CString::new(file.as_os_str().as_bytes())?;
+    // SAFETY: the domain and the path outlive the call.
+    if unsafe { sys::virDomainSave(domain.as_ptr(), file.as_ptr()) } < 0 { Err(Error::last_error()) } else { Ok(()) }
+}

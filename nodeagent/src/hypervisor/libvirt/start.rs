@@ -1,0 +1,66 @@
+//! Makes a guest's disk and switches the guest on: warm where that works, else by a boot.
+
+use super::{
+    super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image},
+    Libvirt, Record, Remembered, disk, migration, other_placement, warm,
+};
+
+pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
+    clear_unused(h, spec)?;
+    h.claim(spec)?;
+    let paths = h.dirs.paths(spec.vm);
+    if !paths.seed.exists() {
+        write_whole(&paths.seed, &seed_image(spec)?)?;
+    }
+    if paths.disk.exists() {
+        return Ok(());
+    }
+    disk::make_overlay(spec, &paths.disk)?;
+    h.amend(spec.vm, |record| record.blank = spec.warm.is_some() && !record.arriving)
+}
+
+pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
+    let vm = spec.vm;
+    let found = h.domain(vm)?;
+    if let Some(domain) = &found {
+        if let Some(mark) = domain.mark()?.filter(|mark| mark.epoch != spec.epoch) {
+            return Err(other_placement(spec, mark.epoch));
+        }
+        let seen = domain.seen()?;
+        migration::must_not_be_coming(h, vm, seen)?;
+        if seen.is_on() {
+            return h.amend(vm, |record| record.stopping = false);
+        }
+        // A crashed guest can have a process still.
+        domain.destroy()?;
+    }
+    disk::prepare_start(h, spec)?;
+    let blank = found.is_none() && h.dirs.read::<Record>(vm)?.is_some_and(|record| record.blank);
+    h.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
+    let domain = h.define(spec)?;
+    let switch_on = || {
+        let started = spec.warm.filter(|_| blank).map(|address| warm::start(h, spec, address, &domain)).transpose()?;
+        if !matches!(started, Some(Started::Warm { .. })) {
+            domain.create()?;
+        }
+        Result::Ok(started)
+    };
+    let started = switch_on().inspect_err(|_| {
+        if found.is_none()
+            && let Err(e) = domain.undefine()
+        {
+            tracing::warn!(%vm, error = %e, "a guest that did not start stays defined");
+        }
+    })?;
+    h.amend(vm, |record| (record.remembered, record.waking, record.started) = (Remembered::On, false, started))
+}
+
+/// A disk that an older placement made and never started gives way: nothing was written to it.
+fn clear_unused(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
+    let record: Option<Record> = h.dirs.read(spec.vm)?;
+    let unused = |r: Record| r.epoch < spec.epoch && r.remembered == Remembered::Asked;
+    if record.is_some_and(unused) && h.domain(spec.vm)?.is_none() {
+        h.dirs.remove(spec.vm)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! Starts a new machine from a frozen one (ADR 0064).
+//!
+//! ```text
+//!  copy disk and memory ──▶ restore, paused ──▶ plug the card in ──▶ resume ──▶ "TREFOIL-AWAKE"
+//!           └────────── any error, or no word: destroy, make the disk anew, boot cold
+//! ```
+
+use std::{
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
+
+use model::{Firmware, VmId};
+use virt::sys;
+
+use super::{
+    super::{
+        GuestNic, GuestSpec, HypervisorError, Result, WakeAddress,
+        access::Started,
+        domain_xml::{domain_xml, warm_card_xml},
+        guest_dir::{remove_file, write_whole},
+        seed::wake_seed,
+    },
+    Libvirt, Record, disk, freeze,
+    handle::Handle,
+    lock, stopped,
+};
+
+/// The wake program says this on the console when the guest has its identity.
+const AWAKE: &str = "TREFOIL-AWAKE";
+/// The word is among the first that a guest says.
+const FIRST_WORDS_BYTES: usize = 64 << 10;
+/// An emulated guest needs a second, and sixteen may start at once.
+const WAKE_LIMIT: Duration = Duration::from_secs(30);
+const GLANCE: Duration = Duration::from_millis(20);
+
+/// Starts a domain whose disk is blank. After `Cold` it is off, and ready to boot.
+pub fn start(h: &Libvirt, spec: &GuestSpec, address: WakeAddress, domain: &Handle) -> Result<Started> {
+    let (vm, began) = (spec.vm, Instant::now());
+    let cold = |reason: &str| Ok(Started::Cold { reason: reason.into() });
+    let ([nic], Firmware::Bios) = (&spec.nics[..], spec.firmware) else {
+        return cold("a warm start needs BIOS and one network card");
+    };
+    let Ok(key) = freeze::key(h, spec) else { return cold("its node could not look for a frozen machine") };
+    if !h.freezer.store.has(&key) {
+        return cold(h.freezer.ask(key, spec));
+    }
+    lock(&h.waking).insert(vm);
+    let started = match restore(h, spec, &key, address, domain).and_then(|()| wake(h, vm, nic, domain)) {
+        Ok(()) => Ok(Started::Warm { millis: began.elapsed().as_millis() as u64 }),
+        Err(error) => {
+            tracing::warn!(%vm, %error, "a warm start failed, the guest boots cold");
+            h.freezer.give_up(&key);
+            undo(h, spec, domain).and_then(|()| cold("the warm start failed"))
+        }
+    };
+    lock(&h.waking).remove(&vm);
+    started
+}
+
+/// Returns whether this process is starting the guest warm. Otherwise ends a warm start that was cut short: a guest without its
+/// identity is switched off, and its next start is a boot.
+pub fn goes_on(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<bool> {
+    if lock(&h.waking).contains(&vm) {
+        return Ok(true);
+    }
+    // The start may have ended since the caller read the record.
+    if h.dirs.read::<Record>(vm)?.is_some_and(|record| record.waking) {
+        if !is_awake(h, vm)? {
+            switch_off(h, vm, domain)?;
+        }
+        h.amend(vm, |record| record.waking = false)?;
+    }
+    Ok(false)
+}
+
+fn restore(h: &Libvirt, spec: &GuestSpec, key: &str, address: WakeAddress, domain: &Handle) -> Result<()> {
+    let (paths, memory) = (h.dirs.paths(spec.vm), memory_file(h, spec.vm));
+    h.amend(spec.vm, |record| record.waking = true)?;
+    write_whole(&paths.seed, &wake_seed(spec, address)?)?;
+    let xml = domain_xml(&GuestSpec { nics: vec![], ..spec.clone() }, &paths, h.proven_kind()?);
+    let part = paths.disk.with_extension("part");
+    h.freezer.store.copy(key, &xml, &part, &memory)?;
+    disk::put_in_place(&part, &paths.disk)?;
+    let restored = domain.connect.restore_domain_flags(&memory.to_string_lossy(), None, sys::VIR_DOMAIN_SAVE_PAUSED);
+    domain.call("restoring", |_| restored)?;
+    remove_file(&memory)
+}
+
+fn wake(h: &Libvirt, vm: VmId, nic: &GuestNic, domain: &Handle) -> Result<()> {
+    let card = warm_card_xml(&h.cluster, nic);
+    domain.call("plugging the card into", |d| d.attach_device_flags(&card, sys::VIR_DOMAIN_AFFECT_LIVE))?;
+    domain.call("resuming", |d| d.resume().map(drop))?;
+    let began = Instant::now();
+    while !is_awake(h, vm)? {
+        if began.elapsed() > WAKE_LIMIT {
+            return Err(HypervisorError::Transient(format!("its console did not say {AWAKE}")));
+        }
+        thread::sleep(GLANCE);
+    }
+    Ok(())
+}
+
+/// Keeps the disk of a guest that woke in the last moment: its owner's programs may have written to it.
+fn undo(h: &Libvirt, spec: &GuestSpec, domain: &Handle) -> Result<()> {
+    switch_off(h, spec.vm, domain)?;
+    if !is_awake(h, spec.vm)? {
+        disk::make_overlay(spec, &h.dirs.paths(spec.vm).disk)?;
+    }
+    h.amend(spec.vm, |record| *record = Record::new(spec))
+}
+
+fn switch_off(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
+    stopped::end(h, vm);
+    domain.destroy()?;
+    remove_file(&memory_file(h, vm))
+}
+
+fn is_awake(h: &Libvirt, vm: VmId) -> Result<bool> {
+    Ok(String::from_utf8_lossy(&h.dirs.read_console(vm, Some(0), FIRST_WORDS_BYTES)?.data).contains(AWAKE))
+}
+
+fn memory_file(h: &Libvirt, vm: VmId) -> PathBuf {
+    h.dirs.dir(vm).join("memory")
+}
