@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use model::{JoinRole, RequestId};
+use model::{JoinRole, RequestId, history::At};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{
     Request, Response, Status,
@@ -40,6 +40,8 @@ pub use watch::Watch;
 pub const REQUEST_KEY: &str = "trefoil-request";
 /// The metadata key under which a controller that does not lead names the leader's address.
 pub const LEADER_KEY: &str = "trefoil-leader";
+/// The metadata key of the time or log index whose state a call reads.
+pub const AT_KEY: &str = "trefoil-at";
 /// The metadata key of the user's token, after `Bearer `.
 pub const TOKEN_KEY: &str = "authorization";
 
@@ -62,6 +64,7 @@ pub fn new_request_id() -> RequestId {
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    at: Option<At>,
     deadline: Duration,
 }
 
@@ -91,7 +94,7 @@ impl Client {
         let endpoints = open(endpoints, &tls::client_tls_ca(ca_pem).judged(tls::none_of_the_past()))?;
         let shared =
             Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), leader: AtomicUsize::new(0), authorization });
-        Ok(Self { shared, deadline: DEFAULT_DEADLINE })
+        Ok(Self { shared, at: None, deadline: DEFAULT_DEADLINE })
     }
 
     /// Returns the same client, whose calls give up after `deadline`.
@@ -99,6 +102,12 @@ impl Client {
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
+    }
+
+    /// Returns the same client, which reads an earlier state. Controllers refuse its other calls.
+    #[must_use]
+    pub fn at(self, at: Option<At>) -> Self {
+        Self { at, ..self }
     }
 
     /// Makes a call that changes nothing, and retries it until the deadline:
@@ -191,6 +200,9 @@ impl Client {
     fn authorize<Q>(&self, request: &mut Request<Q>, id: Option<RequestId>) {
         let metadata = request.metadata_mut();
         metadata.insert(TOKEN_KEY, self.shared.authorization.clone());
+        if let Some(at) = self.at {
+            metadata.insert(AT_KEY, at.to_string().parse().expect("a number or a date is ASCII"));
+        }
         if let Some(id) = id {
             let text = id.to_string().parse().expect("hexadecimal digits and dashes are ASCII");
             metadata.insert(REQUEST_KEY, text);

@@ -7,7 +7,7 @@ pub mod proto {
     include!(concat!(env!("OUT_DIR"), "/clients/trefoil.v1.rs"));
 
     impl Quota {
-        /// The limits that the command line and the web console offer for a new tenant.
+        /// The limits of a new tenant, unless the operator gives others.
         pub const USUAL: Self = Self {
             vms: 100,
             vcpus: 400,
@@ -15,6 +15,15 @@ pub mod proto {
             disk_bytes: 10 << 40,
             networks: 20,
             image_bytes: 1 << 40,
+        };
+        /// No limit at all.
+        pub const UNLIMITED: Self = Self {
+            vms: u64::MAX,
+            vcpus: u64::MAX,
+            memory_bytes: u64::MAX,
+            disk_bytes: u64::MAX,
+            networks: u64::MAX,
+            image_bytes: u64::MAX,
         };
     }
 
@@ -54,6 +63,7 @@ pub mod token;
 
 mod pem_file;
 
+pub use model::history::At;
 pub use model::{
     Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity, scaling,
 };

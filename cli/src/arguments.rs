@@ -2,10 +2,10 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use api::RequestId;
+use api::{At, RequestId};
 use clap::Args;
 
-use crate::{output::Format, quantity::duration};
+use crate::{moment::now_millis, output::Format, quantity::duration};
 
 /// Each value is taken from the flag, else from the environment, else from the configuration file.
 #[derive(Clone, Debug, Default, Args)]
@@ -38,6 +38,14 @@ pub struct Global {
     /// Read from any controller; its answer may be out of date
     #[arg(long, global = true)]
     pub stale: bool,
+    /// Show or list things as they were: at a time (UTC), 2h or 7d ago, or at a log index
+    #[arg(long, global = true, value_name = "TIME", value_parser = at)]
+    pub at: Option<At>,
+}
+
+fn at(text: &str) -> Result<At, &'static str> {
+    let ago = |_| duration(text).map(|ago| At::Second((now_millis() / 1000).saturating_sub(ago.as_secs())));
+    text.parse().or_else(ago).map_err(|_| "write 2026-11-22T14:05:00Z, 2h for two hours ago, or a log index")
 }
 
 fn request_id(text: &str) -> Result<RequestId, &'static str> {

@@ -17,6 +17,7 @@ pub mod gateway;
 pub mod image;
 pub mod invoice;
 pub mod lb;
+pub mod login;
 pub mod network;
 pub mod node;
 pub mod parameter;
@@ -78,6 +79,9 @@ pub enum Command {
     /// Tokens with fewer rights or an end
     #[command(subcommand)]
     Token(token::TokenCommand),
+    /// Signs in through the web console, for twelve hours; the session goes into the configuration file
+    #[command(after_help = "Example:\n  trefoil login https://cloud.example.org:7443")]
+    Login(login::LoginArgs),
     /// Who changed what, and when
     #[command(subcommand)]
     Audit(audit::AuditCommand),
@@ -170,6 +174,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Tenant(command) => tenant::run(command, &context()?).await,
         Command::User(command) => user::run(command, &context()?).await,
         Command::Token(command) => token::run(command, &context()?).await,
+        Command::Login(args) => login::run(&args, global, format).await,
         Command::Alert(command) => alert::run(command, &context()?).await,
         Command::Audit(command) => audit::run(command, &context()?).await,
         Command::Invoice(command) => invoice::run(command, &context()?).await,

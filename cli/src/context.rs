@@ -25,6 +25,8 @@ pub struct Context {
     pub tenant: String,
     pub format: Format,
     pub stale: bool,
+    /// Whether an earlier state is read.
+    pub is_past: bool,
     /// Id of the one change that a command makes.
     pub request: RequestId,
     /// Addresses of the controllers.
@@ -43,7 +45,16 @@ impl Context {
         let request = global.request_id.unwrap_or_else(new_request_id);
         tracing::debug!(%request, endpoints = ?config.endpoints, "client");
         let Config { endpoints, ca_pem, tenant, .. } = config;
-        Ok(Self { client, tenant, format, stale: global.stale, request, endpoints, ca_pem })
+        Ok(Self {
+            client: client.at(global.at),
+            tenant,
+            format,
+            stale: global.stale,
+            is_past: global.at.is_some(),
+            request,
+            endpoints,
+            ca_pem,
+        })
     }
 
     /// Returns true when a person watches the terminal: then progress is shown, and waiting is the default.

@@ -9,6 +9,8 @@ const ANYWAY_MILLIS = 5000;
 // The watch says something every five seconds, so a longer silence means that its controller is gone.
 const SILENCE_MILLIS = 8000;
 
+const watchAddress = () => `/v1/events?only=${byId("page").dataset.watched.replaceAll(" ", ",") || "nothing"}`;
+
 let events, silence, anyway, isWanted, isFetching;
 
 function tell(isLive) {
@@ -38,6 +40,7 @@ async function renew() {
       const page = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("page");
       Idiomorph.morph(byId("page"), page, { callbacks });
       tell(events.readyState === EventSource.OPEN);
+      if (!events.url.endsWith(watchAddress())) watch();
     } catch {
       tell(false);
     }
@@ -57,13 +60,12 @@ function watch() {
     silence = setTimeout(() => { tell(false); watch(); }, millis);
   };
   giveUpAfter(SILENCE_MILLIS);
-  events = new EventSource("/v1/events");
+  events = new EventSource(watchAddress());
   events.onopen = renew;
   events.onerror = () => { events.close(); tell(false); giveUpAfter(1000); };
   events.onmessage = ({ data }) => {
     giveUpAfter(SILENCE_MILLIS);
-    const watched = byId("page").dataset.watched.split(" ");
-    if (JSON.parse(data).events.some(({ kind, id }) => watched.includes(kind) || watched.includes(id))) renew();
+    if (JSON.parse(data).events.length) renew();
   };
 }
 
@@ -77,6 +79,8 @@ if (byId("page")) {
     key.preventDefault();
     byId("search").focus();
   });
+  // A reload would send the form again, and get its secret again. After this it only gets the page.
+  if (byId("secret")) history.replaceState(null, "", location.href);
   byId("copy")?.addEventListener("click", async () => {
     await navigator.clipboard.writeText(byId("secret").value);
     byId("copy").textContent = "Copied";

@@ -20,6 +20,7 @@ pub(crate) struct Caller {
     pub scope: Scope,
     /// Name of the token.
     pub token: String,
+    pub fingerprint: u64,
 }
 
 impl Caller {
@@ -52,15 +53,24 @@ impl Caller {
     pub fn must_reach(&self, method: &str) -> Result<(), ApiError> {
         let reads = || {
             ["Get", "List", "Explain"].iter().any(|verb| method.starts_with(verb))
-                || ["Watch", "StreamVms", "QuorumStatus", "SuggestMoves", "SignIn", "DeleteToken"].contains(&method)
+                || [
+                    "Watch",
+                    "StreamVms",
+                    "QuorumStatus",
+                    "SuggestMoves",
+                    "SignIn",
+                    "DeleteToken",
+                    "ServerReflectionInfo",
+                ]
+                .contains(&method)
         };
         let allowed = match (self.scope, self.role.right()) {
             (Scope::Metrics, _) => false,
             (Scope::Link, _) => method == "SignIn",
             (Scope::Read, _) => reads(),
-            (Scope::All, Right::User) => reads() || method == "CreateToken",
+            (Scope::All, Right::User) => reads() || ["CreateToken", "RenewToken"].contains(&method),
             (Scope::All, Right::Scaler) => {
-                reads() || ["CreateToken", "GrowBalancer", "LeaveBalancer"].contains(&method)
+                reads() || ["CreateToken", "RenewToken", "GrowBalancer", "LeaveBalancer"].contains(&method)
             }
             (Scope::All, _) => true,
         };
@@ -96,7 +106,7 @@ pub(crate) fn token_of(metadata: &MetadataMap) -> Result<Digest, ApiError> {
 
 /// Tells whether the token still belongs to this user, with the same rights. Long calls check this while they run.
 pub(crate) fn still(core: &Core, token: &Digest, caller: &Caller) -> bool {
-    matches!(known(core, token), Some(Ok(now)) if now == *caller)
+    matches!(known(core, token), Some(Ok(now)) if (&now.name, now.role, now.scope) == (&caller.name, caller.role, caller.scope))
 }
 
 pub(crate) fn refused() -> ApiError {
@@ -108,7 +118,16 @@ fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
     let (caller, expires_at) = core.replica.read(|state| {
         let (user, token) = state.token(digest)?;
         let (role, scope) = (user.role.within(token.scope), token.scope);
-        Some((Caller { name: user.name.clone(), role, scope, token: token.name.clone() }, token.expires_at))
+        Some((
+            Caller {
+                name: user.name.clone(),
+                role,
+                scope,
+                token: token.name.clone(),
+                fingerprint: token.fingerprint(),
+            },
+            token.expires_at,
+        ))
     })?;
     Some(match expires_at.filter(|end| *end <= core.replica.now()) {
         Some(end) => Err(ApiError::unauthenticated(format!("the token expired at {} UTC", moment_text(end.0)))),

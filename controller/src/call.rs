@@ -94,7 +94,7 @@ impl<T> Call<T> {
         hasher.update(body);
         let mut half = [0; 16];
         half.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        Ok(Request { id, body: half })
+        Ok(Request { id, body: half, token: self.caller.fingerprint })
     }
 
     /// Returns the request id, which a call that changes something must have.

@@ -9,14 +9,10 @@
 
 use api::{client::TOKEN_KEY, error::ApiError, proto};
 use bytes::Bytes;
-use hyper::{
-    Method, Response, StatusCode,
-    header::{self, HeaderName, HeaderValue},
-    http::request::Parts,
-};
+use hyper::{Method, Response, StatusCode, header, http::request::Parts};
 use maud::html;
 
-use crate::http::{self, Api, Body};
+use crate::http::{self, Api, Body, with};
 
 mod form;
 mod frame;
@@ -26,6 +22,7 @@ mod money;
 mod networks;
 mod overview;
 mod people;
+mod reference;
 mod session;
 mod visit;
 mod vms;
@@ -34,26 +31,32 @@ mod widget;
 use frame::Page;
 pub(crate) use session::{SIGN_IN_BYTES, take_session};
 use visit::Visit;
+pub(crate) use visit::encoded;
 
 /// Nothing is loaded from elsewhere, nothing inline runs, and no other site frames a page.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'";
 
 /// Name, media type and content of each file below `/assets/`.
-const ASSETS: [(&str, &str, &str); 8] = [
+const ASSETS: [(&str, &str, &str); 11] = [
     ("console.css", "text/css", include_str!("../assets/console.css")),
     ("console.js", "text/javascript", include_str!("../assets/console.js")),
     ("serial.js", "text/javascript", include_str!("../assets/serial.js")),
+    ("screen.js", "text/javascript", include_str!("../assets/screen.js")),
+    ("upload.js", "text/javascript", include_str!("../assets/upload.js")),
+    ("blake3.js", "text/javascript", include_str!("../assets/vendor/blake3.umd.min.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
     ("idiomorph.js", "text/javascript", include_str!("../assets/vendor/idiomorph.min.js")),
     ("xterm.js", "text/javascript", include_str!("../assets/vendor/xterm.mjs")),
     ("xterm.css", "text/css", include_str!("../assets/vendor/xterm.css")),
     ("addon-fit.js", "text/javascript", include_str!("../assets/vendor/addon-fit.mjs")),
 ];
+const NOVNC: &[(&str, &str, &str)] = include!(concat!(env!("OUT_DIR"), "/novnc.rs"));
 
 /// Answers a request for a page or a file of the console.
 pub(crate) async fn answer(api: &Api, head: &Parts, body: Result<Bytes, ApiError>) -> Response<Body> {
     let path = head.uri.path();
-    if let Some((_, kind, text)) = ASSETS.iter().find(|(name, ..)| path.strip_prefix("/assets/") == Some(name)) {
+    let asset = path.strip_prefix("/assets/").and_then(|name| ASSETS.iter().chain(NOVNC).find(|asset| asset.0 == name));
+    if let Some((_, kind, text)) = asset {
         return with(http::response(StatusCode::OK, kind, *text), header::CACHE_CONTROL, "max-age=300");
     }
     let mut visit = Visit::new(api, &head.uri, head.headers.get(TOKEN_KEY).cloned());
@@ -63,10 +66,19 @@ pub(crate) async fn answer(api: &Api, head: &Parts, body: Result<Bytes, ApiError
         Ok(_) => {}
         Err(error) => visit.refusals.push(error),
     }
-    let response =
-        if path == "/login" { session::sign_in(visit, is_post).await } else { signed_in(visit, is_post).await };
-    // The terminal emulator writes styles of its own.
-    let more = if path.ends_with("/console") { "; style-src 'self' 'unsafe-inline'" } else { "" };
+    let response = match (path, &api.sign_on) {
+        ("/login", _) => session::sign_in(visit, is_post).await,
+        ("/login/sso", Some(sign_on)) => session::to_provider(&visit, sign_on).await,
+        ("/login/done", Some(sign_on)) => session::from_provider(visit, sign_on, head).await,
+        _ => signed_in(visit, is_post).await,
+    };
+    // The terminal emulator writes styles, noVNC decodes pictures, and the digest of an upload is WebAssembly.
+    let more = match path.rsplit('/').next() {
+        Some("console") => "; style-src 'self' 'unsafe-inline'",
+        Some("screen") => "; img-src 'self' data:",
+        Some("images") => "; script-src 'self' 'wasm-unsafe-eval'",
+        _ => "",
+    };
     let response = with(response, header::CONTENT_SECURITY_POLICY, &format!("{POLICY}{more}"));
     with(with(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff"), header::CACHE_CONTROL, "no-store")
 }
@@ -106,6 +118,9 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
         ["vms", "new"] => vms::new(visit).await?,
         ["vms", vm] => vms::show(visit, vm).await?,
         ["vms", vm, "console"] => return vms::serial(visit, vm).await,
+        ["vms", vm, "screen"] => return vms::screen(visit, vm).await,
+        ["api"] => reference::page(visit, "vms")?,
+        ["api", noun] => reference::page(visit, noun)?,
         ["images"] => images::images(visit).await?,
         ["backups"] => images::backups(visit).await?,
         ["networks"] => networks::networks(visit).await?,
@@ -118,6 +133,7 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
         ["bill", invoice, kind @ ("csv" | "focus")] => return money::download(visit, invoice, kind).await,
         ["activity"] => people::activity(visit).await?,
         ["access"] => people::access(visit).await?,
+        ["terminal"] => people::terminal(visit)?,
         ["tenants"] => people::tenants(visit).await?,
         ["nodes"] => hosts::list(visit).await?,
         ["nodes", node] => hosts::show(visit, node).await?,
@@ -133,9 +149,4 @@ fn see_other(place: &str) -> Response<Body> {
     let is_own =
         place.starts_with('/') && !place.starts_with("//") && place.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');
     with(http::response(StatusCode::SEE_OTHER, "text/plain", ""), header::LOCATION, if is_own { place } else { "/" })
-}
-
-fn with(mut response: Response<Body>, name: HeaderName, value: &str) -> Response<Body> {
-    response.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
-    response
 }

@@ -20,6 +20,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::{
     authority::Authorities,
     bells::Bells,
+    past,
     probe::Probes,
     service::{
         guest::{CONSOLES_OF_A_TENANT, MOST_CONSOLES},
@@ -52,6 +53,9 @@ pub(crate) struct Core {
     pub guest_calls: Rate<String>,
     /// Limits reads of the archive at a time, by tenant: each takes a thread and the disk.
     pub readers: Places<String>,
+    pub past: past::Cache,
+    /// Limits how often the history is read, by tenant.
+    pub past_reads: Rate<TenantId>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
     pub changes: Rate<TenantId>,
     /// Limits the changes of users who only read, so that they use up nothing of their tenant's rate.
@@ -108,14 +112,22 @@ impl Core {
             consoles: Places::new(MOST_CONSOLES, CONSOLES_OF_A_TENANT),
             guest_calls: Rate::default(),
             readers: Places::new(MOST_READERS, MOST_READERS / 4),
+            past: Default::default(),
+            past_reads: Rate::default(),
             changes: Rate::default(),
             sign_ins: Rate::default(),
             leader: Mutex::default(),
         }
     }
 
-    /// Reads the state with the required freshness. `ReadAt` tells how current it was.
+    /// Reads the state with the required freshness, or the earlier one that the call asks for. `ReadAt` tells how current it was.
     pub async fn read<T>(&self, freshness: Freshness, look: impl FnOnce(&State) -> T) -> Result<(T, ReadAt), ApiError> {
+        if let Some(past) = past::current() {
+            return Ok((
+                look(&past.state),
+                ReadAt { index: past.index, time_millis: past.state.now().0, ..ReadAt::default() },
+            ));
+        }
         match freshness {
             Freshness::Linearizable => self.linearize().await?,
             Freshness::AtLeast(index) => self.applied(index).await.map_err(|_| {
@@ -251,6 +263,9 @@ impl Core {
 
     /// Runs `look` on the telemetry, with its clock set to now. The lock is held for look-ups only, never across a wait.
     pub fn hear<T>(&self, look: impl FnOnce(&mut Telemetry) -> T) -> T {
+        if past::current().is_some() {
+            return look(&mut Telemetry::default());
+        }
         let mut ears = self.ears.lock().unwrap_or_else(PoisonError::into_inner);
         ears.clock = boottime();
         look(&mut ears)
@@ -322,7 +337,7 @@ mod tests {
             let actor = Actor::User { name: "somebody".into(), role };
             let (tenant, key, value) = (TenantId(9), "k".into(), "v".into());
             let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
-            let request = Request { id: RequestId(id), body: [0; 16] };
+            let request = Request { id: RequestId(id), body: [0; 16], token: 0 };
             cloud.core.change(&actor, request, |_| Ok(command.clone())).await.unwrap_err()
         };
         // The tenant does not exist, so a request that passes the limit gets `not-found`.
@@ -347,7 +362,7 @@ mod tests {
         let (tenant, key) = (TenantId(1), "k".to_owned());
         let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
         let actor = Actor::User { name: "ann".into(), role: Role::Member(tenant) };
-        let request = Request { id: RequestId(1), body: [0; 16] };
+        let request = Request { id: RequestId(1), body: [0; 16], token: 0 };
         let refused = cloud.core.change(&actor, request, |_| Ok(command.clone())).await.unwrap_err();
         assert_eq!((refused.code.as_str(), cloud.index()), ("invalid-argument", before));
     }

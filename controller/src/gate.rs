@@ -20,7 +20,7 @@ use tonic::{
     server::NamedService,
 };
 
-use crate::{access, core::Core};
+use crate::{access, core::Core, past};
 
 /// The method that takes images.
 const LARGE: &str = "/ImportImage";
@@ -85,7 +85,12 @@ where
             request.extensions_mut().insert(caller.clone());
             request.extensions_mut().insert(core.clone());
             let began = Instant::now();
-            let response = inner.call(request).await?;
+            let asked = past::asked(&core, &caller, method, request.headers()).await;
+            let response = match asked {
+                Ok(past) => past::within(past, inner.call(request)).await?,
+                // The method may be any text, so this refusal is not counted under it.
+                Err(error) => return Ok(Status::from(error).into_http()),
+            };
             let refusal = Status::from_header_map(response.headers()).map(ApiError::from);
             let code = refusal.as_ref().map_or("ok", |refusal| &refusal.code);
             core.calls.note(method, code, began.elapsed());

@@ -4,7 +4,7 @@
 //! `trefoil.proto` says which path is which call. Parts of a path and of the query are fields of its message, and the body has the rest.
 //! Answers have the fields that the command line prints with `--output json`. A stream is sent as server-sent events.
 //!
-//! Deliberately not here: images, which are bytes and not JSON, and the calls that repair a quorum.
+//! Images and screens are bytes and not JSON, and have modules of their own. Deliberately not here: the calls that repair a quorum.
 
 use std::{
     convert::Infallible,
@@ -17,17 +17,17 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use api::{
-    client::{REQUEST_KEY, TOKEN_KEY, new_request_id},
+    client::{AT_KEY, REQUEST_KEY, TOKEN_KEY, new_request_id},
     error::ApiError,
     proto::trefoil_server::TrefoilServer,
 };
 use bytes::{Buf, BufMut, Bytes};
-use futures::{StreamExt, stream};
+use futures::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Full, Limited, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Frame, Incoming},
-    header::{CONTENT_TYPE, HeaderValue},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue},
     service::service_fn,
 };
 use hyper_util::{
@@ -51,11 +51,14 @@ use crate::{
     core::Core,
     gate::Gate,
     metrics,
-    service::{MAX_REQUEST_BYTES, Service},
+    service::{MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service},
 };
 
+mod image;
 mod listen;
 mod openapi;
+mod role;
+mod screen;
 
 pub(crate) use listen::listen;
 
@@ -70,6 +73,7 @@ pub(crate) struct Api {
     core: Arc<Core>,
     service: Gate<TrefoilServer<Service>>,
     routes: Vec<Route>,
+    pub sign_on: Option<crate::oidc::SignOn>,
 }
 
 struct Route {
@@ -85,9 +89,9 @@ impl Api {
     /// # Errors
     /// When a route names a call or a field that does not exist.
     pub fn new(core: &Arc<Core>) -> Result<Self> {
-        let service =
-            || TrefoilServer::new(Service { core: core.clone() }).max_decoding_message_size(MAX_REQUEST_BYTES);
-        Ok(Self { core: core.clone(), service: Gate::new(core.clone(), service(), service()), routes: routes()? })
+        let service = |most| TrefoilServer::new(Service { core: core.clone() }).max_decoding_message_size(most);
+        let service = Gate::new(core.clone(), service(MAX_REQUEST_BYTES), service(MAX_LARGE_BYTES));
+        Ok(Self { core: core.clone(), service, routes: routes()?, sign_on: None })
     }
 
     /// Serves one connection to its end. A stranger's connection ends soon, so that its place is free again.
@@ -103,7 +107,8 @@ impl Api {
         let mut server = auto::Builder::new(TokioExecutor::new());
         server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
         server.http2().timer(TokioTimer::new()).keep_alive_interval(IDLE);
-        let mut connection = std::pin::pin!(server.serve_connection(TokioIo::new(stream), service_fn(answer)));
+        let mut connection =
+            std::pin::pin!(server.serve_connection_with_upgrades(TokioIo::new(stream), service_fn(answer)));
         // An error of the connection is the client's business.
         if tokio::time::timeout(IDLE, &mut connection).await.is_ok() {
             return;
@@ -143,22 +148,32 @@ impl Api {
                 return Ok(response(StatusCode::OK, metrics::MEDIA_TYPE, metrics::scrape(&self.core).await));
             }
             "/v1/openapi.json" => {
-                return Ok(response(StatusCode::OK, "application/json", openapi::document(&self.routes).to_string()));
+                return Ok(response(StatusCode::OK, "application/json", self.document().to_string()));
             }
             _ => {}
         }
-        let body = whole(body, MAX_REQUEST_BYTES).await?;
         // A change needs an id, under which a retry is the same request. The answer names the one that was made up here.
         let id = head.headers.get(REQUEST_KEY).cloned();
         let id = id.or_else(|| HeaderValue::from_str(&new_request_id().to_string()).ok());
-        let mut response = match self.call(&head.method, &head.uri, &head.headers, id.as_ref(), &body).await {
-            Ok(response) => response,
-            Err(error) => refusal(&error),
+        let answer = match (&head.method, &path.split('/').skip(2).collect::<Vec<_>>()[..]) {
+            (&Method::PUT, ["images", name, "bytes"]) => image::upload(self, &head, name, id.as_ref(), body).await,
+            (&Method::GET, ["images", name, "bytes"]) => image::download(self, &head, name).await,
+            (&Method::GET, ["vms", vm, "screen"]) => screen::open(self, &head, vm).await,
+            (verb, _) => {
+                self.call(verb, &head.uri, &head.headers, id.as_ref(), &whole(body, MAX_REQUEST_BYTES).await?).await
+            }
         };
+        let mut response = answer.unwrap_or_else(|error| refusal(&error));
         if let Some(id) = id.filter(|_| head.method != Method::GET) {
             response.headers_mut().insert(REQUEST_KEY, id);
         }
         Ok(response)
+    }
+
+    /// Returns the OpenAPI document.
+    pub fn document(&self) -> &'static serde_json::Value {
+        static DOCUMENT: std::sync::OnceLock<serde_json::Value> = std::sync::OnceLock::new();
+        DOCUMENT.get_or_init(|| openapi::document(&self.routes))
     }
 
     /// Finds a call that has a path and one reply.
@@ -177,8 +192,18 @@ impl Api {
         id: Option<&HeaderValue>,
         message: Vec<u8>,
     ) -> Result<Streaming<Bytes>, ApiError> {
-        let mut request = tonic::Request::new(stream::iter([Bytes::from(message)]));
-        for (key, value) in [(TOKEN_KEY, token), (REQUEST_KEY, id)] {
+        self.send_all(method, [token, id, None], stream::iter([message.into()])).await
+    }
+
+    /// Does the same with any number of messages. `headers`: the token, the request id and the time to read at.
+    async fn send_all(
+        &self,
+        method: &str,
+        headers: [Option<&HeaderValue>; 3],
+        messages: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<Streaming<Bytes>, ApiError> {
+        let mut request = tonic::Request::new(messages);
+        for (key, value) in [TOKEN_KEY, REQUEST_KEY, AT_KEY].into_iter().zip(headers) {
             if let Some(value) = value.and_then(|value| value.to_str().ok()?.parse().ok()) {
                 request.metadata_mut().insert(key, value);
             }
@@ -205,8 +230,11 @@ impl Api {
         if let Some(seen) = seen.filter(|_| method.is_server_streaming()) {
             fields.push(("after".into(), seen.into()));
         }
+        let at = fields.extract_if(.., |(name, _)| name == "at").last().map(|(_, text)| text.parse::<api::At>());
+        let at = at.transpose().map_err(ApiError::invalid)?.and_then(|at| HeaderValue::try_from(at.to_string()).ok());
         let message = prost::Message::encode_to_vec(&message(method, body, fields)?);
-        let mut replies = self.send(method.name(), headers.get(TOKEN_KEY), id, message).await?;
+        let headers = [headers.get(TOKEN_KEY), id, at.as_ref().or(headers.get(AT_KEY))];
+        let mut replies = self.send_all(method.name(), headers, stream::iter([message.into()])).await?;
         let shape = method.output();
         if !method.is_server_streaming() {
             let reply = replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))?;
@@ -311,6 +339,22 @@ pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
         .map(|(name, text)| (decoded(name), decoded(&text.replace('+', " "))))
 }
 
+/// Returns the values of these fields of the query, which must have no others.
+fn query<const N: usize>(uri: &hyper::Uri, names: [&str; N]) -> Result<[String; N], ApiError> {
+    let mut values = [const { String::new() }; N];
+    for (name, value) in pairs(uri.query().unwrap_or_default()) {
+        let unknown = || ApiError::invalid(format!("there is no field '{name}', only {}", names.join(", ")));
+        values[names.iter().position(|known| *known == name).ok_or_else(unknown)?] = value;
+    }
+    Ok(values)
+}
+
+/// Returns the next reply of a call.
+async fn next<R: prost::Message + Default>(replies: &mut Streaming<Bytes>) -> Result<R, ApiError> {
+    let reply = replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))?;
+    R::decode(reply).map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
+}
+
 fn decoded(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
@@ -333,6 +377,12 @@ pub(crate) fn response(status: StatusCode, kind: &'static str, text: impl Into<B
     let mut response = Response::new(Full::new(text.into()).boxed_unsync());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// Adds a header.
+pub(crate) fn with(mut response: Response<Body>, name: HeaderName, value: &str) -> Response<Body> {
+    response.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
     response
 }
 

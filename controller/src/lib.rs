@@ -29,6 +29,8 @@ mod keep;
 mod lead;
 mod metrics;
 mod name;
+mod oidc;
+mod past;
 mod probe;
 mod rebuild;
 mod replicas;
@@ -36,6 +38,7 @@ mod reservation;
 mod run;
 mod service;
 mod session;
+mod standard;
 mod view;
 
 pub use config::Timing;

@@ -35,9 +35,10 @@ use crate::{
     ear::Ear,
     found::replica_config,
     gate::Gate,
-    hear, http, lead, probe, rebuild,
+    hear, http, lead, past, probe, rebuild,
     service::{MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service},
     session::Sessions,
+    standard,
 };
 
 pub struct RunArgs {
@@ -46,6 +47,8 @@ pub struct RunArgs {
     pub http: Option<SocketAddr>,
     /// PEM files with the certificate chain and the key for that address; `None`: the controller's own.
     pub certificate: Option<(PathBuf, PathBuf)>,
+    /// File with the OpenID provider and the rules of single sign-on.
+    pub oidc: Option<PathBuf>,
 }
 
 /// Time for open calls to end when the controller stops.
@@ -108,15 +111,18 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let acceptor = tls::acceptor(&core.credentials)?;
     let (peers, others) = door::open(tcp, &acceptor, quorum.handle().clone(), until(stopped.clone()));
     let unix = door::open_unix(unix, &acceptor, until(stopped.clone()));
-    let for_peers = quorum.handle().spawn(router(&core).serve_with_incoming_shutdown(peers, until(stopped.clone())));
-    let over_tcp = router(&core).serve_with_incoming_shutdown(others, until(stopped.clone()));
-    let over_unix = router(&core).serve_with_incoming_shutdown(unix, until(stopped));
+    let standard = standard::services(&core)?;
+    let for_peers =
+        quorum.handle().spawn(router(&core, &standard).serve_with_incoming_shutdown(peers, until(stopped.clone())));
+    let over_tcp = router(&core, &standard).serve_with_incoming_shutdown(others, until(stopped.clone()));
+    let over_unix = router(&core, &standard).serve_with_incoming_shutdown(unix, until(stopped));
     let servers = tokio::spawn(async move { tokio::join!(over_tcp, over_unix, for_peers) });
     http::listen(&core, unix_listener(&args.data, "http.sock")?, &args).await?;
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
     tokio::spawn(hear::listen(core.clone(), udp, nonce));
     tokio::spawn(lead::lead(core.clone()));
     tokio::spawn(bells::ring(core.clone()));
+    tokio::spawn(past::trim(core.clone()));
     tokio::spawn(probe::look(core.clone()));
     tokio::spawn(authority::follow(core.clone()));
     tracing::info!(controller = config.id, name = config.name, cluster = config.cluster, %listen, "running");
@@ -191,7 +197,7 @@ fn remember_fence(data: &Path, why: &str) -> Result<()> {
     Ok(std::fs::File::open(data)?.sync_all()?)
 }
 
-fn router(core: &Arc<Core>) -> Router {
+fn router(core: &Arc<Core>, standard: &tonic::service::Routes) -> Router {
     let service = |most| TrefoilServer::new(Service { core: core.clone() }).max_decoding_message_size(most);
     let admission = JoinServer::new(Admission { core: core.clone() }).max_decoding_message_size(MAX_JOIN_BYTES);
     let sessions = NodeSessionServer::new(Sessions { core: core.clone() }).max_decoding_message_size(MAX_FRAME_BYTES);
@@ -201,6 +207,7 @@ fn router(core: &Arc<Core>) -> Router {
         .max_concurrent_streams(CALLS_PER_CONNECTION)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .add_routes(standard.clone())
         .add_service(Gate::new(core.clone(), service(MAX_REQUEST_BYTES), service(MAX_LARGE_BYTES)))
         .add_service(admission)
         .add_service(sessions)
@@ -260,9 +267,10 @@ mod tests {
         });
         let founded = founded.await.unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let running = tokio::spawn(run(RunArgs { data: data.clone(), http: None, certificate: None }, async {
-            drop(stopped.await)
-        }));
+        let running =
+            tokio::spawn(run(RunArgs { data: data.clone(), http: None, certificate: None, oidc: None }, async {
+                drop(stopped.await)
+            }));
 
         let places = [listen.to_string(), format!("unix:{}", data.join("api.sock").display())];
         for (number, place) in places.into_iter().enumerate() {

@@ -17,6 +17,7 @@ mod floating;
 mod gateway;
 mod grpc;
 pub(crate) mod guest;
+mod history;
 mod image;
 mod invoice;
 mod network;

@@ -405,12 +405,8 @@ pub(crate) fn quota(quota: Quota) -> proto::Quota {
     }
 }
 
-/// Converts a quota: 0 allows none, and the highest number means no limit. A missing quota has no limits at all.
-pub(crate) fn quota_from(wire: Option<proto::Quota>) -> Quota {
-    let Some(wire) = wire else {
-        let size = Capacity { vcpus: u64::MAX, memory_bytes: u64::MAX, disk_bytes: u64::MAX };
-        return Quota { vms: u64::MAX, size, networks: u64::MAX, image_bytes: u64::MAX };
-    };
+/// Converts a quota: 0 allows none, and the highest number means no limit.
+pub(crate) fn quota_from(wire: proto::Quota) -> Quota {
     let size = Capacity { vcpus: wire.vcpus, memory_bytes: wire.memory_bytes, disk_bytes: wire.disk_bytes };
     Quota { vms: wire.vms, size, networks: wire.networks, image_bytes: wire.image_bytes }
 }

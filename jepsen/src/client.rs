@@ -136,7 +136,7 @@ impl Client {
 
     /// Watches everything that changes in the cloud after an index, or from now on.
     pub async fn watch(&mut self, after: Option<u64>) -> Answer<Streaming<WatchReply>> {
-        let call = self.api.watch(self.request(WatchRequest { tenant: String::new(), after }));
+        let call = self.api.watch(self.request(WatchRequest { after, ..Default::default() }));
         answer(tokio::time::timeout(self.timeout, call).await)
     }
 

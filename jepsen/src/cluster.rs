@@ -455,7 +455,7 @@ impl Cluster {
     /// # Errors
     /// When the cloud refuses.
     pub async fn create_tenant(&self, name: &str) -> anyhow::Result<()> {
-        let tenant = CreateTenantRequest { name: name.to_owned(), quota: None };
+        let tenant = CreateTenantRequest { name: name.to_owned(), quota: Some(api::proto::Quota::UNLIMITED) };
         let call = |mut stub: Stub, request| async move { stub.create_tenant(request).await };
         self.client()?.mutate(new_request_id(), tenant, call).await?;
         Ok(())

@@ -126,7 +126,9 @@ impl Command {
             },
             Self::User(command) => match command {
                 U::Create { .. } | U::Delete { .. } => Right::Admin,
-                U::CreateToken { .. } | U::DeleteToken { .. } | U::SignIn { .. } => Right::User,
+                U::CreateToken { .. } | U::DeleteToken { .. } | U::SignIn { .. } | U::RenewToken { .. } => Right::User,
+                U::OpenConsole { .. } | U::ExportImage { .. } => Right::Member,
+                U::SignOn { .. } => Right::Controller,
             },
             Self::Invoice(command) => match command {
                 InvoiceCommand::SetSeller { .. } | InvoiceCommand::Close { .. } | InvoiceCommand::Credit { .. } => {

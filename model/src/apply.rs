@@ -66,6 +66,7 @@ impl State {
         let request = entry.request.map(|request| request.id).unwrap_or_default();
         let audited = self.before_audit(entry);
         let outcome = self.dispatch(Moment { index, now, actor: &entry.actor, request }, &entry.command);
+        self.note_history(index, entry, audited.as_ref().map_or("", |subject| subject.action));
         if let Some(before) = audited.filter(|_| is_final(&outcome)) {
             self.audit(index, entry, before, &outcome);
         }

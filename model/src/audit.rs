@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Actor, Applied, Entry, RequestId, Right, State, TenantId, Timestamp, archive::Key, format};
+use crate::{Actor, Applied, Entry, RequestId, Right, State, TenantId, Timestamp, Vm, archive::Key, format};
 
 mod subject;
 
@@ -45,6 +45,8 @@ pub struct Record {
     pub changes: Vec<(String, String, String)>,
     /// The sentence of the refusal; empty when the change was made.
     pub refusal: String,
+    /// Name of the token that asked; of a session also that of the token that signed in.
+    pub token: String,
 }
 
 /// Returns where a record is kept. A later record may have taken the place: compare `Record::number`.
@@ -68,7 +70,20 @@ impl State {
         let subject = subject::of(self, name, &entry.command, None)?;
         // A refused attempt must not tell a tenant what others have.
         let is_foreign = role.tenant().is_some() && subject.tenant != role.tenant() && !subject.facts.is_empty();
-        Some(if is_foreign { Subject { action: subject.action, ..Subject::default() } } else { subject })
+        let subject = if is_foreign { Subject { action: subject.action, ..Subject::default() } } else { subject };
+        Some(Subject { token: self.token_name(name, entry).unwrap_or_default(), ..subject })
+    }
+
+    fn token_name(&self, user: &str, entry: &Entry) -> Option<String> {
+        let wanted = entry.request?.token;
+        let token = self.users.get(user)?.tokens.iter().find(|token| token.fingerprint() == wanted)?;
+        Some(token.session_of.as_ref().map_or_else(|| token.name.clone(), |of| format!("{} of {of}", token.name)))
+    }
+
+    /// Compares two versions of a machine, as `Record::changes` does. Other things are named as they are named now.
+    pub fn vm_changes(&self, before: Option<&Vm>, after: Option<&Vm>) -> Vec<(String, String, String)> {
+        let version = |vm: Option<&Vm>| vm.filter(|vm| !vm.ghost).map(|vm| subject::of_version(self, vm));
+        changes(&version(before).unwrap_or_default(), &version(after).unwrap_or_default())
     }
 
     /// Records an entry that was applied.
@@ -76,6 +91,7 @@ impl State {
         let Actor::User { name: user, role } = &entry.actor else { return };
         let after = outcome.as_ref().ok().and_then(|reply| subject::of(self, user, &entry.command, Some(reply)));
         let changes = after.as_ref().map(|after| changes(&before, after)).unwrap_or_default();
+        let token = before.token.clone();
         let subject = after.filter(|after| !after.facts.is_empty()).unwrap_or(before);
         let owner = role.tenant().or(subject.tenant).filter(|tenant| self.customer(*tenant).is_some());
         let mut record = Record {
@@ -89,6 +105,7 @@ impl State {
             id: subject.id,
             name: short(&subject.name),
             changes,
+            token,
             refusal: outcome.as_ref().err().map(|refusal| short(&refusal.to_string())).unwrap_or_default(),
         };
         for trail in [EVERYTHING, owner.unwrap_or(CLOUD)] {

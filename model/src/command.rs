@@ -48,6 +48,8 @@ pub struct Request {
     pub id: RequestId,
     /// First half of the BLAKE3 digest of the method's name and the encoded message: the same id with another body is refused.
     pub body: [u8; 16],
+    /// The `Token::fingerprint` of the token that asked, for the audit trail; 0: none.
+    pub token: u64,
 }
 
 /// The sender of a command.

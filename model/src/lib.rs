@@ -21,6 +21,7 @@ pub mod audit;
 pub mod bill;
 pub mod command;
 pub mod format;
+pub mod history;
 pub mod id;
 pub mod invariant;
 pub mod lease;

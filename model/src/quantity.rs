@@ -55,6 +55,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Writes a duration exactly, in the largest unit that divides it: `90s`, `2h`.
+pub fn exact_duration_text(millis: u64) -> String {
+    let mut units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")].into_iter();
+    let (size, unit) =
+        units.find(|(size, _)| millis.max(1000) >= *size && millis.is_multiple_of(*size)).unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / size)
+}
+
 /// Two units at most, for tables: `2d 3h`, `1m 5s`, `250ms`.
 pub fn duration_text(millis: u64) -> String {
     let seconds = millis / 1000;

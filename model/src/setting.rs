@@ -57,6 +57,8 @@ pub const TENANT_FLOATING_IPS: &str = "tenant-floating-ips";
 pub const TENANT_SECURITY_GROUPS: &str = "tenant-security-groups";
 pub const TENANT_BALANCERS: &str = "tenant-load-balancers";
 pub const REQUEST_MEMORY: &str = "request-memory-millis";
+pub const HISTORY_DAYS: &str = "history-days";
+pub const HISTORY_BYTES: &str = "history-bytes";
 pub const REQUEST_COUNT: &str = "request-memory-count";
 pub const KEY_AGE: &str = "key-age-millis";
 
@@ -182,6 +184,8 @@ pub const SETTINGS: &[Setting] = &[
     setting(TENANT_FLOATING_IPS, 8, 0, 65_536, "how many floating IPs a tenant may have"),
     setting(TENANT_SECURITY_GROUPS, 100, 0, 10_000, "how many security groups a tenant may have"),
     setting(TENANT_BALANCERS, 20, 0, 10_000, "how many load balancers a tenant may have"),
+    setting(HISTORY_DAYS, 400, 0, 3660, "days for which earlier states can be read"),
+    setting(HISTORY_BYTES, 256 << 20, 0, 1 << 36, "most bytes of history on a controller's disk; the oldest go first"),
     setting(REQUEST_MEMORY, 60 * MINUTE, MINUTE, DAY, "how long the reply to a request is kept for a retry"),
     setting(KEY_AGE, 30 * DAY, 1000, 3660 * DAY, "how old the key of a host becomes before it is renewed"),
     setting(

@@ -8,7 +8,10 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::format::{FormatError, decode, encode};
+use crate::{
+    format::{FormatError, decode, encode},
+    history::Before,
+};
 
 /// A row as it goes to disk: table number, encoded key, encoded row or `None` when it was deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +29,10 @@ pub struct Table<K, V> {
     fresh: Vec<K>,
     /// Keys that changed since the last `drain`, and that `note` has shown.
     changed: BTreeSet<K>,
+    /// Encodes a row for the history; `None`: the table has no history.
+    kept: Option<fn(&V) -> Vec<u8>>,
+    /// Rows as they were before the entry that is being applied.
+    before: BTreeMap<K, Option<Vec<u8>>>,
 }
 
 /// A row with the hash that it adds to the hash of the state.
@@ -71,10 +78,38 @@ impl<K: Ord, V> Table<K, V> {
 
 impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> Table<K, V> {
     pub(crate) fn new(number: u8) -> Self {
-        Self { number, rows: BTreeMap::new(), fresh: Vec::new(), changed: BTreeSet::new() }
+        Self {
+            number,
+            rows: BTreeMap::new(),
+            fresh: Vec::new(),
+            changed: BTreeSet::new(),
+            kept: None,
+            before: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn keep(&mut self, encode: fn(&V) -> Vec<u8>) {
+        self.kept = Some(encode);
+    }
+
+    fn note_before(&mut self, key: &K) {
+        if let Some(encode) = self.kept {
+            self.before.entry(key.clone()).or_insert_with(|| self.rows.get(key).map(|held| encode(&held.row)));
+        }
+    }
+
+    /// Adds the rows that differ since the last call, as they were then.
+    pub(crate) fn take_before(&mut self, rows: &mut Vec<Before>) {
+        let Some(kept) = self.kept.filter(|_| !self.before.is_empty()) else { return };
+        while let Some((key, before)) = self.before.pop_first() {
+            if self.get(&key).map(kept) != before {
+                rows.push((self.number, encode(&key), before));
+            }
+        }
     }
 
     pub(crate) fn put(&mut self, key: K, row: V) -> Option<V> {
+        self.note_before(&key);
         self.fresh.push(key.clone());
         match self.rows.get_mut(&key) {
             Some(held) => Some(std::mem::replace(&mut held.row, row)),
@@ -87,6 +122,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
     /// Changes a row in place; `None` when there is no such row.
     pub(crate) fn update<T>(&mut self, key: &K, change: impl FnOnce(&mut V) -> T) -> Option<T> {
+        self.note_before(key);
         let held = self.rows.get_mut(key)?;
         self.fresh.push(key.clone());
         Some(change(&mut held.row))
@@ -94,6 +130,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
     /// The hash of the removed row leaves the state's hash at once: there is no place left to keep it.
     pub(crate) fn remove(&mut self, key: &K, state_hash: &mut u128) -> Option<V> {
+        self.note_before(key);
         let held = self.rows.remove(key)?;
         *state_hash = state_hash.wrapping_sub(held.hash);
         self.fresh.push(key.clone());

@@ -10,6 +10,8 @@ mod charges;
 mod logs;
 #[path = "property/orders.rs"]
 mod orders;
+#[path = "property/past.rs"]
+mod past;
 #[path = "property/uploads.rs"]
 mod uploads;
 #[path = "property/world.rs"]

@@ -42,6 +42,7 @@ use salvage::Salvage;
 
 mod access;
 mod salvage;
+mod screen;
 
 /// Limits transfers for people at once: each holds 2 MB of chunks, and a disk serves few readers better than many.
 const MOST_FOR_PEOPLE: usize = 32;
@@ -178,6 +179,13 @@ impl NodeData for DataService {
     async fn write_console(&self, request: Request<WriteConsoleRequest>) -> Result<Response<Done>, Status> {
         self.host.trust.controller(&request)?;
         Ok(Response::new(self.access.write_console(request.into_inner()).await?))
+    }
+
+    type ConnectScreenStream = screen::Output;
+
+    async fn connect_screen(&self, request: Request<screen::Input>) -> Result<Response<screen::Output>, Status> {
+        self.host.trust.controller(&request)?;
+        screen::connect(&self.access, request.into_inner()).await.map(Response::new)
     }
 
     async fn describe_guest(&self, request: Request<DescribeGuestRequest>) -> Result<Response<Guest>, Status> {

@@ -44,6 +44,12 @@
       <target type="virtio" name="org.qemu.guest_agent.0"/>
     </channel>
     <controller type="usb" model="none"/>
+    <graphics type="vnc">
+      <listen type="none"/>
+    </graphics>
+    <video>
+      <model type="vga" vram="8192"/>
+    </video>
     <memballoon model="virtio">
       <stats period="5"/>
     </memballoon>

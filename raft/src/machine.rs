@@ -204,6 +204,7 @@ impl Machine {
             }
             gathered.take_rows(&mut view.state);
             batch.hash = view.state.hash();
+            batch.history = view.state.take_history();
             view.applied = Some(applied);
             self.note(&view.state);
             self.woken().append(&mut view.state.take_woken());
@@ -315,8 +316,9 @@ pub fn with_meta(snapshot: snapshot::Snapshot) -> io::Result<Snapshot> {
     Ok(Snapshot { meta, snapshot })
 }
 
-fn view(loaded: Loaded, knows: u32) -> Result<View, storage::failure::StorageError> {
+fn view(mut loaded: Loaded, knows: u32) -> Result<View, storage::failure::StorageError> {
     understood(&loaded.state, knows)?;
+    loaded.state.keep_history();
     let what = "the membership in the state tables".to_owned();
     let membership =
         dialect::from_stored_membership(loaded.membership).ok_or(storage::failure::StorageError::Damaged { what })?;

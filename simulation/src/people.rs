@@ -54,7 +54,7 @@ impl People {
         self.next_at = cloud.around.now + cloud.around.dice.below(2 * PAUSE_MILLIS) * (SECOND / 1000);
         let Some(command) = choose(cloud) else { return };
         self.asked += 1;
-        let request = Request { id: RequestId(self.asked), body: self.asked.to_le_bytes() };
+        let request = Request { id: RequestId(self.asked), body: self.asked.to_le_bytes(), token: 0 };
         let actor = Actor::User { name: "root".into(), role: Role::Operator };
         self.send(cloud, Entry { at: Default::default(), request: Some(request), actor, command });
     }

@@ -94,6 +94,7 @@ pub fn plant(
         applied: Some(start),
         membership: Some(Membership { at: Some(start), voters }),
         hash: state.hash(),
+        history: Vec::new(),
     })?;
     let flushed = tables.flush_to(start.index)?;
     log.purge(start, flushed)?;

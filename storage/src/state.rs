@@ -15,7 +15,7 @@ use std::{
     },
 };
 
-use model::{State, archive, format, table::RowChange};
+use model::{State, archive, format, history::Undo, table::RowChange};
 use rocksdb::{
     ColumnFamily, DB, Direction, FlushOptions, IteratorMode, WriteBatch, WriteOptions, checkpoint::Checkpoint,
 };
@@ -27,6 +27,10 @@ use crate::{
     record::{Membership, Position},
     snapshot::Snapshot,
 };
+
+mod history;
+
+pub use history::Frozen;
 
 const APPLIED: &[u8] = b"applied";
 const MEMBERSHIP: &[u8] = b"membership";
@@ -44,6 +48,8 @@ pub struct Batch {
     pub membership: Option<Membership>,
     /// The hash of the state after the batch.
     pub hash: [u8; 16],
+    /// How to undo the entries of the batch.
+    pub history: Vec<Undo>,
 }
 
 /// Content of the tables, read back.
@@ -339,6 +345,9 @@ impl Tables {
                 Some(row) => out.put_cf(rows, &key, row),
                 None => out.delete_cf(rows, &key),
             }
+        }
+        for undo in &batch.history {
+            out.put_cf(meta, history::key(undo.index), format::encode(undo));
         }
         if let Some(applied) = &batch.applied {
             out.put_cf(meta, APPLIED, format::encode(applied));

@@ -35,7 +35,7 @@ pub enum Part {
     House,
     /// The cost of security groups, floating IPs, and connections across a live migration.
     Networks,
-    /// The web console in a real browser.
+    /// The web console in a real browser, single sign-on, and the verdicts of outside tools.
     Surfaces,
 }
 

@@ -1,6 +1,7 @@
 //! A real Chromium, driven over WebDriver. Things are found as a screen reader finds them: by role and name.
 
 use std::{
+    io::Write,
     os::unix::process::CommandExt,
     path::Path,
     process::{Child, Command, Stdio},
@@ -39,10 +40,10 @@ impl Browser {
         args.extend([
             "--disable-component-update",
             "--no-proxy-server",
-            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.*",
         ]);
         args.extend(Uid::effective().is_root().then_some("--no-sandbox"));
-        let wish = json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": { "args": args } } } });
+        let wish = json!({ "capabilities": { "alwaysMatch": { "acceptInsecureCerts": true, "goog:chromeOptions": { "args": args } } } });
         let made = browser.until("a browser", || browser.ask("", Some(wish.clone())));
         browser.session += &format!("/{}", made["sessionId"].as_str().expect("a session"));
         Some(browser)
@@ -59,8 +60,26 @@ impl Browser {
 
     /// Allows or forbids the scripts of pages.
     pub fn allow_scripts(&self, allow: bool) {
-        let order = json!({ "cmd": "Emulation.setScriptExecutionDisabled", "params": { "value": !allow } });
-        self.ask("/goog/cdp/execute", Some(order)).expect("Chromium takes it");
+        self.order("Emulation.setScriptExecutionDisabled", json!({ "value": !allow }));
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol.
+    pub fn order(&self, command: &str, parameters: Value) {
+        self.ask("/goog/cdp/execute", Some(json!({ "cmd": command, "params": parameters })))
+            .expect("Chromium takes it");
+    }
+
+    /// Presses the button that reloads the page.
+    pub fn reload(&self) {
+        self.until("a reload", || self.ask("/refresh", Some(json!({}))));
+    }
+
+    /// Presses keys on whatever has the focus.
+    pub fn press(&self, text: &str) {
+        let actions: Vec<_> =
+            text.chars().flat_map(|key| ["keyDown", "keyUp"].map(|way| json!({ "type": way, "value": key }))).collect();
+        let keyboard = json!({ "type": "key", "id": "keyboard", "actions": actions });
+        self.ask("/actions", Some(json!({ "actions": [keyboard] }))).expect("Chromium takes keys");
     }
 
     pub fn click(&self, role: &str, name: &str) {
@@ -114,9 +133,13 @@ impl Browser {
     fn ask(&self, path: &str, body: Option<Value>) -> Result<Value, String> {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--noproxy", "*", "--max-time", "120", &format!("{}{path}", self.session)]);
-        curl.args(body.iter().flat_map(|body| ["--json".into(), body.to_string()]));
+        curl.args(body.iter().flat_map(|_| ["--json", "@-"]));
+        let mut curl = curl.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("curl runs");
+        if let Some((body, mut input)) = body.zip(curl.stdin.take()) {
+            input.write_all(body.to_string().as_bytes()).expect("curl reads");
+        }
         let mut answer: Value =
-            serde_json::from_slice(&curl.output().expect("curl runs").stdout).map_err(|_| "no answer")?;
+            serde_json::from_slice(&curl.wait_with_output().expect("curl runs").stdout).map_err(|_| "no answer")?;
         let value = answer["value"].take();
         if value.get("error").is_some() { Err(value["message"].to_string()) } else { Ok(value) }
     }

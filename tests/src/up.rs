@@ -29,13 +29,19 @@ impl Drop for Up {
 impl Up {
     /// Starts three controllers and three hosts. A process has one such cloud at a time.
     pub fn begin() -> Self {
+        Self::with(&[])
+    }
+
+    /// Does the same with more variables in the environment of the servers.
+    pub fn with(variables: &[(&str, &std::path::Path)]) -> Self {
         let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
         let up = Self { binary: binary().expect("the binary is built"), dir };
         // Nobody holds the ports that follow a free one for us, so another place is tried when one is taken.
         let mut said = String::new();
         for _ in 0..20 {
             let port = free_port().unwrap().clamp(1024, 60_000 - PORTS).to_string();
-            let output = up.run(&["up", "--hypervisor", "simulated", "--base-port", &port]);
+            let mut command = up.command(&["up", "--hypervisor", "simulated", "--base-port", &port]);
+            let output = command.envs(variables.iter().copied()).output().expect("the binary runs");
             if output.status.success() {
                 return up;
             }

@@ -48,7 +48,7 @@ async fn a_load_balancer_is_made_changed_and_deleted_and_its_servers_stay() {
         (&["lb", "add", "far", "web-1"], "in the network of load balancer 'far'"),
         (&["lb", "add", "twin", "web-2", "web-1"], "its port 443 serves load balancer 'shop'"),
         (&["lb", "scale", "shop", "--min", "5", "--max", "2", "--image", &image], "from 1 to max, which is 2"),
-        (&["lb", "set", "shop", "--check-timeout", "0s"], "check_timeout_millis is '0'"),
+        (&["lb", "set", "shop", "--check-timeout", "0s"], "check timeout is '0s'"),
         (&["lb", "set", "shop", "--check", "http:health"], "'http:health'"),
         (&["lb", "set", "twin", "--forwarding", "direct"], "'8443:443'"),
         (&["lb", "set", "shop", "--forwarding", "tunnel"], "host, direct or nat"),

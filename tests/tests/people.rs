@@ -50,6 +50,11 @@ async fn each_role_and_scope_does_what_the_manual_says_and_the_trail_tells_it() 
     assert_eq!([&deleted["action"], &deleted["name"], &deleted["changes"][1]["before"]], ["vm delete", "web", "tiny"]);
     assert!(refused["refusal"].as_str().unwrap().contains("in use"), "{refused}");
     assert!(ok(&stage, "audit list --by admin").to_string().contains("vm set-password"));
+    let export = &ok(&stage, "audit list --by admin --on disk")["records"][0];
+    assert_eq!([&export["action"], &export["token"]], ["image export", "first"]);
+    for made in [&ok(&stage, "token renew read"), &scopes[0].1] {
+        assert_eq!(["vm list", "token renew first"].map(|line| with(&stage, made, line).0), [0, 7]);
+    }
     ok(&stage, "tenant create bolt");
     assert_eq!(with(&stage, member, "audit list --tenant bolt").0, 3);
 
@@ -99,5 +104,53 @@ async fn an_invoice_outlives_its_tenant_and_the_controllers_memory() {
     assert_eq!(ok(&stage, "invoice show invoice-1 --tenant="), invoice);
     let file = stage.trefoil(&["invoice", "show", "invoice-1", "--format", "focus"]).stdout;
     assert_eq!(String::from_utf8(file).unwrap().lines().count(), 7, "header, lines, credit, rounding");
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
+    let stage = Stage::furnished(1).await;
+    ok(&stage, "vm create web --image disk --flavor tiny --network blue --wait");
+    // They wait for room, and fill more than one message of a list.
+    ok(&stage, "flavor create vast --vcpus 1 --memory 32TiB --disk 1GiB");
+    ok(&stage, "network create wide --range 10.1.0.0/16");
+    ok(&stage, "vm create many --image disk --flavor vast --network wide --count 260 --no-wait");
+    let lists = |more: &str| {
+        ["network", "tenant", "user", "flavor", "setting", "price", "security-group"].map(|noun| {
+            let mut list = ok(&stage, &format!("{noun} list{more}"));
+            list["read_at"].take();
+            list
+        })
+    };
+    let (then, at) = (lists(""), format!(" --at {}", ok(&stage, "vm show web")["read_at"]["index"]));
+    for line in [
+        "vm delete web --wait",
+        "vm delete many-260 --wait",
+        "network delete blue",
+        "tenant create bolt",
+        "price set 9",
+    ] {
+        ok(&stage, line);
+    }
+    let eve = ok(&stage, "user create eve --role admin --tenant bolt");
+    assert_eq!(lists(&at), then);
+    let (web, all) = (ok(&stage, &format!("vm show web{at}")), ok(&stage, &format!("vm list{at}")));
+    assert_eq!([&web["status"], &web["nics"][0]["network"], &all["vms"][260]["name"]], ["running", "blue", "many-260"]);
+    for noun in ["image", "backup", "lb", "floating-ip", "gateway", "node", "token"] {
+        ok(&stage, &format!("{noun} list{at}"));
+    }
+    let history = String::from_utf8(stage.trefoil(&["vm", "history", "web"]).stdout).unwrap();
+    assert!(["vm create", "(host)", "→ running", "vm delete"].iter().all(|it| history.contains(it)), "{history}");
+    for (line, status) in [
+        (&*format!("vm show vm-1{at}"), 3),
+        ("vm history vm-1", 3),
+        ("vm history vm-2", 3),
+        ("token create ci --at 1h", 2),
+        ("flavor list --at 2999-01-01", 2),
+        ("flavor list --at 7d", 4),
+        ("flavor list --at 0s", 0),
+    ] {
+        assert_eq!(with(&stage, &eve, line).0, status, "{line}");
+    }
     stage.strike().await;
 }

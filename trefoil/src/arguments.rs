@@ -50,6 +50,12 @@ pub enum Command {
     /// Prints a completion script for a shell
     #[command(after_help = completion::EXAMPLE)]
     Completion(completion::CompletionArgs),
+    /// Writes a manual page for each command into a folder
+    #[command(after_help = "Example:\n  trefoil man /usr/local/share/man/man1")]
+    Man {
+        /// Folder; it is made when it is missing
+        folder: std::path::PathBuf,
+    },
 }
 
 impl Command {

@@ -7,6 +7,7 @@
 mod arguments;
 mod completion;
 mod logging;
+mod man;
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
@@ -89,6 +90,7 @@ async fn carry_out(Cli { global, command }: Cli, format: Format) -> Result<(), A
         #[cfg(feature = "lab")]
         Command::Drill(command) => lab::drill::drill(command, &global, format).await.map_err(commands::local),
         Command::Completion(args) => completion::run(&args),
+        Command::Man { folder } => man::run(&folder, format),
     }
 }
 

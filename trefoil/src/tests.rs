@@ -147,3 +147,11 @@ fn json_is_recognised_in_arguments_that_do_not_parse() {
     assert!(asks("trefoil --output json") && asks("trefoil x -o json y") && asks("trefoil --output=json"));
     assert!(!asks("trefoil --output table json"));
 }
+
+#[test]
+fn a_manual_page_has_the_example_of_its_command() {
+    let folder = tempfile::tempdir().unwrap();
+    man::run(folder.path(), Format::Json).unwrap();
+    let page = std::fs::read_to_string(folder.path().join("trefoil-token-renew.1")).unwrap();
+    assert!(page.contains("trefoil token renew ci"), "{page}");
+}

@@ -25,7 +25,7 @@ impl Client {
     /// # Errors
     /// What a controller answered, or that none did; `compacted` when the changes after that index are not kept any more.
     pub async fn watch(&self, tenant: &str, after: Option<u64>) -> Result<Watch, ApiError> {
-        let asked = WatchRequest { tenant: tenant.to_owned(), after };
+        let asked = WatchRequest { tenant: tenant.to_owned(), after, only: String::new() };
         let stream = self.read(asked, |mut stub, request| async move { stub.watch(request).await }).await?;
         Ok(Watch { stream })
     }

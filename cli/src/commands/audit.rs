@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{AuditRecord, ListAuditReply, ListAuditRequest},
+    proto::{AuditRecord, ListAuditReply, ListAuditRequest, VmRef},
 };
 use clap::Subcommand;
 
@@ -56,11 +56,33 @@ pub async fn run(command: AuditCommand, context: &Context) -> Result<(), ApiErro
     }
     let row = |record: &AuditRecord| {
         let result = match record.refusal.as_str() {
-            "" => record.changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            "" => changes(record),
             refusal => format!("refused: {refusal}"),
         };
-        vec![moment_text(record.at_millis), record.user.clone(), record.action.clone(), record.name.clone(), result]
+        vec![
+            moment_text(record.at_millis),
+            record.user.clone(),
+            record.token.clone(),
+            record.action.clone(),
+            record.name.clone(),
+            result,
+        ]
     };
-    let rows = Rows::new(&["TIME", "USER", "ACTION", "ON", "RESULT"], all.records.iter().map(row));
+    let rows = Rows::new(&["TIME", "USER", "TOKEN", "ACTION", "ON", "RESULT"], all.records.iter().map(row));
     context.print(&all, || rows.of_tenants(all.records.iter().map(|record| record.tenant.as_str())).render(None))
+}
+
+/// Runs `vm history`.
+pub(super) async fn history(vm: String, context: &Context) -> Result<(), ApiError> {
+    let reply = read!(context, get_vm_history, VmRef { tenant: context.tenant.clone(), vm })?;
+    let row = |it: &AuditRecord| {
+        vec![moment_text(it.at_millis), it.index.to_string(), it.user.clone(), it.action.clone(), changes(it)]
+    };
+    context.print(&reply, || {
+        Rows::new(&["TIME", ">INDEX", "BY", "ACTION", "CHANGE"], reply.records.iter().map(row)).render(None)
+    })
+}
+
+fn changes(record: &AuditRecord) -> String {
+    record.changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

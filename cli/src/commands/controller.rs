@@ -66,6 +66,9 @@ pub enum ControllerCommand {
         /// Key of that certificate, PEM
         #[arg(long, env = "TREFOIL_HTTP_KEY", value_name = "FILE", requires = "http_certificate")]
         http_key: Option<PathBuf>,
+        /// OpenID provider and rules for single sign-on, TOML; it is read again at each sign-in
+        #[arg(long, env = "TREFOIL_OIDC", value_name = "FILE")]
+        oidc: Option<PathBuf>,
         /// Log as JSON, one object per line
         #[arg(long)]
         log_json: bool,
@@ -86,7 +89,7 @@ pub enum ControllerCommand {
         state: bool,
         /// Log index at which to show the state [default: that of the tables on disk]
         #[arg(long, value_name = "INDEX")]
-        at: Option<u64>,
+        at: Option<api::At>,
     },
 }
 
@@ -150,12 +153,22 @@ pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
             init(place, operator, from_backup.zip(root), format).await
         }
         ControllerCommand::Join { place, token } => join(place, &token, format).await,
-        ControllerCommand::Run { data, http, http_certificate, http_key, .. } => {
+        ControllerCommand::Run { data, http, http_certificate, http_key, oidc, .. } => {
             become_owner(&data)?;
-            controller::run(RunArgs { data, http, certificate: http_certificate.zip(http_key) }, asked_to_end()?).await
+            controller::run(RunArgs { data, http, certificate: http_certificate.zip(http_key), oidc }, asked_to_end()?)
+                .await
         }
         ControllerCommand::Dump { data, log, state, at } => {
             become_owner(&data)?;
+            let at = match at {
+                Some(api::At::Index(index)) => Some(index),
+                Some(time) => {
+                    return Err(
+                        api::error::ApiError::invalid(format!("at is '{time}', but must be a log index")).into()
+                    );
+                }
+                None => None,
+            };
             dump(&DumpArgs { data, log, state, at }, format)
         }
     }

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
+    net::{TcpStream, ToSocketAddrs},
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::Command,
@@ -39,6 +40,9 @@ const SETTINGS: [(&str, &str); 6] = [
 /// A third of the shortest election timeout: an election waits for two syncs, one after the other.
 const SLOWEST_SYNC: Duration = Duration::from_millis(50);
 const LEAST_FREE_BYTES: u64 = 2 << 30;
+/// The manual's ports.
+const CONTROLLER_PORTS: [(&str, u16); 3] = [("tcp", 7470), ("udp", 7470), ("tcp", 7443)];
+const HOST_PORTS: [(&str, u16); 2] = [("tcp", 7480), ("udp", 4789)];
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
@@ -51,6 +55,9 @@ pub struct DoctorArgs {
     /// Data directory; the nearest one above it counts while it does not exist
     #[arg(long, value_name = "DIR", default_value = "/var/lib/trefoil")]
     data: PathBuf,
+    /// A controller or a host that this machine must reach by TCP; may be given several times
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -81,11 +88,16 @@ pub fn run(args: &DoctorArgs, format: Format) -> Result<(), ApiError> {
     let mut findings = vec![("clock", clock()), ("free-disk", free_disk(data))];
     if !args.agent {
         findings.push(("disk-sync", disk_sync(data)));
+        findings.push(("controller-ports", ports(&CONTROLLER_PORTS)));
     }
     if !args.controller {
         findings.extend(of_host(Path::new("/")));
         findings.push(("kernel", kernel()));
+        findings.push(("host-ports", ports(&HOST_PORTS)));
+        #[cfg(feature = "libvirt")]
+        findings.push(("kvm-guest", kvm_guest(data)));
     }
+    findings.extend(args.peer.iter().map(|address| ("peer", peer(address))));
     let check = |(name, finding): (_, Finding)| match finding {
         Ok((found, None)) => Check { name, result: "good", found, remedy: String::new() },
         Ok((found, Some(remedy))) => Check { name, result: "bad", found, remedy },
@@ -200,6 +212,55 @@ fn kernel() -> Finding {
     good("bridges, tunnels, taps, rules and NAT work")
 }
 
+/// Boots the guest by which the agent chooses between KVM and emulation.
+#[cfg(feature = "libvirt")]
+fn kvm_guest(data: &Path) -> Finding {
+    let folder = tempfile::tempdir_in(fs::canonicalize(data)?)?;
+    match nodeagent::hypervisor::libvirt::probe::try_kvm("qemu:///system", folder.path()).map_err(io::Error::other)? {
+        Ok(()) => good("a guest runs under KVM"),
+        Err(why) => {
+            bad(why, "switch virtualisation on in the firmware or the outer hypervisor; guests are emulated until then")
+        }
+    }
+}
+
+/// Looks for other programs on these ports. A tunnel's socket belongs to the kernel, and has no program.
+fn ports(ports: &[(&str, u16)]) -> Finding {
+    for (protocol, port) in ports {
+        let said =
+            Command::new("ss").args(["-Hlnp", &format!("--{protocol}"), &format!("sport = :{port}")]).output()?;
+        if !said.status.success() {
+            return Err(io::Error::other("ss does not list the sockets"));
+        }
+        for socket in String::from_utf8_lossy(&said.stdout).lines() {
+            match socket.split('"').nth(1) {
+                None if !Uid::effective().is_root() => return Err(io::Error::other("it needs root")),
+                None | Some("trefoil") => {}
+                Some(other) => {
+                    return bad(
+                        format!("{other} listens on {port}/{protocol}"),
+                        "stop it, or give Trefoil another port",
+                    );
+                }
+            }
+        }
+    }
+    let all: Vec<_> = ports.iter().map(|(protocol, port)| format!("{port}/{protocol}")).collect();
+    good(format!("no other program listens on {}", all.join(", ")))
+}
+
+fn peer(address: &str) -> Finding {
+    let reach = |tried: io::Result<TcpStream>, next| {
+        tried.or_else(|_| TcpStream::connect_timeout(&next, api::tls::CONNECT_TIMEOUT))
+    };
+    match address.to_socket_addrs().and_then(|all| all.fold(Err(io::ErrorKind::NotFound.into()), reach)) {
+        Ok(_) => good(format!("{address} takes connections")),
+        Err(error) => {
+            bad(format!("{address}: {error}"), "check the address, the service there, and the firewalls between")
+        }
+    }
+}
+
 fn clock() -> Finding {
     let asked = Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
     match asked.as_ref().map(|said| said.stdout.trim_ascii()) {
@@ -235,6 +296,16 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn a_port_that_is_taken_and_a_peer_that_is_away_are_found() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        assert!(ports(&[("tcp", address.port())]).unwrap().1.is_some());
+        assert!(peer(&address.to_string()).unwrap().1.is_none());
+        assert!(ports(&[("tcp", 1)]).unwrap().1.is_none());
+        assert!(peer("127.0.0.1:1").unwrap().1.is_some());
+    }
 
     #[test]
     fn a_host_by_the_manual_is_good_and_each_fault_is_found_alone() {

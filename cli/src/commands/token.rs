@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     error::ApiError,
-    proto::{CreateTokenRequest, TokenRef},
+    proto::{CreateTokenRequest, RenewTokenRequest, TokenRef},
 };
 use clap::Subcommand;
 use serde_json::json;
@@ -29,6 +29,12 @@ pub enum TokenCommand {
         /// Time after which it expires, or 'never'
         #[arg(long, value_name = "TIME", default_value = "90d", value_parser = lifetime)]
         expires: Lifetime,
+    },
+    /// Prints a new secret for one of your tokens, with its whole lifetime again; the old one works for another hour
+    #[command(after_help = "Example:\n  trefoil token renew ci")]
+    Renew {
+        /// Name
+        name: String,
     },
     /// Lists your tokens and sessions, and those of the users that you manage
     #[command(after_help = "Example:\n  trefoil token list")]
@@ -56,6 +62,10 @@ pub async fn run(command: TokenCommand, context: &Context) -> Result<(), ApiErro
         TokenCommand::Create { name, scope, expires } => {
             let created = change!(context, create_token, CreateTokenRequest { name, scope, valid_millis: expires })?;
             context.print(&created, || created.token.clone())
+        }
+        TokenCommand::Renew { name } => {
+            let renewed = change!(context, renew_token, RenewTokenRequest { name })?;
+            context.print(&renewed, || renewed.token.clone())
         }
         TokenCommand::List => {
             let reply = read!(context, list_users, context.page(String::new()))?;

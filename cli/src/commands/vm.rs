@@ -65,6 +65,9 @@ pub enum VmCommand {
     /// Shows for each node whether the machine could go there, and why not (operators)
     #[command(after_help = "Example:\n  trefoil vm explain web")]
     Explain(Target),
+    /// Lists what users, planners and hosts changed of a machine, newest first; also of a deleted one
+    #[command(after_help = "Example:\n  trefoil vm history web")]
+    History(Target),
     /// Deletes a machine and its disk
     #[command(after_help = "Example:\n  trefoil vm delete web")]
     Delete {
@@ -234,6 +237,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         VmCommand::Create(args) => create(args, context).await,
         VmCommand::List { node, status, search } => list(node, status, search, context).await,
         VmCommand::Show(target) => guest::show(target.vm, context).await,
+        VmCommand::History(target) => super::audit::history(target.vm, context).await,
         VmCommand::Explain(target) => explain::explain(target.vm, context).await,
         VmCommand::Delete { target, force, wait } => delete(target.vm, force, &wait, context).await,
         VmCommand::Suspend(change) => power(change, "suspended", Duration::ZERO, context).await,

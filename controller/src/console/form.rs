@@ -178,7 +178,7 @@ impl<'a> Form<'a> {
         let (id, about) = (format!("{}-{name}", self.id), format!("{}-{name}-about", self.id));
         let value = self.value(name, "").trim();
         let names_it = |error: &&ApiError| {
-            error.message.starts_with(name.trim_end_matches('s'))
+            error.message.starts_with(name.trim_end_matches("_millis").trim_end_matches('s'))
                 || (name != "_confirm" && !value.is_empty() && error.message.contains(&format!("'{value}'")))
         };
         let refusal = self.visit.refusals.iter().find(names_it).filter(|_| self.was_refused());

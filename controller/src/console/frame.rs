@@ -6,7 +6,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::{Visit, widget::sentence};
 use crate::http::{self, Body};
 
-const OF_TENANTS: [(&str, &str); 11] = [
+const OF_TENANTS: [(&str, &str); 12] = [
     ("", "Overview"),
     ("vms", "Machines"),
     ("images", "Images"),
@@ -18,6 +18,7 @@ const OF_TENANTS: [(&str, &str); 11] = [
     ("bill", "Bill"),
     ("activity", "Activity"),
     ("access", "Access"),
+    ("api", "API"),
 ];
 const OF_OPERATORS: [(&str, &str); 4] =
     [("nodes", "Nodes"), ("tenants", "Tenants"), ("quorum", "Quorum"), ("settings", "Settings")];

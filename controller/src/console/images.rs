@@ -1,7 +1,7 @@
 //! Pages of images and backups.
 
 use api::{error::ApiError, proto, size_text};
-use maud::html;
+use maud::{Markup, html};
 
 use super::{
     Page, Visit, form,
@@ -34,15 +34,43 @@ pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td.number { (size_text(image.virtual_bytes)) }
             td { (image.replicas.join(", ")) }
             td { (time(image.created_at_millis)) }
-            td { (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id))) }
+            td { @if visit.may_change() { .row {
+                (download(image))
+                (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id)))
+            } } }
         }
     } };
     let body = html! {
-        p { "Images are imported on the command line: " code { "trefoil image import FILE --name NAME" } }
+        @if visit.may_change() { (upload(visit)) }
         (table("images", &["Name", ">File", ">Disk", "Copies on", "Imported", "Actions"], rows))
         (pager(visit, &next))
     };
     Ok(Page::new("Images", body).watching("image").command("image list"))
+}
+
+/// Draws the form that `upload.js` sends.
+fn upload(visit: &Visit) -> Markup {
+    let form = form::Form::new(visit, "upload");
+    html! {
+        details.fold #upload-fold {
+            summary { "Upload an image" }
+            p { "A qcow2 file or a raw disk. " code { "trefoil image import" } " also converts other formats, and needs no JavaScript." }
+            form #upload {
+                (form.tenant())
+                .field { label for="upload-file" { "File" } input #upload-file type="file" required; }
+                (form.text("name", "Name", "", "Lower-case letters, digits, dots and dashes."))
+                (form.choice("firmware", "Firmware", "", [("bios", "BIOS"), ("uefi", "UEFI")]))
+                p #upload-status role="status" {}
+                button.primary { "Upload" }
+            }
+        }
+        script defer src="/assets/blake3.js" {}
+        script type="module" src="/assets/upload.js" {}
+    }
+}
+
+fn download(image: &proto::Image) -> Markup {
+    html! { a.button href={ "/v1/images/" (image.id) "/bytes" } { "Download" span.unseen { " " (image.name) } } }
 }
 
 pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
@@ -62,6 +90,7 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
             }
             td { @if visit.may_change() { .row {
                 a.button href={ "/vms/new?tenant=" (backup.tenant) "&image=" (backup.name) "&like=" (backup.backup_of) } { "Restore as new" }
+                @if backup.parent.is_empty() { (download(backup)) }
                 (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}&limit_millis=5m", backup.id)))
                 (form::delete(visit, &backup.id, &backup.name, &format!("DeleteImage?name={}", backup.id)))
             } } }

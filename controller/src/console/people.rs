@@ -36,7 +36,7 @@ pub(super) fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
     let rows = html! { @for record in records {
         tr id={ "record-" (record.index) } {
             td { (time(record.at_millis)) }
-            td { (record.user) }
+            td title={ "Token: " (record.token) } { (record.user) }
             td { (record.action) }
             td { (record.name) (owner(visit, &record.tenant)) }
             td {
@@ -95,6 +95,22 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (pager(visit, next))
     };
     Ok(Page::new("Access", body).watching("user").command("token list"))
+}
+
+/// The page of `trefoil login`: asks first, then sends the browser to the command's port with a token that works once.
+pub(super) fn terminal(visit: &Visit) -> Result<Page, ApiError> {
+    let asked = visit.asked("port").parse::<u16>().ok().zip(visit.asked("state").parse::<api::RequestId>().ok());
+    let (port, state) = asked.ok_or_else(|| ApiError::invalid("open the address that 'trefoil login' prints"))?;
+    let action = format!("CreateToken?name=login-{:08x}&scope=link&valid_millis=1m", state.0 as u32);
+    let body = html! {
+        @if let Some((_, token)) = &visit.secret {
+            meta http-equiv="refresh" content={ "0; url=http://127.0.0.1:" (port) "/" (state) "/" (token) };
+        } @else {
+            p { "A program on your machine asks for your rights. Allow it only if you have just typed " code { "trefoil login" } "." }
+            (form::button("Allow", "the command line", &action))
+        }
+    };
+    Ok(Page::new("Sign in on the command line", body))
 }
 
 pub(super) async fn tenants(visit: &Visit<'_>) -> Result<Page, ApiError> {

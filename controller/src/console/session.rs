@@ -7,23 +7,28 @@ use api::{
 };
 use hyper::{
     Method, Response, StatusCode,
-    header::{COOKIE, HeaderValue, SET_COOKIE},
+    header::{COOKIE, HeaderValue, LOCATION, SET_COOKIE, UPGRADE},
     http::request::Parts,
 };
 use maud::html;
 
-use super::{Visit, frame, see_other, widget::sentence, with};
-use crate::http::{self, Body};
+use super::{Visit, encoded, frame, see_other, widget::sentence, with};
+use crate::{
+    http::{self, Body},
+    oidc::SignOn,
+};
 
 /// Limits the body of a stranger's request to a token and some more.
 pub(crate) const SIGN_IN_BYTES: usize = 1024;
 const NAME: &str = "__Host-trefoil=";
+/// Holds the secret of a single sign-on that is under way, and the page to show after it.
+const SIGN_ON: &str = "__Host-trefoil-sign-on=";
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
 
 /// Turns the cookie of a request without a token into the header `authorization`.
 ///
 /// # Errors
-/// When such a request would change something and a browser says that another site made it.
+/// When such a request would change something or open a WebSocket, and a browser says that another site made it.
 pub(crate) fn take_session(head: &mut Parts) -> Result<(), ApiError> {
     if head.headers.contains_key(TOKEN_KEY) {
         return Ok(());
@@ -34,26 +39,46 @@ pub(crate) fn take_session(head: &mut Parts) -> Result<(), ApiError> {
         Some(site) => site == "same-origin",
         None => text("origin").is_none_or(|origin| origin.split_once("://").is_some_and(|(_, from)| from == host)),
     };
-    if head.method != Method::GET && !is_own {
+    if (head.method != Method::GET || head.headers.contains_key(UPGRADE)) && !is_own {
         return Err(ApiError::forbidden("the request comes from a page of another site"));
     }
-    let lines = head.headers.get_all(COOKIE).into_iter().filter_map(|line| line.to_str().ok());
-    let session = lines.flat_map(|line| line.split(';')).find_map(|cookie| cookie.trim().strip_prefix(NAME));
-    if let Some(token) = session.and_then(bearer) {
+    if let Some(token) = cookie(head, NAME).and_then(bearer) {
         head.headers.insert(TOKEN_KEY, token);
     }
     Ok(())
 }
 
-pub(super) async fn sign_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
+pub(super) async fn sign_in(visit: Visit<'_>, is_post: bool) -> Response<Body> {
     if !is_post {
         return page(&visit, None);
     }
-    visit.token = bearer(visit.sent("token").unwrap_or_default().trim());
-    match visit.change::<proto::CreateUserReply>("SignIn", new_request_id(), proto::Done {}).await {
-        Ok(session) => {
-            with(see_other(visit.asked("then")), SET_COOKIE, &format!("{NAME}{}; {ATTRIBUTES}", session.token))
+    let (token, then) = (visit.sent("token").unwrap_or_default().to_owned(), visit.asked("then").to_owned());
+    begin(visit, token.trim(), &then).await
+}
+
+pub(super) async fn to_provider(visit: &Visit<'_>, sign_on: &SignOn) -> Response<Body> {
+    match sign_on.begin().await {
+        Ok((secret, place)) => {
+            let kept = format!("{SIGN_ON}{secret}={}; Max-Age=600; {ATTRIBUTES}", encoded(visit.asked("then")));
+            with(with(http::response(StatusCode::SEE_OTHER, "text/plain", ""), LOCATION, &place), SET_COOKIE, &kept)
         }
+        Err(error) => page(visit, Some(&error)),
+    }
+}
+
+pub(super) async fn from_provider(visit: Visit<'_>, sign_on: &SignOn, head: &Parts) -> Response<Body> {
+    let (secret, then) = cookie(head, SIGN_ON).and_then(|kept| http::pairs(kept).next()).unwrap_or_default();
+    match sign_on.finish(&secret, visit.asked("state"), visit.asked("code")).await {
+        Ok(token) => begin(visit, &token, &then).await,
+        Err(error) => page(&visit, Some(&error)),
+    }
+}
+
+/// Exchanges a token for a session, and sends the browser on to `then`.
+async fn begin(mut visit: Visit<'_>, token: &str, then: &str) -> Response<Body> {
+    visit.token = bearer(token);
+    match visit.change::<proto::CreateUserReply>("SignIn", new_request_id(), proto::Done {}).await {
+        Ok(session) => with(see_other(then), SET_COOKIE, &format!("{NAME}{}; {ATTRIBUTES}", session.token)),
         Err(error) if error == crate::access::refused() => page(
             &visit,
             Some(&ApiError::unauthenticated("this token is not valid: it is mistyped, deleted or used up")),
@@ -75,7 +100,10 @@ pub(super) fn page(visit: &Visit, error: Option<&ApiError>) -> Response<Body> {
     let body = html! {
         main.login {
             h1 { img src="/assets/icon.svg" alt=""; "Sign in to Trefoil" }
-            form #login method="post" action={ "/login?then=" (super::visit::encoded(visit.asked("then"))) } {
+            @if visit.api.sign_on.is_some() {
+                p { a.button.primary href={ "/login/sso?then=" (encoded(visit.asked("then"))) } { "Use single sign-on" } }
+            }
+            form #login method="post" action={ "/login?then=" (encoded(visit.asked("then"))) } {
                 .field {
                     label for="token" { "Token" }
                     input #token name="token" type="password" required autofocus aria-describedby="about";
@@ -89,6 +117,11 @@ pub(super) fn page(visit: &Visit, error: Option<&ApiError>) -> Response<Body> {
         }
     };
     frame::respond(error.map_or(StatusCode::OK, http::status_of), frame::document("Sign in", &body))
+}
+
+fn cookie<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    let lines = head.headers.get_all(COOKIE).into_iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(';')).find_map(|cookie| cookie.trim().strip_prefix(name))
 }
 
 fn bearer(token: &str) -> Option<HeaderValue> {

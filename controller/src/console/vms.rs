@@ -1,4 +1,4 @@
-//! Pages of machines: the list, a new one, one of them, and its serial console.
+//! Pages of machines: the list, a new one, one of them, and its consoles.
 
 use api::{error::ApiError, proto, quantity::duration_text, size_text};
 use hyper::{Response, StatusCode};
@@ -186,6 +186,7 @@ fn buttons(visit: &Visit, vm: &proto::Vm) -> Markup {
     html! {
         .row {
             @if !vm.node.is_empty() { a.button href={ "/vms/" (vm.id) "/console" } { "Console" } }
+            @if vm.status == "running" { a.button href={ "/vms/" (vm.id) "/screen" } { "Screen" } }
             @for (label, action, statuses) in all {
                 @if statuses.contains(&vm.status.as_str()) { (form::button(label, &vm.name, &format!("{action}&vm={}", vm.id))) }
             }
@@ -228,6 +229,7 @@ pub(super) async fn serial(visit: &Visit<'_>, vm: &str) -> Result<Response<Body>
         main.serial {
             .row {
                 h1 { "Console of " a #back href={ "/vms/" (vm.id) } { (vm.name) } }
+                a href={ "/vms/" (vm.id) "/screen" } { "Screen" }
                 span #line role="status" { "connecting" }
                 span.faint { "Ctrl+] leaves the terminal. Ctrl+Shift+V pastes." }
             }
@@ -236,4 +238,25 @@ pub(super) async fn serial(visit: &Visit<'_>, vm: &str) -> Result<Response<Body>
         script type="module" src="/assets/serial.js" {}
     };
     Ok(frame::respond(StatusCode::OK, frame::document(&format!("{} console", vm.name), &body)))
+}
+
+/// The graphical console, which fills the window.
+pub(super) async fn screen(visit: &Visit<'_>, vm: &str) -> Result<Response<Body>, ApiError> {
+    let vm = get(visit, vm).await?;
+    let body = html! {
+        main.serial {
+            .row {
+                h1 { "Screen of " a #back href={ "/vms/" (vm.id) } { (vm.name) } }
+                a href={ "/vms/" (vm.id) "/console" } { "Serial console" }
+                button #keyboard { "Type" }
+                button #reset { "Send Ctrl+Alt+Del" }
+                button #full { "Full screen" }
+                span #line role="status" { "connecting" }
+                span.faint { "Ctrl+] leaves the screen." }
+            }
+            div #terminal data-vm=(vm.id) {}
+        }
+        script type="module" src="/assets/screen.js" {}
+    };
+    Ok(frame::respond(StatusCode::OK, frame::document(&format!("{} screen", vm.name), &body)))
 }

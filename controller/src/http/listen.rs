@@ -26,7 +26,11 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// # Errors
 /// When the address cannot be listened on, or the certificate cannot be used.
 pub(crate) async fn listen(core: &Arc<Core>, unix: UnixListener, args: &RunArgs) -> Result<()> {
-    let api = Arc::new(Api::new(core)?);
+    let mut api = Api::new(core)?;
+    if let Some(file) = &args.oidc {
+        api.sign_on = Some(crate::oidc::SignOn::new(core, file).await?);
+    }
+    let api = Arc::new(api);
     tokio::spawn(serve(api.clone(), UnixListenerStream::new(unix)));
     let Some(address) = args.http else { return Ok(()) };
     let mut credentials = core.credentials.clone();

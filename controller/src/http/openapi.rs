@@ -13,6 +13,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
     for route in routes {
         paths[route.path.join("/")][route.verb.as_str().to_lowercase()] = operation(route, &mut schemas);
     }
+    paths["/v1/images/{name}/bytes"] = image_bytes();
     let text = json!({ "type": "string" });
     let error =
         json!({ "type": "object", "required": ["code", "error"], "properties": { "code": text, "error": text } });
@@ -38,6 +39,9 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
             );
         }
     }
+    if crate::past::CALLS.contains(&method.name()) {
+        parameters.push(in_query("at", "Answers as of this time (2026-11-22T14:05:00Z) or log index."));
+    }
     if verb != Method::GET {
         let (about, schema) = (
             "A change that is sent again under the same id is made once.",
@@ -49,6 +53,7 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
     let mut operation = json!({
         "operationId": method.name(),
         "tags": [path.get(2)],
+        "x-role": super::role::least(method.name()).to_string(),
         "description": comment(&method.parent_file(), method.path()),
         "parameters": parameters,
         "responses": {
@@ -60,6 +65,36 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
         operation["requestBody"]["content"]["application/json"]["schema"] = of_message(&method.input(), schemas);
     }
     operation
+}
+
+/// Describes the two calls of `http::image`.
+fn image_bytes() -> Value {
+    let name = json!({ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } });
+    let (tenant, mut digest) = (in_query("tenant", ""), in_query("digest", "BLAKE3 of the file, as b3sum prints it."));
+    digest["required"] = true.into();
+    let [format, firmware] =
+        [in_query("format", "raw, for a disk without a boot sector."), in_query("firmware", "bios or uefi.")];
+    let bytes = json!({ "description": "The file", "content": { "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } } });
+    let answer = |name| json!({ "description": name, "content": { "application/json": { "schema": link(name) } } });
+    json!({
+        "put": {
+            "operationId": "ImportImage", "tags": ["images"], "x-role": "member",
+            "description": "Makes an image of a qcow2 file or a raw disk.",
+            "parameters": [name, tenant, digest, format, firmware],
+            "requestBody": bytes,
+            "responses": { "200": answer("Image"), "default": answer("Error") },
+        },
+        "get": {
+            "operationId": "ExportImage", "tags": ["images"], "x-role": "member",
+            "description": "Downloads an image, or one Range of it. The ETag is its digest.",
+            "parameters": [name, tenant],
+            "responses": { "200": bytes, "206": bytes, "default": answer("Error") },
+        },
+    })
+}
+
+fn in_query(name: &str, about: &str) -> Value {
+    json!({ "name": name, "in": "query", "schema": { "type": "string", "description": about } })
 }
 
 fn of_message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {

@@ -40,16 +40,22 @@ async fn ask(api: &Arc<Api>, token: &str, verb: &str, path: &str, body: &str) ->
 async fn a_call_by_http_is_the_same_call() {
     let cloud = Fixture::new().await;
     let api = Arc::new(Api::new(&cloud.core).unwrap());
-    let ask = async |verb, path, body| ask(&api, &cloud.token, verb, path, body).await;
+    let ask = async |verb, path: &str, body| ask(&api, &cloud.token, verb, path, body).await;
     let (status, made) = ask("POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
     assert_eq!((status, made["name"].as_str()), (200, Some("acme")), "{made}");
+    assert_eq!(made["quota"]["vms"], api::proto::Quota::USUAL.vms);
+    let before = format!("/v1/networks?at={}", cloud.index());
     let network = r#"{"name":"blue","range":"10.0.0.0/24"}"#;
     assert_eq!(ask("POST", "/v1/networks?tenant=acme", network).await.1["range"], "10.0.0.0/24");
     let (status, listed) = ask("GET", "/v1/networks?tenant=acme&limit=5", "").await;
     assert_eq!((status, &listed["networks"][0]["addresses_used"]), (200, &0.into()), "{listed}");
+    assert_eq!(ask("GET", &before, "").await.1["networks"], json!([]));
     for (verb, path, body, status, code) in [
         ("POST", "/v1/networks?tenant=acme", network, 409, "already-exists"),
         ("GET", "/v1/vms/web?tenant=acme", "", 404, "not-found"),
+        ("GET", "/v1/networks?at=2001-01-01", "", 410, "compacted"),
+        ("GET", "/v1/networks?at=soon", "", 400, "invalid-argument"),
+        ("PUT", "/v1/tenants/acme/quota", "{}", 400, "invalid-argument"),
         ("GET", "/v1/nothing", "", 404, "not-found"),
         ("DELETE", "/v1/vms", "", 400, "invalid-argument"),
         ("GET", "/v1/networks?limit=many", "", 400, "invalid-argument"),
@@ -79,6 +85,7 @@ async fn a_session_acts_only_for_pages_of_the_console() {
     let form = "_do=CreateTenant&name=acme&_request=1";
     for (line, from, body, status) in [
         ("POST /tenants", "sec-fetch-site: same-site", form, 403),
+        ("GET /v1/vms/web/screen", "upgrade: websocket\r\norigin: https://example.org", "", 403),
         ("POST /v1/tenants", "origin: https://example.org", r#"{"name":"acme"}"#, 403),
         ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
         // The same form again counts once; a new one is refused.
@@ -116,4 +123,27 @@ async fn monitors_get_metrics_and_programs_a_description() {
     let close = &document["paths"]["/v1/invoices"]["post"];
     assert!(close["description"].as_str().unwrap().contains("never changes"), "{close}");
     assert_eq!(document["components"]["schemas"]["Invoice"]["properties"]["lines"]["type"], "array");
+}
+
+#[tokio::test]
+async fn a_member_is_refused_the_calls_that_are_described_as_needing_more() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api::new(&cloud.core).unwrap());
+    ask(&api, &cloud.token, "POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
+    let ann = ask(&api, &cloud.token, "POST", "/v1/users", r#"{"name":"ann","role":"member"}"#).await.1;
+    for call in role::ABOVE_MEMBERS.iter().flat_map(|(_, calls)| calls.split(' ')) {
+        let route = api.routes.iter().find(|route| route.method.name() == call).expect(call);
+        let path = route.path.join("/").replace(['{', '}'], "");
+        let body = match call {
+            "CreateUser" => r#"{"role":"reader"}"#,
+            "IssueJoinToken" => r#"{"role":"agent"}"#,
+            _ => "",
+        };
+        let (status, told) = ask(&api, ann["token"].as_str().unwrap(), route.verb.as_str(), &path, body).await;
+        assert_eq!(status, 403, "{call}: {told}");
+    }
+    assert_eq!(
+        ["ListVms", "GrowBalancer", "ConsoleLog"].map(|call| role::least(call).to_string()),
+        ["reader", "scaler", "member"]
+    );
 }

@@ -1,8 +1,8 @@
-//! Reads audit trails, newest record first.
+//! Reads audit trails, newest record first, and notes in them what changes no row.
 
 use api::{error::ApiError, proto};
 use model::{
-    State,
+    Command, Request, RequestId, State, UserCommand,
     audit::{self, Record},
 };
 
@@ -15,8 +15,19 @@ use crate::{
 
 /// Limits the records that one page reads from disk to some milliseconds of work.
 const MOST_READ: usize = 2048;
+/// A token's accesses to one thing make one record in this time, so that a console that reconnects pushes no records out.
+const NOTED_MILLIS: u64 = 600_000;
 
 impl Service {
+    /// Records an access in the audit trail. The caller must get nothing before this has succeeded.
+    pub(super) async fn note_access<T>(&self, call: &Call<T>, access: UserCommand) -> Result<(), ApiError> {
+        let (caller, mut id) = (&call.caller, [0; 16]);
+        let noted = model::format::encode(&(&access, self.core.replica.now().0 / NOTED_MILLIS));
+        blake3::Hasher::new_keyed(&call.token()?.0).update(&noted).finalize_xof().fill(&mut id);
+        let request = Request { id: RequestId(u128::from_le_bytes(id)), body: id, token: caller.fingerprint };
+        self.core.change(&caller.actor(), request, |_| Ok(Command::User(access.clone()))).await.map(drop)
+    }
+
     pub(super) async fn audit_list(
         &self,
         call: Call<proto::ListAuditRequest>,
@@ -55,9 +66,9 @@ impl Service {
 }
 
 fn shown(record: Record) -> proto::AuditRecord {
-    let Record { index, at, user, request, action, tenant, id, name, changes, refusal, .. } = record;
+    let Record { index, at, user, request, action, tenant, id, name, changes, refusal, token, .. } = record;
     let changes =
         changes.into_iter().map(|(field, before, after)| proto::AuditChange { field, before, after }).collect();
     let request = request.to_string();
-    proto::AuditRecord { index, at_millis: at.0, user, request, action, tenant, id, name, changes, refusal }
+    proto::AuditRecord { index, at_millis: at.0, user, request, action, tenant, id, name, changes, refusal, token }
 }

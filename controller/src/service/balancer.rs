@@ -73,6 +73,9 @@ impl Service {
         let (found, read_at) = self.core.read(body.stale.into(), look).await?;
         let (mut shown, directors) = found?;
         shown.read_at = Some(read_at);
+        if crate::past::current().is_some() {
+            return Ok(shown);
+        }
         let silent = shown.servers.iter_mut().filter(|server| server.state.is_empty());
         silent.for_each(|server| server.state = "unknown".into());
         if !directors.is_empty() {

@@ -1,6 +1,6 @@
 //! Bills and prices.
 
-use api::{error::ApiError, proto};
+use api::{error::ApiError, moment::moment_text, proto};
 use model::{
     CloudCommand, Command, Credit, State, Timestamp,
     bill::{Account, BillLine, EXACT_PER_NANO},
@@ -16,7 +16,10 @@ impl Service {
         let to = if body.to_millis == 0 { Timestamp(u64::MAX) } else { Timestamp(body.to_millis) };
         let from = Timestamp(body.from_millis);
         if from >= to {
-            return Err(ApiError::invalid(format!("from_millis is '{}', but must be before to_millis", from.0)));
+            return Err(ApiError::invalid(format!(
+                "from is '{}', but must be before the bill's end",
+                moment_text(from.0)
+            )));
         }
         let now = self.core.replica.now();
         let look = |state: &State| {
@@ -70,8 +73,8 @@ pub(super) fn set_price(state: &State, caller: &Caller, body: &proto::SetPriceRe
     let from = if body.from_millis == 0 { Timestamp::default() } else { Timestamp(body.from_millis) };
     if from != Timestamp::default() && from < state.now() {
         return Err(ApiError::invalid(format!(
-            "from_millis is '{}', but must not have passed: prices never change backwards",
-            from.0
+            "from is '{}', but must not have passed: prices never change backwards",
+            moment_text(from.0)
         )));
     }
     Ok(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: body.nano_per_hour, from }))

@@ -47,6 +47,7 @@ impl Trefoil for Service {
     type FollowConsoleStream = Parts<proto::ConsoleOutput>;
     type ExportImageStream = Parts<proto::Chunk>;
     type BackUpQuorumStream = Parts<proto::Chunk>;
+    type OpenScreenStream = Parts<proto::Chunk>;
     type WatchStream = Parts<proto::WatchReply>;
 
     async fn create_vm(&self, request: Request<proto::CreateVmRequest>) -> Answer<proto::Vm> {
@@ -283,6 +284,14 @@ impl Trefoil for Service {
     async fn list_audit(&self, request: Request<proto::ListAuditRequest>) -> Answer<proto::ListAuditReply> {
         self.answer(self.audit_list(Call::of(request)?).await)
     }
+    async fn get_vm_history(&self, request: Request<proto::VmRef>) -> Answer<proto::ListAuditReply> {
+        self.answer(self.vm_history(Call::of(request)?).await)
+    }
+    async fn open_screen(&self, request: Request<Streaming<proto::ScreenInput>>) -> Answer<Self::OpenScreenStream> {
+        let (call, input) = Call::of(request)?.split();
+        let input = input.map(|part| part.map_err(ApiError::from));
+        self.answer(self.screen_open(call.with(Box::pin(input))).await.map(parts))
+    }
     async fn list_prices(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListPricesReply> {
         self.answer(self.price_list(Call::of(request)?).await)
     }
@@ -307,6 +316,9 @@ impl Trefoil for Service {
     }
     async fn create_token(&self, request: Request<proto::CreateTokenRequest>) -> Answer<proto::CreateUserReply> {
         self.answer(self.token_create(Call::of(request)?).await)
+    }
+    async fn renew_token(&self, request: Request<proto::RenewTokenRequest>) -> Answer<proto::CreateUserReply> {
+        self.answer(self.token_renew(Call::of(request)?).await)
     }
     async fn delete_token(&self, request: Request<proto::TokenRef>) -> Answer<proto::Done> {
         self.do_change("DeleteToken", request, user::delete_token).await

@@ -1,4 +1,4 @@
-//! The ways into a guest that need no network. Calls go to the machine's host, and nothing of them enters the log.
+//! The ways into a guest that need no network. Calls go to the machine's host; only their audit records enter the log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,6 +24,8 @@ use crate::{
     name,
     replicas::{self, Target},
 };
+
+mod screen;
 
 /// Limits the readers of consoles on one controller. Each has a connection to a host.
 pub(crate) const MOST_CONSOLES: usize = 256;
@@ -65,6 +67,7 @@ impl Service {
         })?;
         let guest = self.guest(caller, &body.tenant, &body.vm).await?;
         let (client, offset) = (replicas::node(&self.core, &guest.host)?, offset_of(&body.after, guest.epoch)?);
+        self.note_access(&call, model::UserCommand::OpenConsole { vm: guest.vm, graphical: false }).await?;
         tracing::info!(user = caller.name, vm = %guest.vm, "a console was opened");
         let reader = Reader { core: self.core.clone(), guest, client, offset, _place: place };
         let output = stream::try_unfold(reader, |mut reader| async { Ok(Some((reader.next().await?, reader))) });

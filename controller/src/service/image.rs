@@ -98,11 +98,16 @@ impl Service {
                 return Err(ApiError::new("precondition", format!("{} {said} {}; {next}", image.name, full.name)));
             }
             let holders = image.keepers().filter_map(|id| state.nodes().get(&id)).map(Target::from);
-            Ok::<_, ApiError>((image.digest, holders.collect::<Vec<_>>()))
+            Ok::<_, ApiError>((image.id, image.digest, holders.collect::<Vec<_>>()))
         };
         let (found, _) = self.core.read(body.stale.into(), look).await?;
-        let (digest, holders) = found?;
-        call.guard(&self.core, replicas::download(&self.core, caller, digest, &holders).await?)
+        let (image, digest, holders) = found?;
+        let chunks = replicas::download(&self.core, caller, digest, &holders).await?;
+        // An operator can save images from a cloud that has lost its majority.
+        if !(body.stale && caller.sees_all() && self.core.linearize().await.is_err()) {
+            self.note_access(&call, model::UserCommand::ExportImage { image }).await?;
+        }
+        call.guard(&self.core, chunks)
     }
 
     pub(super) async fn image_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Image, ApiError> {

@@ -64,8 +64,8 @@ impl Service {
         let Call { caller, body, .. } = call;
         caller.must_be_operator()?;
         if body.grace_millis > MOST_GRACE_MILLIS {
-            let given = body.grace_millis;
-            return Err(ApiError::invalid(format!("grace_millis is '{given}', but must be 0 to {MOST_GRACE_MILLIS}")));
+            let [given, most] = [body.grace_millis, MOST_GRACE_MILLIS].map(api::quantity::exact_duration_text);
+            return Err(ApiError::invalid(format!("grace is '{given}', but must be 0s to {most}")));
         }
         let look = |state: &State| {
             let node = name::node(state, &body.name)?;

@@ -15,7 +15,7 @@ impl Service {
     ) -> Result<proto::Tenant, ApiError> {
         let make = |_: &State, caller: &Caller, body: &proto::CreateTenantRequest| {
             caller.must_be_operator()?;
-            let quota = view::quota_from(body.quota);
+            let quota = view::quota_from(body.quota.unwrap_or(proto::Quota::USUAL));
             Ok(Command::Tenant(TenantCommand::Create { name: body.name.clone(), quota }))
         };
         let (_, index, reply) = self.change("CreateTenant", &call, make).await?;
@@ -29,7 +29,8 @@ impl Service {
         let make = |state: &State, caller: &Caller, body: &proto::CreateTenantRequest| {
             caller.must_be_operator()?;
             let tenant = name::tenant(state, caller, &body.name)?.id;
-            Ok(Command::Tenant(TenantCommand::SetQuota { tenant, quota: view::quota_from(body.quota) }))
+            let quota = body.quota.ok_or_else(|| ApiError::invalid("quota is missing, but must have all limits"))?;
+            Ok(Command::Tenant(TenantCommand::SetQuota { tenant, quota: view::quota_from(quota) }))
         };
         let (caller, index, _) = self.change("SetQuota", &call, make).await?;
         let body = call.body;
@@ -79,7 +80,7 @@ impl Service {
     }
 
     pub(super) async fn flavor_list(&self, _: Call<proto::ListRequest>) -> Result<proto::ListFlavorsReply, ApiError> {
-        let now = self.core.replica.now();
+        let now = crate::past::current().map_or_else(|| self.core.replica.now(), |past| past.state.now());
         let look = |state: &State| state.flavors().values().map(|row| view::flavor(state, row, now)).collect();
         let (flavors, _) = self.core.read(Freshness::Linearizable, look).await?;
         Ok(proto::ListFlavorsReply { flavors })

@@ -41,6 +41,15 @@ impl Service {
         self.issue("CreateToken", &call, &body.name, make).await
     }
 
+    pub(super) async fn token_renew(
+        &self,
+        call: Call<proto::RenewTokenRequest>,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let name = &call.body.name;
+        self.issue("RenewToken", &call, name, |_, token| Ok(UserCommand::RenewToken { name: name.clone(), token }))
+            .await
+    }
+
     pub(super) async fn session_begin(&self, call: Call<proto::Done>) -> Result<proto::CreateUserReply, ApiError> {
         let by = call.token()?;
         self.issue("SignIn", &call, &call.caller.name, |_, token| Ok(UserCommand::SignIn { by, token })).await
@@ -66,7 +75,9 @@ impl Service {
     /// Lists the caller, and the users that the caller manages or audits.
     pub(super) async fn user_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListUsersReply, ApiError> {
         let caller = call.caller;
-        let visible = |user: &&User| caller.sees_all() || caller.role.manages(user.role) || user.name == caller.name;
+        // In an earlier state, a user of another tenant may have had the caller's name.
+        let is_self = |user: &User| user.name == caller.name && user.role.tenant() == caller.role.tenant();
+        let visible = |user: &&User| caller.sees_all() || caller.role.manages(user.role) || is_self(user);
         let look =
             |state: &State| state.users().values().filter(visible).map(|user| shown(state, &caller, user)).collect();
         let (users, _) = self.core.read(Freshness::Linearizable, look).await?;

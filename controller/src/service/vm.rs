@@ -193,7 +193,7 @@ impl Service {
             let after = page.next.clone();
             Ok(Some((page, (core, caller, asked, after))))
         });
-        Ok(Box::pin(stream::once(future::ready(Ok(first))).chain(rest)))
+        Ok(Box::pin(stream::once(future::ready(Ok(first))).chain(crate::past::carried(rest))))
     }
 
     pub(super) async fn vm_console(
@@ -458,8 +458,13 @@ mod tests {
     #[tokio::test]
     async fn machines_are_listed_by_host_and_tenant_page_by_page() {
         let cloud = cloud().await;
-        let root =
-            Caller { name: "root".into(), role: model::Role::Operator, scope: model::Scope::All, token: String::new() };
+        let root = Caller {
+            name: "root".into(),
+            role: model::Role::Operator,
+            scope: model::Scope::All,
+            token: String::new(),
+            fingerprint: 0,
+        };
         let bob = Caller { name: "bob".into(), role: model::Role::Member(TenantId(2)), ..root.clone() };
         let listed = async |caller: &Caller, tenant: &str, node: &str, after: &str, limit| {
             let (tenant, node, after) = (tenant.into(), node.into(), after.into());

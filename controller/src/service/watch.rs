@@ -3,7 +3,7 @@
 //! A slow watcher delays nobody and costs no memory: when the window has moved past its position, the stream ends
 //! with `compacted`. Events do not carry the new state of a row; clients read that.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{error::ApiError, proto, share::Place};
 use model::{
@@ -34,6 +34,10 @@ pub(crate) const WATCHERS_OF_A_TENANT: usize = 400;
 const EVENTS_AT_ONCE: usize = 256;
 /// Pause after each message, in which changes gather: a busy cloud wakes a watcher at most a hundred times a second.
 const GATHER: Duration = Duration::from_millis(10);
+/// Pause after each look of a watcher of some things only, such as an open page: most looks find nothing.
+const GATHER_SOME: Duration = Duration::from_millis(200);
+/// Limits the kinds and ids of one watcher: several pages of rows.
+const MOST_NAMED: usize = 256;
 /// Longest silence on a stream. After it the watcher is sent its position, which a majority has confirmed. So it can
 /// tell silence from a broken connection or an isolated controller, and go on elsewhere.
 const MARK_EVERY: Duration = Duration::from_secs(5);
@@ -60,6 +64,8 @@ struct Watcher {
     token: Digest,
     caller: Caller,
     scope: Scope,
+    /// Kinds and ids; empty: all.
+    only: BTreeSet<String>,
     /// Log index up to which all changes were sent.
     told: u64,
     out: mpsc::Sender<Result<proto::WatchReply, ApiError>>,
@@ -73,6 +79,10 @@ impl Service {
     ) -> Result<Flow<proto::WatchReply>, ApiError> {
         let token = call.token()?;
         let Call { caller, body, .. } = call;
+        let only: BTreeSet<String> = body.only.split_terminator(',').map(str::to_owned).collect();
+        if only.len() > MOST_NAMED {
+            return Err(ApiError::invalid(format!("only has {} kinds and ids, but may have {MOST_NAMED}", only.len())));
+        }
         let place = self.core.watchers.take(caller.share()).ok_or_else(|| {
             let share = caller.share();
             let allowed = format!("{WATCHERS_OF_A_TENANT} are allowed a tenant, {MOST_WATCHERS} in all");
@@ -96,7 +106,7 @@ impl Service {
         let look = self.core.replica.changes(told, 0, |_| false);
         look.map_err(|compacted| too_old(told, compacted))?;
         let (out, replies) = mpsc::channel(1);
-        let watcher = Watcher { core: self.core.clone(), token, caller, scope, told, out, _place: place };
+        let watcher = Watcher { core: self.core.clone(), token, caller, scope, only, told, out, _place: place };
         tokio::spawn(watcher.run());
         Ok(Box::pin(ReceiverStream::new(replies)))
     }
@@ -131,6 +141,9 @@ impl Watcher {
             if self.told < reached {
                 continue;
             }
+            if !self.only.is_empty() {
+                sleep(GATHER_SOME).await;
+            }
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
                 () = sleep_until(silent_until) => {}
@@ -151,7 +164,8 @@ impl Watcher {
         if !access::still(&self.core, &self.token, &self.caller) {
             return Err(ApiError::unauthenticated("the token of this watch is not valid any more"));
         }
-        let wanted = |change: &Change| self.scope.shows(change);
+        let is_named = |change: &Change| self.only.contains(&change.id) || self.only.contains(&change.noun.to_string());
+        let wanted = |change: &Change| self.scope.shows(change) && (self.only.is_empty() || is_named(change));
         let read = self.core.replica.changes(self.told, EVENTS_AT_ONCE, wanted);
         read.map_err(|compacted| too_old(self.told, compacted))
     }

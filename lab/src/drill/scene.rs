@@ -38,7 +38,7 @@ pub struct Own<'a> {
 /// # Errors
 /// With one sentence.
 pub async fn tenant(client: &Client, undo: &mut Vec<Heal>) -> Result<()> {
-    let body = CreateTenantRequest { name: TENANT.into(), quota: None };
+    let body = CreateTenantRequest { name: TENANT.into(), quota: Some(api::proto::Quota::UNLIMITED) };
     unless("already-exists", tell!(client, create_tenant, body).map(|_| ()))?;
     undo.push(Heal::DeleteTenant(TENANT.into()));
     undo.extend(super::load::keys().map(|key| Heal::DeleteParameter { tenant: TENANT.into(), key }));

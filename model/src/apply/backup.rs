@@ -38,7 +38,7 @@ impl State {
     pub(super) fn set_vm_backup(&mut self, m: Moment, id: VmId, schedule: Schedule) -> Applied {
         let Schedule { every_millis, keep, full_every } = schedule;
         if every_millis != 0 {
-            check::between("every_millis", every_millis, LEAST_EVERY_MILLIS, MOST_EVERY_MILLIS)?;
+            check::lasts("every", every_millis, LEAST_EVERY_MILLIS, MOST_EVERY_MILLIS)?;
         }
         check::between("keep", keep.into(), 0, MOST_KEPT)?;
         check::between("full_every", full_every.into(), 0, setting::MOST_FULL_EVERY)?;

@@ -36,12 +36,12 @@ impl Listener {
             return Err(check::invalid("check", &self.check, Check::ALLOWED));
         }
         check::between("check_port", self.check_port.unwrap_or(1).into(), 1, u16::MAX.into())?;
-        check::between("check_interval_millis", self.check_interval_millis, 500, 300_000)?;
-        check::between("check_timeout_millis", self.check_timeout_millis, 100, 60_000)?;
+        check::lasts("check interval", self.check_interval_millis, 500, 300_000)?;
+        check::lasts("check timeout", self.check_timeout_millis, 100, 60_000)?;
         check::between("rise", self.rise.into(), 1, 16)?;
         check::between("fall", self.fall.into(), 1, 16)?;
         check::between("min_healthy", self.min_healthy.into(), 0, MOST_SERVERS)?;
-        check::between("drain_millis", self.drain_millis, 0, MOST_DRAIN_MILLIS)
+        check::lasts("drain", self.drain_millis, 0, MOST_DRAIN_MILLIS)
     }
 }
 

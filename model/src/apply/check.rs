@@ -146,6 +146,13 @@ pub(super) fn between(field: &str, value: u64, min: u64, max: u64) -> Result<(),
     if (min..=max).contains(&value) { Ok(()) } else { Err(invalid(field, value, format!("{min} to {max}"))) }
 }
 
+/// Checks a duration in milliseconds. The refusal writes durations as people type them.
+pub(super) fn lasts(field: &str, millis: u64, min: u64, max: u64) -> Result<(), Rejection> {
+    let text = crate::quantity::exact_duration_text;
+    between(field, millis, min, max)
+        .map_err(|_| invalid(field, text(millis), format!("{} to {}", text(min), text(max))))
+}
+
 /// Checks a size that a host could have; the upper bounds keep every sum far from overflow.
 pub(super) fn size(size: Capacity, least_memory: u64) -> Result<(), Rejection> {
     between("vcpus", size.vcpus, 1, 1024)?;

@@ -117,7 +117,7 @@ impl State {
     }
 
     pub(super) fn issue_join_token(&mut self, m: Moment, token: Digest, role: JoinRole, valid_millis: u64) -> Applied {
-        check::between("valid_millis", valid_millis, 1000, MOST_TOKEN_MILLIS)?;
+        check::lasts("lifetime", valid_millis, 1000, MOST_TOKEN_MILLIS)?;
         if self.join_tokens.contains(&token) {
             return Err(Rejection::BadToken);
         }

@@ -19,7 +19,7 @@ const SIZE_OF_THE_FORGOTTEN: Capacity = Capacity { vcpus: 1, memory_bytes: 1 << 
 
 impl State {
     pub(super) fn rehearse_backup(&mut self, m: Moment, id: ImageId, limit_millis: u64, expect: &str) -> Applied {
-        check::between("limit_millis", limit_millis, LEAST_LIMIT_MILLIS, MOST_LIMIT_MILLIS)?;
+        check::lasts("limit", limit_millis, LEAST_LIMIT_MILLIS, MOST_LIMIT_MILLIS)?;
         check::expected(expect)?;
         let image = self.visible_image(m, id)?;
         let Some(of) = image.backup else {

@@ -14,6 +14,12 @@ const MOST_TOKENS: usize = 32;
 const SESSION_MILLIS: u64 = 12 * 3_600_000;
 /// Begins the name of each session, and of no other token.
 const SESSION: &str = "session-";
+/// Ends the name of a token that was renewed. No other name has this sign.
+const OLD: &str = "~old";
+/// Time to give programs the new secret of a renewed token.
+const OVERLAP_MILLIS: u64 = 3_600_000;
+/// Names the token that single sign-on makes.
+const SIGN_ON: &str = "single-sign-on";
 /// A century: more is a mistake.
 const LONGEST_MILLIS: u64 = 36_525 * 86_400_000;
 
@@ -28,6 +34,9 @@ impl State {
             }
             C::DeleteToken { user, name } => self.delete_token(m, user, name),
             C::SignIn { by, token } => self.sign_in(m, by, *token),
+            C::RenewToken { name, token } => self.renew_token(m, name, *token),
+            C::SignOn { identity, name, role, token } => self.sign_on(m, *identity, name, *role, *token),
+            C::OpenConsole { .. } | C::ExportImage { .. } => Ok(Reply::Done),
         }
     }
 
@@ -71,9 +80,7 @@ impl State {
         if name.starts_with(SESSION) {
             return Err(check::invalid("name", name, format!("a name that does not begin with '{SESSION}'")));
         }
-        // A token that only reads must not make one that writes.
-        let unnarrowed = |user: &&User| matches!(m.actor, Actor::User { role, .. } if *role == user.role);
-        let mut user = self.asking(m).filter(unnarrowed).cloned().ok_or_else(|| m.actor.forbidden())?;
+        let mut user = self.asking_with_all_rights(m)?;
         user.tokens.retain(|token| !token.has_expired(m.now));
         if user.tokens.iter().any(|token| token.name == name) {
             return Err(check::exists(Noun::Token, name));
@@ -86,6 +93,50 @@ impl State {
         Ok(Reply::Token(m.index))
     }
 
+    fn renew_token(&mut self, m: Moment, name: &str, token: Digest) -> Applied {
+        let mut user = self.asking_with_all_rights(m)?;
+        let old = user.tokens.iter().find(|token| token.name == name);
+        let old = old.cloned().ok_or_else(|| check::missing(Noun::Token, name))?;
+        if old.session_of.is_some() || name.ends_with(OLD) {
+            return Err(check::invalid("name", name, "a token that is no session and was not replaced"));
+        }
+        let lifetime = old.expires_at.map(|end| end.0.saturating_sub(old.created_at.0).max(1000));
+        let (digest, expires_at) = (token.given_at(m.index), self.end_of(m, lifetime)?);
+        let new = Token { digest, created_at: m.now, expires_at, ..old.clone() };
+        let expires_at = old.expires_at.into_iter().chain([m.now.plus_millis(OVERLAP_MILLIS)]).min();
+        let old = Token { name: format!("{name}{OLD}"), expires_at, ..old };
+        user.tokens.retain(|token| token.name != name && token.name != old.name);
+        user.tokens.extend([old, new]);
+        self.put_user(user);
+        Ok(Reply::Token(m.index))
+    }
+
+    /// Lets the user last as long as a session, so that a person whom the provider no longer knows keeps no token.
+    fn sign_on(&mut self, m: Moment, identity: Digest, name: &str, role: Role, token: Digest) -> Applied {
+        let known = self.users.values().find(|user| user.identity == Some(identity));
+        let name = known.map_or(name, |user| &user.name);
+        check::dotted("name", name)?;
+        if known.is_none() && self.users.get(name).is_some() {
+            return Err(check::exists(Noun::User, name));
+        }
+        let has_left = |user: &&User| user.identity.is_some() && user.expires_at <= Some(m.now);
+        if let Some(id) = role.tenant() {
+            let others =
+                self.users.values().filter(|it| it.role.tenant() == Some(id) && it.name != name && !has_left(it));
+            has_room(&self.visible_tenant(m, id)?.name, "users", USERS_OF_A_TENANT, others.count())?;
+        }
+        let mut user = User::new(name, role, token.given_at(m.index), m.now, Some(m.now.plus_millis(SESSION_MILLIS)));
+        (user.identity, user.tokens[0].name) = (Some(identity), SIGN_ON.into());
+        if let Some(known) = known.filter(|known| known.role == role) {
+            user.tokens =
+                known.tokens.iter().filter(|token| token.name != SIGN_ON).cloned().chain(user.tokens).collect();
+        }
+        let left: Vec<String> = self.users.values().filter(has_left).map(|user| user.name.clone()).collect();
+        left.iter().for_each(|name| self.remove_user(name));
+        self.put_user(user);
+        Ok(Reply::Token(m.index))
+    }
+
     fn delete_token(&mut self, m: Moment, user: &str, name: &str) -> Applied {
         let mut user = self.managed(m, user)?.clone();
         if !user.tokens.iter().any(|token| token.name == name) {
@@ -93,14 +144,17 @@ impl State {
         }
         let opens =
             |token: &&Token| token.scope == Scope::All && token.session_of.is_none() && !token.has_expired(m.now);
-        if is_asking(m, &user.name) && user.tokens.iter().filter(opens).map(|token| &token.name).eq([name]) {
+        if is_asking(m, &user.name)
+            && user.tokens.iter().filter(opens).map(|token| &token.name).filter(|it| !it.ends_with(OLD)).eq([name])
+        {
             return Err(check::in_use(
                 Noun::Token,
                 name,
                 "it is your last one with all your rights; make another first".into(),
             ));
         }
-        user.tokens.retain(|token| token.name != name && token.session_of.as_deref() != Some(name));
+        let goes = |it: &String| it == name || it.strip_suffix(OLD) == Some(name);
+        user.tokens.retain(|token| !goes(&token.name) && !token.session_of.as_ref().is_some_and(goes));
         self.leaves_a_way_in(&user)?;
         self.put_user(user);
         Ok(Reply::Done)
@@ -134,6 +188,12 @@ impl State {
         Ok(Reply::Token(m.index))
     }
 
+    /// Refuses a token that only reads: it must not make one that writes.
+    fn asking_with_all_rights(&self, m: Moment) -> Result<User, Rejection> {
+        let unnarrowed = |user: &&User| matches!(m.actor, Actor::User { role, .. } if *role == user.role);
+        self.asking(m).filter(unnarrowed).cloned().ok_or_else(|| m.actor.forbidden())
+    }
+
     fn asking(&self, m: Moment) -> Option<&User> {
         if let Actor::User { name, .. } = m.actor { self.users.get(name) } else { None }
     }
@@ -146,7 +206,7 @@ impl State {
 
     /// Returns when a new user or token expires: never later than the user who makes it.
     pub(super) fn end_of(&self, m: Moment, valid_millis: Option<u64>) -> Result<Option<Timestamp>, Rejection> {
-        valid_millis.map_or(Ok(()), |millis| check::between("valid_millis", millis, 1000, LONGEST_MILLIS))?;
+        valid_millis.map_or(Ok(()), |millis| check::lasts("lifetime", millis, 1000, LONGEST_MILLIS))?;
         let own = self.asking(m).and_then(|user| user.expires_at);
         Ok(valid_millis.map(|millis| m.now.plus_millis(millis)).into_iter().chain(own).min())
     }

@@ -221,7 +221,7 @@ impl State {
     }
 
     pub(super) fn set_vm_power(&mut self, m: Moment, id: VmId, wanted: Wanted, grace: u64) -> Applied {
-        check::between("grace_millis", grace, 0, MOST_GRACE_MILLIS)?;
+        check::lasts("grace", grace, 0, MOST_GRACE_MILLIS)?;
         if wanted == Wanted::Deleted {
             return Err(check::invalid("wanted", "deleted", "running, suspended or stopped"));
         }
@@ -291,7 +291,7 @@ impl State {
     }
 
     pub(super) fn reboot_vm(&mut self, m: Moment, id: VmId, grace: u64) -> Applied {
-        check::between("grace_millis", grace, 0, MOST_GRACE_MILLIS)?;
+        check::lasts("grace", grace, 0, MOST_GRACE_MILLIS)?;
         let mut vm = self.owned_vm(m, id)?.clone();
         if vm.status() != Status::Running {
             return Err(Rejection::Stale(format!(

@@ -22,6 +22,8 @@ pub(crate) struct Subject {
     pub name: String,
     /// Empty when the thing does not exist.
     pub facts: Facts,
+    /// Name of the token that asks.
+    pub token: String,
 }
 
 /// Describes a command of `user`: before it is applied without a `reply`, and after it with one.
@@ -94,6 +96,10 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::User(U::CreateToken { .. }) => ("token create", see.user(user)),
         Of::User(U::DeleteToken { user, .. }) => ("token delete", see.user(user)),
         Of::User(U::SignIn { .. }) => ("sign in", see.user(user)),
+        Of::User(U::RenewToken { .. }) => ("token renew", see.user(user)),
+        Of::User(U::OpenConsole { vm, graphical: false }) => ("vm console", see.row(vm, of_vm)),
+        Of::User(U::OpenConsole { vm, graphical: true }) => ("vm screen", see.row(vm, of_vm)),
+        Of::User(U::ExportImage { image }) => ("image export", see.row(image, of_image)),
         Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
         Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
         Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
@@ -115,12 +121,22 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         | Of::Balancer(_)
         | Of::Image(_)
         | Of::Parameter(_)
+        | Of::User(U::SignOn { .. })
         | Of::Node(_)
         | Of::Cloud(_)
         | Of::Host(_)
         | Of::Gateway(_) => return None,
     };
     Some(Subject { action, ..subject })
+}
+
+/// Describes a version of a machine, with what planners and hosts have done to it.
+pub(super) fn of_version(state: &State, vm: &Vm) -> Subject {
+    let node = |id: NodeId| state.nodes().get(&id).map_or_else(|| id.to_string(), |node| node.name.clone());
+    let mut facts = vec![("status", vm.status().to_string()), ("reason", vm.reason.clone())];
+    facts.extend(vm.placement.map(|placement| ("node", node(placement.node))));
+    facts.extend(of_vm(state, vm));
+    named(&vm.name, Some(facts))
 }
 
 /// The state before or after a command.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Capacity, Digest, Quota, Role, Scope, Seller, TenantId, Timestamp};
+use crate::{Capacity, Digest, ImageId, Quota, Role, Scope, Seller, TenantId, Timestamp, VmId};
 
 /// Creates or deletes a tenant, or sets its quota.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +51,27 @@ pub enum UserCommand {
     SignIn {
         by: Digest,
         token: Digest,
+    },
+    /// Give a token of the user who asks a new secret and its whole lifetime again. The old secret works for another hour.
+    RenewToken {
+        name: String,
+        token: Digest,
+    },
+    /// Give a token to a person whom the OpenID provider has confirmed. `name` counts only for a new user.
+    SignOn {
+        identity: Digest,
+        name: String,
+        role: Role,
+        token: Digest,
+    },
+    /// Note in the audit trail that the user opens a machine's console.
+    OpenConsole {
+        vm: VmId,
+        graphical: bool,
+    },
+    /// Note in the audit trail that the user downloads an image.
+    ExportImage {
+        image: ImageId,
     },
 }
 

@@ -76,6 +76,8 @@ pub struct User {
     pub created_at: Timestamp,
     /// No token of the user lasts beyond this time.
     pub expires_at: Option<Timestamp>,
+    /// For a user of single sign-on: the digest of issuer and subject.
+    pub identity: Option<Digest>,
 }
 
 impl User {
@@ -83,7 +85,7 @@ impl User {
     pub(crate) fn new(name: &str, role: Role, digest: Digest, now: Timestamp, expires_at: Option<Timestamp>) -> Self {
         let first =
             Token { name: "first".into(), digest, scope: Scope::All, created_at: now, expires_at, session_of: None };
-        Self { name: name.into(), role, tokens: vec![first], created_at: now, expires_at }
+        Self { name: name.into(), role, tokens: vec![first], created_at: now, expires_at, identity: None }
     }
 }
 
@@ -100,6 +102,11 @@ pub struct Token {
 }
 
 impl Token {
+    /// Tells this token from the others of its user, in fewer bytes than its name.
+    pub fn fingerprint(&self) -> u64 {
+        u64::from_le_bytes(std::array::from_fn(|at| self.digest.0[at]))
+    }
+
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }

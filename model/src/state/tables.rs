@@ -63,6 +63,8 @@ macro_rules! tables {
             woken: BTreeSet<NodeId>,
             /// Rows for the archive that `drain_changes` has not given out yet.
             pub(crate) archived: Vec<RowChange>,
+            /// See `take_history`.
+            pub(crate) history: Vec<crate::history::Undo>,
             hash: u128,
         }
 
@@ -73,6 +75,7 @@ macro_rules! tables {
                     index: Index::default(),
                     woken: BTreeSet::new(),
                     archived: Vec::new(),
+                    history: Vec::new(),
                     hash: 0,
                 };
                 state.cluster.put(0, Cluster::default());
@@ -128,6 +131,18 @@ macro_rules! tables {
                 $(self.$table.drain(&mut changes, &mut self.hash);)*
                 changes.append(&mut self.archived);
                 changes
+            }
+
+            pub(crate) fn keep_tables(&mut self) {
+                $(if crate::history::is_kept($number) {
+                    self.$table.keep(crate::format::encode);
+                })*
+            }
+
+            pub(crate) fn rows_before(&mut self) -> Vec<crate::history::Before> {
+                let mut rows = Vec::new();
+                $(self.$table.take_before(&mut rows);)*
+                rows
             }
 
             /// Every row as it goes to disk, in the order of tables and keys.

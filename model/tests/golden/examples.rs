@@ -77,6 +77,10 @@ pub fn name(command: &Command) -> &'static str {
         Command::User(U::CreateToken { .. }) => "user.create-token",
         Command::User(U::DeleteToken { .. }) => "user.delete-token",
         Command::User(U::SignIn { .. }) => "user.sign-in",
+        Command::User(U::RenewToken { .. }) => "user.renew-token",
+        Command::User(U::SignOn { .. }) => "user.sign-on",
+        Command::User(U::OpenConsole { .. }) => "user.open-console",
+        Command::User(U::ExportImage { .. }) => "user.export-image",
         Command::Invoice(InvoiceCommand::SetSeller { .. }) => "invoice.set-seller",
         Command::Invoice(InvoiceCommand::Close { .. }) => "invoice.close",
         Command::Invoice(InvoiceCommand::Credit { .. }) => "invoice.credit",
@@ -128,8 +132,11 @@ pub fn entries() -> Vec<Entry> {
 
 fn entry(i: u64, command: Command) -> Entry {
     let at = Timestamp(1_700_000_000_000 + 1000 * i);
-    let request =
-        Request { id: RequestId(0x0190_0000_0000_7000_8000_0000_0000_0000 + u128::from(i)), body: [i as u8; 16] };
+    let request = Request {
+        id: RequestId(0x0190_0000_0000_7000_8000_0000_0000_0000 + u128::from(i)),
+        body: [i as u8; 16],
+        token: 0,
+    };
     let root = Actor::User { name: "root".into(), role: Role::Operator };
     let ann = Actor::User { name: "ann".into(), role: Role::Member(TenantId(1)) };
     let (actor, request) = match command.right() {
@@ -152,6 +159,10 @@ fn people() -> Vec<Command> {
         Command::Invoice(InvoiceCommand::SetSeller { seller }),
         Command::Invoice(InvoiceCommand::Close { tenant, until: Some(Timestamp(1_700_000_020_000)) }),
         Command::Invoice(InvoiceCommand::Credit { tenant, nano: 5, reason: "outage".into() }),
+        Command::User(UserCommand::RenewToken { name: "first".into(), token }),
+        Command::User(UserCommand::SignOn { identity: token, name: "cat".into(), role: Role::Auditor, token }),
+        Command::User(UserCommand::OpenConsole { vm: VmId(1), graphical: true }),
+        Command::User(UserCommand::ExportImage { image: ImageId(1) }),
     ]
 }
 

@@ -116,7 +116,7 @@ impl Source {
     }
     fn asked(&mut self, actor: Actor, command: Command) -> Entry {
         self.requests += 1;
-        let request = Request { id: RequestId(self.requests), body: [self.requests as u8; 16] };
+        let request = Request { id: RequestId(self.requests), body: [self.requests as u8; 16], token: 0 };
         Entry { request: Some(request), ..self.entry(actor, command) }
     }
     fn operator(&mut self, command: Command) -> Entry {

@@ -99,3 +99,34 @@ fn a_link_signs_in_once_and_a_session_ends_with_its_token() {
     cloud.done(Command::User(delete("reads")));
     assert!(cloud.state.token(&by_token).is_none() && cloud.state.token(&by_link).is_some());
 }
+
+#[test]
+fn a_renewed_token_overlaps_with_the_old_one_and_both_are_deleted_together() {
+    let (mut cloud, day) = (Cloud::new(), 86_400_000);
+    let renew = |name: &str| UserCommand::RenewToken { name: name.into(), token: SECRET };
+    let old = cloud.asked_by("root", Role::Operator, token("ci", Scope::Read, Some(day))).unwrap();
+    assert_eq!(cloud.asked_by("root", Role::Auditor, renew("first")), Err("forbidden"));
+    let new = cloud.asked_by("root", Role::Operator, renew("ci")).unwrap();
+    for (digest, left) in [(old, day / 24), (new, day)] {
+        let token = cloud.state.token(&digest).unwrap().1;
+        assert_eq!((token.scope, token.expires_at), (Scope::Read, Some(cloud.state.now().plus_millis(left))));
+    }
+    assert_eq!(cloud.asked_by("root", Role::Operator, renew("ci~old")), Err("invalid-argument"));
+    cloud.done(Command::User(UserCommand::DeleteToken { user: "root".into(), name: "ci".into() }));
+    assert!(cloud.state.token(&old).is_none() && cloud.state.token(&new).is_none());
+}
+
+#[test]
+fn single_sign_on_knows_people_by_their_identity_and_takes_over_no_user() {
+    let mut state = Cloud::new().state;
+    let mut sign_on = |day: u64, person: u8, name: &str, role| {
+        let command = UserCommand::SignOn { identity: Digest([person; 32]), name: name.into(), role, token: SECRET };
+        let (at, command) = (Timestamp(day * 86_400_000), Command::User(command));
+        state.apply(1000 + day, &Entry { at, request: None, actor: Actor::System, command }).map_err(|it| it.code())?;
+        Ok(state.users().values().map(|user| format!("{} {};", user.name, user.role)).collect::<String>())
+    };
+    assert_eq!(sign_on(1, 1, "root", Role::Auditor), Err("already-exists"));
+    assert_eq!(sign_on(2, 1, "ann", Role::Admin(ACME)).unwrap(), "ann admin;root operator;");
+    assert_eq!(sign_on(3, 1, "anna", Role::Reader(ACME)).unwrap(), "ann reader;root operator;");
+    assert_eq!(sign_on(4, 2, "bob", Role::Auditor).unwrap(), "bob auditor;root operator;", "ann has expired");
+}

@@ -31,7 +31,7 @@ pub(super) fn request(text: &str, line: &Line) -> Result<Option<Request>, String
     let number = line.number("request", 0)?;
     let mut body = [0; 16];
     body.copy_from_slice(&Digest::of(text.as_bytes()).0[..16]);
-    Ok((number > 0).then_some(Request { id: RequestId(number.into()), body }))
+    Ok((number > 0).then_some(Request { id: RequestId(number.into()), body, token: 0 }))
 }
 
 /// `30s`, `10m`, `2h`.

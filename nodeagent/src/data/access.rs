@@ -88,6 +88,12 @@ impl Access {
         .await
     }
 
+    /// Counts as a call to the guest's agent, because it waits for one that is under way.
+    pub async fn open_screen(&self, asked: proto::ScreenInput) -> Result<std::os::unix::net::UnixStream, ApiError> {
+        let vm = parse_vm(&asked.vm)?;
+        self.call_agent(asked.tenant, move |h| h.open_screen(vm)).await
+    }
+
     pub async fn describe(&self, asked: proto::DescribeGuestRequest) -> Result<proto::Guest, ApiError> {
         let vm = parse_vm(&asked.vm)?;
         let (process, facts) = self.call_agent(asked.share, move |h| Ok((h.process(vm)?, h.facts(vm)))).await?;

@@ -1,11 +1,11 @@
 //! The ways into a guest that need no network. Owners use them directly; they are no part of an assignment.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, os::unix::net::UnixStream};
 
 use model::{Capacity, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::Result;
+use super::{HypervisorError, Result};
 
 /// A part of a console's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +47,10 @@ pub enum Started {
 
 /// Calls block, some for as long as the guest makes them wait.
 pub trait GuestAccess {
+    /// Connects to the guest's VNC server. Fails when the guest is off or has no screen.
+    fn open_screen(&self, vm: VmId) -> Result<UnixStream> {
+        Err(HypervisorError::Permanent(format!("{vm} is simulated, and has no screen")))
+    }
     /// Reads the serial console's log from `offset`, or its end. Never waits for the guest.
     fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput>;
     /// Types on the serial console. Fails when the guest is off, or does not read; a part may have been typed then.

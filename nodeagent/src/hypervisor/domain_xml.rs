@@ -332,6 +332,9 @@ fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()>
         leaf(w, "target", &[("type", "virtio"), ("name", "org.qemu.guest_agent.0")])
     })?;
     leaf(w, "controller", &[("type", "usb"), ("model", "none")])?;
+    // VNC listens nowhere: libvirt hands the agent a connected unix socket (ADR 0073).
+    element(w, "graphics", &[("type", "vnc")], |w| leaf(w, "listen", &[("type", "none")]))?;
+    element(w, "video", &[], |w| leaf(w, "model", &[("type", "vga"), ("vram", "8192")]))?;
     element(w, "memballoon", &[("model", "virtio")], |w| leaf(w, "stats", &[("period", BALLOON_PERIOD_SECONDS)]))?;
     element(w, "rng", &[("model", "virtio")], |w| text(w, "backend", &[("model", "random")], "/dev/urandom"))
 }

@@ -38,7 +38,7 @@ mod increment;
 mod migration;
 mod pause;
 mod power;
-mod probe;
+pub mod probe;
 mod rehearsal;
 mod start;
 mod stopped;

@@ -231,7 +231,7 @@ impl Drop for Quorum {
 /// Creates tenant `t-number` under a request id that is its own.
 pub fn tenant(number: u64) -> Proposal {
     Proposal {
-        request: Some(Request { id: RequestId(u128::from(number) + 1), body: [7; 16] }),
+        request: Some(Request { id: RequestId(u128::from(number) + 1), body: [7; 16], token: 0 }),
         actor: Actor::User { name: "root".into(), role: Role::Operator },
         command: Command::Tenant(TenantCommand::Create {
             name: format!("t-{number}"),

@@ -15,7 +15,9 @@ fn built(data: &Path, indexes: &[u64]) -> (StateStore, SnapshotStore, Snapshot) 
     for index in indexes {
         let applied = Position { term: 1, leader: 1, index: *index };
         let rows = state.drain_changes();
-        tables.write(&Batch { rows, applied: Some(applied), membership: None, hash: state.hash() }).unwrap();
+        tables
+            .write(&Batch { rows, applied: Some(applied), membership: None, hash: state.hash(), history: Vec::new() })
+            .unwrap();
         last = Some(store.build(&tables).unwrap());
     }
     (tables, store, last.unwrap())

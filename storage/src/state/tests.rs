@@ -30,7 +30,7 @@ fn apply(state: &mut State, store: &StateStore, indexes: std::ops::RangeInclusiv
         drop(state.apply(index, &entry));
     }
     let rows = state.drain_changes();
-    let batch = Batch { rows, applied: Some(at(last)), membership: None, hash: state.hash() };
+    let batch = Batch { rows, applied: Some(at(last)), membership: None, hash: state.hash(), history: Vec::new() };
     store.write(&batch).unwrap();
 }
 
@@ -145,5 +145,28 @@ fn copy(from: &Path, to: &Path) {
         } else if name != "LOCK" {
             fs::copy(path, to.join(name)).unwrap();
         }
+    }
+}
+
+#[test]
+fn earlier_states_come_back_until_their_history_is_trimmed() {
+    let data = tempfile::tempdir().unwrap();
+    let (store, Loaded { mut state, .. }) = StateStore::open(data.path(), returning()).unwrap();
+    let name = model::setting::TENANT_CHANGES;
+    state.keep_history();
+    for index in 1..=5 {
+        let command = Command::Cloud(model::CloudCommand::SetSetting { name: name.into(), value: index });
+        state
+            .apply(index, &Entry { at: Timestamp(index * 1000), request: None, actor: Actor::System, command })
+            .unwrap();
+    }
+    store.write(&Batch { rows: state.drain_changes(), history: state.take_history(), ..Batch::default() }).unwrap();
+    let value = |second| {
+        let found = store.frozen(|frozen| frozen.state_at(model::history::At::Second(second))).unwrap();
+        found.map_or(0, |(state, _)| state.setting(name))
+    };
+    for (since, bytes, values) in [(0, 1 << 20, [1, 2, 3, 5]), (2500, 1 << 20, [0, 2, 3, 5]), (0, 0, [0, 0, 0, 5])] {
+        store.trim_history(Timestamp(since), bytes).unwrap();
+        assert_eq!([1, 2, 3, 9].map(value), values);
     }
 }

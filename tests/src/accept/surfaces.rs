@@ -14,6 +14,9 @@ use crate::{
     up::Up,
 };
 
+mod judges;
+mod sign_on;
+
 /// Chromium's role of the line that unfolds a form.
 const FOLD: &str = "DisclosureTriangle";
 const MACHINE: &str = "--image debian-13 --flavor tiny --network blue";
@@ -30,6 +33,16 @@ pub fn lines() -> Vec<Line> {
             what: "The web console with 20,000 machines",
             bar: "a page p99 at most 50 ms and 100 KB; a change is seen in 300 ms (median); live again 5 s after its controller is killed",
             attempt: || async { large_cloud() }.boxed_local(),
+        },
+        Line {
+            what: "The graphical console of a real guest",
+            bar: "shows what the guest draws and takes keys, also after a migration",
+            attempt: || async { super::guests::booted::on_its_screen() }.boxed_local(),
+        },
+        Line {
+            what: "Single sign-on at oidc-provider, and trefoil login",
+            bar: "RS256 and ES256 let in; no rule, a used code and a foreign state do not; tokens outlive the provider",
+            attempt: || async { sign_on::at_a_provider().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
     ]
 }
@@ -48,6 +61,7 @@ pub fn twelve_tasks() -> Seen {
     let Some(desk) = Desk::new() else { return Seen::Skipped(NO_BROWSER.into()) };
     desk.a_member_makes_machines();
     desk.a_member_looks_after_them();
+    desk.a_member_brings_an_image();
     desk.a_member_connects_them();
     desk.an_admin_pays_and_lets_in();
     desk.an_operator_repairs();
@@ -105,18 +119,27 @@ fn percentile(mut values: Vec<f64>, percent: usize) -> f64 {
     values[values.len() * percent / 100]
 }
 
+/// Makes a tenant, an image and a network; returns the operator's sign-in link and the console's address.
+fn prepare(up: &Up) -> (String, String) {
+    let file = up.dir.join("disk.raw");
+    fs::write(&file, vec![7; 1 << 20]).expect("the disk takes a file");
+    up.typed("tenant create acme --vms 30000 --vcpus 30000 --memory unlimited --disk unlimited");
+    up.ok(&["image", "import", &file.display().to_string(), "--name", "debian-13", "--format", "raw"]);
+    up.typed("network create blue --range 10.0.0.0/16");
+    up.typed("flavor create vast --vcpus 1 --memory 32TiB --disk 1GiB --weight 99");
+    let link = up.typed("lab console")["link"].as_str().expect("a link").to_owned();
+    let address = link.split_once("/login").expect("an address").0.to_owned();
+    (link, address)
+}
+
 impl Desk {
     fn new() -> Option<Self> {
-        let up = Up::begin();
+        Self::before(Up::begin())
+    }
+
+    fn before(up: Up) -> Option<Self> {
         let browser = Browser::start(&up.dir)?;
-        let file = up.dir.join("disk.raw");
-        fs::write(&file, vec![7; 1 << 20]).expect("the disk takes a file");
-        up.typed("tenant create acme --vms 30000 --vcpus 30000 --memory unlimited --disk unlimited");
-        up.ok(&["image", "import", &file.display().to_string(), "--name", "debian-13", "--format", "raw"]);
-        up.typed("network create blue --range 10.0.0.0/16");
-        up.typed("flavor create vast --vcpus 1 --memory 32TiB --disk 1GiB --weight 99");
-        let link = up.typed("lab console")["link"].as_str().expect("a link").to_owned();
-        let address = link.split_once("/login").expect("an address").0.to_owned();
+        let (link, address) = prepare(&up);
         Some(Self { browser, up, link, address })
     }
 
@@ -207,6 +230,30 @@ impl Desk {
         browser.sees("Selected machines");
     }
 
+    fn a_member_brings_an_image(&self) {
+        let Self { browser, up, .. } = self;
+        let (file, mut disk) = (up.dir.join("own.raw"), (0..5 << 20).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+        disk[510..512].copy_from_slice(&[0x55, 0xaa]);
+        fs::write(&file, &disk).expect("the disk takes a file");
+        browser.click("link", "Images");
+        browser.click(FOLD, "Upload an image");
+        browser.keys("button", "File", &file.display().to_string());
+        browser.keys("textbox", "Name", &format!("own{ENTER}"));
+        browser.sees("Uploaded own.");
+        let link = browser.property("link", "Download own", "href");
+        let made = up.typed("token create curl");
+        for (range, part) in
+            [("x", &disk[..]), ("1000000-3000000", &disk[1_000_000..=3_000_000]), ("-7", &disk[disk.len() - 7..])]
+        {
+            let mut curl = Command::new("curl");
+            curl.args(["-sf", "--noproxy", "*", "--oauth2-bearer", made["token"].as_str().expect("a token"), &link]);
+            assert!(curl.arg(format!("-Hrange: bytes={range}")).output().expect("curl runs").stdout == part, "{range}");
+        }
+        browser.click("link", "API");
+        browser.sees("POST /v1/vms/{vm}/migration MigrateVm. Least role: operator.");
+        assert!(up.typed("audit list --by ann --on web-1").to_string().contains("vm console"));
+    }
+
     fn a_member_connects_them(&self) {
         let Self { browser, up, .. } = self;
         up.typed("floating-ip pool 203.0.113.10-203.0.113.20");
@@ -253,8 +300,16 @@ impl Desk {
         browser.keys(FOLD, "New user", ENTER);
         browser.keys("combobox", "Access ends", "In a w");
         browser.keys("textbox", "User name", &format!("cat{ENTER}"));
-        self.sign_in(&browser.property("textbox", "Token of cat", "value"));
+        let token = browser.property("textbox", "Token of cat", "value");
+        // The script has run when the page is live.
+        browser.run("if (document.getElementById('live').textContent !== 'live') throw 'not live'");
+        browser.reload();
+        browser.sees("cat reader");
+        assert!(!browser.text().contains("Token of cat"), "a token is shown once");
+        self.sign_in(&token);
         browser.sees("cat, reader of acme");
+        self.on_the_command_line("cat");
+        browser.open(&self.address);
         let token = &up.typed("user list")["users"][2]["tokens"][0];
         assert_eq!(token["expires_at_millis"], token["created_at_millis"].as_u64().expect("a time") + 7 * 86_400_000);
         up.typed("user delete cat");

@@ -37,7 +37,7 @@ pub(super) async fn show(vm: String, context: &Context) -> Result<(), ApiError> 
     let vm = get(vm, context.stale, context).await?;
     output::label(context.format, vm.read_at.as_ref());
     let mut guest = None;
-    if vm.status == "running" && !context.stale {
+    if vm.status == "running" && !context.stale && !context.is_past {
         let said = ask(&context.client.clone().with_deadline(SHOW_WAITS), &vm).await;
         guest = Some(said.unwrap_or_else(|_| Guest { reason: "no answer came in time".into(), ..Guest::default() }));
     }

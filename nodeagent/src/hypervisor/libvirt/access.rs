@@ -5,7 +5,7 @@ use std::{
     ffi::{CStr, CString, c_char, c_int, c_uint},
     io::{self, Read, Write},
     net::{IpAddr, Shutdown},
-    os::unix::net::UnixStream,
+    os::{fd::FromRawFd, unix::net::UnixStream},
     path::Path,
     ptr,
     time::{Duration, Instant},
@@ -45,6 +45,14 @@ unsafe extern "C" {
 }
 
 impl GuestAccess for Libvirt {
+    fn open_screen(&self, vm: VmId) -> Result<UnixStream> {
+        let (handle, _) = self.running(vm)?;
+        let socket = handle.domain.open_graphics_fd(0, sys::VIR_DOMAIN_OPEN_GRAPHICS_SKIPAUTH);
+        let socket = socket.map_err(|e| HypervisorError::Transient(e.message().into()))?;
+        // SAFETY: libvirt has made this descriptor for the caller, who must close it.
+        Ok(unsafe { UnixStream::from_raw_fd(socket.cast_signed()) })
+    }
+
     fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
         self.dirs.read_console(vm, offset, max_bytes)
     }

@@ -38,11 +38,19 @@ const FOUND: &str = "hypervisor.json";
 /// 2^26 turns of a loop of two instructions: a twentieth of a second on hardware, minutes when each is trapped.
 const TURNS: u32 = 1 << 26;
 
+/// Tries KVM without an agent, with files in `dir`. `Ok(Err(why))` when the guest makes no progress.
+///
+/// # Errors
+/// When libvirtd could not be asked.
+pub fn try_kvm(uri: &str, dir: &Path) -> Result<std::result::Result<(), String>> {
+    try_kind(&Connection::new(uri)?, &dir.to_string_lossy(), dir, HypervisorKind::Kvm)
+}
+
 /// Does a guest of this kind make progress here? `Ok(Err(why))` when it does not.
 ///
 /// # Errors
 /// When libvirtd could not be asked, which says nothing about the kind.
-pub fn try_kind(
+pub(super) fn try_kind(
     connection: &Connection,
     cluster: &str,
     dir: &Path,
@@ -85,7 +93,7 @@ struct Found {
     kind: HypervisorKind,
 }
 
-pub fn remembered(dir: &Path) -> Option<HypervisorKind> {
+pub(super) fn remembered(dir: &Path) -> Option<HypervisorKind> {
     let found: Found = serde_json::from_slice(&fs::read(dir.join(FOUND)).ok()?).ok()?;
     (found.boot == boot_id()).then_some(found.kind)
 }
@@ -94,7 +102,7 @@ pub fn remembered(dir: &Path) -> Option<HypervisorKind> {
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn remember(dir: &Path, kind: HypervisorKind) -> Result<()> {
+pub(super) fn remember(dir: &Path, kind: HypervisorKind) -> Result<()> {
     let found = serde_json::to_vec(&Found { boot: boot_id(), kind });
     write_whole(&dir.join(FOUND), &found.map_err(|e| HypervisorError::Permanent(e.to_string()))?)
 }

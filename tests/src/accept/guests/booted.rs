@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::{
     accept::Seen,
+    browser::{Browser, ENTER},
     demo::cloud::{Cloud, finish, until},
 };
 
@@ -50,6 +51,37 @@ pub fn from_a_vmdk() -> Seen {
         lab.types("cat /sys/block/vda/size", "4194304");
         lab.ask("backup create shop --wait");
         format!("all of it; the guest says {} with kernel {}", guest["system"], guest["kernel"])
+    })
+}
+
+/// Uses the graphical console in a browser.
+pub fn on_its_screen() -> Seen {
+    let folder = tempfile::tempdir().expect("a folder");
+    let Some(browser) = Browser::start(folder.path()) else { return Seen::Skipped("needs chromium-driver".into()) };
+    with_image(r#"cp "$small" image"#, |lab| {
+        lab.ask("vm create web --image it --flavor it --network it --wait-for guest");
+        let link = lab.0.run(&["lab", "console", "--dir", &lab.0.dir().to_string_lossy()]).unwrap();
+        browser.open(link.split_whitespace().find(|word| word.starts_with("http")).expect("a link"));
+        browser.click("button", "Sign in");
+        ["Machines", "web", "Screen"].iter().for_each(|name| browser.click("link", name));
+        lab.types("sed s/^/typed:/ /dev/tty1 & echo $((1 + 1))=reads", "2=reads");
+        // The guest fills its screen with red, and after the migration with green.
+        for (channel, word) in ["before", "after"].into_iter().enumerate() {
+            if word == "after" {
+                lab.ask("vm migrate web --wait");
+            }
+            lab.types(&format!(r"printf '\x1b[4{}m\x1b[2J' >/dev/tty1; echo $?=drawn", channel + 1), "0=drawn");
+            let pixel = "document.querySelector('#terminal canvas').getContext('2d').getImageData(300, 300, 1, 1).data";
+            browser.run(&format!(
+                "const it = {pixel}; if (it[{channel}] < 100 || it[2] > 50) throw `the pixel is ${{it}}`"
+            ));
+            browser.press(&format!("{word}{ENTER}{ENTER}"));
+            lab.says(&format!("typed:{word}"), 0);
+        }
+        assert!(lab.ask("audit list").to_string().contains("vm screen"));
+        lab.ask("vm stop web --grace 0 --wait");
+        browser.sees("is stopped, but must be running");
+        "all of it".into()
     })
 }
 

@@ -1,0 +1,138 @@
+//! The bytes of images over HTTP. They stream through the calls that gRPC has for them, and no controller stores them.
+
+use std::{convert::Infallible, ops::Range};
+
+use api::{
+    client::TOKEN_KEY,
+    error::ApiError,
+    proto::{self, import_image_request::Part},
+};
+use bytes::Bytes;
+use futures::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{
+    Response, StatusCode,
+    body::{Body as _, Frame, Incoming},
+    header::{self, HeaderValue},
+    http::request::Parts,
+};
+use prost::Message;
+use tokio_stream::StreamExt;
+
+use super::{Api, Body, IDLE, decoded, next, query, read, refusal, response, text, with};
+
+const SECTOR: usize = 512;
+const CHUNK_BYTES: usize = 256 << 10;
+
+pub(super) async fn upload(
+    api: &Api,
+    head: &Parts,
+    name: &str,
+    id: Option<&HeaderValue>,
+    mut body: Incoming,
+) -> Result<Response<Body>, ApiError> {
+    let [tenant, digest, format, firmware] = query(&head.uri, ["tenant", "digest", "format", "firmware"])?;
+    let size_bytes =
+        body.size_hint().exact().ok_or_else(|| ApiError::invalid("the header content-length is missing"))?;
+    let start = tokio::time::timeout(IDLE, first_sector(&mut body)).await.unwrap_or_default();
+    let (format, virtual_bytes) = disk(&start, size_bytes, &format).map_err(ApiError::invalid)?;
+    let needs = Some(proto::ImageNeeds { firmware, ..Default::default() });
+    let header = proto::ImportImageHeader {
+        tenant,
+        name: decoded(name),
+        format: format.into(),
+        size_bytes,
+        virtual_bytes,
+        digest,
+        needs,
+    };
+    // A body that breaks off is too short, and the call refuses that.
+    let data = stream::unfold((Bytes::from(start), body), |(mut rest, mut body)| async move {
+        if rest.is_empty() {
+            rest = data(&mut body).await?;
+        }
+        Some((Part::Data(rest.split_to(rest.len().min(CHUNK_BYTES))), (rest, body)))
+    });
+    let parts = tokio_stream::once(Part::Header(header)).chain(data);
+    let messages = parts.map(|part| proto::ImportImageRequest { part: Some(part) }.encode_to_vec().into());
+    let reply = api.send_all("ImportImage", [head.headers.get(TOKEN_KEY), id, None], messages).await?.message().await?;
+    let (get, image) = api.method("GetImage").zip(reply).ok_or_else(|| ApiError::internal("a call had no answer"))?;
+    Ok(response(StatusCode::OK, "application/json", text(&read(&get.output(), image)?)?))
+}
+
+async fn data(body: &mut Incoming) -> Option<Bytes> {
+    body.frame().await?.ok()?.into_data().ok()
+}
+
+async fn first_sector(body: &mut Incoming) -> Vec<u8> {
+    let mut start = Vec::new();
+    while start.len() < SECTOR
+        && let Some(more) = data(body).await
+    {
+        start.extend_from_slice(&more);
+    }
+    start
+}
+
+/// Returns a file's format and the size of its disk. This only spares people a useless upload: hosts check the header themselves.
+fn disk(start: &[u8], size_bytes: u64, asked: &str) -> Result<(&'static str, u64), &'static str> {
+    let sector: &[u8; SECTOR] = start.first_chunk().ok_or("the file is shorter than a sector of 512 bytes")?;
+    // A qcow2 header has the offset of the backing file's name at 8, and the disk's size at 24.
+    let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|byte| sector[at + byte]));
+    let is_raw = size_bytes.is_multiple_of(SECTOR as u64) && (asked == "raw" || sector.ends_with(&[0x55, 0xaa]));
+    match (sector.starts_with(b"QFI\xfb"), asked) {
+        (true, _) if number(8) != 0 => Err("the file names a backing file, but must stand alone"),
+        (true, "" | "qcow2") => Ok(("qcow2", number(24))),
+        (false, "" | "raw") if is_raw => Ok(("raw", size_bytes)),
+        (_, "") => {
+            Err("the file is neither qcow2 nor a raw disk with a boot sector; 'trefoil image import' converts others")
+        }
+        _ => Err("format is not that of the file, which must be qcow2, or raw in whole sectors"),
+    }
+}
+
+pub(super) async fn download(api: &Api, head: &Parts, name: &str) -> Result<Response<Body>, ApiError> {
+    let ([tenant], token) = (query(&head.uri, ["tenant"])?, head.headers.get(TOKEN_KEY));
+    let named = |name| proto::NamedRef { tenant: tenant.clone(), name, stale: false }.encode_to_vec();
+    let image: proto::Image = next(&mut api.send("GetImage", token, None, named(decoded(name))).await?).await?;
+    let (size, tag) = (image.size_bytes, format!("\"{}\"", image.digest));
+    let is_same = head.headers.get(header::IF_RANGE).is_none_or(|known| *known == tag);
+    let part = head.headers.get(header::RANGE).filter(|_| is_same).and_then(|asked| range(asked.to_str().ok()?, size));
+    let Range { start, end } = part.clone().unwrap_or(0..size);
+    if start >= end {
+        let mut refused = refusal(&ApiError::invalid(format!("the range has none of the image's {size} bytes")));
+        *refused.status_mut() = StatusCode::RANGE_NOT_SATISFIABLE;
+        return Ok(with(refused, header::CONTENT_RANGE, &format!("bytes */{size}")));
+    }
+    // After an error the body is shorter than its announced length, which every client notices.
+    let chunks = api.send("ExportImage", token, None, named(image.id)).await?;
+    let frames = stream::unfold((chunks, 0), move |(mut chunks, at)| async move {
+        let data = next::<proto::Chunk>(&mut chunks).await.ok().filter(|_| at < end)?.data;
+        let inside = |offset: u64| offset.saturating_sub(at).min(data.len() as u64) as usize;
+        Some((data.slice(inside(start)..inside(end)), (chunks, at + data.len() as u64)))
+    });
+    let frames = frames.filter(|data| !data.is_empty()).map(|data| Ok::<_, Infallible>(Frame::data(data)));
+    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+    if part.is_some() {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        response = with(response, header::CONTENT_RANGE, &format!("bytes {start}-{}/{size}", end - 1));
+    }
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".into()),
+        (header::CONTENT_LENGTH, (end - start).to_string()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{}.{}\"", image.name, image.format)),
+        (header::CACHE_CONTROL, "no-store".into()),
+        (header::ACCEPT_RANGES, "bytes".into()),
+        (header::ETAG, tag),
+    ];
+    Ok(headers.into_iter().fold(response, |response, (name, value)| with(response, name, &value)))
+}
+
+/// Parses one range (RFC 9110, section 14.1.2). Anything else asks for the whole.
+fn range(asked: &str, size: u64) -> Option<Range<u64>> {
+    Some(match asked.strip_prefix("bytes=")?.split_once('-')? {
+        ("", last) => size.saturating_sub(last.parse().ok()?)..size,
+        (first, "") => first.parse().ok()?..size,
+        (first, last) => first.parse().ok()?..last.parse::<u64>().ok()?.saturating_add(1).min(size),
+    })
+}

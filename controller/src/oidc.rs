@@ -1,0 +1,241 @@
+//! Single sign-on by OpenID Connect: the authorization code flow with PKCE (ADR 0072).
+//!
+//! ```text
+//!   begin:  secret ──► cookie;  state, nonce, challenge ──► provider
+//!   finish: cookie + code ──► ID token ──► claims ──► first rule that fits ──► user with a token
+//! ```
+//! State, nonce and verifier are derived from the secret, so any controller can finish, and none remembers anything.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::{Context, Result, ensure};
+use api::{error::ApiError, token::user_token};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use model::{Actor, Command, Digest, Reply, Role, State, UserCommand};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use crate::{config::random, console::encoded, core::Core};
+
+mod https;
+mod id_token;
+
+/// Limits the sign-ins that wait for the provider: anybody can begin one.
+const AT_ONCE: usize = 16;
+
+pub(crate) struct SignOn {
+    core: Arc<Core>,
+    file: PathBuf,
+    turns: Semaphore,
+}
+
+/// The operator's file; `docs/operating.md` explains it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    issuer: String,
+    client: String,
+    secret: String,
+    console: String,
+    ca: Option<PathBuf>,
+    scopes: Option<String>,
+    claim: Option<String>,
+    rule: Vec<Rule>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rule {
+    value: String,
+    role: String,
+    tenant: Option<String>,
+}
+
+/// What the provider says of itself (OpenID Connect Discovery 1.0, section 3).
+#[derive(Deserialize)]
+struct Provider {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    jwks_uri: String,
+    userinfo_endpoint: Option<String>,
+}
+
+impl SignOn {
+    /// Checks the file. The provider need not be up.
+    pub async fn new(core: &Arc<Core>, file: &Path) -> Result<Self> {
+        Config::load(file).await?;
+        Ok(Self { core: core.clone(), file: file.into(), turns: Semaphore::new(AT_ONCE) })
+    }
+
+    /// Returns the secret for the browser to keep, and the provider's page to send it to.
+    pub async fn begin(&self) -> Result<(String, String), ApiError> {
+        let _turn = self.turns.try_acquire().map_err(busy)?;
+        let (config, _, provider) = self.discover().await?;
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(random().map_err(failed)?);
+        let challenge = ring::digest::digest(&ring::digest::SHA256, derived(&secret, "verifier").as_bytes());
+        let query = form(&[
+            ("response_type", "code"),
+            ("client_id", &config.client),
+            ("redirect_uri", &config.way_back()),
+            ("scope", config.scopes.as_deref().unwrap_or("openid profile groups")),
+            ("state", &derived(&secret, "state")),
+            ("nonce", &derived(&secret, "nonce")),
+            ("code_challenge", &BASE64_URL_SAFE_NO_PAD.encode(challenge)),
+            ("code_challenge_method", "S256"),
+        ]);
+        let page = provider.authorization_endpoint;
+        Ok((secret, format!("{page}{}{query}", if page.contains('?') { '&' } else { '?' })))
+    }
+
+    /// Returns a token of the person who came back with this `state` and `code`.
+    pub async fn finish(&self, secret: &str, state: &str, code: &str) -> Result<String, ApiError> {
+        if secret.is_empty() || state != derived(secret, "state") {
+            return Err(ApiError::unauthenticated("this sign-in was not begun in this browser, or took too long"));
+        }
+        if code.is_empty() {
+            return Err(ApiError::unauthenticated("the provider has not let you in"));
+        }
+        let _turn = self.turns.try_acquire().map_err(busy)?;
+        let (config, client, provider) = self.discover().await?;
+        let claims = config.claims(&client, &provider, secret, code, self.core.replica.now().0 / 1000).await;
+        let claims = claims.map_err(|error| ApiError::unauthenticated(format!("single sign-on failed: {error:#}")))?;
+        self.core.linearize().await?;
+        let role = self.core.replica.read(|state| config.role(state, &claims))?;
+        let identity = Digest::of(format!("{} {}", config.issuer, claims["sub"]).as_bytes());
+        self.core.sign_ins.take(identity.to_string(), 1).map_err(busy)?;
+        let (name, secret) = (user_name(&claims, identity), random().map_err(failed)?);
+        let command = Command::User(UserCommand::SignOn { identity, name, role, token: Digest::of(&secret) });
+        match self.core.propose(Actor::System, None, command).await?.applied? {
+            Reply::Token(index) => Ok(user_token(secret, index)),
+            reply => Err(ApiError::internal(format!("a sign-on replied {reply}"))),
+        }
+    }
+
+    async fn discover(&self) -> Result<(Config, https::Client, Provider), ApiError> {
+        let found = async {
+            let config = Config::load(&self.file).await?;
+            let client = https::Client::new(config.ca.as_deref()).await?;
+            let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
+            let provider: Provider = serde_json::from_value(client.ask(&url, None, None).await?)?;
+            ensure!(provider.issuer == config.issuer, "the provider calls itself '{}'", provider.issuer);
+            Ok((config, client, provider))
+        };
+        found.await.map_err(|error| {
+            if self.core.refusals.take("single sign-on".into(), 1).is_ok() {
+                tracing::warn!(error = format!("{error:#}"), "single sign-on does not work");
+            }
+            ApiError::new(
+                "unavailable",
+                "single sign-on does not work now, and the controller's log says why; tokens still do",
+            )
+        })
+    }
+}
+
+impl Config {
+    async fn load(file: &Path) -> Result<Self> {
+        let name = file.display();
+        let text = tokio::fs::read_to_string(file).await.with_context(|| format!("cannot read {name}"))?;
+        // The whole error would quote the line, which may hold the secret.
+        let config: Self = toml::from_str(&text).map_err(|error| anyhow::anyhow!("{name}: {}", error.message()))?;
+        ensure!(
+            config.issuer.starts_with("https://"),
+            "{name}: issuer is '{}', but must begin with https://",
+            config.issuer
+        );
+        for rule in &config.rule {
+            let allowed = "operator or auditor without a tenant, or admin, member or reader with one";
+            ensure!(rule.role(model::TenantId(0)).is_some(), "{name}: role is '{}', but must be {allowed}", rule.role);
+        }
+        Ok(config)
+    }
+
+    fn way_back(&self) -> String {
+        format!("{}/login/done", self.console.trim_end_matches('/'))
+    }
+
+    fn claim(&self) -> &str {
+        self.claim.as_deref().unwrap_or("groups")
+    }
+
+    /// Exchanges the code for what the provider says of the person. `now`: seconds since the Unix epoch.
+    async fn claims(
+        &self,
+        client: &https::Client,
+        provider: &Provider,
+        secret: &str,
+        code: &str,
+        now: u64,
+    ) -> Result<Value> {
+        let login =
+            format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", encoded(&self.client), encoded(&self.secret))));
+        let asked = form(&[
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", &self.way_back()),
+            ("code_verifier", &derived(secret, "verifier")),
+        ]);
+        let tokens = client.ask(&provider.token_endpoint, Some(login), Some(asked)).await?;
+        let keys = client.ask(&provider.jwks_uri, None, None).await?;
+        let expected =
+            id_token::Expected { issuer: &self.issuer, client: &self.client, nonce: &derived(secret, "nonce"), now };
+        let claims = id_token::verify(tokens["id_token"].as_str().unwrap_or_default(), &keys, &expected)?;
+        let Some(url) = provider.userinfo_endpoint.as_ref().filter(|_| claims[self.claim()].is_null()) else {
+            return Ok(claims);
+        };
+        let more =
+            client.ask(url, tokens["access_token"].as_str().map(|token| format!("Bearer {token}")), None).await?;
+        ensure!(more["sub"] == claims["sub"], "the provider's user info is of another person");
+        Ok(more)
+    }
+
+    fn role(&self, state: &State, claims: &Value) -> Result<Role, ApiError> {
+        let claim = &claims[self.claim()];
+        let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+        let role = |rule: &Rule| match &rule.tenant {
+            Some(name) => rule.role(state.tenant_named(name)?.id),
+            None => rule.role(model::TenantId(0)),
+        };
+        let found = self.rule.iter().filter(|rule| values.iter().any(|value| *value == rule.value)).find_map(role);
+        found.ok_or_else(|| {
+            ApiError::forbidden(format!("your claim '{}' is {claim}, which gives no role in this cloud", self.claim()))
+        })
+    }
+}
+
+impl Rule {
+    fn role(&self, tenant: model::TenantId) -> Option<Role> {
+        let all = [Role::Operator, Role::Auditor, Role::Admin(tenant), Role::Member(tenant), Role::Reader(tenant)];
+        all.into_iter().find(|role| role.to_string() == self.role && role.tenant().is_some() == self.tenant.is_some())
+    }
+}
+
+/// Makes a name such as `ann.3fa85f64`. People may choose the first part at their provider, but not the second.
+fn user_name(claims: &Value, identity: Digest) -> String {
+    let given = claims["preferred_username"].as_str().or(claims["sub"].as_str()).unwrap_or_default();
+    let given = given.chars().take(40).collect::<String>().to_ascii_lowercase();
+    let words = given.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    words.chain([&identity.to_string()[..8]]).collect::<Vec<_>>().join(".")
+}
+
+fn derived(secret: &str, purpose: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD
+        .encode(blake3::derive_key("trefoil single sign-on, version 1", format!("{purpose} {secret}").as_bytes()))
+}
+
+fn form(pairs: &[(&str, &str)]) -> String {
+    pairs.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect::<Vec<_>>().join("&")
+}
+
+fn busy<E>(_: E) -> ApiError {
+    ApiError::overloaded("too many sign-ins are under way: try again")
+}
+
+fn failed(error: anyhow::Error) -> ApiError {
+    ApiError::internal(error.to_string())
+}

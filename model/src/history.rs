@@ -1,0 +1,125 @@
+//! The history: for each log entry, the rows that it changed, as they were before (ADR 0071).
+//!
+//! The present rows with the later entries undone are the state of an earlier time. Deliberately not kept: parameters, user data,
+//! keys, passwords' hashes, and the load of hosts.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Actor, Entry, Node, RequestId, State, Timestamp, Vm,
+    format::encode,
+    moment::{moment, moment_text},
+    table::LoadError,
+};
+
+/// The number of the machines' table.
+pub const VMS: u8 = 9;
+
+/// Returns whether a table has a history. Those without are the cluster's and the quorum's row, join tokens, parameters, meters and
+/// what is billed, remembered requests, uploads, carriers of VNIs, and the archive with its counters.
+pub fn is_kept(table: u8) -> bool {
+    !matches!(table, 0 | 2 | 10 | 13..=19 | 23..=25 | crate::archive::TABLE)
+}
+
+/// A point in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    /// After the log entry with this index.
+    Index(u64),
+    /// At the end of this second since the Unix epoch.
+    Second(u64),
+}
+
+impl At {
+    /// Returns whether the entry of this index and time had been applied then.
+    pub fn includes(self, index: u64, time: Timestamp) -> bool {
+        match self {
+            Self::Index(last) => index <= last,
+            Self::Second(last) => time.0 / 1000 <= last,
+        }
+    }
+}
+
+impl FromStr for At {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parsed = text.parse().map(Self::Index).or_else(|_| moment(text).map(|millis| Self::Second(millis / 1000)));
+        parsed.map_err(|_| format!("at is '{text}', but must be a log index or a time such as 2026-11-22T14:05:00Z"))
+    }
+}
+
+impl fmt::Display for At {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Index(index) => index.fmt(f),
+            Self::Second(second) => f.write_str(&moment_text(second.saturating_mul(1000).max(1))),
+        }
+    }
+}
+
+/// Table, key, and the row before a change; `None` when there was none.
+pub type Before = (u8, Vec<u8>, Option<Vec<u8>>);
+
+/// What it takes to undo one log entry, and who asked for the entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    pub index: u64,
+    pub at: Timestamp,
+    pub actor: Actor,
+    pub request: Option<RequestId>,
+    /// As in the audit trail; empty unless a user asked.
+    pub action: String,
+    pub rows: Vec<Before>,
+}
+
+impl State {
+    /// Notes from now on how each entry is undone. The caller must call `take_history` regularly.
+    pub fn keep_history(&mut self) {
+        self.keep_tables();
+        self.nodes.keep(|node| encode(&without_load(node)));
+        self.vms.keep(|vm| {
+            encode(&Vm { ssh_keys: Vec::new(), user_data: String::new(), password_hash: String::new(), ..vm.clone() })
+        });
+        self.balancers.keep(|row| {
+            let mut row = row.clone();
+            if let Some(scaling) = &mut row.scaling {
+                (scaling.ssh_keys, scaling.user_data) = Default::default();
+            }
+            encode(&row)
+        });
+    }
+
+    /// Returns how to undo the entries since the last call, oldest first.
+    pub fn take_history(&mut self) -> Vec<Undo> {
+        std::mem::take(&mut self.history)
+    }
+
+    /// Builds an earlier state from the rows of the tables that have a history. It serves only for reading.
+    ///
+    /// # Errors
+    /// When a row does not decode.
+    pub fn earlier(rows: impl Iterator<Item = (u8, Vec<u8>, Vec<u8>)>, now: Timestamp) -> Result<Self, LoadError> {
+        let mut state = Self::load(rows)?;
+        state.cluster_mut(|cluster| cluster.now = now);
+        for node in state.nodes.values().map(without_load).collect::<Vec<_>>() {
+            state.nodes.put(node.id, node);
+        }
+        Ok(state)
+    }
+
+    pub(crate) fn note_history(&mut self, index: u64, entry: &Entry, action: &str) {
+        let rows = self.rows_before();
+        if !rows.is_empty() {
+            let (actor, request) = (entry.actor.clone(), entry.request.map(|request| request.id));
+            self.history.push(Undo { index, at: self.now(), actor, request, action: action.into(), rows });
+        }
+    }
+}
+
+/// Clears the fields that change all the time, so that their changes take no room in the history.
+fn without_load(node: &Node) -> Node {
+    Node { generation: 0, summary: Default::default(), ..node.clone() }
+}

@@ -1,0 +1,117 @@
+//! The history on disk, by log index (ADR 0071). It is written with the rows and travels in snapshots, but not in backups.
+
+use std::collections::BTreeMap;
+
+use model::{
+    State, Timestamp, format,
+    history::{self, At, Undo},
+};
+use rocksdb::{Direction, IteratorMode, WriteBatch, WriteOptions};
+
+use super::{StateStore, Tables};
+use crate::failure::StorageError;
+
+const PREFIX: &[u8] = b"undo";
+
+pub(super) fn key(index: u64) -> Vec<u8> {
+    [PREFIX, &index.to_be_bytes()].concat()
+}
+
+/// The rows and their history at one moment, while the tables go on changing.
+pub struct Frozen<'a> {
+    tables: &'a Tables,
+    view: rocksdb::Snapshot<'a>,
+}
+
+impl StateStore {
+    /// Reads rows and history that fit together, without delaying a write.
+    pub fn frozen<T>(&self, read: impl FnOnce(&Frozen) -> T) -> T {
+        let tables = self.tables();
+        read(&Frozen { tables: &tables, view: tables.db.snapshot() })
+    }
+
+    /// Removes the history that no state from `since` on needs, and the oldest beyond about `most_bytes`.
+    ///
+    /// # Errors
+    /// When the disk fails, or the history is damaged.
+    pub fn trim_history(&self, since: Timestamp, most_bytes: u64) -> Result<(), StorageError> {
+        self.frozen(|frozen| {
+            let (tables, mut bytes, mut is_enough) = (frozen.tables, 0, false);
+            for record in frozen.records() {
+                let (undo, size) = record?;
+                if is_enough {
+                    let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
+                    batch.delete_range_cf(tables.meta_family(), key(0), key(undo.index + 1));
+                    options.disable_wal(true);
+                    return self
+                        .guard(tables.db.write_opt(batch, &options).map_err(StorageError::database(&tables.path)));
+                }
+                bytes += size as u64;
+                is_enough = undo.at <= since || bytes >= most_bytes;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Frozen<'_> {
+    /// Iterates over the history, newest first.
+    pub fn history(&self) -> impl Iterator<Item = Result<Undo, StorageError>> {
+        self.records().map(|record| record.map(|(undo, _)| undo))
+    }
+
+    /// Reads a present row.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        let row = self.view.get_cf(self.tables.rows_family(), [&[table], key].concat());
+        row.map_err(StorageError::database(&self.tables.path))
+    }
+
+    /// Returns an earlier state with the index of its last change, or else the time at which the history begins.
+    ///
+    /// # Errors
+    /// When the disk fails, or the history is damaged.
+    pub fn state_at(&self, at: At) -> Result<Result<(State, u64), Timestamp>, StorageError> {
+        let (mut rows, mut begins) = (BTreeMap::new(), Timestamp(0));
+        for undo in self.history() {
+            let undo = undo?;
+            if at.includes(undo.index, undo.at) {
+                self.add_unchanged(&mut rows)?;
+                let rows = rows.into_iter().filter_map(|((table, key), row)| Some((table, key, row?)));
+                let state = State::earlier(rows, undo.at).map_err(|error| StorageError::Rows(error.to_string()))?;
+                return Ok(Ok((state, undo.index)));
+            }
+            begins = undo.at;
+            rows.extend(undo.rows.into_iter().map(|(table, key, row)| ((table, key), row)));
+        }
+        Ok(Err(begins))
+    }
+
+    fn add_unchanged(&self, rows: &mut Rows) -> Result<(), StorageError> {
+        for table in (0..=u8::MAX).filter(|table| history::is_kept(*table)) {
+            for row in
+                self.view.iterator_cf(self.tables.rows_family(), IteratorMode::From(&[table], Direction::Forward))
+            {
+                let (key, row) = row.map_err(StorageError::database(&self.tables.path))?;
+                let Some(key) = key.strip_prefix(&[table]) else { break };
+                rows.entry((table, key.to_vec())).or_insert(Some(row.into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Iterates over the records with their sizes in bytes, newest first.
+    fn records(&self) -> impl Iterator<Item = Result<(Undo, usize), StorageError>> {
+        let all =
+            self.view.iterator_cf(self.tables.meta_family(), IteratorMode::From(&key(u64::MAX), Direction::Reverse));
+        all.take_while(|record| !matches!(record, Ok((key, _)) if !key.starts_with(PREFIX))).map(|record| {
+            let (_, bytes) = record.map_err(StorageError::database(&self.tables.path))?;
+            Ok((format::decode_known(&bytes).map_err(|_| StorageError::damaged("the history"))?, bytes.len()))
+        })
+    }
+}
+
+/// Rows by table and key; `None` for one that did not exist.
+type Rows = BTreeMap<(u8, Vec<u8>), Option<Vec<u8>>>;
