@@ -11,7 +11,9 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <sys/random.h>
+#include <sys/sysinfo.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -38,6 +40,16 @@ static int create(const char *path) {
   return file;
 }
 
+// QEMU does not save pages of zeros. What the boot has used and freed is mostly what the kernel gives out first.
+static void zero_free_memory(void) {
+  const size_t spare = 6 << 20, most = 512 << 20;
+  struct sysinfo now;
+  if (sysinfo(&now) || now.freeram < 2 * spare) return;
+  size_t size = now.freeram - spare - now.freeram / 8;
+  if (size > most) size = most;
+  munmap(mmap(NULL, size, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0), size);
+}
+
 // Returns the index of the card that ends the sleep.
 static int sleep_until_card(void) {
   struct sockaddr_nl links = {.nl_family = AF_NETLINK, .nl_groups = RTMGRP_LINK};
@@ -45,6 +57,7 @@ static int sleep_until_card(void) {
   int kernel = socket(AF_NETLINK, SOCK_RAW, NETLINK_ROUTE);
   must(!bind(kernel, (struct sockaddr *)&links, sizeof links), "watch for cards");
   sync();
+  zero_free_memory();
   dprintf(1, "TREFOIL-ASLEEP\n");
   do must(recv(kernel, &news, sizeof news, 0) == sizeof news, "watch for cards");
   while (news.head.nlmsg_type != RTM_NEWLINK || news.link.ifi_type != ARPHRD_ETHER);
