@@ -27,6 +27,7 @@ pub mod quorum;
 pub mod recovery;
 pub mod security_group;
 pub mod setting;
+pub mod snapshot;
 pub mod tenant;
 pub mod token;
 pub mod user;
@@ -46,6 +47,9 @@ pub enum Command {
     /// Backups of machines, and restores from them
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Named copies of a machine's disk, with a way back
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Disk images
     #[command(subcommand)]
     Image(image::ImageCommand),
@@ -183,6 +187,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Price(command) => price::run(command, &context()?).await,
         Command::Setting(command) => setting::run(command, &context()?).await,
         Command::Backup(command) => backup::run(command, &context()?).await,
+        Command::Snapshot(command) => snapshot::run(command, &context()?).await,
         Command::Recovery(command) => recovery::run(command, &context()?).await,
         Command::Quarantine(command) => quarantine::run(command, &context()?).await,
         Command::Watch(args) => watch::run(args, &context()?).await,

@@ -1,7 +1,7 @@
 //! Resolves names that users type. An id in its printed form works too.
 
 use api::error::ApiError;
-use model::{Node, Noun, Owned, Rejection, State, Tenant, TenantId};
+use model::{Image, Node, Noun, Owned, Rejection, State, Tenant, TenantId};
 
 use crate::access::Caller;
 
@@ -52,6 +52,23 @@ pub(crate) fn owned<'a, T: Owned>(
         Err(()) => state.named(tenant(state, caller, tenant_name)?.id, name),
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
+}
+
+/// Finds an image to read or to boot: an own one, or a shared one by its id or as `OWNER/NAME`. A bare name never means
+/// another tenant's image.
+pub(crate) fn usable_image<'a>(
+    state: &'a State,
+    caller: &Caller,
+    tenant_name: &str,
+    name: &str,
+) -> Result<&'a Image, ApiError> {
+    let row = match (name.parse::<model::ImageId>(), name.split_once('/')) {
+        (Ok(id), _) => state.images().get(&id),
+        (_, Some((owner, name))) => state.tenant_named(owner).and_then(|owner| state.named(owner.id, name)),
+        _ => return owned(state, caller, tenant_name, name),
+    };
+    row.filter(|image| caller.role.tenant().is_none_or(|own| image.is_usable_by(own)))
+        .ok_or_else(|| missing(Noun::Image, name))
 }
 
 pub(crate) fn node<'a>(state: &'a State, name: &str) -> Result<&'a Node, ApiError> {

@@ -27,6 +27,13 @@ pub(crate) struct Target {
     pub address: String,
 }
 
+/// The key of a resumable upload, and the offset of its next byte.
+#[derive(Clone, Copy)]
+pub(crate) struct Resumed {
+    pub key: Digest,
+    pub offset: u64,
+}
+
 /// Chunks buffered for each node. The slowest node sets the pace, and no image is held in memory.
 const CHUNKS_AHEAD: usize = 4;
 /// Chunks buffered for a download, whose client may never read them.
@@ -38,6 +45,8 @@ const BEGUN_A_SECOND: u64 = 4;
 const STALL: Duration = Duration::from_secs(60);
 /// Time for each node to sync and verify the image after the last byte.
 const SYNC: Duration = Duration::from_secs(300);
+/// Time for a node to tell the length of a file.
+const OFFSET: Duration = Duration::from_secs(5);
 const CONSOLE: Duration = Duration::from_secs(10);
 /// A load balancer is shown without its director's report after this time.
 const DIRECTOR: Duration = Duration::from_secs(1);
@@ -87,15 +96,20 @@ pub(crate) fn place(core: &Core, caller: &Caller) -> Result<Place<String>, ApiEr
 
 /// Streams the image to every target. Room must be reserved first, so that the targets' assignments name the image.
 /// Returns when all targets have synced the image and verified its digest. One failure fails the whole upload; the
-/// other targets then drop their copies, because nothing refers to them.
+/// other targets then drop their copies, unless the upload is resumable.
 pub(crate) async fn upload(
     core: &Core,
     caller: &Caller,
     targets: &[Target],
     digest: Digest,
     size_bytes: u64,
+    resumed: Option<Resumed>,
     mut parts: Flow<proto::ImportImageRequest>,
 ) -> Result<(), ApiError> {
+    let (key, offset) = resumed.map(|it| (it.key.to_string(), it.offset)).unwrap_or_default();
+    if offset > size_bytes {
+        return Err(ApiError::invalid(format!("offset is '{offset}', but must be 0 to {size_bytes}")));
+    }
     let mut senders = Vec::new();
     let mut puts = JoinSet::new();
     for target in targets {
@@ -105,6 +119,8 @@ pub(crate) async fn upload(
             size_bytes,
             share: caller.share(),
             generation: core.replica.read(|state| state.nodes().get(&target.node).map_or(0, |node| node.generation)),
+            key: key.clone(),
+            offset,
         };
         let first = proto::PutImageRequest { part: Some(put_image_request::Part::Header(header)) };
         let stream = tokio_stream::once(first).chain(ReceiverStream::new(receiver));
@@ -114,9 +130,9 @@ pub(crate) async fn upload(
         senders.push(sender);
     }
     // Check the digest here too: a node that has the image already accepts any bytes, and knowing a digest must not
-    // be enough to get an image.
+    // be enough to get an image. Nodes always write and verify a resumable upload.
     let mut seen = blake3::Hasher::new();
-    let (mut sent, mut patience) = (0, Patience::default());
+    let (mut sent, mut patience) = (offset, Patience::default());
     loop {
         let message = tokio::select! {
             // Report a refusal at once, not after the whole upload.
@@ -135,7 +151,9 @@ pub(crate) async fn upload(
         if sent > size_bytes {
             break;
         }
-        seen.update(&data);
+        if resumed.is_none() {
+            seen.update(&data);
+        }
         let mut listening = Vec::with_capacity(senders.len());
         for sender in senders {
             let part = Some(put_image_request::Part::Data(data.clone()));
@@ -148,12 +166,15 @@ pub(crate) async fn upload(
         }
         senders = listening;
     }
+    if sent < size_bytes && resumed.is_some() {
+        return Err(ApiError::new("unavailable", format!("the upload ended after {sent} of {size_bytes} bytes")));
+    }
     if sent != size_bytes {
         return Err(ApiError::invalid(format!(
             "size_bytes is '{size_bytes}', but must be what was sent ({sent} bytes)"
         )));
     }
-    if *seen.finalize().as_bytes() != digest.0 {
+    if resumed.is_none() && *seen.finalize().as_bytes() != digest.0 {
         return Err(ApiError::invalid(format!("digest is '{digest}', but must be that of the bytes that were sent")));
     }
     drop(senders);
@@ -164,6 +185,14 @@ pub(crate) async fn upload(
         landed(put)?;
     }
     Ok(())
+}
+
+/// Returns the bytes that the node has of a resumable upload.
+pub(crate) async fn upload_offset(core: &Core, target: &Target, key: Digest) -> Result<u64, ApiError> {
+    match timeout(OFFSET, node(core, target)?.get_upload_offset(proto::UploadKey { key: key.to_string() })).await {
+        Ok(reply) => Ok(reply.map_err(|status| on_node(target.node, status))?.into_inner().offset),
+        Err(_) => Err(ApiError::new("unavailable", format!("{} does not answer", target.node))),
+    }
 }
 
 fn landed(put: Result<Result<(), ApiError>, JoinError>) -> Result<(), ApiError> {

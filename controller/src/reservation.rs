@@ -11,13 +11,13 @@ use crate::core::Core;
 /// Pause between two renewals. The quorum gives up an upload after ten minutes without one.
 const TELL_AGAIN: Duration = Duration::from_secs(120);
 
-/// Releases the room when it is dropped.
+/// Releases the room when it is dropped. A resumable upload keeps it, unless its bytes were wrong.
 pub(crate) struct Reservation {
     core: Arc<Core>,
     actor: Actor,
     request: RequestId,
     command: Command,
-    is_open: bool,
+    releases: bool,
 }
 
 impl Reservation {
@@ -26,8 +26,9 @@ impl Reservation {
     /// # Errors
     /// When the quorum refuses the image already now, or does not answer.
     pub async fn make(core: &Arc<Core>, actor: Actor, request: RequestId, command: Command) -> Result<Self, ApiError> {
+        let releases = !matches!(command, Command::Image(ImageCommand::ReserveUpload { resumable: true, .. }));
         // Create the guard first: a proposal without a reply may still have been committed.
-        let reservation = Self { core: core.clone(), actor, request, command, is_open: true };
+        let reservation = Self { core: core.clone(), actor, request, command, releases };
         let index = reservation.tell().await?;
         let behind = |_| ApiError::new("unavailable", "this controller is too far behind to take an image in");
         core.applied(index).await.map_err(behind)?;
@@ -36,7 +37,7 @@ impl Reservation {
 
     /// Ends the reservation without a release: the entry that recorded the image has released the room.
     pub fn close(mut self) {
-        self.is_open = false;
+        self.releases = false;
     }
 
     async fn tell(&self) -> Result<u64, ApiError> {
@@ -48,11 +49,14 @@ impl Reservation {
     ///
     /// # Errors
     /// Those of `work`, or that the reservation is gone.
-    pub async fn during<T>(&self, work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    pub async fn during<T>(&mut self, work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
         let mut work = pin!(work);
         loop {
             tokio::select! {
-                done = &mut work => return done,
+                done = &mut work => {
+                    self.releases |= done.as_ref().is_err_and(|error| error.code == "invalid-argument");
+                    return done;
+                }
                 () = sleep(TELL_AGAIN) => match self.tell().await {
                     // Without a quorum, try again at the next renewal.
                     Err(error) if !error.is_retryable() => return Err(error),
@@ -65,7 +69,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if !self.is_open {
+        if !self.releases {
             return;
         }
         let (core, actor, request) = (self.core.clone(), self.actor.clone(), self.request);

@@ -3,7 +3,7 @@
 use std::{ops::Bound, pin::Pin, sync::Arc};
 
 use api::{error::ApiError, proto};
-use model::{Command, Owned, Reply, State};
+use model::{Command, Owned, Reply, State, TenantId};
 use prost::Message;
 use tokio_stream::Stream;
 
@@ -32,6 +32,7 @@ mod quorum;
 mod recovery;
 mod rehearsal;
 mod security;
+mod snapshot;
 mod user;
 mod vm;
 pub(crate) mod watch;
@@ -87,6 +88,16 @@ impl Service {
         call: Call<proto::ListRequest>,
         view: impl Fn(&State, &T) -> S,
     ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
+        self.page_for(call, |row: &T, tenant| row.tenant() == tenant, |state, row, _| view(state, row)).await
+    }
+
+    /// Does the same for the rows that `is_for` a tenant. `view` gets the tenant, unless the page is of all.
+    async fn page_for<T: Owned, S>(
+        &self,
+        call: Call<proto::ListRequest>,
+        is_for: impl Fn(&T, TenantId) -> bool,
+        view: impl Fn(&State, &T, Option<TenantId>) -> S,
+    ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
         let Call { caller, body, .. } = call;
         let limit = page::limit(body.limit)?;
         let after: T::Id = page::after(&body.after)?;
@@ -94,9 +105,9 @@ impl Service {
             let all = caller.sees_all() && body.tenant.is_empty();
             let tenant = if all { None } else { Some(name::tenant(state, &caller, &body.tenant)?.id) };
             let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
-            let fits = |row: &T| row.is_there() && tenant.is_none_or(|tenant| row.tenant() == tenant);
+            let fits = |row: &T| row.is_there() && tenant.is_none_or(|tenant| is_for(row, tenant));
             let (rows, next) = page::cut(rows, fits, limit, |row| row.id().to_string());
-            Ok((rows.into_iter().map(|row| view(state, row)).collect::<Vec<_>>(), next))
+            Ok((rows.into_iter().map(|row| view(state, row, tenant)).collect::<Vec<_>>(), next))
         };
         let stale = body.consistency.unwrap_or_default().stale;
         let (listed, read_at) = self.core.read(stale.into(), look).await?;

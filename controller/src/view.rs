@@ -332,6 +332,14 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         rehearsal: image.rehearsal.as_ref().map(|rehearsal| rehearsal_of(state, rehearsal)),
         rehearsed: image.rehearsed.as_ref().map(rehearsed),
         parent: chain.get(1).map(|parent| parent.name.clone()).unwrap_or_default(),
+        snapshot: image.is_snapshot(),
+        shared_with: image
+            .sharing
+            .tenants
+            .iter()
+            .filter_map(|id| Some(state.tenants().get(id)?.name.clone()))
+            .collect(),
+        shared_with_all: image.sharing.all,
         chain_length: u32::try_from(chain.len()).unwrap_or(u32::MAX),
         chain_bytes: chain.iter().map(|link| link.size_bytes).sum(),
         needs: Some(proto::ImageNeeds {

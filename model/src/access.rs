@@ -70,6 +70,10 @@ impl Command {
                 | V::SetPassword { .. }
                 | V::SetGroups { .. }
                 | V::SetRates { .. }
+                | V::CopyDisk { .. }
+                | V::Revert { .. }
+                | V::AddNic { .. }
+                | V::RemoveNic { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }
                 | V::SetPower { .. }
@@ -110,7 +114,10 @@ impl Command {
                 B::Release { .. } => Right::Controller,
             },
             Self::Image(command) => match command {
+                I::Share { all: Some(true), .. } => Right::Operator,
                 I::ReserveUpload { .. }
+                | I::Share { .. }
+                | I::AbortUpload { .. }
                 | I::EndUpload { .. }
                 | I::Import { .. }
                 | I::Delete { .. }

@@ -32,6 +32,7 @@ mod recovery;
 mod rehearsal;
 mod report;
 mod security;
+mod snapshot;
 mod upload;
 mod user;
 mod vm;
@@ -148,6 +149,10 @@ impl State {
             C::SetPassword { vm } => self.visible_vm(m, *vm).map(|_| Reply::Done),
             C::Set { vm, name, protected, disk_bytes } => self.set_vm(m, *vm, name.as_deref(), *protected, *disk_bytes),
             C::SetRates { vm, network, in_mbit, out_mbit } => self.set_rates(m, *vm, *network, *in_mbit, *out_mbit),
+            C::CopyDisk { vm, kind, name } => self.copy_disk(m, *vm, *kind, name),
+            C::Revert { vm, snapshot, discard } => self.revert_vm(m, *vm, *snapshot, *discard),
+            C::AddNic { vm, nic } => self.add_nic(m, *vm, nic),
+            C::RemoveNic { vm, network } => self.remove_nic(m, *vm, *network),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
@@ -208,10 +213,12 @@ impl State {
         match command {
             C::Rehearse { image, limit_millis, expect } => self.rehearse_backup(m, *image, *limit_millis, expect),
             C::EndRehearsal { image } => self.end_rehearsal(m, *image),
-            C::ReserveUpload { tenant, request, name, size_bytes, digest, nodes } => {
-                let (request, size_bytes, digest) = (*request, *size_bytes, *digest);
-                self.reserve_upload(m, *tenant, upload::Asked { request, name, size_bytes, digest, nodes })
+            C::ReserveUpload { tenant, request, name, size_bytes, digest, nodes, resumable } => {
+                let (request, size_bytes, digest, resumable) = (*request, *size_bytes, *digest, *resumable);
+                self.reserve_upload(m, *tenant, upload::Asked { request, name, size_bytes, digest, nodes, resumable })
             }
+            C::AbortUpload { tenant, name } => self.abort_upload(m, *tenant, name),
+            C::Share { image, add, remove, all } => self.share_image(m, *image, add, remove, *all),
             C::EndUpload { request } => self.end_upload(m, *request),
             C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas, needs } => {
                 let file = image::File {

@@ -38,7 +38,7 @@ pub struct Assignment {
     /// Guests that must leave the host, which had asked about them because they are in no wish. A guest that is neither
     /// wished nor named here is left as it is.
     pub leaving: BTreeMap<VmId, Leaving>,
-    /// Images that are being uploaded to the host, which keeps the bytes that have arrived.
+    /// Digests and keys of the uploads to the host, which keeps the bytes that have arrived.
     pub awaited: BTreeSet<Digest>,
     /// True while a rebuilding is open: no image is dropped.
     pub rebuilding: bool,
@@ -410,7 +410,7 @@ impl State {
 
     pub(crate) fn awaited(&self, node: NodeId) -> BTreeSet<Digest> {
         let here = self.uploads().values().filter(|upload| upload.nodes.contains(&node));
-        here.map(|upload| upload.digest).collect()
+        here.flat_map(|upload| iter::once(upload.digest).chain(upload.key())).collect()
     }
 
     /// Groups the network cards of the host's VMs by network.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp, VmId};
 
+pub use backup::{BackupOf, Consistency, CopyKind, Reverted};
 pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
 pub use floating::FloatingIp;
 pub use gateway::{GatewayCommand, Lingering};
@@ -21,10 +22,12 @@ pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
+pub use sharing::Sharing;
 pub use upload::Upload;
 pub use user::{Role, Scope, Token, User};
 pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, Wanted};
 
+mod backup;
 mod balancer;
 mod floating;
 mod gateway;
@@ -36,6 +39,7 @@ mod provider;
 mod quorum;
 mod rehearsal;
 mod security;
+mod sharing;
 mod upload;
 mod user;
 mod vm;
@@ -378,37 +382,7 @@ pub struct Image {
     pub rehearsed: Option<Rehearsed>,
     pub created_at: Timestamp,
     pub needs: ImageNeeds,
-}
-
-/// The VM that a backup is of, and the time at which it was taken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupOf {
-    pub vm: VmId,
-    pub taken_at: Timestamp,
-    pub consistency: Consistency,
-    /// The earlier backup that an increment stands on: the increment holds only what was written since. `None`: a full backup.
-    pub parent: Option<ImageId>,
-}
-
-/// State of the file systems on a disk that is made from the backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Consistency {
-    /// The VM was off: the disk is as the guest left it.
-    Off,
-    /// The file systems were frozen at that moment.
-    Frozen,
-    /// The disk is as after a power failure at that moment: all that was synced, and a journal to replay.
-    Crash,
-}
-
-impl fmt::Display for Consistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Off => "off",
-            Self::Frozen => "frozen",
-            Self::Crash => "crash",
-        })
-    }
+    pub sharing: Sharing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -422,6 +396,11 @@ pub enum ReplicaState {
 }
 
 impl Image {
+    /// Returns whether the image is a snapshot of a VM.
+    pub fn is_snapshot(&self) -> bool {
+        self.backup.is_some_and(|of| of.snapshot)
+    }
+
     /// The nodes that have a copy, or are to have one.
     pub fn keepers(&self) -> impl Iterator<Item = NodeId> {
         let kept = |state: &ReplicaState| matches!(state, ReplicaState::Wanted | ReplicaState::Good);

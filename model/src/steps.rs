@@ -30,7 +30,7 @@ use std::{
 
 use crate::{
     Assignment, Capacity, Digest, ImageId, ImageWish, NetworkId, Phase, Power, VmId, VmWish,
-    command::{BackupReport, ImageReport, RehearsalReport, Report, Topic, VmReport},
+    command::{BackupReport, RehearsalReport, Report, Topic, VmReport},
 };
 
 pub use ledger::{Done, Fault, FaultKind, Ledger, Look, Turn};
@@ -39,6 +39,7 @@ pub use unconfirmed::Unconfirmed;
 
 mod backup;
 mod caps;
+mod images;
 mod ledger;
 mod moving;
 mod power;
@@ -68,6 +69,8 @@ pub struct Observed {
     pub images: BTreeMap<Digest, u64>,
     /// Blobs that must stay whatever the assignment says: disks that were kept aside stand on them.
     pub pinned_images: BTreeSet<Digest>,
+    /// Replicas in the host's bucket. They need no file on the host.
+    pub in_bucket: BTreeSet<Digest>,
     /// VMs that a step under way sets going: their observed state may be from before it.
     pub set_going: BTreeSet<VmId>,
     pub memories: BTreeMap<VmId, Memory>,
@@ -196,7 +199,7 @@ fn accept(seen: &Seen, new: &Assignment) -> Result<(), Stale> {
 pub fn steps(wish: &Assignment, found: &Observed) -> Vec<Step> {
     let mut out = Vec::new();
     networks(wish, found, &mut out);
-    fetches(wish, found, &mut out);
+    images::fetches(wish, found, &mut out);
     // Skip guests that are being started: this observation may be older than the start.
     for vm in wish.vms.iter().filter(|vm| !found.set_going.contains(&vm.vm)) {
         if vm.power == Power::Arriving {
@@ -209,7 +212,7 @@ pub fn steps(wish: &Assignment, found: &Observed) -> Vec<Step> {
     }
     rehearsal::rehearsals(wish, found, &mut out);
     leftovers(wish, found, &mut out);
-    image_reports(wish, found, &mut out);
+    images::image_reports(wish, found, &mut out);
     out
 }
 
@@ -332,22 +335,6 @@ fn networks(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     }
 }
 
-fn fetches(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
-    let bases = wish.vms.iter().filter(|vm| match vm.power {
-        Power::Running | Power::Suspended | Power::Arriving => true,
-        Power::Stopped => found.guest(vm).is_some(),
-        Power::Absent => false,
-    });
-    let mut asked = BTreeSet::new();
-    let rehearsed = wish.rehearsals.iter().map(|rehearsal| &rehearsal.base);
-    // Fetch first what a VM waits for.
-    for image in bases.map(|vm| &vm.image).chain(rehearsed).chain(&wish.images) {
-        let missing = found.first_missing(image).filter(|image| asked.insert(image.digest));
-        let may_try = |image: &ImageWish| found.may_try(Subject::Image(image.digest), wish.generation);
-        out.extend(missing.filter(may_try).map(Step::FetchImage));
-    }
-}
-
 fn machine(generation: u64, wish: &VmWish, found: &Observed, out: &mut Vec<Step>) {
     let (phase, reason, retry) = match next(wish, found) {
         Next::Rest { phase, reason, retry } => (phase, reason.to_owned(), retry),
@@ -455,12 +442,11 @@ fn leftovers(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     let bases = wish.vms.iter().map(|vm| &vm.image);
     let rehearsed = wish.rehearsals.iter().map(|rehearsal| &rehearsal.base);
     let made = found.backups.values().filter_map(|backup| backup.outcome.as_ref().ok()).map(|made| made.digest);
-    let kept: BTreeSet<Digest> = wish
-        .images
-        .iter()
-        .chain(bases)
+    let replicas = wish.images.iter().flat_map(|image| image.digests().filter(|it| !found.in_bucket.contains(it)));
+    let kept: BTreeSet<Digest> = bases
         .chain(rehearsed)
         .flat_map(ImageWish::digests)
+        .chain(replicas)
         .chain(made)
         .chain(wish.awaited.iter().copied())
         .collect();
@@ -468,22 +454,6 @@ fn leftovers(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
         let wanted = kept.contains(digest) || found.pinned_images.contains(digest) || !all_wanted || wish.rebuilding;
         if !wanted && *idle_millis >= IMAGE_IDLE_MILLIS && found.may_try(Subject::Image(*digest), wish.generation) {
             out.push(Step::DropImage(*digest));
-        }
-    }
-}
-
-fn image_reports(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
-    for image in &wish.images {
-        let told = found.told.get(&Topic::Image(image.digest)).map(|told| matches!(told, Report::Image(it) if it.good));
-        let given_up = |digest| found.failures.get(&Subject::Image(digest)).is_some_and(Failure::is_news);
-        let news = match found.images.contains_key(&image.digest) {
-            // An image is of use once everything that it stands on is here as well. A lost parent is reported for itself.
-            true => (told != Some(true) && found.holds(image)).then_some(true),
-            // Report an image that was lost or cannot be had, but not one that is still to come.
-            false => (told == Some(true) || (told.is_none() && image.digests().any(given_up))).then_some(false),
-        };
-        if let Some(good) = news {
-            out.push(Step::Report(Report::Image(ImageReport { digest: image.digest, good })));
         }
     }
 }

@@ -49,6 +49,7 @@ use crate::{
         Hypervisor,
         simulated::{Simulated, SimulatedConfig},
     },
+    images::{bucket::Bucket, pipeline::Pipelines, s3::S3, upkeep},
     journal::Journal,
     lease::Leases,
     membership::{DataDir, Membership, controllers_of},
@@ -70,9 +71,6 @@ const JOIN_DEADLINE: Duration = Duration::from_secs(30);
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 /// Longest time between two checks of whether simulated guests may run.
 const GLANCE: Duration = Duration::from_millis(100);
-/// Deletes partial transfers that nobody has resumed for this long.
-const SWEEP_IDLE: Duration = Duration::from_secs(3600);
-const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 /// The largest message of a transfer: chunks are a fraction of it.
 const MOST_MESSAGE_BYTES: usize = 4 << 20;
 /// A peer that vanished is noticed within the sum of these.
@@ -93,6 +91,8 @@ pub struct AgentConfig {
     pub controllers: Vec<String>,
     pub hypervisor: HypervisorChoice,
     pub image_reserve_bytes: u64,
+    /// Holds this host's replicas of images. `None`: its disk does.
+    pub bucket: Option<S3>,
     /// Shell command that reboots this host. `None`: remote reboots are refused.
     pub reboot: Option<String>,
 }
@@ -235,6 +235,8 @@ pub async fn run_in(
     let leases = Arc::new(Leases::open(&dir.path).context("the page of the guard cannot be used")?);
     let (view, outbox) = (Arc::new(View::default()), Arc::new(Outbox::default()));
     let trust = Trust::open(&config.data, member.identity.clone())?;
+    let address = config.advertise.unwrap_or(member.address);
+    let bucket = config.bucket.map(|s3| Bucket::open(s3, &member.cluster, member.node, &dir.path)).transpose()?;
     let host = Arc::new(Host {
         cluster: member.cluster.clone(),
         node: member.node,
@@ -244,6 +246,8 @@ pub async fn run_in(
         hypervisor: hypervisor.clone(),
         network: network.clone(),
         images,
+        pipelines: Pipelines::new(address.clone()),
+        bucket,
         view: view.clone(),
         leases: leases.clone(),
         arrivals: config.hypervisor.arrivals(&config.data, &member.cluster),
@@ -259,12 +263,7 @@ pub async fn run_in(
     let session = Session {
         trust,
         controllers: [config.controllers, known].concat(),
-        introduction: Introduction {
-            address: config.advertise.unwrap_or(member.address),
-            underlay: config.underlay,
-            hypervisor,
-            network,
-        },
+        introduction: Introduction { address, underlay: config.underlay, hypervisor, network },
         outbox: outbox.clone(),
         heard: heard.clone(),
         leader,
@@ -295,7 +294,7 @@ pub async fn run_in(
     parts.spawn(sample_node(host.clone(), outbox));
     parts.spawn(sample_guests(host.clone()));
     parts.spawn(bound_consoles(host.clone()));
-    parts.spawn(sweep_images(host.images.clone()));
+    parts.spawn(upkeep::run(host.clone()));
     match config.hypervisor {
         HypervisorChoice::Libvirt { guard, .. } => {
             parts.spawn(crate::freezer::run(host.clone(), assigned));
@@ -449,17 +448,6 @@ async fn bound_consoles(host: Arc<Host>) -> Result<()> {
         let hypervisor = host.hypervisor.clone();
         if let Err(error) = spawn_blocking(move || hypervisor.bound_consoles()).await? {
             tracing::warn!(%error, "the logs of the guests' consoles cannot be looked at");
-        }
-    }
-}
-
-async fn sweep_images(store: ImageStore) -> Result<()> {
-    let mut tick = interval(SWEEP_PERIOD);
-    loop {
-        tick.tick().await;
-        let store = store.clone();
-        if let Err(error) = spawn_blocking(move || store.sweep(SWEEP_IDLE)).await? {
-            tracing::warn!(%error, "what transfers of images left behind cannot be deleted");
         }
     }
 }

@@ -18,10 +18,11 @@ use api::{
     probe,
     proto::{
         Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
-        GetImageBytesRequest, Guest, GuestConsoleLogRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply,
-        ProbeRequest, PutImageRequest, QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest,
-        RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest, WriteConsoleRequest,
-        node_data_server::NodeData, put_image_request::Part,
+        GetImageBytesRequest, Guest, GuestConsoleLogRequest, JoinPipelineReply, JoinPipelineRequest,
+        ListQuarantineReply, ListQuarantineRequest, ProbeReply, ProbeRequest, PutImageRequest, QuarantineRef,
+        ReadConsoleReply, ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest,
+        SetGuestPasswordRequest, UploadKey, UploadOffset, WriteConsoleRequest, node_data_server::NodeData,
+        put_image_request::Part,
     },
     share::{Place, Places},
 };
@@ -33,7 +34,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     host::Host,
-    images::{CHUNK_BYTES, CHUNKS_UNDER_WAY, IDLE_TIMEOUT, TransferError, begin, finish, receive},
+    images::{CHUNK_BYTES, CHUNKS_UNDER_WAY, IDLE_TIMEOUT, TransferError, begin, finish, pipeline, receive},
     relay, shutdown,
 };
 
@@ -55,6 +56,8 @@ const MOST_FOR_HOSTS: usize = 16;
 const MOST_PROBES: usize = 8;
 /// Limits how much of a console log one call returns: what a person reads, and less than one gRPC message may be.
 const MOST_CONSOLE_BYTES: u32 = 1 << 20;
+/// Limits `host:port`: a DNS name has at most 253 bytes.
+const MOST_ADDRESS_BYTES: usize = 260;
 
 pub struct DataService {
     host: Arc<Host>,
@@ -105,7 +108,15 @@ impl NodeData for DataService {
         };
         let _place = self.place_for_people(header.share)?;
         let digest = parse_digest(&header.digest)?;
-        let incoming = match begin(&self.host.images, digest, header.size_bytes).await.map_err(refusal)? {
+        let begun = if header.key.is_empty() {
+            begin(&self.host.images, digest, header.size_bytes).await.map_err(refusal)?
+        } else {
+            let (store, key) = (self.host.images.clone(), parse_digest(&header.key)?);
+            let open = move || store.continue_upload(key, digest, header.size_bytes, header.offset, header.generation);
+            let opened = spawn_blocking(open).await.map_err(|_| refusal(TransferError::Cancelled))?;
+            Begun::Writing(opened.map_err(|error| refusal(error.into()))?)
+        };
+        let incoming = match begun {
             Begun::Held(_) => {
                 listen(stream, || self.host.images.touch(digest)).await?;
                 self.host.images.uploaded(digest, header.generation);
@@ -126,6 +137,27 @@ impl NodeData for DataService {
         Ok(Response::new(Done {}))
     }
 
+    async fn get_upload_offset(&self, request: Request<UploadKey>) -> Result<Response<UploadOffset>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(UploadOffset {
+            offset: self.host.images.upload_offset(parse_digest(&request.get_ref().key)?),
+        }))
+    }
+
+    async fn join_pipeline(
+        &self,
+        request: Request<JoinPipelineRequest>,
+    ) -> Result<Response<JoinPipelineReply>, Status> {
+        let caller = self.host.trust.caller(&request)?;
+        let JoinPipelineRequest { digest, address } = request.into_inner();
+        if address.len() > MOST_ADDRESS_BYTES {
+            return Err(ApiError::invalid(format!("address must have at most {MOST_ADDRESS_BYTES} bytes")).into());
+        }
+        Ok(Response::new(JoinPipelineReply {
+            ahead: self.host.pipelines.admit(parse_digest(&digest)?, caller, address),
+        }))
+    }
+
     type GetImageBytesStream = Pin<Box<dyn Stream<Item = Result<Chunk, Status>> + Send>>;
 
     async fn get_image_bytes(
@@ -139,18 +171,36 @@ impl NodeData for DataService {
             Err(()) => (None, Some(self.place_for_a_host()?)),
         };
         let digest = parse_digest(&digest)?;
-        let store = self.host.images.clone();
+        // Look for a fetch first: one that ends meanwhile leaves a blob. People get no bytes of it.
+        let fetch = self.host.pipelines.offered(digest).filter(|_| for_a_host.is_some());
+        let in_bucket = self.host.bucket.as_ref().and_then(|bucket| Some((bucket, bucket.size_of(digest)?)));
+        let (store, places) = (self.host.images.clone(), (for_people, for_a_host));
         let opened = spawn_blocking(move || store.read(digest)).await.map_err(|_| refusal(TransferError::Cancelled))?;
-        let (file, size) = opened.map_err(|error| refusal(error.into()))?;
-        if offset > size {
-            return Err(ApiError::invalid(format!("the image has {size} bytes, none at {offset}")).into());
-        }
         let (out, chunks) = outflow(CHUNKS_UNDER_WAY);
-        let wait = Handle::current();
-        spawn_blocking(move || {
-            let _places = (for_people, for_a_host);
-            send(file, offset, out, &wait);
-        });
+        match (opened, fetch, in_bucket) {
+            (Ok((_, size)), ..) if offset > size => {
+                return Err(ApiError::invalid(format!("the image has {size} bytes, none at {offset}")).into());
+            }
+            (Ok((file, _)), ..) => spawn_blocking(move || {
+                let _places = places;
+                send(file, offset, out, &Handle::current());
+            }),
+            (Err(_), Some(fetch), _) => {
+                let store = self.host.images.clone();
+                spawn_blocking(move || {
+                    let _places = places;
+                    pipeline::pass_on(&store, digest, fetch, offset, out);
+                })
+            }
+            (Err(_), None, Some((bucket, size))) => {
+                let objects = Box::pin(bucket.read(self.host.node, digest, size, offset));
+                tokio::spawn(async move {
+                    let _places = places;
+                    forward(objects, out).await;
+                })
+            }
+            (Err(error), None, None) => return Err(refusal(error.into())),
+        };
         Ok(Response::new(Box::pin(chunks)))
     }
 
@@ -292,6 +342,18 @@ fn send(mut file: File, offset: u64, mut out: Outflow<Chunk>, wait: &Handle) {
     }
 }
 
+/// Sends the chunks until they end, or the receiver wants no more.
+async fn forward(mut chunks: impl Stream<Item = Result<bytes::Bytes, Status>> + Unpin, mut out: Outflow<Chunk>) {
+    while let Some(chunk) = chunks.next().await {
+        let (length, data) = match chunk {
+            Ok(data) => (data.len(), data),
+            Err(status) => return out.fail(status),
+        };
+        let Some(more) = out.send(Chunk { data }, length).await else { return };
+        out = more;
+    }
+}
+
 fn parse_vm(text: &str) -> Result<VmId, ApiError> {
     text.parse().map_err(|()| ApiError::invalid("vm must be an id such as vm-17"))
 }
@@ -307,7 +369,9 @@ fn refusal(error: TransferError) -> Status {
         TransferError::Store(ImageError::Busy(_)) | TransferError::Overloaded(_) => "overloaded",
         TransferError::Store(ImageError::Length { .. } | ImageError::Damaged { .. }) => "invalid-argument",
         TransferError::Store(ImageError::Io { .. }) | TransferError::Cancelled => "internal",
-        TransferError::NoSource | TransferError::Sources(_) => "unavailable",
+        TransferError::Store(ImageError::Gap { .. }) | TransferError::NoSource | TransferError::Sources(_) => {
+            "unavailable"
+        }
     };
     ApiError::new(code, error.to_string()).into()
 }

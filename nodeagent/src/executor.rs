@@ -172,6 +172,9 @@ impl Executor {
         if mem::take(&mut self.blind) {
             tracing::info!("the guests of this host can be seen again");
         }
+        if let Some(bucket) = &self.host.bucket {
+            self.ledger.see_bucket(bucket.obey(self.ledger.assignment().cloned()));
+        }
         let settled = self.ledger.see(look, under.as_deref(), clock::boottime_millis());
         let (assignment, found) = (self.ledger.assignment().cloned(), self.ledger.found());
         self.host.view.set_machines(Some(observe::machines(assignment.as_deref(), found)));

@@ -6,7 +6,13 @@ use model::NodeId;
 use storage::images::ImageStore;
 
 use crate::{
-    hypervisor::Hypervisor, lease::Leases, network::Network, relay::Arrivals, shutdown::Shutdown, trust::Trust,
+    hypervisor::Hypervisor,
+    images::{bucket::Bucket, pipeline::Pipelines},
+    lease::Leases,
+    network::Network,
+    relay::Arrivals,
+    shutdown::Shutdown,
+    trust::Trust,
     view::View,
 };
 
@@ -21,6 +27,9 @@ pub struct Host {
     pub hypervisor: Arc<dyn Hypervisor>,
     pub network: Arc<dyn Network>,
     pub images: ImageStore,
+    pub pipelines: Pipelines,
+    /// Holds this host's replicas instead of its disk.
+    pub bucket: Option<Arc<Bucket>>,
     pub view: Arc<View>,
     pub leases: Arc<Leases>,
     /// Guests that may come from other hosts.

@@ -137,11 +137,10 @@ pub struct GuestUsage {
     pub tx_bytes: u64,
 }
 
-/// A backup that an increment may be made of: in this host's store, with all that it stands on.
+/// A backup that an increment may be made of: in this host's store or bucket, with all that it stands on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parent {
     pub digest: Digest,
-    pub file: PathBuf,
 }
 
 /// A guest's disk as it was at one moment: a qcow2 file that stands alone, or on its parent's, which it names by digest.

@@ -3,7 +3,11 @@
 //! Every byte is hashed on the way, a broken transfer goes on where it ended, and with the next source when one
 //! fails. Deliberately not here: which images the host should have.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use api::{
     error::ApiError,
@@ -13,12 +17,18 @@ use api::{
 };
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use model::{Digest, ImageWish};
+use model::{Digest, ImageWish, NodeId};
 use storage::images::{Begun, ImageError, ImageStore, Incoming};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-use crate::trust::Trust;
+use crate::{host::Host, trust::Trust};
+use bucket::Bucket;
+
+pub mod bucket;
+pub mod pipeline;
+pub mod s3;
+pub(crate) mod upkeep;
 
 /// Bytes in one message: large enough to be cheap, small enough that a few are under way in any memory.
 pub const CHUNK_BYTES: usize = 256 << 10;
@@ -47,6 +57,75 @@ impl TransferError {
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Store(ImageError::Busy(_)) | Self::Overloaded(_))
     }
+}
+
+/// Gets an image from the first that gives it: this host's bucket, the hosts ahead in a pipeline, the holders, and the
+/// folders of other hosts in the bucket.
+///
+/// # Errors
+/// That of the holders.
+pub async fn obtain(
+    host: &Host,
+    wish: &ImageWish,
+    progress: impl Fn(u64) + Clone + Send + Sync + 'static,
+) -> Result<PathBuf, TransferError> {
+    let (store, digest) = (&host.images, wish.digest);
+    if let Some(file) = restore(host, digest, progress.clone()).await {
+        return Ok(file);
+    }
+    let offer = host.pipelines.offer(wish);
+    let progress = move |done| {
+        offer.send_replace(done);
+        progress(done);
+    };
+    if let Some(ahead) = host.pipelines.join(&host.trust, wish).await.filter(|ahead| !ahead.is_empty()) {
+        let piped = ImageWish { sources: [ahead, wish.sources.clone()].concat(), ..wish.clone() };
+        match fetch(store, &host.trust, &piped, progress.clone()).await {
+            Ok(file) => return Ok(file),
+            // Wrong bytes from a host ahead show only at the end, so the holders get another try alone.
+            Err(error) => tracing::warn!(%digest, %error, "an image did not come through its pipeline"),
+        }
+    }
+    let fetched = fetch(store, &host.trust, wish, progress.clone()).await;
+    if let (Err(TransferError::NoSource | TransferError::Sources(_)), Some(bucket)) = (&fetched, &host.bucket) {
+        let hosts =
+            bucket.hosts().await.inspect_err(|error| tracing::error!(%error, "the bucket of images cannot be used"));
+        for node in hosts.unwrap_or_default() {
+            if let Ok(file) = download(store, bucket, node, digest, wish.size_bytes, progress.clone()).await {
+                return Ok(file);
+            }
+        }
+    }
+    fetched
+}
+
+/// Makes a file of this host's replica, if that is in its bucket.
+async fn restore(host: &Host, digest: Digest, progress: impl Fn(u64) + Send + 'static) -> Option<PathBuf> {
+    let bucket = host.bucket.as_ref()?;
+    let restored = download(&host.images, bucket, host.node, digest, bucket.size_of(digest)?, progress).await;
+    if let Err(error) = &restored {
+        tracing::warn!(%digest, %error, "an image did not come from the bucket");
+        bucket.doubt(digest);
+    }
+    restored.ok()
+}
+
+async fn download(
+    store: &ImageStore,
+    bucket: &Bucket,
+    node: NodeId,
+    digest: Digest,
+    size_bytes: u64,
+    progress: impl Fn(u64) + Send + 'static,
+) -> Result<PathBuf, TransferError> {
+    let incoming = match resume(store, digest, size_bytes).await? {
+        Begun::Held(path) => return Ok(path),
+        Begun::Writing(incoming) => incoming,
+    };
+    let chunks = bucket.read(node, digest, size_bytes, incoming.offset());
+    let (incoming, outcome) = receive(incoming, Box::pin(chunks), Patience::default(), progress).await?;
+    outcome.map_err(|status| TransferError::Sources(status.message().into()))?;
+    finish(incoming).await
 }
 
 /// Gets an image from one of its sources. `progress` is told how many bytes are there.
@@ -178,4 +257,8 @@ pub async fn begin(store: &ImageStore, digest: Digest, size_bytes: u64) -> Resul
 /// Same as for `Incoming::finish`.
 pub async fn finish(incoming: Incoming) -> Result<PathBuf, TransferError> {
     Ok(spawn_blocking(move || incoming.finish()).await.map_err(|_| TransferError::Cancelled)??)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -31,7 +31,7 @@ fn back_up(h: &Libvirt, parent: Option<&Parent>) -> Backup {
 fn keep(h: &Libvirt, store: &ImageStore, backup: &Backup) -> (Held, Parent) {
     let held = store.adopt(&backup.file).unwrap();
     h.backed_up(VM, held.digest).unwrap();
-    let parent = Parent { digest: held.digest, file: store.verified(held.digest).unwrap() };
+    let parent = Parent { digest: held.digest };
     (held, parent)
 }
 

@@ -317,6 +317,8 @@ impl Member {
             hypervisor: hypervisor.clone(),
             network: Arc::new(SimulatedNetwork::new()),
             images: ImageStore::open(&host.agent_dir(), 0).unwrap(),
+            pipelines: Default::default(),
+            bucket: None,
             view: Arc::default(),
             arrivals: Arrivals::new(sockets, Some(root.join("run/libvirt/libvirt-sock"))),
         });

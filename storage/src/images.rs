@@ -3,22 +3,24 @@
 //! A blob gets its name only after all of it was written, hashed and synced. A crash at any moment therefore leaves
 //! either the whole blob or a `.partial` file. Each transfer writes a file of its own, and the first one that is
 //! whole and right gets the name: nobody can block a blob by knowing its digest. An interrupted fetch of this host
-//! continues where it ended; an interrupted upload is deleted at once. Every blob that is opened was hashed by this
+//! continues where it ended; so does a resumable upload, and any other is deleted at once.
+//! Every blob that is opened was hashed by this
 //! process, and is hashed again if its file has changed since.
 //!
 //! Calls block. Deliberately not here: which blobs are wanted (`model::steps`) and how bytes travel (`nodeagent`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Read, Seek, SeekFrom},
-    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
 use model::Digest;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 /// Bytes read at a time when a blob is hashed: large enough that the system call costs nothing beside the hash.
 const READ_BYTES: usize = 256 << 10;
@@ -27,6 +29,7 @@ const BLOB_MODE: u32 = 0o444;
 const PARTIAL: &str = ".partial";
 
 mod incoming;
+mod resumable;
 
 use incoming::Claim;
 pub use incoming::Incoming;
@@ -41,6 +44,8 @@ pub enum ImageError {
     Length { digest: Digest, wanted: u64, found: u64 },
     #[error("image {0} is being fetched already")]
     Busy(Digest),
+    #[error("the upload cannot continue at byte {offset}: {kept} bytes are here")]
+    Gap { offset: u64, kept: u64 },
     #[error("no room for {needed} bytes: {available} are free and {reserve} are kept in reserve")]
     NoRoom { needed: u64, available: u64, reserve: u64 },
     #[error("{what} {}: {source}", path.display())]
@@ -66,6 +71,8 @@ struct Books {
     let_go: BTreeSet<Digest>,
     /// Uploaded blobs, each with the first generation of the host's assignment that takes the blob into account.
     uploaded: BTreeMap<Digest, u64>,
+    /// Keys of resumable uploads, each with such a generation.
+    resumable: BTreeMap<Digest, u64>,
     /// Names of files that transfers are writing.
     writing: BTreeSet<String>,
     /// Number of transfers that had a file of their own; makes their names unique.
@@ -140,13 +147,29 @@ impl ImageStore {
     /// # Errors
     /// `Missing`; `Damaged`, and then the file is gone; `Io`.
     pub fn verified(&self, digest: Digest) -> Result<PathBuf> {
+        self.verify(digest, false)
+    }
+
+    /// Reads the blob from the disk again, although its file looks unchanged.
+    ///
+    /// # Errors
+    /// As `verified`.
+    pub fn scrub(&self, digest: Digest) -> Result<()> {
+        let forget = |_: &ImageError| self.books().verified.retain(|other, _| *other != digest);
+        self.verify(digest, true).map(drop).inspect_err(forget)
+    }
+
+    fn verify(&self, digest: Digest, again: bool) -> Result<PathBuf> {
         let path = self.blob(digest);
         let mut file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(ImageError::Missing(digest)),
             other => other.map_err(io_error("open", &path))?,
         };
         let stamp = Stamp::of(&file.metadata().map_err(io_error("look at", &path))?);
-        if self.books().verified.get(&digest) == Some(&stamp) {
+        if again {
+            // The page cache would hide a rotten block. A file system without this advice is read as it is.
+            let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        } else if self.books().verified.get(&digest) == Some(&stamp) {
             return Ok(path);
         }
         let mut hasher = blake3::Hasher::new();
@@ -177,6 +200,14 @@ impl ImageStore {
         Ok((file, size))
     }
 
+    /// Opens the file of a fetch, which may still grow. Its bytes are not verified.
+    ///
+    /// # Errors
+    /// When the fetch has left no file.
+    pub fn read_fetched(&self, digest: Digest) -> io::Result<File> {
+        File::open(self.dir.join(partial_name(digest))).or_else(|_| File::open(self.blob(digest)))
+    }
+
     /// Marks the blob as used just now.
     pub fn touch(&self, digest: Digest) {
         self.books().touch(digest);
@@ -200,6 +231,7 @@ impl ImageStore {
 
     /// Marks uploaded blobs as unneeded that became no image. `awaited`: blobs that may still become one.
     pub fn settle_uploads(&self, generation: u64, images: &BTreeSet<Digest>, awaited: &BTreeSet<Digest>) {
+        self.drop_unawaited(generation, awaited);
         let mut books = self.books();
         let Books { uploaded, let_go, .. } = &mut *books;
         uploaded.retain(|digest, since| {
@@ -234,7 +266,7 @@ impl ImageStore {
     /// # Errors
     /// `Busy` while it is fetched already; `NoRoom`; `Io`.
     pub fn resume(&self, digest: Digest, size_bytes: u64) -> Result<Begun> {
-        self.write(digest, size_bytes, || Claim::shared(self, digest))
+        self.write(digest, size_bytes, || Claim::shared(self, digest, digest))
     }
 
     /// Starts to write a blob of `size_bytes` in a file of its own, even while others write the same blob.
@@ -259,14 +291,7 @@ impl ImageStore {
         }
         let claim = claim()?;
         let path = claim.path();
-        let mut file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .mode(0o600)
-            .open(&path)
-            .map_err(io_error("open", &path))?;
+        let mut file = claim.open()?;
         if file.metadata().map_err(io_error("look at", &path))?.size() > size_bytes {
             file.set_len(0).map_err(io_error("cut", &path))?;
         }
@@ -390,6 +415,10 @@ impl ImageStore {
         // The books are sound after a panic: every change to them is one call.
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn partial_name(key: Digest) -> String {
+    format!("{key}{PARTIAL}")
 }
 
 /// Hashes the file to its end; returns the number of bytes.

@@ -50,12 +50,16 @@ impl Drop for Folder {
 impl Stage {
     /// Starts three controllers, this many hosts, and a tenant.
     pub async fn set(hosts: usize) -> Self {
+        Self::of(Options { controllers: 3, agents: hosts, offer: None, isolated: false, snapshot_every: OFTEN }).await
+    }
+
+    /// Starts such a cluster, with a tenant.
+    pub async fn of(options: Options) -> Self {
         // Each test of this process has a number; the process id tells processes apart.
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("tft-{}-{number}", std::process::id()));
         let folder = Folder(path);
-        let options = Options { controllers: 3, agents: hosts, offer: None, isolated: false, snapshot_every: OFTEN };
         let cluster = Cluster::start(&folder.0, options).await.expect("the cluster comes up");
         cluster.create_tenant(TENANT).await.expect("a tenant is created");
         let client = cluster.client().expect("a client");
@@ -102,6 +106,18 @@ impl Stage {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "trefoil {}: {error}", arguments.join(" "));
         serde_json::from_slice(&output.stdout).expect("the answer is JSON")
+    }
+
+    /// Does the same as `trefoil_ok` for words between spaces.
+    pub fn typed(&self, line: &str) -> Value {
+        self.trefoil_ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Runs the command line, which must fail with this text.
+    pub fn refuses(&self, line: &str, why: &str) {
+        let output = self.trefoil(&line.split(' ').collect::<Vec<_>>());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains(why), "{line}: {said}");
     }
 
     /// Returns a client with a token of its own in the tenant.

@@ -5,7 +5,7 @@ use tests::accept::guests::{booted, warm};
 #[test]
 #[ignore = "boots real guests, which takes minutes: make test-long"]
 fn images_of_other_hypervisors_boot_and_let_their_owner_in() {
-    for attempt in [booted::from_a_vmdk, booted::by_uefi, warm::copies] {
+    for attempt in [booted::from_a_vmdk, booted::by_uefi, booted::back_and_forth, warm::copies] {
         attempt().expect("images_of_other_hypervisors_boot_and_let_their_owner_in");
     }
 }

@@ -1,15 +1,15 @@
-//! One tenant never costs the others anything: bytes of images, on their way and on the hosts' disks.
+//! Images on their way and on the hosts' disks, snapshots, and sharing. One tenant never costs the others anything.
 
 use std::time::Duration;
 
 use api::{
     client::{Client, new_request_id},
     error::ApiError,
-    proto::{Image, ImportImageHeader, ImportImageRequest, NamedRef, import_image_request::Part},
+    proto::{GetUploadRequest, Image, ImportImageHeader, ImportImageRequest, NamedRef, import_image_request::Part},
 };
 use futures::{StreamExt, stream};
 use model::Digest;
-use tests::stage::{Stage, until};
+use tests::stage::{Stage, TENANT, until};
 use tokio::{task::JoinHandle, time::sleep};
 use tonic::Request;
 
@@ -118,4 +118,131 @@ async fn images_that_are_deleted_are_gone_from_hosts_at_once() {
     })
     .await;
     stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_copy_is_replaced() {
+    let stage = Stage::furnished(3).await;
+    let digest = stage.typed("image show disk")["digest"].as_str().unwrap().to_owned();
+    let good = || {
+        let files = (0..3).map(|host| stage.cluster.agent_data(host).join("images").join(&digest));
+        files.filter(|file| std::fs::read(file).is_ok_and(|bytes| Digest::of(&bytes).to_string() == digest))
+    };
+    std::fs::rename(stage.file("rot", &vec![8; 1 << 20]), good().next().unwrap()).unwrap();
+    until("two copies are good", async || good().nth(1).ok_or("one".into())).await;
+    stage.strike().await;
+}
+
+/// Sends the beginning of a resumable upload to the first controller, and waits until the hosts have it.
+async fn begin(client: &Client, header: &ImportImageHeader, bytes: &[u8]) {
+    let parts = [Part::Header(header.clone()), Part::Data(bytes.to_vec().into())]
+        .map(|part| ImportImageRequest { part: Some(part) });
+    let request = client.request(Some(new_request_id()), stream::iter(parts).chain(stream::pending()), LONG);
+    let mut stub = client.stub(0);
+    tokio::spawn(async move { stub.import_image(request).await });
+    let ImportImageHeader { tenant, name, digest, size_bytes, .. } = header.clone();
+    let asked = GetUploadRequest { tenant, name, digest, size_bytes };
+    until("the hosts have it", async || {
+        match client.stub(1).get_upload(client.request(None, asked.clone(), LONG)).await {
+            Ok(kept) if kept.get_ref().offset == bytes.len() as u64 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_goes_on_after_its_controller_died_and_only_for_its_tenant() {
+    const SENT: usize = 700_001;
+    let mut stage = Stage::set(2).await;
+    stage.cluster.create_tenant("bolt").await.unwrap();
+    let mut bytes = vec![7; 8 << 20];
+    let digest = Digest::of(&bytes).to_string();
+    let header = |tenant: &str, name: &str| ImportImageHeader {
+        tenant: tenant.into(),
+        name: name.into(),
+        format: "raw".into(),
+        size_bytes: 8 << 20,
+        virtual_bytes: 8 << 20,
+        digest: digest.clone(),
+        offset: Some(0),
+        ..Default::default()
+    };
+    begin(&stage.client, &header(TENANT, "disk"), &bytes[..SENT]).await;
+    begin(&stage.client, &header(TENANT, "mistake"), &bytes[..SENT]).await;
+    stage.cluster.kill(0).unwrap();
+    // This file gives the right image only if its beginning is not sent again.
+    bytes[..SENT].fill(0);
+    let file = stage.file("rest.raw", &bytes);
+    let import = |tenant| stage.client.import_image(new_request_id(), header(tenant, "disk"), file.as_ref(), |_| {});
+    assert_eq!(import("bolt").await.unwrap_err().code, "invalid-argument");
+    assert_eq!(import(TENANT).await.unwrap().digest, digest);
+    assert_eq!(import("bolt").await.unwrap_err().code, "invalid-argument", "although the hosts have the image");
+    stage.refuses("image abort disk", "an unfinished upload: mistake");
+    stage.typed("image abort mistake");
+    let settled = async || if stored(&stage) == (1, 0) { Ok(()) } else { Err(format!("{:?}", stored(&stage))) };
+    until("only the image is left", settled).await;
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
+    let stage = Stage::furnished(1).await;
+    stage.typed("network create data --range 10.1.0.0/24");
+    stage.typed("vm create web --image disk --flavor tiny --network blue --wait");
+    stage.typed("image create web golden --wait");
+    stage.typed("snapshot create web old --wait");
+    stage.refuses("snapshot create web old", "exists already");
+    stage.refuses("snapshot revert web old", "stop it");
+    stage.refuses("vm add-nic web data", "while it is stopped");
+    stage.typed("vm stop web --grace 0 --wait");
+    stage.refuses("snapshot revert web old", "--discard-changes");
+    stage.refuses("snapshot revert web golden", "a snapshot of machine 'web'");
+    stage.typed("snapshot create web new --wait");
+    assert_eq!(stage.typed("snapshot revert web old --wait")["backups"]["restored_from"], "old");
+    stage.refuses("snapshot create web none --wait", "start it first");
+    stage.refuses("snapshot delete old", "in use");
+    stage.refuses("snapshot delete golden", "no snapshot");
+    stage.typed("snapshot delete new");
+    assert_eq!(stage.typed("snapshot list --vm web").as_array().unwrap().len(), 1);
+
+    assert_eq!(stage.typed("vm add-nic web data,ip=10.1.0.9")["nics"][1]["ip"], "10.1.0.9");
+    stage.refuses("vm add-nic web data", "has no card yet");
+    stage.refuses("vm remove-nic web blue", "not its first");
+    stage.refuses("network delete data", "in use");
+    stage.typed("vm remove-nic web data");
+    stage.typed("network delete data");
+
+    let [bolt, corp] = ["bolt", "corp"].map(|name| {
+        stage.typed(&format!("tenant create {name}"));
+        let user = stage.typed(&format!("user create {name} --role admin --tenant {name}"));
+        move |line: &str| format!("{line} --tenant {name} --token {}", user["token"].as_str().unwrap())
+    });
+    let create = |name: &str| bolt(&format!("vm create {name} --image acme/golden --flavor tiny --network red --wait"));
+    stage.typed(&bolt("network create red --range 10.0.0.0/24"));
+    stage.refuses(&create("early"), "not-found");
+    stage.refuses("image share old --with bolt", "no backup or snapshot");
+    assert_eq!(stage.typed("image share golden --with bolt")["shared_with"][0], "bolt");
+    let seen = &stage.typed(&bolt("image list"))["images"];
+    assert!(seen[0]["name"] == "acme/golden" && seen[0]["shared_with"][0].is_null() && seen[1].is_null(), "{seen}");
+    stage.typed(&create("app"));
+    for line in ["image show golden", "image delete img-2", "image share img-2 --with corp"] {
+        stage.refuses(&bolt(line), "not-found");
+    }
+    stage.refuses(&corp("image show img-2"), "not-found");
+    stage.typed("image unshare golden --with bolt");
+    stage.refuses(&create("late"), "not-found");
+    stage.typed(&bolt("image create app own --wait"));
+    stage.refuses(&bolt("image share own --public"), "forbidden");
+    stage.typed("image share golden --public");
+    stage.typed(&corp(&format!("image export img-2 {}/copy", stage.folder().display())));
+    assert!(!stage.typed(&corp("audit list")).to_string().contains("shared with"));
+    stage.typed("quorum check");
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs an S3 server for a minute: make test-long"]
+async fn replicas_live_in_a_bucket() {
+    tests::accept::guests::store::in_a_bucket().await.expect("replicas_live_in_a_bucket");
 }

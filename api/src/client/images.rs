@@ -1,11 +1,11 @@
-//! Image bytes to and from the cloud: streams with progress, restarted from the beginning when a controller is lost.
+//! Image bytes to and from the cloud: streams with progress, tried again when a controller is lost.
 //!
 //! Not here: what is in the bytes. The caller knows format, size and digest before an import; an export returns the
 //! digest of what was written, for the caller to compare.
 
 use std::{
     fs::File,
-    io::{self, Read, Write},
+    io::{self, Read, Seek, SeekFrom, Write},
     path::Path,
     sync::{
         Arc,
@@ -26,11 +26,13 @@ use tonic::{Request, Status};
 use super::{Asked, Client, FIRST_BACKOFF, LAST_BACKOFF, given_up, refused};
 use crate::{
     error::ApiError,
-    proto::{Image, ImportImageHeader, ImportImageRequest, NamedRef, import_image_request::Part},
+    proto::{GetUploadRequest, Image, ImportImageHeader, ImportImageRequest, NamedRef, import_image_request::Part},
 };
 
 /// Bytes in one message of a stream; well below the 4 MiB that gRPC accepts.
 const CHUNK_BYTES: usize = 512 << 10;
+/// A smaller file is sent again: the buffers on its way hold most of it.
+const LEAST_RESUMED_BYTES: u64 = 8 << 20;
 /// Chunks buffered between the disk and the wire.
 const CHUNKS_AHEAD: usize = 4;
 /// A stream that moves no byte for this long is broken. Replicas sync and verify the whole image before the last
@@ -38,7 +40,7 @@ const CHUNKS_AHEAD: usize = 4;
 const STALL: Duration = Duration::from_secs(120);
 
 impl Client {
-    /// Uploads `path`; `progress` is told how many bytes were sent. A second attempt starts again at 0.
+    /// Uploads `path`; `progress` is told how many bytes were sent. Continues an upload of the same name and bytes.
     ///
     /// # Errors
     /// When the file cannot be read, when it is refused, or when no controller took it before the deadline since the
@@ -50,8 +52,24 @@ impl Client {
         path: &Path,
         progress: impl Fn(u64),
     ) -> Result<Image, ApiError> {
-        let upload = |index: usize| self.upload(index, id, header.clone(), path, &progress);
-        self.restarting(Asked::Change(id), upload).await
+        let kept = AtomicU64::new(0);
+        let (kept, header, progress) = (&kept, &header, &progress);
+        let upload = |index: usize| async move {
+            let offset = self.upload_offset(index, header).await?;
+            kept.fetch_max(offset.unwrap_or(0), Ordering::Relaxed);
+            self.upload(index, id, ImportImageHeader { offset, ..header.clone() }, path, progress).await
+        };
+        self.resuming(Asked::Change(id), kept, upload).await
+    }
+
+    /// Asks where the upload goes on; `None` for a small file.
+    async fn upload_offset(&self, endpoint: usize, header: &ImportImageHeader) -> Result<Option<u64>, ApiError> {
+        if header.size_bytes < LEAST_RESUMED_BYTES {
+            return Ok(None);
+        }
+        let ImportImageHeader { tenant, name, digest, size_bytes, .. } = header.clone();
+        let request = self.request(None, GetUploadRequest { tenant, name, digest, size_bytes }, STALL);
+        Ok(Some(self.stub(endpoint).get_upload(request).await?.into_inner().offset))
     }
 
     /// Downloads into `path`, which is replaced when all bytes are there. Returns the digest of what was written.
@@ -72,20 +90,32 @@ impl Client {
     where
         Fut: Future<Output = Result<A, ApiError>>,
     {
+        self.resuming(asked, &AtomicU64::new(0), attempt).await
+    }
+
+    /// Tries one controller after the other. The deadline begins anew whenever `kept` has risen.
+    async fn resuming<A, Fut>(
+        &self,
+        asked: Asked,
+        kept: &AtomicU64,
+        attempt: impl Fn(usize) -> Fut,
+    ) -> Result<A, ApiError>
+    where
+        Fut: Future<Output = Result<A, ApiError>>,
+    {
         let first = self.shared.preferred.load(Ordering::Relaxed);
         let mut give_up = Instant::now() + self.deadline;
         let mut backoff = FIRST_BACKOFF;
         let mut perhaps_done = false;
         for index in first.. {
-            let started = Instant::now();
+            let before = kept.load(Ordering::Relaxed);
             let error = match attempt(index).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if !error.is_retryable() => return Err(refused(error, perhaps_done, asked)),
                 Err(error) => error,
             };
-            // The time of the first attempt does not count towards the deadline; that of later attempts does.
-            if index == first {
-                give_up += started.elapsed();
+            if index == first || kept.load(Ordering::Relaxed) > before {
+                give_up = Instant::now() + self.deadline;
             }
             perhaps_done |= error.code == "timeout";
             if Instant::now() + backoff >= give_up {
@@ -105,9 +135,10 @@ impl Client {
         path: &Path,
         progress: &impl Fn(u64),
     ) -> Result<Image, ApiError> {
-        let file = File::open(path).map_err(|e| local("read", path, &e))?;
+        let mut file = File::open(path).map_err(|e| local("read", path, &e))?;
+        let offset = file.seek(SeekFrom::Start(header.offset())).map_err(|e| local("read", path, &e))?;
         let (queue, messages) = mpsc::channel(CHUNKS_AHEAD);
-        let sent = Arc::new(AtomicU64::new(0));
+        let sent = Arc::new(AtomicU64::new(offset));
         let counter = sent.clone();
         let reader = tokio::task::spawn_blocking(move || send_file(file, header, &queue, &counter));
         let mut request = Request::new(ReceiverStream::new(messages));

@@ -16,6 +16,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use nodeagent::{
     agent::{self, AgentConfig, DEFAULT_IMAGE_RESERVE_BYTES, HypervisorChoice},
     guard::{self, GuardConfig, supervisor::GuardProgram},
+    images::s3::S3,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -135,6 +136,12 @@ pub struct HostSettings {
     /// Disk space that images must leave free [default: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     image_reserve: Option<u64>,
+    /// S3-compatible bucket that holds this host's copies of images and backups; its keys are in DIRECTORY/bucket.netrc
+    #[arg(long, value_name = "URL")]
+    image_bucket: Option<String>,
+    /// Region of that bucket [default: us-east-1]
+    #[arg(long, value_name = "REGION")]
+    image_bucket_region: Option<String>,
     /// Simulated: delays in thousandths of a real host's [default: 1000]
     #[arg(long, value_name = "PERMILLE")]
     simulated_delay: Option<u64>,
@@ -231,6 +238,8 @@ impl HostSettings {
             watchdog: self.watchdog.or(file.watchdog),
             reboot_command: self.reboot_command.or(file.reboot_command),
             image_reserve: self.image_reserve.or(file.image_reserve),
+            image_bucket: self.image_bucket.or(file.image_bucket),
+            image_bucket_region: self.image_bucket_region.or(file.image_bucket_region),
             simulated_delay: self.simulated_delay.or(file.simulated_delay),
             simulated_failure: self.simulated_failure.or(file.simulated_failure),
             simulated_seed: self.simulated_seed.or(file.simulated_seed),
@@ -261,7 +270,13 @@ impl HostSettings {
                 effects: self.simulated_effects.clone(),
             },
         };
+        let region = self.image_bucket_region.clone().unwrap_or("us-east-1".into());
         Ok(AgentConfig {
+            bucket: self
+                .image_bucket
+                .as_ref()
+                .map(|url| S3::new(url, region, data.join("bucket.netrc")))
+                .transpose()?,
             data,
             listen: self.listen.unwrap_or_else(|| SocketAddr::from(([0; 16], 7480))),
             underlay: self.underlay()?,

@@ -113,7 +113,10 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
                 format!("a backup of {} {is}: 'trefoil backup list --vm {}' shows it", vm.name, vm.name)
             })
         }
-        BackupCommand::List { vm } => list(vm, context).await,
+        BackupCommand::List { vm } => {
+            let images = backups(vm, context).await?;
+            context.print(&images, || table(&images).render(None))
+        }
         BackupCommand::Restore { backup, name, flavor, network, wait } => {
             let body = CreateVmRequest { tenant, name, image: backup, flavor, network, ..CreateVmRequest::default() };
             let vm = change!(context, create_vm, body)?;
@@ -211,7 +214,8 @@ pub(super) fn outcome(last: &Rehearsed) -> String {
     format!("{} at {}{took}: {}", last.verdict, moment_text(last.at_millis), last.reason)
 }
 
-async fn list(vm: Option<String>, context: &Context) -> Result<(), ApiError> {
+/// Lists the backups of one machine or of all, with the snapshots among them.
+pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
     let of = match vm {
         Some(vm) => {
             let body = GetVmRequest { tenant: context.tenant.clone(), vm, stale: context.stale };
@@ -228,12 +232,13 @@ async fn list(vm: Option<String>, context: &Context) -> Result<(), ApiError> {
     .await?;
     images.retain(|image| !image.backup_of.is_empty() && of.as_ref().is_none_or(|of| *of == image.backup_of));
     output::label(context.format, read_at.as_ref());
-    context.print(&images, || table(&images).render(None))
+    Ok(images)
 }
 
 /// `full`, or `3 on backup-vm-3-11, 120 MiB`: the length of the chain, the parent, and the size of the whole chain.
 fn chain(image: &Image) -> String {
     match image.parent.as_str() {
+        "" if image.snapshot => "snapshot".into(),
         "" => "full".into(),
         parent => format!("{} on {parent}, {}", image.chain_length, size_text(image.chain_bytes)),
     }

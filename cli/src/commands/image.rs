@@ -8,14 +8,15 @@ use std::{
 use api::{
     Firmware,
     error::ApiError,
-    proto::{Image, ImageNeeds, ImportImageHeader},
+    proto::{Image, ImageNeeds, ImportImageHeader, ShareImageRequest},
 };
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use super::snapshot::{self, CopyArgs};
 use crate::{
-    context::{Context, delete, list, read},
+    context::{Context, change, delete, list, read},
     image_file::{self, ImageFormat, VendorDigest},
     moment::moment_text,
     output::{Rows, details},
@@ -25,11 +26,28 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
     /// Uploads an image; returns when several nodes have it
+    ///
+    /// After a break, the same command continues the upload within an hour.
     #[command(
         after_help = "Example:\n  trefoil image import debian-12.qcow2 --name debian \\\n    --digest sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
     )]
     Import(ImportArgs),
-    /// Lists images
+    /// Gives up an upload that broke off, and frees its quota
+    #[command(after_help = "Example:\n  trefoil image abort debian")]
+    Abort {
+        /// Name that the image was to have
+        name: String,
+    },
+    /// Makes an image of the disk of a running or stopped machine
+    #[command(after_help = "Example:\n  trefoil image create web web-template --wait")]
+    Create(CopyArgs),
+    /// Lets other tenants list, export and boot an image, which they name OWNER/NAME
+    #[command(after_help = "Example:\n  trefoil image share debian --with bolt,corp")]
+    Share(ShareArgs),
+    /// Ends the sharing of an image; machines that were made from it stay
+    #[command(after_help = "Example:\n  trefoil image unshare debian --with bolt")]
+    Unshare(ShareArgs),
+    /// Lists the tenant's images, and those that are shared with it
     #[command(after_help = "Example:\n  trefoil image list")]
     List,
     /// Shows one image
@@ -81,9 +99,28 @@ pub struct ImportArgs {
     warm: bool,
 }
 
+#[derive(Debug, Args)]
+pub struct ShareArgs {
+    /// Name or id
+    image: String,
+    /// Names of tenants
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', required_unless_present = "public")]
+    with: Vec<String>,
+    /// All tenants, apart from the list of named ones; only operators make an image public
+    #[arg(long)]
+    public: bool,
+}
+
 pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiError> {
     match command {
         ImageCommand::Import(args) => import(args, context).await,
+        ImageCommand::Abort { name } => {
+            change!(context, abort_upload, context.named(name.clone()))?;
+            context.print(&json!({ "aborted": name }), || format!("aborted the upload of {name}"))
+        }
+        ImageCommand::Create(args) => snapshot::copy("image", args, context).await,
+        ImageCommand::Share(args) => share(args, true, context).await,
+        ImageCommand::Unshare(args) => share(args, false, context).await,
         ImageCommand::List => list(context).await,
         ImageCommand::Show { image } => {
             let image = read!(context, get_image, context.named(image))?;
@@ -125,6 +162,7 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
         virtual_bytes: found.virtual_bytes,
         digest: digest.to_string(),
         needs: Some(needs),
+        offset: None,
     };
     bar.reset();
     bar.set_message("uploading");
@@ -141,6 +179,19 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
         let nodes = if image.replicas.is_empty() { "no node yet".into() } else { image.replicas.join(", ") };
         format!("{} '{}' {} on {nodes}", image.id, image.name, size_text(image.size_bytes))
     })
+}
+
+async fn share(args: ShareArgs, shared: bool, context: &Context) -> Result<(), ApiError> {
+    let (add, remove) = if shared { (args.with, vec![]) } else { (vec![], args.with) };
+    let (tenant, all) = (context.tenant.clone(), args.public.then_some(shared));
+    let image = change!(context, share_image, ShareImageRequest { tenant, name: args.image, add, remove, all })?;
+    let with = shared_with(&image).unwrap_or("nobody".into());
+    context.print(&image, || format!("{}/{} is shared with {with}", image.tenant, image.name))
+}
+
+fn shared_with(image: &Image) -> Option<String> {
+    let all = image.shared_with_all.then(|| "all tenants".to_owned());
+    all.into_iter().chain(image.shared_with.clone()).reduce(|list, name| format!("{list}, {name}"))
 }
 
 async fn export(name: String, file: &Path, context: &Context) -> Result<(), ApiError> {
@@ -194,6 +245,7 @@ fn describe(image: &Image) -> String {
             ("id", image.id.clone()),
             ("name", image.name.clone()),
             ("tenant", image.tenant.clone()),
+            ("shared with", shared_with(image).unwrap_or_default()),
             ("format", image.format.clone()),
             ("size", size_text(image.size_bytes)),
             ("disk", size_text(image.virtual_bytes)),

@@ -153,6 +153,12 @@ pub enum VmCommand {
     /// Limits what a machine's network card receives and sends, at once
     #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
     Rate(nic::RateArgs),
+    /// Gives a stopped machine another network card
+    #[command(after_help = "Example:\n  trefoil vm add-nic web data,ip=10.1.0.9")]
+    AddNic(nic::AddArgs),
+    /// Takes a network card from a stopped machine, and frees its address; the first card stays
+    #[command(after_help = "Example:\n  trefoil vm remove-nic web data")]
+    RemoveNic(nic::RemoveArgs),
     /// Sets a machine's security groups, which say what it lets in
     #[command(after_help = "Example:\n  trefoil vm security-groups web http ssh")]
     SecurityGroups {
@@ -275,6 +281,8 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             follow(vm, Goal::AtRest, &wait, context).await
         }
         VmCommand::Rate(args) => nic::rate(args, context).await,
+        VmCommand::AddNic(args) => nic::add(args, context).await,
+        VmCommand::RemoveNic(args) => nic::remove(args, context).await,
         VmCommand::Console(args) => console::run(args, context).await,
         VmCommand::SetPassword { target, user } => guest::set_password(target.vm, user, context).await,
     }

@@ -45,6 +45,7 @@ pub(super) async fn upload(
         virtual_bytes,
         digest,
         needs,
+        offset: None,
     };
     // A body that breaks off is too short, and the call refuses that.
     let data = stream::unfold((Bytes::from(start), body), |(mut rest, mut body)| async move {

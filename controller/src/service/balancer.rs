@@ -187,7 +187,7 @@ fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> 
         min: body.min,
         max: body.max,
         target: Load::of(body.cpu_percent, body.connections),
-        image: name::owned::<Image>(state, caller, &body.tenant, &body.image)?.id,
+        image: name::usable_image(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),

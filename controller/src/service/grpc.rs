@@ -9,9 +9,10 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Flow, Service, balancer, bill, floating, image, invoice, network, node, operator, parameter, security, user, vm,
+    Flow, Service, balancer, bill, floating, image, invoice, network, nic, node, operator, parameter, security,
+    snapshot, user, vm,
 };
-use crate::{access::Caller, call::Call};
+use crate::{access::Caller, call::Call, view};
 
 type Answer<T> = Result<Response<T>, Status>;
 type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -29,6 +30,16 @@ impl Service {
             response.metadata_mut().insert(LEADER_KEY, leader);
         }
         Ok(response)
+    }
+
+    /// Runs a change whose reply is the machine.
+    async fn change_vm<B, F>(&self, method: &str, request: Request<B>, command: F) -> Answer<proto::Vm>
+    where
+        B: Message,
+        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+    {
+        let view = |state: &State, vm: &model::Vm| self.core.hear(|ears| view::vm(state, ears, vm));
+        self.answer(self.changed(method, Call::of(request)?, command, view).await)
     }
 
     /// Runs a change whose reply is only that it was done.
@@ -82,6 +93,18 @@ impl Trefoil for Service {
     }
     async fn back_up_vm(&self, request: Request<proto::BackUpVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_back_up(Call::of(request)?).await)
+    }
+    async fn copy_vm_disk(&self, request: Request<proto::CopyVmDiskRequest>) -> Answer<proto::Vm> {
+        self.change_vm("CopyVmDisk", request, snapshot::copy).await
+    }
+    async fn revert_vm(&self, request: Request<proto::RevertVmRequest>) -> Answer<proto::Vm> {
+        self.change_vm("RevertVm", request, snapshot::revert).await
+    }
+    async fn add_vm_nic(&self, request: Request<proto::AddVmNicRequest>) -> Answer<proto::Vm> {
+        self.change_vm("AddVmNic", request, nic::add).await
+    }
+    async fn remove_vm_nic(&self, request: Request<proto::RemoveVmNicRequest>) -> Answer<proto::Vm> {
+        self.change_vm("RemoveVmNic", request, nic::remove).await
     }
     async fn set_vm_backup(&self, request: Request<proto::SetVmBackupRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_backup_set(Call::of(request)?).await)
@@ -228,6 +251,15 @@ impl Trefoil for Service {
     }
     async fn get_image(&self, request: Request<proto::NamedRef>) -> Answer<proto::Image> {
         self.answer(self.image_get(Call::of(request)?).await)
+    }
+    async fn share_image(&self, request: Request<proto::ShareImageRequest>) -> Answer<proto::Image> {
+        self.answer(self.changed("ShareImage", Call::of(request)?, image::share, view::image).await)
+    }
+    async fn get_upload(&self, request: Request<proto::GetUploadRequest>) -> Answer<proto::UploadOffset> {
+        self.answer(self.upload_get(Call::of(request)?).await)
+    }
+    async fn abort_upload(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
+        self.do_change("AbortUpload", request, image::abort_upload).await
     }
     async fn delete_image(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
         self.do_change("DeleteImage", request, image::delete).await

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use api::{error::ApiError, proto, proto::import_image_request::Part};
-use model::{Command, Digest, Firmware, Image, ImageCommand, ImageFormat, ImageNeeds, NodeId, Rejection, State};
+use model::{
+    Command, Digest, Firmware, Image, ImageCommand, ImageFormat, ImageNeeds, NodeId, NodeState, Noun, Rejection,
+    RequestId, State, TenantId, Upload,
+};
 use prost::Message;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -13,7 +16,7 @@ use crate::{
     access::Caller,
     call::Call,
     name,
-    replicas::{self, Target},
+    replicas::{self, Resumed, Target},
     reservation::Reservation,
     view,
 };
@@ -30,11 +33,11 @@ impl Service {
         let caller = call.caller.clone();
         let (call, parts) = call.split();
         let mut parts = call.guard(&self.core, parts)?;
-        let header = header_in(HEADER, parts.try_next()).await?;
+        let mut header = header_in(HEADER, parts.try_next()).await?;
+        // A retry is the same request, wherever it continues.
+        let offset = header.offset.take();
         let id = call.named_by("ImportImage", &header.encode_to_vec())?;
-        let digest: Digest = header.digest.parse().map_err(|()| {
-            ApiError::invalid("digest is not one, but must be the BLAKE3 digest of the file in 64 hexadecimal digits")
-        })?;
+        let digest = digest_of(&header.digest)?;
         self.core.linearize().await?;
         let remembered =
             self.core.replica.read(|state| state.requests().get(&id.id).map(|seen| (seen.body, seen.outcome.clone())));
@@ -46,21 +49,26 @@ impl Service {
         format_of(&header.format)?;
         needs_of(&header)?;
         let _place = replicas::place(&self.core, &caller)?;
-        let targets = self.upload_targets(header.size_bytes)?;
+        let tenant = self.core.replica.read(|state| name::tenant(state, &caller, &header.tenant).map(|it| it.id))?;
+        let key = Upload::key_of(tenant, &header.name, digest, header.size_bytes);
+        let resumed = offset.map(|offset| Resumed { key, offset });
+        let targets = match self.core.replica.read(|state| receivers(state, tenant, key)) {
+            earlier if resumed.is_some() && !earlier.is_empty() => earlier,
+            _ => self.upload_targets(header.size_bytes)?,
+        };
         let holders: Vec<NodeId> = targets.iter().map(|target| target.node).collect();
         let reserve = Command::Image(ImageCommand::ReserveUpload {
-            tenant: self
-                .core
-                .replica
-                .read(|state| name::tenant(state, &caller, &header.tenant).map(|tenant| tenant.id))?,
+            tenant,
             request: id.id,
             name: header.name.clone(),
             size_bytes: header.size_bytes,
             digest,
             nodes: holders.clone(),
+            resumable: resumed.is_some(),
         });
-        let reservation = Reservation::make(&self.core, caller.actor(), id.id, reserve).await?;
-        let upload = replicas::upload(&self.core, &caller, &targets, digest, header.size_bytes, parts);
+        let mut reservation = Reservation::make(&self.core, caller.actor(), id.id, reserve).await?;
+        let parts = if resumed.is_some() { self.while_reserved(id.id, parts) } else { parts };
+        let upload = replicas::upload(&self.core, &caller, &targets, digest, header.size_bytes, resumed, parts);
         reservation.during(upload).await?;
         call.still(&self.core)?;
         let make = |state: &State| import(state, &caller, &header, digest, &holders);
@@ -68,6 +76,32 @@ impl Service {
         reservation.close();
         tracing::info!(request = %id.id, user = caller.name, index, name = header.name, %digest, "image imported");
         self.shown(index, &reply, view::image).await
+    }
+
+    /// Passes the parts on until the upload is aborted, or continued by another request.
+    fn while_reserved<T: 'static>(&self, request: RequestId, parts: Flow<T>) -> Flow<T> {
+        let core = self.core.clone();
+        Box::pin(parts.map(move |part| match core.replica.read(|state| state.uploads().contains(&request)) {
+            true => part,
+            false => Err(ApiError::new("precondition", "the upload was aborted, or another request continues it")),
+        }))
+    }
+
+    pub(super) async fn upload_get(
+        &self,
+        call: Call<proto::GetUploadRequest>,
+    ) -> Result<proto::UploadOffset, ApiError> {
+        let Call { caller, body, .. } = call;
+        let look = |state: &State| {
+            let tenant = name::tenant(state, &caller, &body.tenant)?.id;
+            let key = Upload::key_of(tenant, &body.name, digest_of(&body.digest)?, body.size_bytes);
+            Ok::<_, ApiError>((key, receivers(state, tenant, key)))
+        };
+        let (key, targets) = self.core.read(false.into(), look).await?.0?;
+        let _place = targets.first().map(|_| replicas::place(&self.core, &caller)).transpose()?;
+        let offsets = targets.iter().map(|target| replicas::upload_offset(&self.core, target, key));
+        let least = futures::future::try_join_all(offsets).await?.into_iter().min();
+        Ok(proto::UploadOffset { offset: least.unwrap_or(0).min(body.size_bytes) })
     }
 
     /// Chooses one node for each wanted replica, or fewer when there are not enough.
@@ -91,7 +125,7 @@ impl Service {
         let (call, body) = call.split();
         let caller = &call.caller;
         let look = |state: &State| {
-            let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?;
+            let image = name::usable_image(state, caller, &body.tenant, &body.name)?;
             if let Some(full) = state.chain(image).skip(1).last() {
                 let said = "is an increment: its file alone is no disk, for it stands on earlier ones down to";
                 let next = "'backup create --full' makes one that stands alone";
@@ -113,15 +147,32 @@ impl Service {
     pub(super) async fn image_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Image, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            name::owned::<Image>(state, &caller, &body.tenant, &body.name).map(|image| view::image(state, image))
+            name::usable_image(state, &caller, &body.tenant, &body.name)
+                .map(|image| seen_by(state, image, caller.role.tenant()))
         };
         self.core.read(body.stale.into(), look).await?.0
     }
 
     pub(super) async fn image_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListImagesReply, ApiError> {
-        let (images, next, read_at) = self.page_of(call, view::image).await?;
+        let (images, next, read_at) = self.page_for(call, Image::is_usable_by, seen_by).await?;
         Ok(proto::ListImagesReply { images, next, read_at: Some(read_at) })
     }
+}
+
+/// Shows a shared image under the name that this tenant has to use, and without the other tenants that it is shared with.
+fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Image {
+    let mut shown = view::image(state, image);
+    if tenant.is_some_and(|tenant| tenant != image.tenant) {
+        shown.name = format!("{}/{}", shown.tenant, shown.name);
+        shown.shared_with.clear();
+    }
+    shown
+}
+
+/// Returns the nodes that are up and have received a part of this upload.
+fn receivers(state: &State, tenant: TenantId, key: Digest) -> Vec<Target> {
+    let nodes = state.resumable_upload(tenant, key).into_iter().flat_map(|(_, upload)| &upload.nodes);
+    nodes.filter_map(|id| state.nodes().get(id)).filter(|node| node.state == NodeState::Up).map(Target::from).collect()
 }
 
 /// Returns the header of an upload, which must be the first message and come within `limit`.
@@ -164,12 +215,31 @@ fn needs_of(header: &proto::ImportImageHeader) -> Result<ImageNeeds, ApiError> {
     Ok(ImageNeeds { memory_bytes, disk_bytes, firmware, warm })
 }
 
+fn digest_of(text: &str) -> Result<Digest, ApiError> {
+    text.parse().map_err(|()| {
+        ApiError::invalid("digest is not one, but must be the BLAKE3 digest of the file in 64 hexadecimal digits")
+    })
+}
+
 fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
     match name {
         "qcow2" => Ok(ImageFormat::Qcow2),
         "raw" => Ok(ImageFormat::Raw),
         other => Err(ApiError::invalid(format!("format is '{other}', but must be qcow2 or raw"))),
     }
+}
+
+pub(super) fn share(state: &State, caller: &Caller, body: &proto::ShareImageRequest) -> Result<Command, ApiError> {
+    let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    // Ids are not taken: counting through them would list all tenants.
+    let id = |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| name::missing(Noun::Tenant, name));
+    let ids = |names: &[String]| names.iter().map(id).collect::<Result<Vec<_>, _>>();
+    Ok(Command::Image(ImageCommand::Share { image, add: ids(&body.add)?, remove: ids(&body.remove)?, all: body.all }))
+}
+
+pub(super) fn abort_upload(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    Ok(Command::Image(ImageCommand::AbortUpload { tenant, name: body.name.clone() }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {

@@ -12,15 +12,7 @@ pub(super) fn of_new_vm(
 ) -> Result<Vec<NewNic>, ApiError> {
     let first = (!body.network.is_empty() || body.nics.is_empty())
         .then(|| proto::NewNic { network: body.network.clone(), ..Default::default() });
-    let read = |nic: &proto::NewNic| {
-        let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
-        Ok(NewNic {
-            network: name::owned::<Network>(state, caller, &body.tenant, &nic.network)?.id,
-            ip: ip.map_err(|_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", nic.ip)))?,
-            rates: Rates { in_mbit: nic.rate_in_mbit, out_mbit: nic.rate_out_mbit },
-        })
-    };
-    first.iter().chain(&body.nics).map(read).collect()
+    first.iter().chain(&body.nics).map(|nic| new_nic(state, caller, &body.tenant, nic)).collect()
 }
 
 pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRatesRequest) -> Result<Command, ApiError> {
@@ -35,4 +27,25 @@ pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRates
         in_mbit: body.rate_in_mbit,
         out_mbit: body.rate_out_mbit,
     }))
+}
+
+pub(super) fn add(state: &State, caller: &Caller, body: &proto::AddVmNicRequest) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let nic = body.nic.as_ref().ok_or_else(|| ApiError::invalid("nic is missing, but must name a network"))?;
+    Ok(Command::Vm(VmCommand::AddNic { vm, nic: new_nic(state, caller, &body.tenant, nic)? }))
+}
+
+pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmNicRequest) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let network = name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    Ok(Command::Vm(VmCommand::RemoveNic { vm, network }))
+}
+
+fn new_nic(state: &State, caller: &Caller, tenant: &str, nic: &proto::NewNic) -> Result<NewNic, ApiError> {
+    let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
+    Ok(NewNic {
+        network: name::owned::<Network>(state, caller, tenant, &nic.network)?.id,
+        ip: ip.map_err(|_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", nic.ip)))?,
+        rates: Rates { in_mbit: nic.rate_in_mbit, out_mbit: nic.rate_out_mbit },
+    })
 }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use api::{error::ApiError, proto};
 use futures::{StreamExt, future, stream};
 use model::{
-    Command, DiskSource, Image, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Command, DiskSource, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
     plan::moves::{self, Manner},
 };
 
@@ -228,7 +228,7 @@ fn create(
         groups: security::groups(state, caller, &body.tenant, &body.security_groups)?,
         tenant: tenant.id,
         name: body.name.clone(),
-        image: name::owned::<Image>(state, caller, &body.tenant, &body.image)?.id,
+        image: name::usable_image(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
         nics: nic::of_new_vm(state, caller, body)?,
         ssh_keys: body.ssh_keys.clone(),
@@ -261,7 +261,7 @@ fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Re
     let from = match body.from_image.as_deref() {
         None => DiskSource::NewestBackup,
         Some("") => DiskSource::FirstImage,
-        Some(image) => DiskSource::Image(name::owned::<Image>(state, caller, &body.tenant, image)?.id),
+        Some(image) => DiskSource::Image(name::usable_image(state, caller, &body.tenant, image)?.id),
     };
     Ok(Command::Vm(VmCommand::ReplaceDisk { vm, from }))
 }

@@ -135,6 +135,15 @@ impl Cluster {
         Ok(())
     }
 
+    /// Limits the link of each host to so many Mbit/s in each direction.
+    ///
+    /// # Errors
+    /// When the cluster is not on hosts of its own, or the kernel refuses.
+    pub fn limit_hosts(&self, mbit: u32) -> anyhow::Result<()> {
+        let switch = self.switch.as_ref().context("only links between hosts can be limited")?;
+        self.agents.iter().try_for_each(|agent| switch.limit(agent.host, mbit))
+    }
+
     fn hosts(&self) -> impl Iterator<Item = usize> {
         self.controllers.iter().chain(&self.agents).map(|member| member.host)
     }

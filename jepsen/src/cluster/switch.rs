@@ -188,6 +188,19 @@ impl Switch {
         tried(|name| delay(name, "lo", true))
     }
 
+    /// Limits what a host sends, and what it receives, to so many Mbit/s.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn limit(&self, host: usize, mbit: u32) -> anyhow::Result<()> {
+        [(&self.hosts[host].name, "eth0".into()), (&self.name, format!("h{host}"))].iter().try_for_each(
+            |(name, end)| {
+                let line = format!("-n {name} qdisc add dev {end} root tbf rate {mbit}mbit burst 128k latency 20ms");
+                run("tc", &line.split(' ').collect::<Vec<_>>())
+            },
+        )
+    }
+
     /// Turns the delay of what a host sends on or off.
     ///
     /// # Errors

@@ -231,6 +231,7 @@ async fn trickle(client: Client, id: String, name: String) {
         virtual_bytes: UPLOAD_BYTES,
         digest: blake3::hash(id.as_bytes()).to_string(),
         needs: None,
+        offset: None,
     };
     let parts = stream::unfold(Some(Part::Header(header)), async |part| {
         let part = match part {

@@ -158,6 +158,7 @@ pub(super) async fn import(client: &Client, request_id: &str, name: &str, bytes:
         virtual_bytes: bytes.len() as u64,
         digest: blake3::hash(&bytes).to_string(),
         needs: None,
+        offset: None,
     };
     let data: Vec<Part> = bytes.chunks(CHUNK_BYTES).map(|chunk| Part::Data(chunk.to_vec().into())).collect();
     let parts = [Part::Header(header)].into_iter().chain(data);

@@ -120,6 +120,7 @@ async fn import(client: &Client, path: &Path) -> Result<()> {
         virtual_bytes: found.virtual_bytes,
         digest: image_file::digest(path, |_| {})?.to_string(),
         needs: None,
+        offset: None,
     };
     let imported = client.import_image(new_request_id(), header, path, |_| {}).await;
     Ok(unless("already-exists", imported.map(|_| ()))?)

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, Moment, check, image::MOST_BYTES};
 use crate::{
-    Backups, Consistency, Image, ImageFormat, ImageId, NodeId, NodeState, Phase, Rejection, ReplicaState, Reply,
-    Resource, State, Timestamp, Vm, VmId, Wanted,
+    Backups, Consistency, CopyKind, Image, ImageFormat, ImageId, NodeId, NodeState, Phase, Rejection, ReplicaState,
+    Reply, Resource, State, Timestamp, Vm, VmId, Wanted,
     command::{BackupMade, BackupReport, Noun},
     noun::BackupOf,
     setting,
@@ -58,7 +58,9 @@ impl State {
         }
         let mut vm = vm.clone();
         vm.backups.due_at = Some(m.now.plus_millis(vm.backups.every_millis));
-        if self.is_backed_up(&vm) {
+        if vm.backups.pending_kind() == Some(CopyKind::Image) {
+            vm.backups.due_at = Some(m.now.plus_millis(LEAST_EVERY_MILLIS));
+        } else if self.is_backed_up(&vm) {
             vm.backups.reason.clear();
         } else if let Err(refusal) = self.ask(&mut vm, false) {
             vm.backups.reason = refusal.to_string();
@@ -68,7 +70,7 @@ impl State {
     }
 
     /// Returns whether nothing was written to the disk since the newest backup.
-    fn is_backed_up(&self, vm: &Vm) -> bool {
+    pub(super) fn is_backed_up(&self, vm: &Vm) -> bool {
         let there = |image: &Image| image.replicas.values().any(|replica| *replica == ReplicaState::Good);
         let newest = self.backups_of(vm.id).next_back().filter(|image| there(image));
         vm.backups.current && newest.and_then(|image| image.backup).is_some_and(|of| of.consistency == Consistency::Off)
@@ -78,7 +80,7 @@ impl State {
         let vm = self.vms.get(&report.vm);
         let vm = vm.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
         let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { return };
-        let room = vm.backups.room();
+        let (room, kind) = (vm.backups.room(), vm.backups.pending_kind());
         vm.backups.answered = report.number;
         if let Ok(made) = &report.outcome {
             let last = if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
@@ -86,6 +88,7 @@ impl State {
         }
         vm.backups.reason = match &report.outcome {
             Ok(made) => match self.keep_backup(m, &vm, node, made, room) {
+                Ok(()) if kind == Some(CopyKind::Image) => String::new(),
                 Ok(()) => {
                     vm.backups.current = vm.backups.off_since && made.consistency == Consistency::Off;
                     String::new()
@@ -99,7 +102,7 @@ impl State {
 
     /// Asks for one more backup unless one is under way. A full one replaces a pending one that may be an increment. The
     /// quota is checked before a byte is copied.
-    fn ask(&self, vm: &mut Vm, full: bool) -> Result<(), Rejection> {
+    pub(super) fn ask(&self, vm: &mut Vm, full: bool) -> Result<(), Rejection> {
         let there =
             matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) && vm.placement.is_some();
         if !there {
@@ -108,11 +111,18 @@ impl State {
         if vm.is_moving() {
             return Err(Rejection::Stale(format!("{} is {}; it can be backed up afterwards", vm.name, vm.status())));
         }
+        if vm.backups.pending_kind() == Some(CopyKind::Image) {
+            return Err(Rejection::Stale(format!(
+                "an image of {} is being made; it can be backed up afterwards",
+                vm.name
+            )));
+        }
         if vm.backups.pending().is_none() || (full && !vm.backups.full) {
             let room = vm.backups.room();
             let mut asked = vm.clone();
             asked.backups.asked += 1;
             asked.backups.full = full;
+            asked.backups.named = None;
             asked.backups.off_since = (vm.phase, vm.wanted) == (Some(Phase::Stopped), Wanted::Stopped);
             let increment = self.next_parent(&asked).is_some();
             let bytes = if increment { vm.backups.increment_bytes } else { vm.backups.full_bytes };
@@ -144,27 +154,34 @@ impl State {
         self.has_room_for_backup(vm, made.size_bytes, room)?;
         let parent = made.parent.map(|digest| self.parent_of(vm, digest, made.virtual_bytes)).transpose()?;
         let parent = parent.map(|image| image.id);
+        let (kind, name) = vm.backups.named.clone().unzip();
+        if kind.is_some() && parent.is_some() {
+            return Err(Rejection::Stale("its host made an increment instead of a full copy".into()));
+        }
+        let snapshot = kind == Some(CopyKind::Snapshot);
         let id = self.cluster_mut(|cluster| {
             cluster.last_image += 1;
             ImageId(cluster.last_image)
         });
         let taken_at = Timestamp(m.now.0.saturating_sub(made.age_millis));
+        let of = BackupOf { vm: vm.id, taken_at, consistency: made.consistency, parent, snapshot };
         let image = Image {
             id,
             tenant: vm.tenant,
             // Ids are never given twice, so the name is free unless somebody took it on purpose.
-            name: format!("backup-{}-{}", vm.id, id.0),
+            name: name.unwrap_or_else(|| format!("backup-{}-{}", vm.id, id.0)),
             format: ImageFormat::Qcow2,
             size_bytes: made.size_bytes,
             virtual_bytes: made.virtual_bytes,
             digest: made.digest,
             wanted_replicas: u32::try_from(self.setting(setting::IMAGE_REPLICAS)).unwrap_or(1),
             replicas: BTreeMap::from([(node, ReplicaState::Good)]),
-            backup: Some(BackupOf { vm: vm.id, taken_at, consistency: made.consistency, parent }),
+            backup: (kind != Some(CopyKind::Image)).then_some(of),
             rehearsal: None,
             rehearsed: None,
             created_at: m.now,
             needs: self.needs_of(vm),
+            sharing: Default::default(),
         };
         if self.named::<Image>(vm.tenant, &image.name).is_some() {
             return Err(check::exists(Noun::Image, &image.name));
@@ -190,8 +207,11 @@ impl State {
     fn superfluous_backups(&self, id: VmId) -> BTreeSet<ImageId> {
         let runs = |vm: &&Vm| matches!(vm.phase, Some(Phase::Running | Phase::Suspended));
         let Some(vm) = self.vms.get(&id).filter(|vm| vm.backups.keep > 0).filter(runs) else { return BTreeSet::new() };
-        let safe: Vec<ImageId> =
-            self.backups_of(id).filter(|image| self.is_safe(image, vm)).map(|image| image.id).collect();
+        let safe: Vec<ImageId> = self
+            .backups_of(id)
+            .filter(|image| !image.is_snapshot() && self.is_safe(image, vm))
+            .map(|image| image.id)
+            .collect();
         let beyond = safe.len().saturating_sub(vm.backups.keep as usize);
         self.dispensable(&safe[..beyond])
     }
@@ -203,7 +223,9 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        self.backups_of(vm.id).rev().find(|image| self.is_safe(image, vm))
+        // A recovery must not undo a return to a snapshot.
+        let counts = |image: &Image| vm.backups.reverted.is_none_or(|reverted| reverted.keeps(image.id));
+        self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
     }
 
     /// Returns whether a good copy of the backup, and of each parent, is on a host that is neither lost nor the VM's own.

@@ -228,8 +228,8 @@ impl State {
                 Load::CpuPercent(percent) => check::between("cpu_percent", percent.into(), 5, 95)?,
                 Load::Connections(count) => check::between("connections", count.into(), 1, 1_000_000)?,
             }
-            // Another tenant's image would be found or not, depending on who asks for the growth.
-            if self.images.get(&scaling.image).is_none_or(|image| image.tenant != row.tenant) {
+            // An image that is not shared would be found or not, depending on who asks for the growth.
+            if self.images.get(&scaling.image).is_none_or(|image| !image.is_usable_by(row.tenant)) {
                 return Err(check::missing(Noun::Image, scaling.image));
             }
             check::ssh_keys(&scaling.ssh_keys)?;

@@ -23,7 +23,7 @@ impl State {
     /// Returns the parent for the VM's next backup: the newest backup, if the VM's host holds its whole chain and the chain
     /// may grow. `None`: the next backup is a full one.
     pub(crate) fn next_parent(&self, vm: &Vm) -> Option<&Image> {
-        let newest = self.backups_of(vm.id).next_back().filter(|_| !vm.backups.full)?;
+        let newest = self.backups_of(vm.id).next_back().filter(|newest| !vm.backups.full && !newest.is_snapshot())?;
         let host = vm.placement?.node;
         let full_every = match vm.backups.full_every {
             0 => self.setting(setting::BACKUP_FULL_EVERY),

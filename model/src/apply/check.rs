@@ -44,6 +44,12 @@ impl Command {
             Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
                 dotted("name", name)
             }
+            Self::Image(ImageCommand::AbortUpload { name, .. }) | Self::Vm(VmCommand::CopyDisk { name, .. }) => {
+                dotted("name", name)
+            }
+            Self::Image(ImageCommand::Share { add, remove, .. }) => {
+                between("tenants", (add.len() + remove.len()) as u64, 0, crate::Sharing::MOST)
+            }
             Self::Image(ImageCommand::Rehearse { expect, .. }) => expected(expect),
             Self::Parameter(ParameterCommand::Set { key, value, .. }) => parameter(key, value),
             Self::User(UserCommand::Create { name, .. } | UserCommand::CreateToken { name, .. }) => {

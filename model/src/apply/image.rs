@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Applied, Moment, check};
 use crate::{
     Capacity, Digest, Image, ImageFormat, ImageId, ImageNeeds, NodeId, Noun, Rejection, ReplicaState, Reply, RequestId,
-    Resource, State, TenantId, Vm, amount::size_text, setting,
+    Resource, Sharing, State, TenantId, Vm, amount::size_text, setting,
 };
 
 pub(super) struct File {
@@ -77,6 +77,7 @@ impl State {
             rehearsed: None,
             created_at: m.now,
             needs,
+            sharing: Sharing::default(),
         };
         self.meter_image(m.now, &image);
         self.put_image(image);
@@ -109,6 +110,35 @@ impl State {
             return Err(Rejection::Quota { tenant, what, limit, used, asked: size_bytes });
         }
         Ok(())
+    }
+
+    /// Changes who may use the image. Machines that were made from it stay.
+    pub(super) fn share_image(
+        &mut self,
+        m: Moment,
+        id: ImageId,
+        add: &[TenantId],
+        remove: &[TenantId],
+        all: Option<bool>,
+    ) -> Applied {
+        let mut image = self.visible::<Image>(m, id)?.clone();
+        if image.backup.is_some() {
+            return Err(check::invalid(
+                "image",
+                &image.name,
+                "no backup or snapshot; 'image create' makes one to share",
+            ));
+        }
+        if let Some(gone) = add.iter().find(|tenant| !self.tenants.contains(*tenant)) {
+            return Err(check::missing(Noun::Tenant, gone));
+        }
+        let tenants = &mut image.sharing.tenants;
+        tenants.extend(add);
+        tenants.retain(|tenant| *tenant != image.tenant && !remove.contains(tenant) && self.tenants.contains(tenant));
+        check::between("tenants", tenants.len() as u64, 0, Sharing::MOST)?;
+        image.sharing.all = all.unwrap_or(image.sharing.all);
+        self.put_image(image);
+        Ok(Reply::Image(id))
     }
 
     pub(super) fn delete_image(&mut self, m: Moment, id: ImageId) -> Applied {

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use super::{Applied, Moment, check};
-use crate::{Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, TenantId, VmId};
+use crate::{
+    Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, TenantId, Vm, VmId,
+    placement::Need,
+};
 
 impl State {
     /// Checks the cards of `count` new VMs. Returns for each card so many addresses.
@@ -40,6 +43,68 @@ impl State {
             minted_mac(cluster.last_mac)
         });
         Nic { network: nic.network, mac, ip, rates: nic.rates }
+    }
+
+    pub(super) fn add_nic(&mut self, m: Moment, id: VmId, nic: &NewNic) -> Applied {
+        let mut vm = self.rewirable_vm(m, id)?.clone();
+        let network = self.visible::<Network>(m, nic.network)?;
+        if vm.nics.iter().any(|old| old.network == nic.network) {
+            return Err(check::invalid(
+                "network",
+                &network.name,
+                format!("one in which '{}' has no card yet", vm.name),
+            ));
+        }
+        check::between("nics", vm.nics.len() as u64 + 1, 1, Nic::MOST as u64)?;
+        let ip = self.addresses_for(vm.tenant, std::slice::from_ref(nic), 1)?[0][0];
+        if let Some(node) = vm.placement.and_then(|placement| self.nodes.get(&placement.node)) {
+            let mut need = Need { mtu: network.mtu, ..Need::default() };
+            need.bridges[0] = network.outside.bridge();
+            // Checks that fail for any VM, such as a cordon, do not concern one that is there already.
+            let anyway = self.failed_checks(node, Need::default());
+            if let Some(failed) = self.failed_checks(node, need).into_iter().find(|it| !anyway.contains(it)) {
+                return Err(Rejection::NoRoom { node: node.name.clone(), reason: failed.reason });
+            }
+        }
+        vm.nics.push(self.make_nic(nic, ip));
+        self.put_rewired(m, vm, nic.network)
+    }
+
+    pub(super) fn remove_nic(&mut self, m: Moment, id: VmId, network: NetworkId) -> Applied {
+        let mut vm = self.rewirable_vm(m, id)?.clone();
+        let name = &self.visible::<Network>(m, network)?.name;
+        // The first card has the default route and the floating IP, and the guest knows it by its MAC address.
+        let Some(at @ 1..) = vm.nics.iter().position(|nic| nic.network == network) else {
+            return Err(check::invalid(
+                "network",
+                name,
+                format!("a network of machine '{}', and not its first", vm.name),
+            ));
+        };
+        if let Some(balancer) = self.balancers_of(id).find(|balancer| balancer.network == network) {
+            return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' uses that card", balancer.name)));
+        }
+        vm.nics.remove(at);
+        self.put_rewired(m, vm, network)
+    }
+
+    /// Returns a VM whose cards may change: no guest runs with the present ones.
+    fn rewirable_vm(&self, m: Moment, id: VmId) -> Result<&Vm, Rejection> {
+        let vm = self.owned_vm(m, id)?;
+        self.directs_nothing(vm)?;
+        if vm.placement.is_some() && vm.status() != Status::Stopped {
+            let (name, status) = (&vm.name, vm.status());
+            return Err(Rejection::Stale(format!("{name} is {status}; cards can be changed while it is stopped")));
+        }
+        Ok(vm)
+    }
+
+    /// Stores a VM that joined or left the network. Its other hosts get new names, tunnels and group members.
+    fn put_rewired(&mut self, m: Moment, vm: Vm, network: NetworkId) -> Applied {
+        let id = vm.id;
+        self.put_vm(Vm { request: m.request, ..vm });
+        self.renumber_members(network);
+        Ok(Reply::Vm(id))
     }
 
     pub(super) fn set_rates(

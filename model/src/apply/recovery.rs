@@ -182,7 +182,7 @@ impl State {
     }
 
     fn fitting_image(&self, m: Moment, vm: &Vm, id: ImageId) -> Result<&Image, Rejection> {
-        let image = self.images.get(&id).filter(|image| image.tenant == vm.tenant || m.may_see(image.tenant));
+        let image = self.images.get(&id).filter(|image| image.is_usable_by(vm.tenant) || m.may_see(image.tenant));
         let image = image.ok_or_else(|| check::missing(Noun::Image, id))?;
         image.must_fit(&vm.flavor, vm.size)?;
         if image.virtual_bytes > vm.size.disk_bytes {

@@ -78,7 +78,7 @@ impl State {
             self.may_name_vm(tenant, name)?;
         }
         let image = self.images.get(&order.image).filter(|image| {
-            image.tenant == tenant || m.may_see(image.tenant) || self.cluster().director_image == Some(image.id)
+            image.is_usable_by(tenant) || m.may_see(image.tenant) || self.cluster().director_image == Some(image.id)
         });
         let image = image.ok_or_else(|| check::missing(Noun::Image, order.image))?;
         let flavor = self.flavors.get(&order.flavor.to_owned());

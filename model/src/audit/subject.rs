@@ -3,7 +3,7 @@
 //! Facts are named one by one, so that no secret gets into the trail with a new field.
 
 use crate::{
-    Balancer, BalancerCommand, Capacity, CloudCommand, Command, FlavorCommand, FloatingIp, FloatingIpCommand,
+    Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, FlavorCommand, FloatingIp, FloatingIpCommand,
     GatewayCommand, Image, ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand, NodeId, Owned, Reply,
     SecurityGroup, SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Wanted,
     moment::moment_text,
@@ -47,6 +47,11 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::SetPassword { vm }) => ("vm set-password", see.row(vm, of_vm)),
         Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
         Of::Vm(V::SetRates { vm, .. }) => ("vm rate", see.row(vm, of_vm)),
+        Of::Vm(V::AddNic { vm, .. }) => ("vm add-nic", see.row(vm, of_vm)),
+        Of::Vm(V::RemoveNic { vm, .. }) => ("vm remove-nic", see.row(vm, of_vm)),
+        Of::Vm(V::CopyDisk { vm, kind: CopyKind::Image, .. }) => ("image create", see.row(vm, of_vm)),
+        Of::Vm(V::CopyDisk { vm, .. }) => ("snapshot create", see.row(vm, of_vm)),
+        Of::Vm(V::Revert { vm, .. }) => ("snapshot revert", see.row(vm, of_vm)),
         Of::Vm(V::SetGroups { vm, .. }) => ("vm security-groups", see.row(vm, of_vm)),
         Of::Vm(V::SetRecovery { vm, .. }) => ("vm recovery", see.row(vm, of_vm)),
         Of::Vm(V::ReplaceDisk { vm, .. }) => ("vm recover", see.row(vm, of_vm)),
@@ -81,6 +86,8 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Balancer(B::SetImage { .. }) => ("lb image", see.cloud()),
         Of::Image(I::Import { tenant, name, .. }) => ("image import", see.made(*tenant, name, of_image)),
         Of::Image(I::Delete { image }) => ("image delete", see.row(image, of_image)),
+        Of::Image(I::Share { image, .. }) => ("image share", see.row(image, of_sharing)),
+        Of::Image(I::AbortUpload { tenant, name }) => ("image abort", see.made(*tenant, name, of_image)),
         Of::Image(I::Rehearse { image, .. }) => ("backup rehearse", see.row(image, of_image)),
         Of::Image(I::EndRehearsal { image }) => ("end rehearsal", see.row(image, of_image)),
         Of::Tenant(T::Create { name, .. }) => {
@@ -245,6 +252,7 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
     facts.extend(vm.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
     let moves_to = vm.migration.filter(|_| vm.is_moving()).and_then(|to| state.nodes().get(&to.other.node));
     facts.extend(moves_to.map(|node| ("moves to", node.name.clone())));
+    facts.extend(vm.restored_from.map(|id| ("restored from", name_of::<Image>(state, &id))));
     facts.extend(vm.protected.then(|| ("protected", true.to_string())));
     facts.extend(vm.disposable.then(|| ("disposable", true.to_string())));
     facts.extend((vm.priority > 0).then(|| ("priority", vm.priority.to_string())));
@@ -291,4 +299,12 @@ fn of_balancer(state: &State, row: &Balancer) -> Facts {
 
 fn of_image(_: &State, image: &Image) -> Facts {
     vec![("size", size_text(image.size_bytes)), ("digest", image.digest.to_string())]
+}
+
+/// Adds facts for the owner alone: an export is recorded in the trail of the tenant that made it.
+fn of_sharing(state: &State, image: &Image) -> Facts {
+    let mut facts = of_image(state, image);
+    facts.extend(image.sharing.tenants.iter().filter_map(|id| Some(("shared with", state.customer(*id)?.clone()))));
+    facts.extend(image.sharing.all.then(|| ("shared with", "all tenants".into())));
+    facts
 }

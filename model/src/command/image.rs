@@ -16,6 +16,8 @@ pub enum ImageCommand {
         size_bytes: u64,
         digest: Digest,
         nodes: Vec<NodeId>,
+        /// The upload continues an earlier one of the same name and bytes, and may be continued itself.
+        resumable: bool,
     },
     /// Forget an upload that broke off.
     EndUpload { request: RequestId },
@@ -43,4 +45,8 @@ pub enum ImageCommand {
     PlaceRehearsal { image: ImageId, node: NodeId },
     /// Give up a rehearsal that has no result by its deadline.
     ExpireRehearsal { image: ImageId },
+    /// Share the image with tenants, or end that. `all`: `None` leaves it as it is.
+    Share { image: ImageId, add: Vec<TenantId>, remove: Vec<TenantId>, all: Option<bool> },
+    /// Give up the resumable uploads of this name.
+    AbortUpload { tenant: TenantId, name: String },
 }

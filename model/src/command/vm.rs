@@ -71,4 +71,12 @@ pub enum VmCommand {
     SetPassword { vm: VmId },
     /// Set the limits of the VM's card in this network, in Mbit/s. `None` leaves a limit as it is, and 0 removes it.
     SetRates { vm: VmId, network: NetworkId, in_mbit: Option<u32>, out_mbit: Option<u32> },
+    /// Copy the VM's whole disk into a snapshot or an image of this name.
+    CopyDisk { vm: VmId, kind: crate::CopyKind, name: String },
+    /// Make the disk of a stopped VM anew from its snapshot. `discard`: also when no backup has the present disk.
+    Revert { vm: VmId, snapshot: ImageId, discard: bool },
+    /// Give a stopped VM another network card.
+    AddNic { vm: VmId, nic: NewNic },
+    /// Take the card in this network from a stopped VM.
+    RemoveNic { vm: VmId, network: NetworkId },
 }

@@ -15,4 +15,18 @@ pub struct Upload {
     pub nodes: Vec<NodeId>,
     /// The upload has broken off when it was not renewed until then.
     pub until: Timestamp,
+    /// The image's name, if the upload can be resumed.
+    pub resumable: Option<String>,
+}
+
+impl Upload {
+    /// Returns the key under which hosts keep the bytes of a resumable upload.
+    pub fn key(&self) -> Option<Digest> {
+        self.resumable.as_ref().map(|name| Self::key_of(self.tenant, name, self.digest, self.size_bytes))
+    }
+
+    /// Derives that key. It differs between tenants, and from the digest of any file.
+    pub fn key_of(tenant: TenantId, name: &str, digest: Digest, size_bytes: u64) -> Digest {
+        Digest(blake3::derive_key("trefoil upload", format!("{tenant} {digest} {size_bytes} {name}").as_bytes()))
+    }
 }

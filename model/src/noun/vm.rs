@@ -199,12 +199,20 @@ pub struct Backups {
     pub increment_bytes: u64,
     /// Quota bytes reserved for the backup under way.
     pub room_bytes: u64,
+    /// The kind and the name of the last copy that was asked for, unless it was a plain backup.
+    pub named: Option<(crate::CopyKind, String)>,
+    pub reverted: Option<crate::Reverted>,
 }
 
 impl Backups {
     /// Returns the number of the backup under way.
     pub fn pending(&self) -> Option<u32> {
         (self.asked != self.answered).then_some(self.asked)
+    }
+
+    /// Returns the kind of the named copy under way.
+    pub(crate) fn pending_kind(&self) -> Option<crate::CopyKind> {
+        self.pending().and(self.named.as_ref()).map(|(kind, _)| *kind)
     }
 
     /// Returns the quota bytes reserved for the backup under way.

@@ -1,7 +1,7 @@
 //! A copy of a machine's disk: made once for each number that is asked for, and told whatever came of it.
 
 use super::{Observed, Step, Subject};
-use crate::{BackupWish, Power, Report, VmWish};
+use crate::{BackupWish, Power, Report, VmWish, command::BackupReport};
 
 /// Backs up a VM that is here, on or off, once for each number. A failed backup is reported as well: the quorum decides
 /// about another.
@@ -10,6 +10,11 @@ pub(super) fn backup(generation: u64, wish: &VmWish, found: &Observed, out: &mut
     let made = found.backups.get(&wish.vm).filter(|made| (made.epoch, made.number) == (wish.epoch, number));
     match made {
         Some(made) => out.extend(found.news(Report::Backup(made.clone()))),
+        // A disk that was replaced while the VM was stopped is made at its next start. Nobody should wait for that.
+        None if wish.power == Power::Stopped && found.guest(wish).is_none() => {
+            let outcome = Err("its host has no disk of it; start it first".into());
+            out.extend(found.news(Report::Backup(BackupReport { vm: wish.vm, epoch: wish.epoch, number, outcome })));
+        }
         None => {
             let here = found.guest(wish).is_some_and(|guest| guest.epoch == wish.epoch);
             if here && wish.power != Power::Absent && found.may_try(Subject::Backup(wish.vm), generation) {

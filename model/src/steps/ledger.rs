@@ -152,6 +152,11 @@ impl Ledger {
         }
     }
 
+    /// Takes in the replicas that the host's bucket has.
+    pub fn see_bucket(&mut self, replicas: BTreeSet<Digest>) {
+        self.found.in_bucket = replicas;
+    }
+
     /// Takes in a look that began `under` this assignment, and forgets what no longer matters. Returns the backups that the
     /// quorum no longer asks about.
     pub fn see(&mut self, look: Look, under: Option<&Assignment>, now_millis: u64) -> Vec<BackupReport> {

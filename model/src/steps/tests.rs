@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use super::*;
 use crate::{
     Capacity, ImageFormat, ImageWish, Leaving, Mac, NetworkId, NetworkWish, NicRef, NodeId, Outside, Recovery, Why,
+    command::ImageReport,
 };
 
 mod backup;

@@ -21,6 +21,10 @@ pub fn name(command: &Command) -> &'static str {
         Command::Vm(V::Set { .. }) => "vm.set",
         Command::Vm(V::SetPassword { .. }) => "vm.set-password",
         Command::Vm(V::SetRates { .. }) => "vm.set-rates",
+        Command::Vm(V::CopyDisk { .. }) => "vm.copy-disk",
+        Command::Vm(V::Revert { .. }) => "vm.revert",
+        Command::Vm(V::AddNic { .. }) => "vm.add-nic",
+        Command::Vm(V::RemoveNic { .. }) => "vm.remove-nic",
         Command::Vm(V::SetGroups { .. }) => "vm.set-groups",
         Command::Vm(V::ReplaceDisk { .. }) => "vm.replace-disk",
         Command::Vm(V::SetPower { .. }) => "vm.set-power",
@@ -60,6 +64,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::SecurityGroup(S::Delete { .. }) => "security-group.delete",
         Command::Image(I::ReserveUpload { .. }) => "image.reserve-upload",
         Command::Image(I::EndUpload { .. }) => "image.end-upload",
+        Command::Image(I::Share { .. }) => "image.share",
+        Command::Image(I::AbortUpload { .. }) => "image.abort-upload",
         Command::Image(I::Import { .. }) => "image.import",
         Command::Image(I::Delete { .. }) => "image.delete",
         Command::Image(I::Rehearse { .. }) => "image.rehearse",
@@ -437,6 +443,7 @@ fn end() -> Vec<Command> {
             size_bytes: 300 << 20,
             digest: Digest([7; 32]),
             nodes: vec![node_id],
+            resumable: true,
         }),
         Command::Vm(VmCommand::Set {
             vm: VmId(1),
@@ -444,6 +451,12 @@ fn end() -> Vec<Command> {
             protected: Some(true),
             disk_bytes: Some(GIB),
         }),
+        Command::Vm(VmCommand::CopyDisk { vm, kind: CopyKind::Snapshot, name: "before".into() }),
+        Command::Vm(VmCommand::Revert { vm, snapshot: ImageId(2), discard: true }),
+        Command::Vm(VmCommand::AddNic { vm, nic: NetworkId(2).into() }),
+        Command::Vm(VmCommand::RemoveNic { vm, network: NetworkId(2) }),
+        Command::Image(ImageCommand::Share { image: ImageId(1), add: vec![tenant], remove: vec![], all: Some(false) }),
+        Command::Image(ImageCommand::AbortUpload { tenant, name: "debian-11".into() }),
     ]
 }
 

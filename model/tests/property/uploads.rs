@@ -8,5 +8,13 @@ pub fn upload(tenant: TenantId, name: String, mut dice: impl FnMut(usize) -> u64
         return Command::Image(ImageCommand::EndUpload { request });
     }
     let (size_bytes, digest, nodes) = ((1 + dice(3)) << 30, Digest([dice(3) as u8; 32]), vec![NodeId(dice(4))]);
-    Command::Image(ImageCommand::ReserveUpload { tenant, request, name, size_bytes, digest, nodes })
+    Command::Image(ImageCommand::ReserveUpload {
+        tenant,
+        request,
+        name,
+        size_bytes,
+        digest,
+        nodes,
+        resumable: request.0 % 2 == 1,
+    })
 }

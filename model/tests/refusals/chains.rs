@@ -75,6 +75,42 @@ fn chained() -> Cloud {
 }
 
 #[test]
+fn a_snapshot_outlives_retention_and_no_recovery_undoes_the_return_to_it() {
+    let mut cloud = chained();
+    let copy = |kind, name: &str| Command::Vm(VmCommand::CopyDisk { vm: VM, kind, name: name.into() });
+    let secure = |cloud: &mut Cloud, image| {
+        cloud.done(Command::Image(ImageCommand::AddReplica { image, node: BETA }));
+        cloud.says(BETA, image, true);
+    };
+    cloud.done(Command::Vm(VmCommand::SetBackup { vm: VM, every_millis: 0, keep: 1, full_every: MOST }));
+    cloud.done(copy(CopyKind::Snapshot, "before"));
+    assert_eq!(cloud.apply(copy(CopyKind::Snapshot, "later")).unwrap_err().code(), "stale");
+    let snapshot = cloud.made(1, None).unwrap();
+    secure(&mut cloud, snapshot);
+    for full in [false, true] {
+        let backup = cloud.back_up(full, true).unwrap();
+        assert_eq!(cloud.state.increments_of(snapshot).count(), 0);
+        secure(&mut cloud, backup);
+    }
+    let names: Vec<_> = cloud.state.backups_of(VM).map(|image| &image.name).collect();
+    assert_eq!(names, ["before", "backup-vm-1-4"]);
+
+    cloud.done(copy(CopyKind::Image, "golden"));
+    assert_eq!(cloud.apply(Command::Vm(VmCommand::BackUp { vm: VM, full: false })).unwrap_err().code(), "stale");
+    cloud.made(4, None);
+    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+    cloud.done(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true }));
+    assert_eq!(cloud.state.safe_backup(cloud.vm()).unwrap().id, snapshot);
+    cloud.is_whole();
+
+    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+    [NODE, BETA].into_iter().for_each(|node| cloud.says(node, snapshot, false));
+    let refused = cloud.apply(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true })).unwrap_err();
+    assert!(refused.to_string().contains("no node that is up has a copy"), "{refused}");
+}
+
+#[test]
 fn what_something_stands_on_is_not_deleted_and_the_refusal_names_it() {
     let mut cloud = chained();
     let full = cloud.back_up(false, true).unwrap();

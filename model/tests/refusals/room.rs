@@ -20,8 +20,15 @@ impl Cloud {
     fn reserve(&mut self, request: u128, size_bytes: u64) -> Applied {
         let (request, name, nodes) = (RequestId(request), "big".into(), vec![NODE]);
         let digest = Digest([8; 32]);
-        let upload =
-            Command::Image(ImageCommand::ReserveUpload { tenant: ACME, request, name, size_bytes, digest, nodes });
+        let upload = Command::Image(ImageCommand::ReserveUpload {
+            tenant: ACME,
+            request,
+            name,
+            size_bytes,
+            digest,
+            nodes,
+            resumable: false,
+        });
         self.apply(upload)
     }
 
@@ -81,6 +88,32 @@ fn an_upload_counts_from_before_its_first_byte_until_it_ends() {
     assert_eq!(cloud.stored(), GIB);
     assert_eq!(cloud.reserve(4, 9 * GIB), Ok(Reply::Done));
     assert_eq!(cloud.state.uploads().len(), 1);
+}
+
+#[test]
+fn a_resumed_upload_counts_once_and_a_tenant_has_few_unfinished_ones() {
+    let mut cloud = Cloud::new();
+    let upload = |request, name: &str, size_bytes| {
+        let (tenant, request, name, digest, nodes) =
+            (ACME, RequestId(request), name.into(), Digest([8; 32]), vec![NODE]);
+        Command::Image(ImageCommand::ReserveUpload {
+            tenant,
+            request,
+            name,
+            size_bytes,
+            digest,
+            nodes,
+            resumable: true,
+        })
+    };
+    cloud.may_store(10 * GIB);
+    cloud.done(upload(1, "big", 6 * GIB));
+    cloud.done(upload(2, "big", 6 * GIB));
+    assert_eq!(cloud.stored(), 7 * GIB);
+    assert!(is_over(&cloud.apply(upload(3, "other", 6 * GIB))));
+    cloud.done(Command::Image(ImageCommand::AbortUpload { tenant: ACME, name: "big".into() }));
+    assert_eq!(cloud.stored(), GIB);
+    assert_eq!((10..99).filter(|n| cloud.apply(upload(*n, &n.to_string(), 1)).is_ok()).count(), 32);
 }
 
 #[test]

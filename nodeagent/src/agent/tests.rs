@@ -254,6 +254,8 @@ async fn other_host(ca: &CertificateAuthority, dir: &std::path::Path, bytes: Opt
         seed: 1,
         effects: None,
     };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
     let host = Arc::new(Host {
         shutdown: Shutdown::default(),
         cluster: "c".into(),
@@ -264,12 +266,12 @@ async fn other_host(ca: &CertificateAuthority, dir: &std::path::Path, bytes: Opt
         hypervisor: Arc::new(Simulated::open(simulated).unwrap()),
         network: Arc::new(SimulatedNetwork::new()),
         images,
+        pipelines: Pipelines::new(address.clone()),
+        bucket: None,
         view: Arc::default(),
         leases: Arc::new(Leases::open(dir).unwrap()),
         arrivals: Arrivals::new(dir.join("moving"), None),
     });
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(serve_data(host.clone(), listener));
     (host, address)
 }
@@ -305,6 +307,7 @@ fn start_agent(
             effects: Some(dir.join("effects")),
         },
         image_reserve_bytes: 0,
+        bucket: None,
         reboot: None,
     };
     tokio::spawn(run(config, std::future::pending()))
@@ -424,7 +427,8 @@ async fn bytes_are_put_and_read_by_parts_of_the_cloud_only() {
     let digest = Digest::of(&bytes);
     let header = |digest: Digest, size_bytes: usize| {
         let size_bytes = size_bytes as u64;
-        let header = PutImageHeader { digest: digest.to_string(), size_bytes, share: "tenant-1".into(), generation: 0 };
+        let header =
+            PutImageHeader { digest: digest.to_string(), size_bytes, share: "tenant-1".into(), ..Default::default() };
         PutImageRequest { part: Some(Part::Header(header)) }
     };
     let data = |bytes: &[u8]| PutImageRequest { part: Some(Part::Data(bytes.to_vec().into())) };

@@ -119,7 +119,9 @@ async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job
     let copied = spawn_blocking(move || {
         let at_millis = clock::boottime_millis();
         // Without an undamaged parent here, the copy is a full one.
-        let parent = parent.and_then(|digest| Some(Parent { digest, file: host.images.verified(digest).ok()? }));
+        let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
+        let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
+        let parent = parent.map(|digest| Parent { digest });
         let backup = host.hypervisor.back_up(vm, parent.as_ref(), &job).map_err(hypervisor_fault)?;
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
         if let Err(error) = host.hypervisor.backed_up(vm, held.digest) {
@@ -186,7 +188,7 @@ fn check_lease(host: &Host, assignment: &Assignment, step: &Step) -> Result<(), 
 async fn fetch(host: &Host, image: ImageWish) -> Result<(), Fault> {
     let (view, digest, size) = (host.view.clone(), image.digest, image.size_bytes);
     let progress = move |done| view.set_fetched(digest, done, size);
-    let fetched = images::fetch(&host.images, &host.trust, &image, progress).await;
+    let fetched = images::obtain(host, &image, progress).await;
     host.view.end_fetch(digest);
     let kind = |error: &TransferError| if error.is_passing() { FaultKind::NotNow } else { FaultKind::Transient };
     let file = fetched.map_err(|error| fault(kind(&error), error))?;

@@ -120,6 +120,8 @@ impl World {
             hypervisor: self.hypervisor.clone(),
             network: self.network.clone(),
             images: ImageStore::open(self.dir.path(), 0).unwrap(),
+            pipelines: Default::default(),
+            bucket: None,
             view: self.view.clone(),
             leases: self.leases.clone(),
             arrivals: crate::relay::Arrivals::new(self.dir.path().join("moving"), None),

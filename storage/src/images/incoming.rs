@@ -1,15 +1,15 @@
 //! A blob on its way into the store, and the file that it is written to until it is whole.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, OpenOptions},
     io::Write,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt},
     path::PathBuf,
 };
 
 use model::Digest;
 
-use super::{BLOB_MODE, ImageError, ImageStore, PARTIAL, Result, Stamp, io_error};
+use super::{BLOB_MODE, ImageError, ImageStore, PARTIAL, READ_BYTES, Result, Stamp, io_error, partial_name};
 
 /// The right to write one file.
 pub(super) struct Claim {
@@ -21,8 +21,8 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn shared(store: &ImageStore, digest: Digest) -> Result<Self> {
-        let name = format!("{digest}{PARTIAL}");
+    pub(super) fn shared(store: &ImageStore, key: Digest, digest: Digest) -> Result<Self> {
+        let name = partial_name(key);
         if !store.books().writing.insert(name.clone()) {
             return Err(ImageError::Busy(digest));
         }
@@ -35,6 +35,18 @@ impl Claim {
         let name = format!("{digest}.{}{PARTIAL}", books.transfers);
         books.writing.insert(name.clone());
         Self { store: store.clone(), digest, name, shared: false }
+    }
+
+    pub(super) fn open(&self) -> Result<File> {
+        let path = self.path();
+        OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(io_error("open", &path))
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -83,8 +95,24 @@ impl Incoming {
             return Err(ImageError::Length { digest: self.claim.digest, wanted: self.size_bytes, found: end });
         }
         self.file.write_all(bytes).map_err(io_error("write", &self.path))?;
-        self.hasher.update(bytes);
+        let (behind, to_come) = (self.offset - self.hasher.count(), self.size_bytes - self.offset);
         self.offset = end;
+        if behind == 0 {
+            self.hasher.update(bytes);
+            return Ok(());
+        }
+        // Spread the hashing of a resumed upload's earlier bytes over the rest, so that its sender never waits long.
+        self.catch_up((behind.div_ceil(to_come.max(1)) + 1).saturating_mul(bytes.len() as u64))
+    }
+
+    /// Hashes at most so many of the bytes that are in the file and not hashed yet.
+    fn catch_up(&mut self, most: u64) -> Result<()> {
+        let (until, mut buffer) = (self.hasher.count().saturating_add(most).min(self.offset), vec![0; READ_BYTES]);
+        while let left @ 1.. = until - self.hasher.count() {
+            let part = &mut buffer[..left.min(READ_BYTES as u64) as usize];
+            self.file.read_exact_at(part, self.hasher.count()).map_err(io_error("read", &self.path))?;
+            self.hasher.update(part);
+        }
         Ok(())
     }
 
@@ -94,11 +122,12 @@ impl Incoming {
     ///
     /// # Errors
     /// `Length` when bytes are missing; `Damaged`; `Io`.
-    pub fn finish(self) -> Result<PathBuf> {
+    pub fn finish(mut self) -> Result<PathBuf> {
         let digest = self.claim.digest;
         if !self.is_complete() {
             return Err(ImageError::Length { digest, wanted: self.size_bytes, found: self.offset });
         }
+        self.catch_up(u64::MAX)?;
         let found = Digest(*self.hasher.finalize().as_bytes());
         let stored = if found == digest { self.publish() } else { Err(ImageError::Damaged { wanted: digest, found }) };
         if stored.is_err() {

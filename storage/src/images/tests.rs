@@ -271,3 +271,36 @@ fn the_reserve_is_kept_free() {
     let (_, digest) = blob(10);
     assert!(matches!(store.begin(digest, 10), Err(ImageError::NoRoom { .. })));
 }
+
+#[test]
+fn a_scrub_finds_rot_that_left_the_files_times_unchanged() {
+    let (_dir, store) = store();
+    let digest = put(&store, b"sound");
+    store.scrub(digest).unwrap();
+    let path = store.blob(digest);
+    fs::remove_file(&path).unwrap();
+    fs::write(&path, b"round").unwrap();
+    store.books().verified.insert(digest, Stamp::of(&fs::metadata(&path).unwrap()));
+    assert!(store.verified(digest).is_ok());
+    assert!(matches!(store.scrub(digest), Err(ImageError::Damaged { .. })));
+    assert_eq!(store.list().unwrap(), []);
+}
+
+#[test]
+fn an_upload_continues_at_any_byte_that_has_come_and_all_of_it_is_verified() {
+    let (_dir, store) = store();
+    let (bytes, digest) = blob(700_000);
+    let at = |offset: usize| store.continue_upload(Digest([1; 32]), digest, 700_000, offset as u64, 1);
+    for offset in [0, 1, 300_000, 699_999, 700_000] {
+        at(0).unwrap().write(&bytes).unwrap();
+        let mut rest = at(offset).unwrap();
+        assert!(matches!(at(0), Err(ImageError::Busy(_))));
+        bytes[offset..].chunks(9999).for_each(|chunk| rest.write(chunk).unwrap());
+        assert!(fs::read(rest.finish().unwrap()).unwrap() == bytes);
+    }
+    assert!(matches!(at(700_000), Err(ImageError::Gap { kept: 0, .. })), "although the blob is here");
+    at(0).unwrap().write(b"x").unwrap();
+    let mut rest = at(1).unwrap();
+    rest.write(&bytes[1..]).unwrap();
+    assert!(matches!(rest.finish(), Err(ImageError::Damaged { .. })));
+}

@@ -12,6 +12,7 @@ use super::{Line, Seen};
 use crate::stage::{Stage, until};
 
 pub mod booted;
+pub mod store;
 pub mod warm;
 
 const MACHINES: usize = 1000;
@@ -22,6 +23,21 @@ pub fn lines() -> Vec<Line> {
             what: "A raw disk of 10 GiB with 100 MiB of data",
             bar: "each copy has at most 1.1 times the data",
             attempt: || sparse_disk().boxed_local(),
+        },
+        Line {
+            what: "An image of 64 MiB on eight hosts that lack it, beside one, over links of 50 Mbit/s",
+            bar: "at most 1.3 times as long",
+            attempt: || store::eight_hosts().boxed_local(),
+        },
+        Line {
+            what: "Images and backups in a bucket of SeaweedFS",
+            bar: "they leave the hosts' disks, are repaired, outlive their hosts, and are deleted",
+            attempt: || store::in_a_bucket().boxed_local(),
+        },
+        Line {
+            what: "Snapshots, an image of a machine, and a later card, on real hosts",
+            bar: "the guest finds the data of each copy, and an address on the card",
+            attempt: || async { booted::back_and_forth() }.boxed_local(),
         },
         Line {
             what: "vm create --count 1000, beside a loop of 1,000 commands, until all are placed",

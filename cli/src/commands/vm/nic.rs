@@ -1,8 +1,8 @@
-//! Network cards on the command line: `--network data,ip=10.1.0.9,rate-out=100M`, and `trefoil vm rate`.
+//! Network cards on the command line: `--network data,ip=10.1.0.9,rate-out=100M`, and the commands that change them.
 
 use api::{
     error::ApiError,
-    proto::{NewNic, Nic, SetVmRatesRequest},
+    proto::{AddVmNicRequest, NewNic, Nic, RemoveVmNicRequest, SetVmRatesRequest, Vm},
 };
 use clap::Args;
 
@@ -22,6 +22,38 @@ pub struct RateArgs {
     /// Limit for what it sends
     #[arg(long = "out", value_name = "RATE", value_parser = mbit)]
     rate_out_mbit: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Network of the card, optionally with ,ip=ADDRESS ,rate-in=RATE ,rate-out=RATE
+    #[arg(value_parser = parse)]
+    network: NewNic,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Network of the card
+    network: String,
+}
+
+pub(super) async fn add(args: AddArgs, context: &Context) -> Result<(), ApiError> {
+    let body = AddVmNicRequest { tenant: context.tenant.clone(), vm: args.target.vm, nic: Some(args.network) };
+    print_changed(&change!(context, add_vm_nic, body)?, context)
+}
+
+pub(super) async fn remove(args: RemoveArgs, context: &Context) -> Result<(), ApiError> {
+    let body = RemoveVmNicRequest { tenant: context.tenant.clone(), vm: args.target.vm, network: args.network };
+    print_changed(&change!(context, remove_vm_nic, body)?, context)
+}
+
+fn print_changed(vm: &Vm, context: &Context) -> Result<(), ApiError> {
+    let cards = vm.nics.iter().map(line).collect::<Vec<_>>().join("\n");
+    context.print(vm, || format!("from its next start on, {} has:\n{cards}", vm.name))
 }
 
 pub(super) async fn rate(args: RateArgs, context: &Context) -> Result<(), ApiError> {

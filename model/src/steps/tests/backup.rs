@@ -77,3 +77,16 @@ fn no_machine_starts_on_an_increment_before_all_that_it_stands_on_is_here() {
     assert!(!makes(&held(&[3])) && !makes(&held(&[3, 1])) && !makes(&held(&[2, 1])));
     assert!(makes(&held(&[3, 2, 1])));
 }
+
+#[test]
+fn a_replica_in_the_bucket_needs_a_file_only_for_a_machine() {
+    let digest = image(1).digest;
+    let good = Report::Image(ImageReport { digest, good: true });
+    let found = |files| having_told(Observed { in_bucket: [digest].into(), ..held(files) }, good.clone());
+    let kept = |vms| Assignment { images: vec![image(1)], networks: vec![], ..wish(vms) };
+    assert_eq!(steps(&kept(vec![]), &found(&[1])), [Step::DropImage(digest)]);
+    assert_eq!(steps(&kept(vec![]), &found(&[])), []);
+    let used = kept(vec![vm(1, 7, Power::Running)]);
+    assert_eq!(steps(&used, &found(&[])), [Step::FetchImage(image(1))]);
+    assert_eq!(steps(&used, &found(&[1])), [Step::MakeDisk(VmId(1))]);
+}

@@ -4,7 +4,7 @@ use api::proto::GetImageBytesRequest;
 use tonic::Streaming;
 
 use super::*;
-use crate::images::fetch;
+use crate::images::{fetch, obtain};
 
 /// More than the buffers between a host and a reader that does not read can hold.
 const BYTES: usize = 24 << 20;
@@ -82,4 +82,30 @@ async fn a_fetch_goes_on_with_the_next_source_where_the_last_one_broke_off() {
     let nowhere = ImageWish { digest: Digest::of(b"nowhere"), ..base(vec![]) };
     let failed = fetch(&here, &trust, &nowhere, |_| {}).await.unwrap_err();
     assert_eq!(failed.to_string(), "no host has a good copy");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_passes_on_what_it_has_of_an_image_and_cannot_spoil_it() {
+    let ca = CertificateAuthority::create("c", &RecoveryKey::new([1; 32])).unwrap();
+    let bytes = vec![7; 8 << 20];
+    let digest = Digest::of(&bytes);
+    for passed_on in [7, 8] {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let (holder, source) = other_host(&ca, dirs[0].path(), Some(&bytes)).await;
+        let (first, ahead) = other_host(&ca, dirs[1].path(), None).await;
+        let (second, _) = other_host(&ca, dirs[2].path(), None).await;
+        let wish = ImageWish { digest, size_bytes: bytes.len() as u64, ..base(vec![source]) };
+        holder.pipelines.admit(digest, "node-3".into(), ahead);
+        std::fs::write(dirs[1].path().join(format!("images/{digest}.partial")), [passed_on; 2000]).unwrap();
+        let offer = first.pipelines.offer(&wish);
+        let (progress, mut got) = watch::channel(0);
+        let first_breaks_off = async move {
+            for done in [1000, 2000] {
+                offer.send_replace(done);
+                got.wait_for(|got| *got == done).await.expect("the bytes come from the host ahead");
+            }
+        };
+        let fetch = obtain(&second, &wish, move |done| progress.send_modify(|got| *got = done));
+        assert!(std::fs::read(tokio::join!(fetch, first_breaks_off).0.unwrap()).unwrap() == bytes);
+    }
 }

@@ -14,7 +14,7 @@ pub fn keep(h: &dyn Hypervisor, vm: VmId, backup: &Backup, store: &Path) -> Pare
     let file = store.join(digest.to_string());
     fs::rename(&backup.file, &file).expect("move the backup");
     h.backed_up(vm, digest).expect("hear its name");
-    Parent { digest, file }
+    Parent { digest }
 }
 
 /// The newest of a chain.
@@ -25,7 +25,7 @@ pub fn it_is_known_what_was_written(subject: &Subject, h: &dyn Hypervisor) -> Pa
     assert_eq!(full.parent, None);
     qcow2::stands_on(&full.file, None).expect("a full copy stands alone");
     let full = keep(h, vm, &full, &store);
-    let unknown = Parent { digest: Digest([7; 32]), ..full.clone() };
+    let unknown = Parent { digest: Digest([7; 32]) };
     let copied = h.back_up(vm, Some(&unknown), &job()).expect("back up since what nobody knows");
     assert_eq!(copied.parent, None, "all of it");
     // The last backup was not kept, so writes are known since the one before.
@@ -38,7 +38,7 @@ pub fn it_is_known_what_was_written(subject: &Subject, h: &dyn Hypervisor) -> Pa
     let second = (subject.open)().back_up(vm, Some(&first), &job()).expect("another agent knows it");
     assert_eq!(second.parent, Some(first.digest));
     let second = keep(h, vm, &second, &store);
-    qcow2::chain_is(&second.file, &[first.digest, full.digest]).expect("a chain");
+    qcow2::chain_is(&store.join(second.digest.to_string()), &[first.digest, full.digest]).expect("a chain");
     second
 }
 

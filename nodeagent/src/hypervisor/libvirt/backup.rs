@@ -247,9 +247,8 @@ fn stand_on(file: &Path, parent: &Parent) -> Result<()> {
 fn check(file: &Path, parent: Option<&Parent>) -> Result<u64> {
     let stands = qcow2::stands_on(file, parent.map(|parent| parent.digest));
     stands.map_err(|why| transient(&format!("the backup {why}")))?;
-    let disk = |file: &Path| json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file } });
-    let mut whole = disk(file);
-    whole["backing"] = parent.map_or(json!(null), |parent| disk(&parent.file));
+    // The parents are not opened: they may be in a bucket.
+    let whole = json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file }, "backing": null });
     qemu_img(&["check", "-q"], &[OsStr::new(&format!("json:{whole}"))])?;
     let told = qemu_img(&["info", "--output=json", "-f", "qcow2"], &[file.as_os_str()])?;
     let info: Info = serde_json::from_slice(&told).map_err(|e| transient(&format!("qemu-img info: {e}")))?;

@@ -85,6 +85,33 @@ pub fn on_its_screen() -> Seen {
     })
 }
 
+pub fn back_and_forth() -> Seen {
+    with_image(r#"cp "$small" image"#, |lab| {
+        let run = |lines: &[&str]| lines.iter().for_each(|line| drop(lab.ask(line)));
+        let boots_with = |word: &str| {
+            lab.ask("vm start web --wait");
+            lab.says("TREFOIL-READY", 0);
+            lab.types("echo $(cat /data/word; ls /sys/class/net)", word);
+        };
+        lab.ask("network create data --range 10.1.0.0/24");
+        lab.ask("vm create web --image it --flavor it --network it --wait-for guest");
+        lab.types("echo old >/data/word; echo $((6 * 7))=done", "42=done");
+        lab.ask("snapshot create web old --wait");
+        lab.types("echo new >/data/word; echo $((6 * 7))=done", "42=done");
+        run(&["image create web template --wait", "vm stop web --wait", "snapshot create web new --wait"]);
+        lab.ask("snapshot revert web old --wait");
+        boots_with("old eth0 lo");
+        run(&["vm stop web --wait", "vm add-nic web data,ip=10.1.0.9", "vm start web --wait"]);
+        lab.says(",10.1.0.9", 0);
+        run(&["vm migrate web --wait", "vm stop web --wait", "vm remove-nic web data"]);
+        run(&["snapshot revert web new --discard-changes --wait", "snapshot delete old"]);
+        boots_with("new eth0 lo");
+        run(&["vm stop web --grace 0 --wait", "vm recover web --from-image template --wait"]);
+        boots_with("new eth0 lo");
+        "all of it".into()
+    })
+}
+
 pub fn by_uefi() -> Seen {
     with_image(UEFI_ONLY, |lab| {
         lab.ask("vm create web --image it --flavor it --network it --wait-for guest");

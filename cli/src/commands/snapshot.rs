@@ -1,0 +1,112 @@
+//! `trefoil snapshot`: named copies of a machine's disk, and the way back to them.
+
+use api::{
+    error::ApiError,
+    proto::{CopyVmDiskRequest, Image, RevertVmRequest},
+};
+use clap::{Args, Subcommand};
+
+use super::{backup::backups, vm::follow};
+use crate::{
+    context::{Context, change, delete, read},
+    moment::moment_text,
+    output::Rows,
+    quantity::size_text,
+    wait::{Goal, WaitArgs, until},
+};
+
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Copies the whole disk of a running or stopped machine, without its memory; kept until it is deleted
+    #[command(after_help = "Example:\n  trefoil snapshot create web before-upgrade --wait")]
+    Create(CopyArgs),
+    /// Lists snapshots
+    #[command(after_help = "Example:\n  trefoil snapshot list --vm web")]
+    List {
+        /// Only those of this machine, name or id
+        #[arg(long)]
+        vm: Option<String>,
+    },
+    /// Takes the disk of a stopped machine back to a snapshot; all snapshots stay
+    #[command(after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes")]
+    Revert {
+        /// Name or id of the machine
+        vm: String,
+        /// Name or id of the snapshot
+        snapshot: String,
+        /// Give up the present disk although no snapshot or backup has it
+        #[arg(long)]
+        discard_changes: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Deletes a snapshot; refused while a machine's disk is made from it
+    #[command(after_help = "Example:\n  trefoil snapshot delete before-upgrade")]
+    Delete {
+        /// Name or id
+        snapshot: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// Name or id of the machine
+    vm: String,
+    /// Name of the copy; no image or snapshot of the tenant may have it
+    name: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiError> {
+    match command {
+        SnapshotCommand::Create(args) => copy("snapshot", args, context).await,
+        SnapshotCommand::List { vm } => {
+            let mut images = backups(vm, context).await?;
+            images.retain(|image| image.snapshot);
+            context.print(&images, || table(&images).render(None))
+        }
+        SnapshotCommand::Revert { vm, snapshot, discard_changes, wait } => {
+            let body = RevertVmRequest { tenant: context.tenant.clone(), vm, snapshot, discard_changes };
+            follow(change!(context, revert_vm, body)?, Goal::AtRest, &wait, context).await
+        }
+        SnapshotCommand::Delete { snapshot } => match read!(context, get_image, context.named(snapshot.clone())) {
+            Ok(image) if !image.snapshot => {
+                Err(ApiError::invalid(format!("'{snapshot}' is no snapshot; 'image delete' deletes it")))
+            }
+            Err(error) if error.code != "not-found" => Err(error),
+            // A retry does not find it any more, and gets the first reply.
+            _ => delete!(context, delete_image, snapshot),
+        },
+    }
+}
+
+/// Copies a machine's disk into a `snapshot` or an `image`.
+pub(super) async fn copy(kind: &str, args: CopyArgs, context: &Context) -> Result<(), ApiError> {
+    let CopyArgs { vm, name, wait } = args;
+    let body = CopyVmDiskRequest { tenant: context.tenant.clone(), vm, kind: kind.into(), name: name.clone() };
+    let vm = change!(context, copy_vm_disk, body)?;
+    if !wait.wanted(context) {
+        return context.print(&vm, || format!("{kind} '{name}' of {} is being made", vm.name));
+    }
+    let goal = Goal::BackedUp(vm.backups.as_ref().map_or(0, |backups| backups.asked));
+    let vm = until(context, &vm, goal, &wait).await?.unwrap_or(vm);
+    // A copy also ends without a result when its host is lost.
+    let image = read!(context, get_image, api::proto::NamedRef { tenant: vm.tenant.clone(), name, stale: false })?;
+    context.print(&vm, || format!("{} '{}' {}", image.id, image.name, size_text(image.size_bytes)))
+}
+
+fn table(images: &[Image]) -> Rows {
+    let row = |image: &Image| {
+        vec![
+            image.name.clone(),
+            image.backup_of.clone(),
+            moment_text(image.taken_at_millis),
+            image.consistency.clone(),
+            size_text(image.size_bytes),
+            format!("{}/{}", image.replicas.len(), image.wanted_replicas),
+        ]
+    };
+    Rows::new(&["SNAPSHOT", "OF", "TAKEN AT", "CONSISTENCY", ">SIZE", ">COPIES"], images.iter().map(row))
+        .of_tenants(images.iter().map(|image| image.tenant.as_str()))
+}

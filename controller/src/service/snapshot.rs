@@ -1,0 +1,24 @@
+//! Snapshots of machines, and images that are made of their disks.
+
+use api::{error::ApiError, proto};
+use model::{Command, CopyKind, Image, State, Vm, VmCommand};
+
+use crate::{access::Caller, name};
+
+pub(super) fn copy(state: &State, caller: &Caller, body: &proto::CopyVmDiskRequest) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let kind = match body.kind.as_str() {
+        "snapshot" => CopyKind::Snapshot,
+        "image" => CopyKind::Image,
+        other => return Err(ApiError::invalid(format!("kind is '{other:.80}', but must be snapshot or image"))),
+    };
+    Ok(Command::Vm(VmCommand::CopyDisk { vm, kind, name: body.name.clone() }))
+}
+
+pub(super) fn revert(state: &State, caller: &Caller, body: &proto::RevertVmRequest) -> Result<Command, ApiError> {
+    Ok(Command::Vm(VmCommand::Revert {
+        vm: name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
+        snapshot: name::owned::<Image>(state, caller, &body.tenant, &body.snapshot)?.id,
+        discard: body.discard_changes,
+    }))
+}

@@ -1,0 +1,54 @@
+//! Named copies of a VM's disk, and the way back to a snapshot. Hosts make them as full backups (ADR 0068).
+
+use super::{Applied, Moment, check};
+use crate::{
+    CopyKind, DiskSource, Image, ImageId, NodeState, Noun, Rejection, ReplicaState, Reply, Reverted, State, Status, Vm,
+    VmId,
+};
+
+impl State {
+    pub(super) fn copy_disk(&mut self, m: Moment, id: VmId, kind: CopyKind, name: &str) -> Applied {
+        check::dotted("name", name)?;
+        check::not_an_id::<ImageId>("name", name)?;
+        let mut vm = self.owned_vm(m, id)?.clone();
+        if self.named::<Image>(vm.tenant, name).is_some() {
+            return Err(check::exists(Noun::Image, name));
+        }
+        // A copy under way shows the disk as it was before this request.
+        must_not_be_copied(&vm)?;
+        self.ask(&mut vm, true)?;
+        (vm.backups.named, vm.request) = (Some((kind, name.into())), m.request);
+        self.put_vm(vm);
+        Ok(Reply::Vm(id))
+    }
+
+    pub(super) fn revert_vm(&mut self, m: Moment, id: VmId, snapshot: ImageId, discard: bool) -> Applied {
+        let (vm, image) = (self.owned_vm(m, id)?, self.visible::<Image>(m, snapshot)?);
+        if !image.backup.is_some_and(|of| of.snapshot && of.vm == id) {
+            return Err(check::invalid("snapshot", &image.name, format!("a snapshot of machine '{}'", vm.name)));
+        }
+        if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
+            return Err(Rejection::Stale(format!("{} is {}; stop it before it is reverted", vm.name, vm.status())));
+        }
+        must_not_be_copied(vm)?;
+        let is_up = |node| self.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
+        if !image.replicas.iter().any(|(node, replica)| *replica == ReplicaState::Good && is_up(node)) {
+            return Err(Rejection::Stale(format!("no node that is up has a copy of {}", image.name)));
+        }
+        if !discard && !self.is_backed_up(vm) {
+            let why = "no snapshot has its present disk; 'snapshot create' keeps it, --discard-changes gives it up";
+            return Err(check::in_use(Noun::Vm, &vm.name, why.into()));
+        }
+        self.replace_disk(m, id, DiskSource::Image(snapshot))?;
+        let reverted = Reverted { snapshot, last_image: ImageId(self.cluster().last_image) };
+        self.vms.update(&id, |vm| vm.backups.reverted = Some(reverted));
+        Ok(Reply::Vm(id))
+    }
+}
+
+fn must_not_be_copied(vm: &Vm) -> Result<(), Rejection> {
+    match vm.backups.pending() {
+        Some(_) => Err(Rejection::Stale(format!("the disk of {} is being copied; ask again afterwards", vm.name))),
+        None => Ok(()),
+    }
+}

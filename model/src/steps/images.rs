@@ -1,0 +1,49 @@
+//! Images that a host has to fetch, and reports about its replicas. A replica may be in the host's bucket; a base may not.
+
+use std::collections::BTreeSet;
+
+use super::{Failure, Observed, Step, Subject};
+use crate::{
+    Assignment, Digest, ImageWish, Power,
+    command::{ImageReport, Report, Topic},
+};
+
+pub(super) fn fetches(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
+    let bases = wish.vms.iter().filter(|vm| match vm.power {
+        Power::Running | Power::Suspended | Power::Arriving => true,
+        Power::Stopped => found.guest(vm).is_some(),
+        Power::Absent => false,
+    });
+    let mut asked = BTreeSet::new();
+    let rehearsed = wish.rehearsals.iter().map(|rehearsal| &rehearsal.base);
+    let bases = bases.map(|vm| &vm.image).chain(rehearsed).map(|image| found.first_missing(image));
+    let replicas = wish.images.iter().map(|image| image.first_missing(|digest| found.has_replica(digest)));
+    // Fetch first what a VM waits for.
+    for missing in bases.chain(replicas) {
+        let missing = missing.filter(|image| asked.insert(image.digest));
+        let may_try = |image: &ImageWish| found.may_try(Subject::Image(image.digest), wish.generation);
+        out.extend(missing.filter(may_try).map(Step::FetchImage));
+    }
+}
+
+pub(super) fn image_reports(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
+    for image in &wish.images {
+        let told = found.told.get(&Topic::Image(image.digest)).map(|told| matches!(told, Report::Image(it) if it.good));
+        let given_up = |digest| found.failures.get(&Subject::Image(digest)).is_some_and(Failure::is_news);
+        let news = match found.has_replica(image.digest) {
+            // An image is of use once everything that it stands on is here as well. A lost parent is reported for itself.
+            true => (told != Some(true) && image.digests().all(|digest| found.has_replica(digest))).then_some(true),
+            // Report an image that was lost or cannot be had, but not one that is still to come.
+            false => (told == Some(true) || (told.is_none() && image.digests().any(given_up))).then_some(false),
+        };
+        if let Some(good) = news {
+            out.push(Step::Report(Report::Image(ImageReport { digest: image.digest, good })));
+        }
+    }
+}
+
+impl Observed {
+    fn has_replica(&self, digest: Digest) -> bool {
+        self.images.contains_key(&digest) || self.in_bucket.contains(&digest)
+    }
+}

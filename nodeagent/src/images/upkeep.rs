@@ -1,0 +1,54 @@
+//! Background work on a host's images: deletes leftovers of transfers, reads all copies again, and fills the bucket.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Result;
+use storage::images::{ImageError, ImageStore};
+use tokio::{
+    task::spawn_blocking,
+    time::{interval, sleep},
+};
+
+use crate::host::Host;
+
+/// Deletes partial transfers that nobody has resumed for this long.
+const SWEEP_IDLE: Duration = Duration::from_secs(3600);
+const SWEEP_PERIOD: Duration = Duration::from_secs(600);
+/// Pause between two readings of all copies. A day would keep the disks of a large store busy.
+pub(super) const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Works for as long as it is polled.
+pub(crate) async fn run(host: Arc<Host>) -> Result<()> {
+    let bucket = async {
+        if let Some(bucket) = &host.bucket {
+            bucket.keep(&host.images).await;
+        }
+        Ok(())
+    };
+    tokio::try_join!(sweep(host.images.clone()), scrub(&host.images), bucket).map(drop)
+}
+
+async fn sweep(store: ImageStore) -> Result<()> {
+    let mut tick = interval(SWEEP_PERIOD);
+    loop {
+        tick.tick().await;
+        let store = store.clone();
+        if let Err(error) = spawn_blocking(move || store.sweep(SWEEP_IDLE)).await? {
+            tracing::warn!(%error, "what transfers of images left behind cannot be deleted");
+        }
+    }
+}
+
+/// Removes rotten copies; the executor then misses them. Sleeps first, because a new agent has just read all.
+async fn scrub(store: &ImageStore) -> Result<()> {
+    loop {
+        sleep(SCRUB_PERIOD).await;
+        for blob in store.list().unwrap_or_default() {
+            let store = store.clone();
+            match spawn_blocking(move || store.scrub(blob.digest)).await? {
+                Ok(()) | Err(ImageError::Missing(_)) => {}
+                Err(error) => tracing::error!(%error, "an image in the store is not good"),
+            }
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The image store of a large site: many hosts that want one image, and replicas in a bucket.
+
+use std::{
+    fs::{self, File},
+    process::{Child, Command},
+    time::{Duration, Instant},
+};
+
+use jepsen::cluster::{OFTEN, Options, free_port, switch::Switch};
+
+use super::judged;
+use crate::{
+    accept::Seen,
+    stage::{Stage, until},
+};
+
+const IDENTITIES: &str = r#"{"identities": [{"name": "hosts", "actions": ["Admin"],
+    "credentials": [{"accessKey": "access", "secretKey": "secret"}]}]}"#;
+
+pub async fn eight_hosts() -> Seen {
+    if let Some(why) = Switch::obstacle() {
+        return Seen::Skipped(why);
+    }
+    let stage =
+        Stage::of(Options { controllers: 1, agents: 9, offer: None, isolated: true, snapshot_every: OFTEN }).await;
+    stage.typed("setting set image-replicas 1");
+    stage.typed("network create blue --range 10.0.0.0/24");
+    let (one, eight) = (import(&stage, "one", 64 << 20), import(&stage, "eight", 64 << 20));
+    if let Err(why) = stage.cluster.limit_hosts(50) {
+        return Seen::Skipped(format!("links cannot be limited: {why:#}"));
+    }
+    let (one, eight) = (spread(&stage, "one", &one, 1).await, spread(&stage, "eight", &eight, 8).await);
+    stage.strike().await;
+    let times = eight.div_duration_f64(one);
+    judged(times <= 1.3, format!("{eight:.2?} beside {one:.2?}: {times:.2} times"))
+}
+
+/// Returns the time from `vm create` until so many more hosts have the image, verified and synced.
+async fn spread(stage: &Stage, image: &str, digest: &str, hosts: usize) -> Duration {
+    let holder = stage.cluster.agent_name(with_file(stage, "images", digest)[0]);
+    stage.typed(&format!("node cordon {holder}"));
+    let began = Instant::now();
+    stage.typed(&format!(
+        "vm create {image} --count {hosts} --anti-affinity-group {image} --image {image} --flavor tiny --network blue"
+    ));
+    files(stage, "images", digest, 1 + hosts).await;
+    let took = began.elapsed();
+    stage.typed(&format!("node uncordon {holder}"));
+    took
+}
+
+pub async fn in_a_bucket() -> Seen {
+    let Ok(version) = Command::new("weed").arg("version").output() else {
+        return Seen::Skipped("needs the S3 server 'weed' of SeaweedFS in PATH (conda-forge: seaweedfs)".into());
+    };
+    let mut stage = Stage::set(3).await;
+    let server = Server::start(&stage).await;
+    for host in 0..3 {
+        let settings = stage.cluster.agent_data(host).join("agent.toml");
+        fs::write(&settings, format!("image_bucket = '{}'\n{}", server.url, fs::read_to_string(&settings).unwrap()))
+            .unwrap();
+        set_secret(&stage, host, "wrong");
+        stage.cluster.kill_agent(host).unwrap();
+        stage.cluster.restart_agent(host).unwrap();
+    }
+    stage.typed("network create blue --range 10.0.0.0/24");
+    let digest = import(&stage, "disk", 20 << 20);
+    let keepers = files(&stage, "bucket", &digest, 2).await;
+    stage.typed(&format!("image export disk {}/early", stage.folder().display()));
+    assert!(server.objects(&digest).is_empty(), "the server checks signatures");
+    (0..3).for_each(|host| set_secret(&stage, host, "secret"));
+    files(&stage, "images", &digest, 0).await;
+    assert_eq!(server.objects(&digest).len(), 4);
+    stage.typed(&format!("image export disk {}/late", stage.folder().display()));
+
+    // A keeper whose objects are damaged gets the image from the other one. Then it, or the third host, writes new ones.
+    let own = format!("node-{}/{digest}/00000001", keepers[0] + 1);
+    let damaged = server.objects(&own).remove(0);
+    server.ask(&damaged, &["-XPUT", "-Hcontent-type: text/plain", "-d", "rot"]).unwrap();
+    run_on(&stage, keepers[0], "disk").await;
+    until("two copies are good", async || {
+        let objects = server.objects(&format!("{digest}/00000001"));
+        let is_good = |key: &String| server.ask(key, &["--range", "0-2"]).is_ok_and(|bytes| bytes == "ddd");
+        if objects.len() == 2 && objects.iter().all(is_good) { Ok(()) } else { Err(format!("{objects:?}")) }
+    })
+    .await;
+
+    stage.typed("backup create disk --wait");
+    let full = stage.typed("backup list")[0].clone();
+    let backup = full["digest"].as_str().unwrap();
+    files(&stage, "images", backup, 0).await;
+    stage.typed("backup create disk --wait");
+    let increment = stage.typed("backup list")[1].clone();
+    assert_eq!(increment["parent"], full["name"]);
+    for image in [&increment, &full] {
+        stage.typed(&format!("image delete {}", image["id"].as_str().unwrap()));
+    }
+    files(&stage, "bucket", backup, 0).await;
+    assert!(server.objects(backup).is_empty());
+
+    let digest = import(&stage, "last", 1 << 20);
+    files(&stage, "images", &digest, 0).await;
+    let keepers = with_file(&stage, "bucket", &digest);
+    keepers.iter().for_each(|host| assert!(stage.cluster.kill_agent(*host).unwrap()));
+    run_on(&stage, (0..3).find(|host| !keepers.contains(host)).unwrap(), "last").await;
+    drop(server);
+    stage.strike().await;
+    Seen::Reached(format!("all of it, with {}", String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or("")))
+}
+
+fn set_secret(stage: &Stage, host: usize, secret: &str) {
+    let path = stage.cluster.agent_data(host).join("bucket.netrc");
+    fs::write(path, format!("default login access password {secret}\n")).unwrap();
+}
+
+/// Starts a machine on this host, from the image of the same name.
+async fn run_on(stage: &Stage, host: usize, name: &str) {
+    for other in 0..stage.cluster.agents() {
+        let verb = if other == host { "uncordon" } else { "cordon" };
+        stage.typed(&format!("node {verb} {}", stage.cluster.agent_name(other)));
+    }
+    stage.typed(&format!("vm create {name} --image {name} --flavor tiny --network blue"));
+    stage.vm_is(name, "running").await;
+}
+
+/// Imports an image of so many bytes, all like the first letter of its name; returns its digest.
+fn import(stage: &Stage, name: &str, bytes: usize) -> String {
+    let file = stage.file(name, &vec![name.as_bytes()[0]; bytes]);
+    stage.trefoil_ok(&["image", "import", &file, "--name", name, "--format", "raw"])["digest"].as_str().unwrap().into()
+}
+
+fn with_file(stage: &Stage, folder: &str, name: &str) -> Vec<usize> {
+    (0..stage.cluster.agents())
+        .filter(|host| stage.cluster.agent_data(*host).join(folder).join(name).exists())
+        .collect()
+}
+
+/// Waits until so many hosts have the file; returns them.
+async fn files(stage: &Stage, folder: &str, name: &str, count: usize) -> Vec<usize> {
+    until(&format!("{count} hosts have {folder}/{name}"), async || match with_file(stage, folder, name) {
+        hosts if hosts.len() == count => Ok(hosts),
+        hosts => Err(format!("{hosts:?}")),
+    })
+    .await
+}
+
+/// SeaweedFS on loopback, with one bucket.
+struct Server {
+    process: Child,
+    url: String,
+}
+
+impl Server {
+    async fn start(stage: &Stage) -> Self {
+        let (dir, port) = (stage.folder().join("weed"), free_port().unwrap());
+        fs::create_dir(&dir).unwrap();
+        let mut weed = Command::new("weed");
+        weed.args([
+            "-logtostderr",
+            "server",
+            "-dir=.",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-master.telemetry=false",
+        ]);
+        weed.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-s3", &format!("-s3.port={port}")]);
+        for name in "master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc"
+            .split(' ')
+        {
+            weed.arg(format!("-{name}={}", free_port().unwrap()));
+        }
+        weed.args([
+            "-s3.port.iceberg=0",
+            "-s3.localSocket=s3.sock",
+            "-filer.localSocket=filer.sock",
+            "-s3.config",
+            &stage.file("identities.json", IDENTITIES.as_bytes()),
+        ]);
+        let log = File::create(dir.join("log")).unwrap();
+        weed.current_dir(dir).stdout(log.try_clone().unwrap()).stderr(log);
+        let server = Self { process: weed.spawn().unwrap(), url: format!("http://127.0.0.1:{port}/images") };
+        until("the bucket is made", async || server.ask("", &["-XPUT"])).await;
+        server
+    }
+
+    fn ask(&self, key: &str, more: &[&str]) -> Result<String, String> {
+        let mut curl = Command::new("curl");
+        curl.args(["-fsSm20", "--aws-sigv4", "aws:amz:us-east-1:s3", "-uaccess:secret"]).args(more);
+        let output =
+            curl.args(["-Hx-amz-content-sha256: UNSIGNED-PAYLOAD", &format!("{}/{key}", self.url)]).output().unwrap();
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    /// Lists the objects that have this in their key.
+    fn objects(&self, part: &str) -> Vec<String> {
+        let xml = self.ask("?list-type=2", &[]).unwrap();
+        let keys = xml.split("<Key>").skip(1).filter_map(|rest| rest.split('<').next());
+        keys.filter(|key| key.contains(part)).map(Into::into).collect()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
