@@ -223,8 +223,10 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        // A recovery must not undo a return to a snapshot.
-        let counts = |image: &Image| vm.backups.reverted.is_none_or(|reverted| reverted.keeps(image.id));
+        // A recovery neither undoes a return to a snapshot, nor makes one unasked.
+        let counts = |image: &Image| {
+            !image.is_snapshot() && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
+        };
         self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
     }
 

@@ -151,8 +151,14 @@ impl State {
         if self.cluster().director_image == Some(id) {
             return Err(check::in_use(Noun::Image, &image.name, "load balancers are made from it".into()));
         }
-        if let Some(balancer) = self.scaled_by(|scaling| scaling.image == id) {
-            return Err(check::in_use(Noun::Image, &image.name, balancer));
+        // A scaling rule of another tenant does not hold the image.
+        let uses_it = |row: &&crate::Balancer| row.scaling.as_ref().is_some_and(|scaling| scaling.image == id);
+        if let Some(row) = self.owned::<crate::Balancer>(image.tenant).find(uses_it) {
+            return Err(check::in_use(
+                Noun::Image,
+                &image.name,
+                format!("load balancer '{}' creates servers with it", row.name),
+            ));
         }
         if image.rehearsal.is_some() {
             return Err(check::in_use(Noun::Image, &image.name, "a rehearsal of it is under way".into()));
@@ -161,6 +167,10 @@ impl State {
             return Err(check::in_use(Noun::Image, &image.name, child));
         }
         let nodes: Vec<_> = image.replicas.keys().copied().collect();
+        if let Some(of) = image.backup.filter(|of| self.backups_of(of.vm).all(|other| other.id <= id)) {
+            // An older backup does not equal the disk.
+            self.vms.update(&of.vm, |vm| vm.backups.current = false);
+        }
         self.stop_meter(m.now, Resource::Image(id));
         self.remove_image(id);
         nodes.into_iter().for_each(|node| self.renumber_node(node));

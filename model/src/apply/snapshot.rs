@@ -30,7 +30,9 @@ impl State {
         if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
             return Err(Rejection::Stale(format!("{} is {}; stop it before it is reverted", vm.name, vm.status())));
         }
-        must_not_be_copied(vm)?;
+        if vm.status() != Status::Lost {
+            must_not_be_copied(vm)?;
+        }
         let is_up = |node| self.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
         if !image.replicas.iter().any(|(node, replica)| *replica == ReplicaState::Good && is_up(node)) {
             return Err(Rejection::Stale(format!("no node that is up has a copy of {}", image.name)));

@@ -54,10 +54,3 @@ pub struct Reverted {
     /// The cloud's newest image at that time.
     pub last_image: ImageId,
 }
-
-impl Reverted {
-    /// Returns whether this backup of the VM is of the disk that it has had since.
-    pub(crate) fn keeps(self, backup: ImageId) -> bool {
-        backup == self.snapshot || backup > self.last_image
-    }
-}

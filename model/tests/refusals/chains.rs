@@ -28,7 +28,7 @@ impl Cloud {
             size_bytes: 1 << 20,
             virtual_bytes: 1 << 30,
             age_millis: 0,
-            consistency: Consistency::Frozen,
+            consistency: if self.vm().status() == Status::Stopped { Consistency::Off } else { Consistency::Frozen },
             parent,
         };
         let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: self.epoch(), number, outcome: Ok(made) })];
@@ -100,8 +100,12 @@ fn a_snapshot_outlives_retention_and_no_recovery_undoes_the_return_to_it() {
     cloud.made(4, None);
     cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
     cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+    let [_, image] = [(); 2].map(|()| cloud.back_up(true, true).unwrap());
+    cloud.done(Command::Image(ImageCommand::Delete { image }));
+    let unsaved = cloud.apply(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: false }));
+    assert_eq!(unsaved.unwrap_err().code(), "in-use", "the copy of its present disk is gone");
     cloud.done(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true }));
-    assert_eq!(cloud.state.safe_backup(cloud.vm()).unwrap().id, snapshot);
+    assert_eq!(cloud.state.safe_backup(cloud.vm()), None);
     cloud.is_whole();
 
     cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
