@@ -268,6 +268,9 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
 
 fn address(assignment: &Assignment, nic: &model::NicRef) -> Option<WakeAddress> {
     let network = assignment.networks.iter().find(|network| network.network == nic.network)?;
+    if network.outside.has_external_dhcp() {
+        return None;
+    }
     Some(WakeAddress { ip: network.nics.iter().find(|card| card.mac == nic.mac)?.ip, prefix: network.range.prefix })
 }
 

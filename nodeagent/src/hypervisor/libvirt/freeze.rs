@@ -70,7 +70,8 @@ impl Freezer {
             return "its image did not freeze or wake on its node within the last hour";
         }
         let mut asked = lock(&self.asked);
-        if asked.len() < MOST_REMEMBERED && asked.iter().all(|request| request.key != key) {
+        // Each tenant has one place, so that tenants take turns.
+        if asked.len() < MOST_REMEMBERED && asked.iter().all(|request| request.spec.tenant != spec.tenant) {
             asked.push_back(Request { key, spec: spec.clone(), since: Instant::now() });
         }
         "its node had no frozen machine of this image and size yet"
@@ -114,7 +115,7 @@ pub fn turn(h: &Libvirt, reserved: u64) -> Result<()> {
     let (request, goes_on) = match booting.take() {
         Some((request, _)) if request.spec.size.memory_bytes > room => (request, Ok(None)),
         Some((request, domain)) => {
-            let saved = save_when_asleep(h, &request, &domain, most_bytes);
+            let saved = save_when_asleep(h, &request, &domain, most_bytes.min((total - used) / 2));
             (request, saved.map(|saved| (!saved).then_some(domain)))
         }
         None => {
