@@ -105,7 +105,13 @@ impl State {
         let new = Token { digest, created_at: m.now, expires_at, ..old.clone() };
         let expires_at = old.expires_at.into_iter().chain([m.now.plus_millis(OVERLAP_MILLIS)]).min();
         let old = Token { name: format!("{name}{OLD}"), expires_at, ..old };
-        user.tokens.retain(|token| token.name != name && token.name != old.name);
+        user.tokens.retain(|token| {
+            token.name != name && token.name != old.name && token.session_of.as_ref() != Some(&old.name)
+        });
+        // Sessions belong to the secret that began them, and end with it.
+        for session in user.tokens.iter_mut().filter(|token| token.session_of.as_deref() == Some(name)) {
+            (session.session_of, session.expires_at) = (Some(old.name.clone()), session.expires_at.min(expires_at));
+        }
         user.tokens.extend([old, new]);
         self.put_user(user);
         Ok(Reply::Token(m.index))

@@ -106,8 +106,9 @@ fn a_renewed_token_overlaps_with_the_old_one_and_both_are_deleted_together() {
     let renew = |name: &str| UserCommand::RenewToken { name: name.into(), token: SECRET };
     let old = cloud.asked_by("root", Role::Operator, token("ci", Scope::Read, Some(day))).unwrap();
     assert_eq!(cloud.asked_by("root", Role::Auditor, renew("first")), Err("forbidden"));
+    let session = cloud.asked_by("root", Role::Auditor, UserCommand::SignIn { by: old, token: SECRET }).unwrap();
     let new = cloud.asked_by("root", Role::Operator, renew("ci")).unwrap();
-    for (digest, left) in [(old, day / 24), (new, day)] {
+    for (digest, left) in [(old, day / 24), (session, day / 24), (new, day)] {
         let token = cloud.state.token(&digest).unwrap().1;
         assert_eq!((token.scope, token.expires_at), (Scope::Read, Some(cloud.state.now().plus_millis(left))));
     }
