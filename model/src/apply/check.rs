@@ -141,7 +141,9 @@ pub(super) fn secret_line(field: &str, text: &str, most: usize) -> Result<(), Re
 }
 
 fn is_line(text: &str, most: usize) -> bool {
-    !text.is_empty() && text.len() <= most && !text.chars().any(char::is_control)
+    // Most text is printable ASCII. Without an early end, the compiler checks many bytes at once.
+    let is_plain = || text.bytes().fold(true, |plain, byte| plain & (b' '..=b'~').contains(&byte));
+    !text.is_empty() && text.len() <= most && (is_plain() || !text.chars().any(char::is_control))
 }
 
 fn of_a_line(most: usize) -> String {

@@ -23,9 +23,9 @@ impl State {
             // A value that does not grow passes, even above a lowered limit.
             ("bytes of parameters", setting::TENANT_PARAMETER_BYTES, used, if Some(more) <= before { 0 } else { more }),
         ];
-        for (what, limit, used, asked) in rows {
+        for (what, limit, used, asked) in rows.into_iter().filter(|(.., asked)| *asked > 0) {
             let limit = self.setting(limit);
-            if asked > 0 && used.saturating_add(asked) > limit {
+            if used.saturating_add(asked) > limit {
                 let (tenant, what) = (owner.name.clone(), what.into());
                 return Err(Rejection::Quota { tenant, what, limit, used, asked });
             }

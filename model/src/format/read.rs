@@ -36,6 +36,7 @@ impl<'de> Reader<'de> {
         self.rest.len()
     }
 
+    #[inline]
     fn byte(&mut self) -> Result<u8, FormatError> {
         match self.rest.split_first() {
             Some((first, rest)) => {

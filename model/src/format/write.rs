@@ -17,6 +17,7 @@ impl ser::Error for FormatError {
 }
 
 /// Seven bits a byte, the lowest first; the highest bit says that more follow.
+#[inline]
 fn push_number(out: &mut Vec<u8>, mut number: u128) {
     while number > 0x7f {
         out.push(number as u8 | 0x80);
@@ -69,6 +70,7 @@ impl<'a> ser::Serializer for &'a mut Writer {
         self.serialize_u8(value as u8)
     }
     /// Writes the byte as it is, so that bytes in an array take one each.
+    #[inline]
     fn serialize_u8(self, value: u8) -> Result<(), FormatError> {
         self.out.push(value);
         Ok(())
