@@ -81,13 +81,14 @@ fn rules_cost() -> Seen {
 
 fn groups_cost() -> Seen {
     let ratios = |on_debians| {
-        let [tcp, plain_tcp, small, plain_small] = figures(&agents_tests(on_debians, &["--ignored", "groups_cost"]));
-        (plain_tcp / tcp, plain_small / small)
+        let [tcp, plain_tcp, tracked_tcp, small, plain_small, tracked_small] =
+            figures(&agents_tests(on_debians, &["--ignored", "groups_cost"]));
+        [plain_tcp / tcp, plain_small / small, plain_tcp / tracked_tcp, plain_small / tracked_small]
     };
-    let ((tcp, small), here) = (ratios(true), ratios(false));
+    let ([tcp, small, tracked_tcp, tracked_small], [tcp_here, small_here, ..]) = (ratios(true), ratios(false));
     let seen = format!(
-        "{tcp:.2} and {small:.2} by instructions; on this machine's kernel {:.2} and {:.2} by CPU time",
-        here.0, here.1
+        "{tcp:.2} and {small:.2} by instructions, where the kernel's connection tracking alone has {tracked_tcp:.2} and \
+         {tracked_small:.2}; on this machine's kernel {tcp_here:.2} and {small_here:.2} by CPU time"
     );
     judged(tcp >= 0.95 && small >= 0.70, seen)
 }

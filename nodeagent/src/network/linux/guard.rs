@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   bridge  prerouting  own      from a guest's tap   under its own MAC and IP address, or not at all
-//!           forward     apart    over a tunnel        no DHCP, and nothing from or to the gateway
-//!                       opens    from a guest's tap   is remembered, when the guest begins something
-//!                       admits   to a guest's tap     what its security groups let in, and replies
-//!           postrouting serves   to a server's tap    a load balancer's address becomes the guest's own (`vip`)
+//!                       opens    then                 is remembered, when the guest begins something
+//!           forward     admits   to a guest's tap     what its security groups let in, and replies
+//!                       serves   then, to a server    a load balancer's address becomes the guest's own (`vip`)
+//!           both        apart    over a tunnel        no DHCP, and nothing from or to the gateway
 //!           input                from any port        nothing: guests do not reach the host itself
 //!   inet    input       peers    a tunnel's packet    from hosts that have a VM in the network now
 //! ```
-//! A verdict map leads each frame from its port to the chains of that port alone. So a frame passes as many rules on a host
+//! Two verdict maps lead each frame to the chains of its two ports alone. So a frame passes as many rules on a host
 //! with a thousand guests as on one with three.
 //!
 //! The name of each chain and set ends with a digest of its content. None is ever changed: another one takes its place, and the
@@ -55,13 +55,10 @@ mod vip;
 /// The number that stands in the names of what all networks share; no network has it.
 const SHARED: u64 = 0;
 
-/// Maps and sets that all networks share, by family.
+/// Maps and sets that all networks share, by family. A map with a size is a plain hash table, which is faster.
 const MAPS: &[(&str, &str)] = &[
-    ("bridge", "map own { type ifname : verdict; }"),
-    ("bridge", "map apart { type ifname : verdict; }"),
-    ("bridge", "map opens { type ifname : verdict; }"),
-    ("bridge", "map admits { type ifname : verdict; }"),
-    ("bridge", "map serves { type ifname : verdict; }"),
+    ("bridge", "map own { type ifname : verdict; size 16384; }"),
+    ("bridge", "map admits { type ifname : verdict; size 16384; }"),
     // Guests that came while they ran: what they had begun elsewhere is not remembered here.
     ("bridge", "set arrived { type ifname; flags timeout; timeout 1d; }"),
     ("inet", "map peers { typeof @th,96,24 : verdict; }"),
@@ -113,19 +110,16 @@ impl Standing {
         let keep = |(family, name): &&(String, String)| {
             !wanted.iter().any(|piece| piece.family == family && piece.name == *name)
         };
-        let old: Vec<_> = self.of(ids).filter(keep).collect();
+        let mut old: Vec<_> = self.of(ids).filter(keep).collect();
         let (table, mut text) = (&self.table, String::new());
-        // A chain goes after the element that leads to it, and a set after the rules that look into it.
-        for (family, name) in &old {
+        // A chain goes after the element or the chain that leads to it, and a set after the rules that look into it.
+        old.sort_by_key(|(_, name)| (!is_chain(name), element_of(name).is_none()));
+        for (family, name) in old {
             if let Some((map, key)) = element_of(name) {
                 let _ = writeln!(text, "delete element {family} {table} {map} {{ {key} }}");
             }
-        }
-        for chains in [true, false] {
-            for (family, name) in old.iter().filter(|(_, name)| is_chain(name) == chains) {
-                let kind = if chains { "chain" } else { "set" };
-                let _ = writeln!(text, "delete {kind} {family} {table} {name}");
-            }
+            let kind = if is_chain(name) { "chain" } else { "set" };
+            let _ = writeln!(text, "delete {kind} {family} {table} {name}");
         }
         let is_new = |piece: &&Piece| !self.pieces.contains(&(piece.family.to_owned(), piece.name.clone()));
         wanted.iter().filter(is_new).for_each(|piece| text += &piece.text);
@@ -146,16 +140,14 @@ fn id_of(name: &str) -> Option<u64> {
 }
 
 fn is_chain(name: &str) -> bool {
-    element_of(name).is_some() || part(name, 0) == Some("hook")
+    element_of(name).is_some() || matches!(part(name, 0), Some("hook" | "opens" | "serves"))
 }
 
 /// Returns the map that leads to the chain, and the key of the element.
 fn element_of(name: &str) -> Option<(&str, String)> {
     let (kind, key) = (part(name, 0)?, part(name, 2)?);
     match kind {
-        "own" | "apart" | "opens" | "admits" | "serves" => Some((kind, format!("\"{key}\""))),
-        // Every frame is looked up in this map anyway, so a guest without a limit pays nothing for them.
-        "rate" => Some(("apart", format!("\"{key}\""))),
+        "own" | "admits" => Some((kind, format!("\"{key}\""))),
         "peers" => Some((kind, key.to_owned())),
         _ => None,
     }
@@ -219,39 +211,49 @@ fn shared_maps(table: &str) -> String {
 fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     let table = &table(names.cloud);
     let mut pieces = hooks(table, wish.tunnel_port);
-    pieces.push(chain(names, "bridge", ("apart", &names.tunnel), "jump", &kept_apart(names, wish)));
+    pieces
+        .extend(["own", "admits"].map(|kind| chain(names, "bridge", (kind, &names.tunnel), &kept_apart(names, wish))));
     if wish.outside.bridge().is_none() {
-        pieces.push(chain(names, "inet", ("peers", &wish.vni.to_string()), "goto", &from_peers_only(&wish.peers)));
+        pieces.push(chain(names, "inet", ("peers", &wish.vni.to_string()), &from_peers_only(&wish.peers)));
     }
     let versions: &[_] = if wish.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &wish.nics {
         let tap = names.cloud.tap(nic.mac);
         let vips = vip::Rules::of(names, wish, nic);
         pieces.extend(vips.pieces);
-        let own = limit(nic.rates.out_mbit)
-            .into_iter()
-            .chain(provider::own(wish, nic))
-            .chain(vips.own)
-            .chain(under_its_own_addresses(nic));
-        let own: Vec<_> = own.chain(ipv6::under_its_own_addresses(names, wish, nic)).collect();
-        pieces.push(chain(names, "bridge", ("own", &tap), "goto", &own));
-        if let Some(limit) = limit(nic.rates.in_mbit) {
-            pieces.push(chain(names, "bridge", ("rate", &tap), "jump", &[format!("oifname \"{tap}\" {limit}")]));
-        }
-        let group = |id| members::set(wish, id, 4);
         let opened: Vec<_> = versions.iter().map(|version| Opened::of(names.network.0, &tap, *version)).collect();
         pieces.extend(opened.iter().flat_map(|opened| opened.sets(table)));
-        let remember: Vec<_> = vips.opens.into_iter().chain(opened.iter().flat_map(Opened::remember)).collect();
-        pieces.push(chain(names, "bridge", ("opens", &tap), "jump", &remember));
-        // Replies come first. So a connection is remembered when the rule that lets it in as well is removed.
-        let mut rules: Vec<_> = opened.iter().flat_map(Opened::replies).chain(vips.admits).collect();
+
+        // The gateway's namespace tracks its own connections, and has rules of its own for what it sends on.
+        let to_gateway = format!("ether daddr {} accept", model::Mac(names.gateway_mac()));
+        let mut rules = vec!["tcp flags & (syn|rst) == 0 accept".into(), to_gateway];
+        rules.extend(vips.opens.into_iter().chain(opened.iter().flat_map(Opened::remember)));
+        let opens = chain(names, "bridge", ("opens", &tap), &rules);
+        let mut rules = Vec::from_iter(limit(nic.rates.out_mbit));
+        rules.extend(provider::own(wish, nic).into_iter().chain(vips.own).chain(under_its_own_addresses(nic)));
+        rules.extend(ipv6::under_its_own_addresses(names, wish, nic));
+        go_on(&mut rules, &opens);
+        pieces.extend([opens, chain(names, "bridge", ("own", &tap), &rules)]);
+
+        let group = |id| members::set(wish, id, 4);
+        let mut rules = Vec::from_iter(limit(nic.rates.in_mbit));
+        let (services, others): (Vec<_>, Vec<_>) = nic.lets_in.iter().partition(|rule| is_service(&rule.traffic));
+        rules.extend(services.into_iter().filter_map(|rule| let_in(rule, group)));
+        rules.push("iifname \"tfg*\" accept".into());
+        // Replies come before wide rules. So a connection is remembered when the rule that lets it in as well is removed.
+        rules.extend(opened.iter().flat_map(Opened::replies).chain(vips.admits));
         rules.extend(provider::let_in(wish));
-        rules.extend(nic.lets_in.iter().filter_map(|rule| let_in(rule, group)));
+        rules.extend(others.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(ipv6::let_in(wish, nic));
         rules.extend(ALWAYS.map(String::from));
         rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
-        let mut admits = chain(names, "bridge", ("admits", &tap), "goto", &rules);
+        if !vips.serves.is_empty() {
+            let serves = chain(names, "bridge", ("serves", &tap), &vips.serves);
+            go_on(&mut rules, &serves);
+            pieces.push(serves);
+        }
+        let mut admits = chain(names, "bridge", ("admits", &tap), &rules);
         if nic.arriving {
             let _ = writeln!(admits.text, "add element bridge {table} arrived {{ \"{tap}\" }}");
         }
@@ -267,14 +269,24 @@ fn limit(mbit: u32) -> Option<String> {
     (mbit > 0).then(|| format!("limit rate over {} bytes/second drop", u64::from(mbit) * 125_000))
 }
 
-/// Returns the chain, and the element of the map of its kind that leads to it by `verdict`.
-fn chain(names: &Names, family: &'static str, (kind, key): (&str, &str), verdict: &str, rules: &[String]) -> Piece {
+/// Sends what the rules accept on to another chain.
+fn go_on(rules: &mut [String], next: &Piece) {
+    for rule in rules {
+        if let Some(condition) = rule.strip_suffix("accept") {
+            *rule = format!("{condition}goto {}", next.name);
+        }
+    }
+}
+
+/// Returns the chain, and the element that leads to it where its kind has a map.
+fn chain(names: &Names, family: &'static str, (kind, key): (&str, &str), rules: &[String]) -> Piece {
     let (table, id) = (&table(names.cloud), names.network.0);
     let name = format!("{kind}_{id}_{key}_{}", digest(&rules.join("\n")));
     let mut text = format!("add chain {family} {table} {name}\n");
     add_rules(&mut text, family, table, &name, rules);
-    let (map, element) = element_of(&name).expect("a map leads to each of these chains");
-    let _ = writeln!(text, "add element {family} {table} {map} {{ {element} : {verdict} {name} }}");
+    if let Some((map, element)) = element_of(&name) {
+        let _ = writeln!(text, "add element {family} {table} {map} {{ {element} : goto {name} }}");
+    }
     Piece { family, name, text }
 }
 
@@ -296,23 +308,13 @@ fn hooks(table: &str, port: u16) -> Vec<Piece> {
         add_rules(&mut text, family, table, &name, rules);
         Piece { family, name, text }
     };
-    let gateway = "\"tfg*\"";
-    let forward = [
-        "iifname \"tfx*\" iifname vmap @apart".into(),
-        "oifname vmap @apart".into(),
-        format!("oifname != {gateway} iifname vmap @opens"),
-        // The gateway's namespace has rules of its own for what it sends on.
-        format!("iifname {gateway} accept"),
-        "oifname vmap @admits".into(),
-    ];
     // Matches the ports of the bridges, because not every kernel can name a frame's bridge (`meta ibrname`).
     let input = ["tfx", "tfg", TAP_PREFIX].map(|port| format!("iifname \"{port}*\" drop"));
     // RFC 7348: the network's number is 12 bytes into the UDP datagram, header included, and 3 bytes long.
     let tunnels = [format!("udp dport {port} @th,96,24 vmap @peers")];
     vec![
         hook("bridge", "prerouting", &["iifname vmap @own".into()]),
-        hook("bridge", "forward", &forward),
-        hook("bridge", "postrouting", &["oifname vmap @serves".into()]),
+        hook("bridge", "forward", &["oifname vmap @admits".into()]),
         hook("bridge", "input", &input),
         hook("inet", "input", &tunnels),
     ]
@@ -376,16 +378,24 @@ fn let_in(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<String>)
         Sender::Group(id) => format!("ip saddr @{} ", group(id)?),
         Sender::Range6 { .. } => return None,
     };
-    Some(format!("{from}{}accept", matched(&rule.traffic)))
+    // The port comes first: it is cheaper than a lookup in a group.
+    Some(format!("{}{from}accept", matched(&rule.traffic)))
+}
+
+/// Returns whether the traffic goes to ports below those from which guests begin connections. It needs no lookup among those.
+fn is_service(traffic: &Traffic) -> bool {
+    matches!(traffic, Traffic::Tcp { last, .. } | Traffic::Udp { last, .. } if *last < 32768)
 }
 
 /// Returns the match for this traffic, with a space behind it.
 pub fn matched(traffic: &Traffic) -> String {
+    // A range costs two comparisons, also when it holds one port.
+    let ports = |first: &u16, last| if first == last { first.to_string() } else { format!("{first}-{last}") };
     match traffic {
         Traffic::All => String::new(),
         Traffic::Icmp => "icmp type echo-request ".into(),
-        Traffic::Tcp { first, last } => format!("tcp dport {first}-{last} "),
-        Traffic::Udp { first, last } => format!("udp dport {first}-{last} "),
+        Traffic::Tcp { first, last } => format!("tcp dport {} ", ports(first, last)),
+        Traffic::Udp { first, last } => format!("udp dport {} ", ports(first, last)),
     }
 }
 
@@ -432,11 +442,11 @@ impl Opened {
         let Self { tcp, ending, udp, .. } = self;
         let [by_tcp, by_udp] = self.keys('d', 's');
         vec![
+            format!("meta l4proto udp update @{udp} {{ {by_udp} timeout 2m }} accept"),
             format!(
                 "tcp flags & (syn|ack) == syn delete @{ending} {{ {by_tcp} }} update @{tcp} {{ {by_tcp} timeout 1m }}"
             ),
             format!("tcp flags & rst != 0 {by_tcp} @{tcp} update @{tcp} {{ {by_tcp} timeout 1m }}"),
-            format!("meta l4proto udp update @{udp} {{ {by_udp} timeout 2m }}"),
         ]
     }
 
@@ -446,8 +456,8 @@ impl Opened {
         let [by_tcp, by_udp] = self.keys('s', 'd');
         vec![
             format!("tcp flags & (fin|rst) != 0 {by_tcp} @{tcp} update @{ending} {{ {by_tcp} timeout 20s }}"),
-            format!("{by_tcp} @{ending} update @{tcp} {{ {by_tcp} timeout 20s }} accept"),
-            format!("{by_tcp} @{tcp} update @{tcp} {{ {by_tcp} timeout 5d }} accept"),
+            format!("meta l4proto tcp {by_tcp} @{ending} update @{tcp} {{ {by_tcp} timeout 20s }} accept"),
+            format!("meta l4proto tcp {by_tcp} @{tcp} update @{tcp} {{ {by_tcp} timeout 5d }} accept"),
             format!("{by_udp} @{udp} update @{udp} {{ {by_udp} timeout 2m }} accept"),
         ]
     }

@@ -8,7 +8,7 @@ use super::{Names, matched, members};
 
 /// Returns the rules for what a guest sends. They come last in its chain.
 pub fn under_its_own_addresses(names: &Names, wish: &NetworkWish, nic: &NicWish) -> Vec<String> {
-    let Some(range) = wish.range6 else { return vec!["ether type ip6 drop".into()] };
+    let Some(range) = wish.range6 else { return vec!["ether type ip6 drop".into(), "accept".into()] };
     let (ip, gateway) = (range.address(nic.ip), link_local(names.gateway_mac()));
     // The address that an advertisement is about begins 64 bits into it. nft 1.0.6 has no name for that field.
     let advert = "icmpv6 type nd-neighbor-advert";

@@ -44,8 +44,8 @@ fn only_what_has_changed_is_told_to_the_kernel() {
     let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
     let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });
     let text = parts.collect::<Vec<_>>().join("_");
-    // What remembers connections is the same for every guest.
-    let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout")).collect();
+    // What remembers connections is the same for every guest, as is the gateway's rule.
+    let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout") && !line.contains("tfg*")).collect();
     let tap = "tfntest0000050c";
     assert_eq!(
         lines[..9],
@@ -57,8 +57,8 @@ fn only_what_has_changed_is_told_to_the_kernel() {
             "flush set bridge trefoil_test group4_5_4".into(),
             "add element bridge trefoil_test group4_5_4 { 10.0.0.11 }".into(),
             format!("add chain bridge trefoil_test admits_5_{tap}_"),
+            format!("add rule bridge trefoil_test admits_5_{tap}_ tcp dport 80-81 ip saddr @group4_5_4 accept"),
             format!("add rule bridge trefoil_test admits_5_{tap}_ icmp type echo-request accept"),
-            format!("add rule bridge trefoil_test admits_5_{tap}_ ip saddr @group4_5_4 tcp dport 80-81 accept"),
         ]
     );
     assert_eq!(

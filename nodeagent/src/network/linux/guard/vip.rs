@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 
 use model::assignment::{NetworkWish, NicWish, VipWish};
 
-use super::{Names, Piece, chain, table};
+use super::{Names, Piece, table};
 
 /// A connection as the caller's packets name it, and as the server's do.
 const ASKED: &str = "ip saddr . tcp sport . tcp dport";
@@ -23,8 +23,8 @@ pub(super) struct Rules {
     pub own: Vec<String>,
     pub opens: Vec<String>,
     pub admits: Vec<String>,
-    serves: Vec<String>,
-    /// The sets that the rules look into, and the chain `serves`.
+    pub serves: Vec<String>,
+    /// The sets that the rules look into.
     pub pieces: Vec<Piece>,
 }
 
@@ -67,7 +67,6 @@ impl Rules {
             let kind = "type ipv4_addr . inet_service . inet_service; flags dynamic,timeout;";
             let text = |name: &str| format!("add set bridge {} {name} {{ {kind} }}\n", table(names.cloud));
             rules.pieces.extend(sets.map(|name| Piece { family: "bridge", text: text(&name), name }));
-            rules.pieces.push(chain(names, "bridge", ("serves", &tap), "goto", &rules.serves));
         }
         rules
     }

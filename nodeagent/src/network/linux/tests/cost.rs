@@ -23,6 +23,9 @@ const ROUNDS: usize = 11;
 const PACKETS: u32 = 5_000;
 const TCP_BYTES: usize = 32 << 20;
 const NO_RULES: &str = "nft delete table bridge trefoil_test";
+/// The least that a stateful firewall by the kernel's connection tracking does. It checks no sender's address.
+const TRACKED: &str = "table bridge tracked { chain c { type filter hook forward priority filter; \
+                       ct state established,related accept; th dport { 9, 80 } accept; ether type ip drop; }; }";
 
 /// A network with `count` machines on the host.
 fn network(id: u32, count: u8, lets_in: &[Rule]) -> NetworkWish {
@@ -110,16 +113,18 @@ fn rules_cost() {
     measure(&hosts.each_ref().map(Pair::on), PACKETS, Pair::small_packets);
 }
 
-/// Prints the time of a MiB by TCP, then that of a small packet: each through a security group, and on a plain bridge.
+/// Prints the time of a MiB by TCP, then that of a small packet: each through a security group, on a plain bridge, and through
+/// [`TRACKED`]. A kernel without connection tracking for bridges shows the plain bridge again.
 #[test]
 #[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
 fn groups_cost() {
-    let Some(hosts) = lab::<2>() else { return };
+    let Some(hosts) = lab::<3>() else { return };
     let group = SecurityGroupId(4);
     let rules = [WEB, Traffic::Udp { first: 9, last: 9 }].map(|traffic| Rule { traffic, from: Sender::Group(group) });
     let wishes = [NetworkWish { groups: [(group, (11..111).map(ip).collect())].into(), ..network(5, 2, &rules) }];
     hosts.iter().for_each(|host| host.ensure(&wishes));
     hosts[1].shell(NO_RULES);
+    hosts[2].shell(&format!("{NO_RULES}; nft '{TRACKED}' || true"));
     let pairs = hosts.each_ref().map(Pair::on);
     measure(&pairs, (TCP_BYTES >> 20) as u32, Pair::stream);
     measure(&pairs, PACKETS, Pair::small_packets);
