@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::VmId;
+use model::{HypervisorKind, VmId};
 use virt::{
     domain::{DomainPausedReason, DomainState, DomainStateReason, DomainStateReasonEnum, MigrateParameters},
     sys,
@@ -36,6 +36,12 @@ use super::{
 
 /// A job that must end is told so this often: there are moments when libvirt cannot end it, and passes them by.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
+
+/// QEMU 9.0. Before it, emulated guests lose writes when their memory is copied in several passes
+/// (`findings/qemu-emulated-migration-loses-writes.sh`).
+const TRACKS_EMULATED_WRITES: u32 = 9_000_000;
+/// The longest downtime that QEMU takes, in milliseconds. With it, QEMU pauses the guest and copies its memory in one pass.
+const ONE_PASS: u64 = 2_000_000;
 
 const FLAGS: u32 = sys::VIR_MIGRATE_LIVE
     | sys::VIR_MIGRATE_PEER2PEER
@@ -113,9 +119,11 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
         ..MigrateParameters::default()
     };
     let destination = format!("qemu+unix:///system?socket={}", socket(&route.control));
+    let is_old = domain.call("looking at", |_| domain.connect.hyp_version())? < TRACKS_EMULATED_WRITES;
+    let downtime = (is_old && h.proven_kind()? == HypervisorKind::Qemu).then_some(ONE_PASS);
     let over = AtomicBool::new(false);
     let moved = thread::scope(|scope| {
-        scope.spawn(|| attend(&domain, job, &over));
+        scope.spawn(|| attend(&domain, job, downtime, &over));
         let moved = domain.call("moving", |d| d.migrate_to_uri3(Some(&destination), parameters, FLAGS));
         over.store(true, Ordering::Relaxed);
         moved
@@ -134,11 +142,15 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
 const MOVED: GuestPower = GuestPower::Off(super::super::OffReason::Moved);
 
 /// Notes the progress of the migration, and aborts it when the job must end.
-fn attend(domain: &Handle, job: &Job, over: &AtomicBool) {
+///
+/// `downtime` is set after the first progress was noted: QEMU tells none while it copies a paused guest.
+fn attend(domain: &Handle, job: &Job, mut downtime: Option<u64>, over: &AtomicBool) {
     let mut told = None::<Instant>;
     while !over.load(Ordering::Relaxed) {
         if let Ok(Some(stats)) = domain_job::running(domain) {
             job.note(stats.done_bytes, stats.total_bytes);
+            downtime
+                .take_if(|millis| stats.total_bytes > 0 && domain.domain.migrate_set_max_downtime(*millis, 0).is_ok());
         }
         if job.must_end().is_some() && told.is_none_or(|at| at.elapsed() >= TELL_AGAIN) {
             match domain_job::abort(&domain.domain) {
