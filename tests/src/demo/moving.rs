@@ -1,7 +1,10 @@
 //! A machine of the demonstration goes to another host while it runs, and answers all the time but for a moment.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::Instant,
 };
@@ -23,22 +26,22 @@ pub fn live(cloud: &Cloud, guest: &Guest, to: &str) -> Result<(Guest, String)> {
     let all = domains(cloud)?.values().sum::<usize>();
     let over = AtomicBool::new(false);
     let asked = Instant::now();
-    let (last, first, moved) = thread::scope(|scope| {
-        let here = scope.spawn(|| heard(cloud, guest, &guest.node, &over));
-        let there = scope.spawn(|| heard(cloud, guest, to, &over));
+    let [here, there] = [(); 2].map(|()| Mutex::new(Vec::new()));
+    let took = thread::scope(|scope| {
+        scope.spawn(|| listen(cloud, guest, &guest.node, &over, &here));
+        scope.spawn(|| listen(cloud, guest, to, &over, &there));
         let moved = cloud.run(&["vm", "migrate", &guest.name, "--to", to, "--tenant", guest.tenant.name, "--wait"]);
         let took = asked.elapsed();
         let answered = until("it answers on its new host", CHANGE, || {
             let at = Guest { node: to.into(), ..guest.clone() };
-            Ok(at.info(cloud).map(|_| ()))
+            Ok(at.info(cloud).filter(|_| !there.lock().unwrap().is_empty()).map(drop))
         });
         over.store(true, Ordering::Relaxed);
-        let (here, there) = (here.join(), there.join());
-        (here, there, moved.and(answered.map(|()| took)))
-    });
-    let took = moved?;
-    let last = last.ok().and_then(|heard| heard.last().copied()).context("nobody answered on the old host")?;
-    let first = first.ok().and_then(|heard| heard.first().copied()).context("nobody answered on the new host")?;
+        let console = || cloud.run(&["vm", "console", &guest.name, "--log", "--tenant", guest.tenant.name]);
+        moved.and(answered.with_context(|| format!("its console: {}", console().unwrap_or_default()))).map(|_| took)
+    })?;
+    let last = *here.into_inner()?.last().context("nobody answered on the old host")?;
+    let first = there.into_inner()?[0];
     ensure!(first > last, "it answered on both hosts at once");
     let moved = Guest::find(cloud, &guest.tenant, &guest.name)?;
     ensure!(moved.node == to && moved.ip == guest.ip, "it is on {} at {}", moved.node, moved.ip);
@@ -60,15 +63,13 @@ pub fn live(cloud: &Cloud, guest: &Guest, to: &str) -> Result<(Guest, String)> {
     Ok((moved, said))
 }
 
-/// Returns when the machine answered a ping in its network on this host. HTTP is too slow a clock: an emulated guest takes
+/// Notes when the machine answers a ping in its network on this host. HTTP is too slow a clock: an emulated guest takes
 /// longer to answer than it stands still.
-fn heard(cloud: &Cloud, guest: &Guest, host: &str, over: &AtomicBool) -> Vec<Instant> {
+fn listen(cloud: &Cloud, guest: &Guest, host: &str, over: &AtomicBool, heard: &Mutex<Vec<Instant>>) {
     let ping = ["lab", "tenant-exec", host, &guest.tenant.network, "ping", "-n", "-q", "-c", "1", "-W", "1", &guest.ip];
-    let mut heard = Vec::new();
     while !over.load(Ordering::Relaxed) {
         if cloud.run(&ping).is_ok() {
-            heard.push(Instant::now());
+            heard.lock().unwrap().push(Instant::now());
         }
     }
-    heard
 }
