@@ -1,10 +1,8 @@
-//! Connects the cloud to this machine's network, for `trefoil up --internet`: one cable, a route, and address translation for
-//! what leaves.
+//! Connects the cloud to this machine's network: one cable, a route, and address translation for what leaves.
 
-use std::{fs, path::Path};
+use std::{fs, net::Ipv4Addr, path::Path};
 
-use anyhow::{Context, Result, ensure};
-use nix::ifaddrs::getifaddrs;
+use anyhow::{Context, Result, bail};
 
 use super::{
     cloud::{Cloud, namespace_prefix},
@@ -14,7 +12,7 @@ use super::{
 };
 
 /// Address of this machine in the hosts' network, a /16.
-pub const MACHINE: &str = "10.77.255.254";
+const MACHINE: &str = "10.77.255.254";
 const RANGE: &str = "10.77.0.0/16";
 const DEVICE: &str = "tflab";
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
@@ -25,43 +23,56 @@ const JOINED: &str = "joined";
 /// File with the name servers that `/etc/resolv.conf` hides behind a server on the machine itself.
 const RESOLVERS: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Checks that no local interface has an address in the range that `--internet` needs.
-///
-/// # Errors
-/// When the machine is in a network of the same range, as with another such cloud.
-pub fn check() -> Result<()> {
-    for link in getifaddrs()? {
-        let address = link.address.and_then(|address| address.as_sockaddr_in().map(|address| address.ip()));
-        let taken = address.is_some_and(|ip| ip.octets()[..2] == [10, 77]);
-        ensure!(!taken, "--internet needs the range {RANGE}, and {} has an address of it", link.interface_name);
+/// Returns why a machine with these routes, as `ip route` prints them, cannot be the cloud's way out.
+fn obstacle(routes: &str) -> Option<String> {
+    let covers = |route: &&str| {
+        let to = route.split(' ').next().unwrap_or_default();
+        let (ip, prefix) = to.split_once('/').unwrap_or((to, "32"));
+        let (Ok(ip), Ok(prefix @ 8..)) = (ip.parse::<Ipv4Addr>(), prefix.parse::<u32>()) else { return false };
+        (ip.to_bits() ^ Ipv4Addr::new(10, 77, 0, 0).to_bits()).leading_zeros() >= prefix.min(16)
+    };
+    if let Some(route) = routes.lines().find(covers) {
+        return Some(format!("this machine uses {RANGE} already ({})", route.trim()));
     }
-    Ok(())
+    (!routes.lines().any(|route| route.starts_with("default "))).then(|| "this machine has no default route".into())
 }
 
-/// Connects the cloud to the outside through this machine, with IP forwarding and NAT.
+/// Connects the cloud to the outside through this machine, with IP forwarding and NAT. Returns what it did.
 ///
 /// # Errors
-/// When the kernel refuses.
-pub async fn join(cloud: &Cloud) -> Result<()> {
-    switch::plug_machine(cloud, DEVICE).await?;
+/// When the machine has no way out, or the kernel refuses. [`leave`] removes what was made.
+pub async fn join(cloud: &Cloud) -> Result<String> {
     let here = |words: &'static [&'static str]| run(&cloud.dir, &Place::Here, words);
+    if let Some(why) = obstacle(&here(&["ip", "-4", "route"]).await?) {
+        bail!(why);
+    }
+    switch::plug_machine(cloud, DEVICE).await?;
+    fs::write(cloud.dir.join(JOINED), "")?;
     here(&["ip", "address", "add", "10.77.255.254/16", "dev", DEVICE]).await?;
     here(&["ip", "link", "set", DEVICE, "up"]).await?;
-    if fs::read_to_string(FORWARD)?.trim() == "0" {
+    let was_router = fs::read_to_string(FORWARD)?.trim() != "0";
+    // A machine that was no router forwards for the cloud alone. Its neighbours cannot begin connections into the cloud.
+    let rules = format!(
+        "table ip {} {{
+           chain out {{ type nat hook postrouting priority srcnat; ip saddr {RANGE} oifname != {DEVICE} masquerade; }}
+           chain across {{
+             type filter hook forward priority filter
+             oifname {DEVICE} ct state & (established | related) == 0 drop
+             iifname != {DEVICE} oifname != {DEVICE} {}
+           }}
+         }}",
+        table(&cloud.dir),
+        if was_router { "accept" } else { "drop" }
+    );
+    run(&cloud.dir, &Place::Here, &["nft", &rules]).await?;
+    if !was_router {
         fs::write(cloud.dir.join(ROUTER), "")?;
         fs::write(FORWARD, "1").with_context(|| format!("cannot write {FORWARD}"))?;
     }
-    let table = table(&cloud.dir);
-    let rules = format!(
-        "add table ip {table}; add chain ip {table} out {{ type nat hook postrouting priority srcnat; }}; \
-         add rule ip {table} out ip saddr {RANGE} oifname != \"{DEVICE}\" masquerade"
-    );
-    run(&cloud.dir, &Place::Here, &["nft", &rules]).await?;
-    fs::write(cloud.dir.join(JOINED), "")?;
     for boot in cloud.hosts.iter().filter_map(|host| host.boot) {
         lead_out(cloud, boot.init).await?;
     }
-    Ok(())
+    Ok(format!("guests reach what this machine reaches: it is their router, {MACHINE} (--offline leaves that out)"))
 }
 
 /// Gives a booted host a default route and name servers; does nothing when the cloud is not connected.
@@ -88,7 +99,7 @@ pub async fn leave(dir: &Path) -> Result<()> {
     if fs::remove_file(dir.join(ROUTER)).is_ok() {
         fs::write(FORWARD, "0")?;
     }
-    if dir.join(JOINED).exists() {
+    if fs::remove_file(dir.join(JOINED)).is_ok() {
         // The device may be gone with the switch.
         drop(run(dir, &Place::Here, &["ip", "link", "delete", DEVICE]).await);
     }
@@ -102,4 +113,21 @@ pub async fn leave(dir: &Path) -> Result<()> {
 
 fn table(dir: &Path) -> String {
     namespace_prefix(dir).replace('-', "_") + "out"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_is_the_way_out_when_it_has_one_and_the_range_is_free() {
+        let beside = |to: &str| obstacle(&format!("default via 192.0.2.1 dev eth0\n{to} dev eth1\n"));
+        for free in ["10.76.0.0/16", "10.0.0.0/24", "0.0.0.0/1", "blackhole"] {
+            assert_eq!(beside(free), None, "{free}");
+        }
+        for taken in ["10.77.0.0/16", "10.77.3.0/24", "10.0.0.0/8", "10.77.0.9"] {
+            assert!(beside(taken).unwrap().contains(taken));
+        }
+        assert_eq!(obstacle("").unwrap(), "this machine has no default route");
+    }
 }

@@ -32,9 +32,9 @@ pub struct UpArgs {
     /// Let the hosts use KVM; without it, guests are emulated
     #[arg(long)]
     pub kvm: bool,
-    /// Connect the cloud to this machine's network: guests reach what the machine reaches, and you reach floating IPs
-    #[arg(long)]
-    pub internet: bool,
+    /// Keep the cloud off this machine's network. Without it, guests reach what the machine reaches, and you reach floating IPs
+    #[arg(long, env = "TREFOIL_OFFLINE", value_parser = clap::builder::FalseyValueParser::new())]
+    pub offline: bool,
     #[command(flatten)]
     pub placement: Placement,
 }
@@ -68,7 +68,7 @@ pub async fn up(args: UpArgs) -> Result<Cloud> {
     let dir = &args.placement.dir;
     let mut cloud = Cloud::new(dir, hypervisor, args.kvm, (args.controllers, args.hosts), args.base_port)?;
     telling.step(&format!("a cloud with the hypervisor '{}' in {}", hypervisor.name(), cloud.dir.display()));
-    start(&mut cloud, args.internet, telling)
+    start(&mut cloud, !args.offline && hypervisor == LabHypervisor::Libvirt, telling)
         .await
         .with_context(|| format!("what was started is in {}; `trefoil down` removes it", cloud.dir.display()))?;
     telling.step("ready");
@@ -104,15 +104,8 @@ fn check(args: &UpArgs, hypervisor: LabHypervisor) -> Result<()> {
     for (tool, package) in tools {
         ensure!(is_installed(tool), "{tool} is not installed; it is in the Debian package {package}");
     }
-    ensure!(
-        !args.internet || hypervisor == LabHypervisor::Libvirt,
-        "--internet is for real guests: --hypervisor libvirt"
-    );
     if hypervisor == LabHypervisor::Libvirt {
         ensure!(Uid::effective().is_root(), "hosts in namespaces need root; `--hypervisor simulated` does not");
-        if args.internet {
-            outside::check()?;
-        }
         return Ok(());
     }
     for port in args.base_port..args.base_port + args.controllers + args.hosts {
@@ -145,8 +138,13 @@ async fn start(cloud: &mut Cloud, internet: bool, telling: Telling) -> Result<()
     }
     cloud.save()?;
     if internet {
-        outside::join(cloud).await?;
-        telling.step(&format!("the hosts reach what this machine reaches, and it reaches them: {}", outside::MACHINE));
+        match outside::join(cloud).await {
+            Ok(done) => telling.step(&done),
+            Err(why) => {
+                outside::leave(&cloud.dir).await?;
+                telling.step(&format!("guests have no internet: {why:#}"));
+            }
+        }
     }
     let agents = start_agents(cloud).await?;
     for (host, agent) in cloud.hosts.iter_mut().zip(agents) {

@@ -65,7 +65,7 @@ impl Cloud {
         for name in ["TREFOIL_ENDPOINTS", "TREFOIL_TOKEN", "TREFOIL_CA", "TREFOIL_TENANT", "TREFOIL_OUTPUT"] {
             command.env_remove(name);
         }
-        command.stdin(Stdio::null());
+        command.env("TREFOIL_OFFLINE", "true").stdin(Stdio::null());
         command
     }
 
