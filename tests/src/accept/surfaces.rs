@@ -15,6 +15,7 @@ use crate::{
 };
 
 mod judges;
+mod pages;
 mod sign_on;
 
 /// Chromium's role of the line that unfolds a form.
@@ -35,6 +36,11 @@ pub fn lines() -> Vec<Line> {
             attempt: || async { large_cloud() }.boxed_local(),
         },
         Line {
+            what: "100 open pages at 100 changes a second among 20,000 machines",
+            bar: "at most 5 % of a core of their controller",
+            attempt: || pages::hundred().boxed_local(),
+        },
+        Line {
             what: "The graphical console of a real guest",
             bar: "shows what the guest draws and takes keys, also after a migration",
             attempt: || async { super::guests::booted::on_its_screen() }.boxed_local(),
@@ -43,6 +49,31 @@ pub fn lines() -> Vec<Line> {
             what: "Single sign-on at oidc-provider, and trefoil login",
             bar: "RS256 and ES256 let in; no rule, a used code and a foreign state do not; tokens outlive the provider",
             attempt: || async { sign_on::at_a_provider().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+        },
+        Line {
+            what: "axe-core on every page, light and dark",
+            bar: "no violation",
+            attempt: || async { judges::axe().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+        },
+        Line {
+            what: "promtool on metrics, rules and their tests",
+            bar: "no complaint",
+            attempt: || async { judges::promtool().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+        },
+        Line {
+            what: "focus-validator on an invoice with price change, credit and recovery",
+            bar: "passes, but for the two rules that contradict each other",
+            attempt: || async { judges::focus().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+        },
+        Line {
+            what: "lintian on the Debian packages",
+            bar: "no error",
+            attempt: || async { judges::lintian().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+        },
+        Line {
+            what: "schemathesis for 5 minutes",
+            bar: "no 500, no answer outside its schema",
+            attempt: || async { judges::schemathesis().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
     ]
 }
