@@ -195,6 +195,9 @@ impl Config {
     }
 
     fn role(&self, state: &State, claims: &Value) -> Result<Role, ApiError> {
+        if self.claim() == "email" && claims["email_verified"] != true {
+            return Err(ApiError::forbidden("the provider has not verified your e-mail address"));
+        }
         let claim = &claims[self.claim()];
         let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
         let role = |rule: &Rule| match &rule.tenant {

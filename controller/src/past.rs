@@ -52,7 +52,7 @@ pub(crate) struct Past {
     pub index: u64,
 }
 
-/// The state that was built last. Its lock lets one reader at a time go through the history.
+/// The state that was built last. Its lock lets one be built at a time.
 pub(crate) type Cache = Arc<Mutex<Option<Arc<Past>>>>;
 
 tokio::task_local! {

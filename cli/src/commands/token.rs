@@ -65,6 +65,9 @@ pub async fn run(command: TokenCommand, context: &Context) -> Result<(), ApiErro
         }
         TokenCommand::Renew { name } => {
             let renewed = change!(context, renew_token, RenewTokenRequest { name })?;
+            if context.format == crate::output::Format::Table {
+                eprintln!("the old secret ends within an hour: replace it everywhere, also in your configuration file");
+            }
             context.print(&renewed, || renewed.token.clone())
         }
         TokenCommand::List => {

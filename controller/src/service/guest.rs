@@ -76,15 +76,17 @@ impl Service {
 
     pub(super) async fn console_input(&self, call: Call<proto::ConsoleInput>) -> Result<proto::Done, ApiError> {
         let request = call.id()?.to_string();
-        let Call { caller, body, .. } = call;
+        let (call, body) = call.split();
+        let caller = &call.caller;
         let bytes = body.data.len();
         if !(1..=MAX_CONSOLE_INPUT_BYTES).contains(&bytes) {
             return Err(ApiError::invalid(format!(
                 "data has {bytes} bytes, but must have 1 to {MAX_CONSOLE_INPUT_BYTES}"
             )));
         }
-        let guest = self.guest(&caller, &body.tenant, &body.vm).await?;
-        guest.may_be_entered_by(&caller)?;
+        let guest = self.guest(caller, &body.tenant, &body.vm).await?;
+        guest.may_be_entered_by(caller)?;
+        self.note_access(&call, model::UserCommand::OpenConsole { vm: guest.vm, graphical: false }).await?;
         let input = proto::WriteConsoleRequest {
             vm: guest.vm.to_string(),
             data: body.data,

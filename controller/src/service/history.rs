@@ -31,7 +31,6 @@ impl Service {
         let (id, tenant) = found?;
         past::pace(&self.core, &caller)?;
         let read = move |core: &Core| {
-            let _turn = core.past.blocking_lock();
             let is_seen = |vm: &Vm| tenant.is_none_or(|tenant| vm.tenant == tenant);
             core.replica.tables().frozen(|frozen| {
                 let fits = |vm: &Vm| is_seen(vm) && id.map_or(vm.name == body.vm, |id| vm.id == id);

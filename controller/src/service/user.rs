@@ -46,8 +46,15 @@ impl Service {
         call: Call<proto::RenewTokenRequest>,
     ) -> Result<proto::CreateUserReply, ApiError> {
         let name = &call.body.name;
-        self.issue("RenewToken", &call, name, |_, token| Ok(UserCommand::RenewToken { name: name.clone(), token }))
-            .await
+        let make = |_: &State, token| match call.caller.token.strip_suffix("~old") {
+            // A second renewal would end the caller's own secret at once.
+            Some(own) if own == name => Err(ApiError::new(
+                "precondition",
+                format!("token '{name}' was renewed already: use its new secret, or create another token"),
+            )),
+            _ => Ok(UserCommand::RenewToken { name: name.clone(), token }),
+        };
+        self.issue("RenewToken", &call, name, make).await
     }
 
     pub(super) async fn session_begin(&self, call: Call<proto::Done>) -> Result<proto::CreateUserReply, ApiError> {
