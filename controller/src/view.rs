@@ -37,7 +37,7 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         status: vm.status().to_string(),
         reason: vm.reason.clone(),
         flavor: vm.flavor.clone(),
-        image: state.images().get(&vm.image).map_or_else(|| vm.image.to_string(), |image| image.name.clone()),
+        image: image_name(state, vm.image, vm.tenant),
         node: node.map(|node| node.name.clone()).unwrap_or_default(),
         floating_ip: state.floating_ip_of(vm.id).map(|row| row.ip.to_string()).unwrap_or_default(),
         epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
@@ -271,7 +271,7 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
             cpu_percent: if let model::Load::CpuPercent(percent) = scaling.target { percent } else { 0 },
             connections: if let model::Load::Connections(count) = scaling.target { count } else { 0 },
             halted: row.halted().unwrap_or_default(),
-            image: state.images().get(&scaling.image).map(|image| image.name.clone()).unwrap_or_default(),
+            image: image_name(state, scaling.image, row.tenant),
             flavor: scaling.flavor.clone(),
         }),
     }
@@ -307,6 +307,15 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
             vlan: bridge.vlan().map(u32::from),
             external_dhcp: bridge.external_dhcp,
         }),
+    }
+}
+
+/// Returns the name by which a tenant can ask for an image: `OWNER/NAME` for one that is shared with it.
+fn image_name(state: &State, id: model::ImageId, tenant: model::TenantId) -> String {
+    match state.images().get(&id) {
+        Some(image) if image.tenant == tenant => image.name.clone(),
+        Some(image) => format!("{}/{}", tenant_name(state, image.tenant), image.name),
+        None => id.to_string(),
     }
 }
 

@@ -225,7 +225,7 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     assert_eq!(stage.typed("image share golden --with bolt")["shared_with"][0], "bolt");
     let seen = &stage.typed(&bolt("image list"))["images"];
     assert!(seen[0]["name"] == "acme/golden" && seen[0]["shared_with"][0].is_null() && seen[1].is_null(), "{seen}");
-    stage.typed(&create("app"));
+    assert_eq!(stage.typed(&create("app"))["image"], "acme/golden");
     for line in ["image show golden", "image delete img-2", "image share img-2 --with corp"] {
         stage.refuses(&bolt(line), "not-found");
     }
