@@ -65,6 +65,16 @@ impl Bucket {
                 notes.insert(digest, note.with_context(|| format!("{} is damaged", path.display()))?);
             }
         }
+        // The notes would vouch for replicas that another bucket lacks.
+        let named = dir.join("url");
+        if let Some(before) = durable::read(&named)?.filter(|_| !notes.is_empty()) {
+            let (before, now, named) = (String::from_utf8_lossy(&before), &s3.url, named.display());
+            ensure!(
+                before == *now,
+                "--image-bucket is {now}, but must be {before}, which has this host's images; if they were moved, delete {named}"
+            );
+        }
+        durable::replace(&named, s3.url.as_bytes())?;
         let (notes, assignment) = (Mutex::new(notes), watch::Sender::new(None));
         Ok(Arc::new(Self { s3, cluster: cluster.into(), node, dir, notes, assignment }))
     }
@@ -210,4 +220,21 @@ impl Bucket {
 
 fn key(folder: &str, number: u64) -> String {
     format!("{folder}/{number:08}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_with_replicas_in_one_bucket_refuses_another() {
+        let (data, keys) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let open = |url| Bucket::open(S3::new(url, "here".into(), keys.path().into())?, "c", NodeId(1), data.path());
+        open("http://localhost/mistyped").unwrap();
+        let note = Note { size_bytes: 1, verified_at: None };
+        open("http://localhost/one").unwrap().write_note(Digest([1; 32]), note).await.unwrap();
+        let refused = open("http://localhost/two").err().unwrap().to_string();
+        assert!(refused.contains("must be http://localhost/one"), "{refused}");
+        open("http://localhost/one").unwrap();
+    }
 }

@@ -16,7 +16,7 @@ const LIMITS: [&str; 6] = ["--connect-timeout", "5", "--speed-limit", "16384", "
 /// A bucket, and the access to it.
 #[derive(Clone, Debug)]
 pub struct S3 {
-    url: String,
+    pub(super) url: String,
     region: String,
     credentials: PathBuf,
 }
