@@ -441,8 +441,10 @@ impl Opened {
     fn remember(&self) -> Vec<String> {
         let Self { tcp, ending, udp, .. } = self;
         let [by_tcp, by_udp] = self.keys('d', 's');
+        // The kernel reads a field of the header faster. In IPv6 that field may name an extension.
+        let protocol = if self.version == 6 { "meta l4proto" } else { "ip protocol" };
         vec![
-            format!("meta l4proto udp update @{udp} {{ {by_udp} timeout 2m }} accept"),
+            format!("{protocol} udp update @{udp} {{ {by_udp} timeout 2m }} accept"),
             format!(
                 "tcp flags & (syn|ack) == syn delete @{ending} {{ {by_tcp} }} update @{tcp} {{ {by_tcp} timeout 1m }}"
             ),
