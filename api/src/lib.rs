@@ -67,3 +67,26 @@ pub use model::history::At;
 pub use model::{
     Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity, scaling,
 };
+
+impl From<&model::DataDisk> for proto::DataDisk {
+    fn from(disk: &model::DataDisk) -> Self {
+        Self { name: disk.name.clone(), size_bytes: disk.bytes }
+    }
+}
+
+impl From<&proto::DataDisk> for model::DataDisk {
+    fn from(disk: &proto::DataDisk) -> Self {
+        Self { name: disk.name.clone(), bytes: disk.size_bytes }
+    }
+}
+
+impl proto::DataDisk {
+    /// Describes disks for people: `db 20 GiB, logs 1 GiB`.
+    pub fn list_text(disks: &[Self]) -> String {
+        disks
+            .iter()
+            .map(|disk| format!("{} {}", disk.name, model::amount::size_text(disk.size_bytes)))
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+}

@@ -89,12 +89,16 @@ impl Caller {
 ///
 /// An unknown token may be newer than this replica, so the replica catches up with the quorum once before it refuses.
 pub(crate) async fn authenticate(core: &Core, metadata: &MetadataMap) -> Result<Caller, ApiError> {
-    let digest = token_of(metadata)?;
-    if let Some(caller) = known(core, &digest) {
+    owner_of(core, &token_of(metadata)?).await
+}
+
+/// Does the same as [`authenticate`] for the digest of a token.
+pub(crate) async fn owner_of(core: &Core, digest: &Digest) -> Result<Caller, ApiError> {
+    if let Some(caller) = known(core, digest) {
         return caller;
     }
-    core.linearize().await?;
-    known(core, &digest).ok_or_else(refused)?
+    Box::pin(core.linearize()).await?;
+    known(core, digest).ok_or_else(refused)?
 }
 
 /// Returns the digest of the token that the call carries.

@@ -17,6 +17,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::{
     access::{self, Caller},
     core::Core,
+    gate::Admitted,
     service::Flow,
 };
 
@@ -31,11 +32,10 @@ pub(crate) struct Call<T> {
 
 impl<T> Call<T> {
     /// Takes a gRPC call that passed the gate. Checks the token again, because the message may come long after the headers.
-    pub fn of(request: tonic::Request<T>) -> Result<Self, ApiError> {
+    pub fn of(mut request: tonic::Request<T>) -> Result<Self, ApiError> {
         let refused = access::refused;
-        let caller = request.extensions().get::<Caller>().cloned().ok_or_else(refused)?;
-        let core = request.extensions().get::<Arc<Core>>().ok_or_else(refused)?;
-        if !access::still(core, &access::token_of(request.metadata())?, &caller) {
+        let Admitted { core, caller, token } = request.extensions_mut().remove().ok_or_else(refused)?;
+        if !access::still(&core, &token, &caller) {
             return Err(refused());
         }
         let token = request.metadata().get(TOKEN_KEY).map(MetadataValue::as_bytes).unwrap_or_default().to_vec();

@@ -64,8 +64,8 @@ impl Fixture {
         request.metadata_mut().insert(TOKEN_KEY, format!("Bearer {token}").parse().unwrap());
         request.metadata_mut().insert(REQUEST_KEY, id.to_string().parse().unwrap());
         let caller = access::authenticate(&self.core, request.metadata()).await.unwrap();
-        request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(self.core.clone());
+        let token = access::token_of(request.metadata()).unwrap();
+        request.extensions_mut().insert(crate::gate::Admitted { core: self.core.clone(), caller, token });
         request
     }
 

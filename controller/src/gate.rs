@@ -29,6 +29,14 @@ const TOO_LARGE: Duration = Duration::from_millis(500);
 /// Back-off for a call beyond a rate or a quota. A client that pauses between its tries stays below twenty a second.
 const OVER_LIMIT: Duration = Duration::from_millis(50);
 
+/// What the gate has found out about a call that it lets in.
+#[derive(Clone)]
+pub(crate) struct Admitted {
+    pub core: Arc<Core>,
+    pub caller: access::Caller,
+    pub token: model::Digest,
+}
+
 /// Guards a service whose methods all need a user's token.
 #[derive(Clone)]
 pub(crate) struct Gate<S> {
@@ -71,7 +79,11 @@ where
         let mut inner = mem::replace(ready, next);
         Box::pin(async move {
             let metadata = MetadataMap::from_headers(mem::take(request.headers_mut()));
-            let caller = access::authenticate(&core, &metadata).await;
+            let token = match access::token_of(&metadata) {
+                Ok(token) => token,
+                Err(error) => return Ok(Status::from(error).into_http()),
+            };
+            let caller = access::owner_of(&core, &token).await;
             *request.headers_mut() = metadata.into_headers();
             let uri = request.uri().clone();
             let method = uri.path().rsplit('/').next().unwrap_or_default();
@@ -82,8 +94,7 @@ where
             if let Some(wait) = core.backoff.wait(Instant::now(), &caller.name) {
                 tokio::time::sleep(wait).await;
             }
-            request.extensions_mut().insert(caller.clone());
-            request.extensions_mut().insert(core.clone());
+            request.extensions_mut().insert(Admitted { core: core.clone(), caller: caller.clone(), token });
             let began = Instant::now();
             let asked = past::asked(&core, &caller, method, request.headers()).await;
             let response = match asked {
@@ -118,7 +129,7 @@ mod tests {
     use api::client::TOKEN_KEY;
 
     use super::*;
-    use crate::{access::Caller, fixture::Fixture};
+    use crate::fixture::Fixture;
 
     /// Records the callers that passed the gate.
     #[derive(Clone, Default)]
@@ -134,7 +145,7 @@ mod tests {
         }
 
         fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-            let caller = request.extensions().get::<Caller>().map(|caller| caller.name.clone());
+            let caller = request.extensions().get::<Admitted>().map(|it| it.caller.name.clone());
             self.0.lock().unwrap().push(caller);
             Box::pin(async { Ok(http::Response::default()) })
         }

@@ -242,3 +242,21 @@ fn busy<E>(_: E) -> ApiError {
 fn failed(error: anyhow::Error) -> ApiError {
     ApiError::internal(error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_address_gives_a_role_only_when_the_provider_has_verified_it() {
+        let rule = json!({ "value": "ann@example.org", "role": "auditor" });
+        let config =
+            json!({ "issuer": "", "client": "", "secret": "", "console": "", "claim": "email", "rule": [rule] });
+        let config: Config = serde_json::from_value(config).unwrap();
+        let role =
+            |is| config.role(&State::default(), &json!({ "email": "ann@example.org", "email_verified": is })).ok();
+        assert_eq!([Some(true), Some(false), None].map(role), [Some(Role::Auditor), None, None]);
+    }
+}

@@ -13,6 +13,7 @@ pub(crate) mod alert;
 mod audit;
 mod balancer;
 mod bill;
+mod disk;
 mod floating;
 mod gateway;
 mod grpc;
@@ -43,7 +44,7 @@ pub(crate) struct Service {
 
 /// Limits the message of most requests; the longest one creates a machine with user data and keys. A longer message
 /// is refused before it is read.
-pub(crate) const MAX_REQUEST_BYTES: usize = 64 << 10;
+pub(crate) const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// The largest piece of an image.
 pub(crate) const MAX_LARGE_BYTES: usize = 1 << 20;
 

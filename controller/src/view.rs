@@ -43,7 +43,8 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
         vcpus: vm.size.vcpus,
         memory_bytes: vm.size.memory_bytes,
-        disk_bytes: vm.size.disk_bytes,
+        disk_bytes: vm.root_size().disk_bytes,
+        data_disks: vm.disks.iter().map(Into::into).collect(),
         nics: vm.nics.iter().map(nic).collect(),
         progress: progress.map(|p| proto::Progress { step: p.step.clone(), percent: p.percent.into() }),
         created_at_millis: vm.created_at.0,
@@ -71,6 +72,8 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         login: None,
         protected: vm.protected,
         anti_affinity_group: vm.anti_affinity_group.clone(),
+        affinity_group: vm.affinity_group.clone(),
+        node_label: vm.node_label.clone(),
         migration: vm.migration.map(|migration| self::migration(state, migration)),
         move_failure: vm.move_failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
         security_groups: state.groups_of(vm).map(|group| group.name.clone()).collect(),
@@ -116,6 +119,7 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
         kernel_lacks: node.wiring.lacks.iter().map(ToString::to_string).collect(),
         bridges: node.bridges.clone(),
         mtu: node.mtu,
+        labels: node.labels.clone(),
         state: node.state.to_string(),
         cordoned: node.cordoned,
         maintenance: node.maintenance,
@@ -342,6 +346,8 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         rehearsed: image.rehearsed.as_ref().map(rehearsed),
         parent: chain.get(1).map(|parent| parent.name.clone()).unwrap_or_default(),
         snapshot: image.is_snapshot(),
+        data_disks: image.parts.disks.iter().map(Into::into).collect(),
+        has_memory: image.parts.memory,
         shared_with: image
             .sharing
             .tenants

@@ -74,6 +74,8 @@ impl Command {
                 | V::Revert { .. }
                 | V::AddNic { .. }
                 | V::RemoveNic { .. }
+                | V::ChangeDisk { .. }
+                | V::SetSeed { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }
                 | V::SetPower { .. }
@@ -146,7 +148,9 @@ impl Command {
                 L::Create { .. } | L::Delete { .. } => Right::Operator,
             },
             Self::Node(command) => match command {
-                N::Cordon { .. } | N::Drain { .. } | N::Maintain { .. } | N::Remove { .. } => Right::Operator,
+                N::Cordon { .. } | N::Label { .. } | N::Drain { .. } | N::Maintain { .. } | N::Remove { .. } => {
+                    Right::Operator
+                }
                 N::Join { .. }
                 | N::SetState { .. }
                 | N::DeclareLost { .. }

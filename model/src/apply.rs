@@ -13,6 +13,7 @@ mod backup;
 mod balancer;
 mod chain;
 mod check;
+mod disk;
 mod floating;
 mod gateway;
 mod image;
@@ -128,6 +129,7 @@ impl State {
                 password_hash,
                 anti_affinity_group,
                 count,
+                extras,
                 groups,
             } => {
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
@@ -142,6 +144,7 @@ impl State {
                     groups,
                     password_hash,
                     anti_affinity_group,
+                    extras,
                 };
                 self.create_vms(m, *tenant, order, *count)
             }
@@ -153,6 +156,8 @@ impl State {
             C::Revert { vm, snapshot, discard } => self.revert_vm(m, *vm, *snapshot, *discard),
             C::AddNic { vm, nic } => self.add_nic(m, *vm, nic),
             C::RemoveNic { vm, network } => self.remove_nic(m, *vm, *network),
+            C::ChangeDisk { vm, name, change } => self.change_disk(m, *vm, name, *change),
+            C::SetSeed { vm, ssh_keys, user_data } => self.set_seed(m, *vm, ssh_keys.as_deref(), user_data.as_deref()),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
@@ -220,13 +225,14 @@ impl State {
             C::AbortUpload { tenant, name } => self.abort_upload(m, *tenant, name),
             C::Share { image, add, remove, all } => self.share_image(m, *image, add, remove, *all),
             C::EndUpload { request } => self.end_upload(m, *request),
-            C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas, needs } => {
+            C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas, needs, parts } => {
                 let file = image::File {
                     format: *format,
                     size_bytes: *size_bytes,
                     virtual_bytes: *virtual_bytes,
                     digest: *digest,
                     needs: *needs,
+                    parts: parts.clone(),
                 };
                 self.import_image(m, *tenant, name, file, replicas)
             }
@@ -266,6 +272,7 @@ impl State {
         use NodeCommand as C;
         match command {
             C::Cordon { node, cordoned } => self.cordon_node(*node, *cordoned),
+            C::Label { node, labels } => self.label_node(*node, labels),
             C::Drain { node } => self.drain_node(*node),
             C::Maintain { node, maintenance } => self.maintain_node(*node, *maintenance),
             C::Remove { node, force } => self.forget_node(m, *node, *force),

@@ -108,6 +108,9 @@ pub struct VmWish {
     pub directs: Option<DirectorWish>,
     /// Hash of root's password at the first boot; empty: none.
     pub password_hash: String,
+    /// `size` does not count these.
+    pub disks: crate::DataDisks,
+    pub seed_revision: u32,
 }
 
 /// A requested copy of the VM's disk.
@@ -116,6 +119,7 @@ pub struct BackupWish {
     pub number: u32,
     /// The backup that an increment may stand on, if the host knows what was written since. A full copy is always right.
     pub parent: Option<Digest>,
+    pub extent: crate::Extent,
 }
 
 /// A backup to boot as a test, in no network.
@@ -166,6 +170,7 @@ pub struct ImageWish {
     pub firmware: Firmware,
     /// New machines may start from a frozen one.
     pub warm: bool,
+    pub parts: crate::ImageParts,
 }
 
 /// An image that another stands on. Its disk has the same length.
@@ -339,18 +344,20 @@ impl State {
             request: vm.request,
             attempt: vm.tries,
             power,
-            backup: vm
-                .backups
-                .pending()
-                .filter(|_| own)
-                .map(|number| BackupWish { number, parent: self.next_parent(vm).map(|image| image.digest) }),
+            backup: vm.backups.pending().filter(|_| own).map(|number| BackupWish {
+                number,
+                parent: self.next_parent(vm).map(|image| image.digest),
+                extent: vm.backups.extent(),
+            }),
             moves,
             recovery: vm.recovery,
             stop_grace_millis: vm.stop_grace_millis,
             reboots: vm.reboots,
             tenant: self.tenants().get(&vm.tenant).map_or_else(|| vm.tenant.to_string(), |tenant| tenant.name.clone()),
             name: vm.name.clone(),
-            size: vm.size,
+            size: vm.root_size(),
+            disks: vm.disks.clone(),
+            seed_revision: vm.seed_revision,
             image: self.image_wish(node, image),
             nics: vm.nics.iter().map(|nic| NicRef { network: nic.network, mac: nic.mac }).collect(),
             ssh_keys: vm.ssh_keys.clone(),
@@ -368,7 +375,7 @@ impl State {
             epoch: rehearsal.placement?.epoch,
             vm: image.backup?.vm,
             request: rehearsal.request,
-            size: rehearsal.size,
+            size: Capacity { disk_bytes: image.virtual_bytes, ..rehearsal.size },
             limit_millis: rehearsal.limit_millis,
             expect: rehearsal.expect.clone(),
             base: self.image_wish(node, image),
@@ -391,6 +398,7 @@ impl State {
             parents: self.chain(image).skip(1).map(parent).collect(),
             firmware: image.needs.firmware,
             warm: image.needs.warm,
+            parts: image.parts.clone(),
         }
     }
 

@@ -37,7 +37,8 @@ pub enum FormatError {
 /// For a type that the format does not have: a list of unknown length, or a structure that leaves out fields. Any test that
 /// writes one finds out.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    encode_after(Vec::new(), value)
+    // Most keys and small rows fit, so the buffer need not grow.
+    encode_after(Vec::with_capacity(64), value)
 }
 
 /// Appends the value to what is there.

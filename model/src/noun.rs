@@ -12,6 +12,7 @@ use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, No
 
 pub use backup::{BackupOf, Consistency, CopyKind, Reverted};
 pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
+pub use disk::{DataDisk, DataDisks, DiskChange, Extent, ImageParts};
 pub use floating::FloatingIp;
 pub use gateway::{GatewayCommand, Lingering};
 pub use invoice::{Credit, Invoice, Seller};
@@ -25,10 +26,11 @@ pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
 pub use sharing::Sharing;
 pub use upload::Upload;
 pub use user::{Role, Scope, Token, User};
-pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, Wanted};
+pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, VmExtras, Wanted};
 
 mod backup;
 mod balancer;
+mod disk;
 mod floating;
 mod gateway;
 mod invoice;
@@ -238,6 +240,8 @@ pub struct Node {
     pub wiring: Wiring,
     /// The largest IP packet, in bytes, that the host's tunnels carry; 0: not known.
     pub mtu: u32,
+    /// Words by which VMs may ask for this host, sorted.
+    pub labels: Vec<String>,
 }
 
 impl Node {
@@ -383,6 +387,7 @@ pub struct Image {
     pub created_at: Timestamp,
     pub needs: ImageNeeds,
     pub sharing: Sharing,
+    pub parts: ImageParts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

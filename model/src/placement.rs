@@ -23,15 +23,28 @@ pub(crate) struct Need<'a> {
     /// The node that the VM would move from.
     pub source: Option<(NodeId, HypervisorKind)>,
     pub group: Option<Group>,
+    pub affinity: Option<Group>,
+    /// The node on which the VM has to join its affinity group.
+    pub home: Option<NodeId>,
+    /// The digest of the label that the node must have.
+    pub label: Option<Digest>,
 }
 
-/// An anti-affinity group: its tenant, and the digest of its name.
+/// An affinity or anti-affinity group: its tenant, and the digest of its name.
 pub(crate) type Group = (TenantId, Digest);
 
 impl Vm {
     pub(crate) fn group(&self) -> Option<Group> {
-        (!self.anti_affinity_group.is_empty()).then(|| (self.tenant, Digest::of(self.anti_affinity_group.as_bytes())))
+        Some((self.tenant, digest_of(&self.anti_affinity_group)?))
     }
+
+    pub(crate) fn affinity(&self) -> Option<Group> {
+        Some((self.tenant, digest_of(&self.affinity_group)?))
+    }
+}
+
+fn digest_of(name: &str) -> Option<Digest> {
+    (!name.is_empty()).then(|| Digest::of(name.as_bytes()))
 }
 
 /// Promises of a plan to one node, which the state does not know yet.
@@ -49,7 +62,14 @@ impl Need<'_> {
 
     /// Returns the part of a VM's need that its own row says.
     pub fn of(vm: &Vm) -> Self {
-        Self { size: vm.size, exclusive: vm.recovery == Recovery::Exclusive, group: vm.group(), ..Self::default() }
+        Self {
+            size: vm.size,
+            exclusive: vm.recovery == Recovery::Exclusive,
+            group: vm.group(),
+            affinity: vm.affinity(),
+            label: digest_of(&vm.node_label),
+            ..Self::default()
+        }
     }
 }
 
@@ -123,6 +143,18 @@ const CHECKS: &[Check] = &[
         passes: |it| !it.node.shut_down,
         reason: |_| "it is being shut down".into(),
         remedy: |_| "boot it again".into(),
+    },
+    Check {
+        name: "label",
+        passes: |it| it.need.label.is_none() || it.node.labels.iter().any(|label| digest_of(label) == it.need.label),
+        reason: |_| "it lacks the label that the machine asks for".into(),
+        remedy: |it| format!("give it that label with 'trefoil node label {}'", it.node.name),
+    },
+    Check {
+        name: "affinity",
+        passes: |it| it.need.home.is_none_or(|home| home == it.node.id),
+        reason: |_| "the machine's affinity group is on another node".into(),
+        remedy: |_| "migrate a machine of that group to it; the others follow".into(),
     },
     Check {
         name: "vcpus",
@@ -200,7 +232,21 @@ impl State {
         let bridges = std::array::from_fn(|_| bridged.next());
         let mtu = networks().map(|network| network.mtu).max().unwrap_or(0);
         let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
-        Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) }
+        let mut need = Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) };
+        let Some(group) = need.affinity else { return need };
+        need.home = self.home(group);
+        if let Some(home) = need.home.take_if(|home| source.is_some_and(|node| node.id == *home)) {
+            // A VM that leaves its group's node needs room for those that will follow it.
+            let others = self.index.affinity.members(group).filter(|(node, id)| *node == home && *id != vm.id);
+            need.size = others.filter_map(|(_, id)| self.vms.get(&id)).fold(vm.size, |sum, other| sum.plus(other.size));
+        }
+        // Neither a recovery nor a drain waits for a node that refuses the VM: the group gets another one.
+        let must_go = source.map_or(vm.loss.is_some(), |node| node.draining);
+        let home = need.home.filter(|_| must_go).and_then(|home| self.nodes.get(&home));
+        if home.is_some_and(|home| self.may_hold(home, need, &Planned::default()).is_err()) {
+            need.home = None;
+        }
+        need
     }
 
     /// Returns the capacity that may still be promised on a node.

@@ -76,7 +76,7 @@ pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
 pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut idlest = Idlest::new(state, telemetry);
     let mut commands = place(state, &mut idlest);
-    commands.extend(moves::drain(state, now, &mut idlest));
+    commands.extend(moves::due(state, now, &mut idlest));
     // VMs come before rehearsals, and the state does not know yet what room this plan gives to them.
     commands.extend(rehearsal::rehearse(state, telemetry, now, !idlest.has_promised()));
     commands.extend(replicate(state, telemetry, now));
@@ -183,6 +183,9 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
         let Some((id, kind)) = next.filter(|_| commands.len() < PLACED) else { break };
         let Some(vm) = state.vms().get(&id).filter(|_| kind.is_none() || !directs(&id)) else { continue };
         let need = state.need(vm);
+        if idlest.rehomes(&need) {
+            continue;
+        }
         let elsewhere = state.may_be_elsewhere(id);
         let found = match (&elsewhere, refused.get(&need)) {
             (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),

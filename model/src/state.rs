@@ -16,6 +16,7 @@ use crate::{
 #[macro_use]
 mod tables;
 
+mod affinity;
 mod change;
 mod generation;
 mod index;
@@ -219,7 +220,7 @@ impl State {
 
 /// Selects the changing fields of a VM that its host has to know.
 fn wished(vm: &Vm) -> impl PartialEq {
-    let asked = (vm.stop_grace_millis, vm.reboots, vm.tries, vm.backups.pending());
+    let asked = (vm.stop_grace_millis, vm.reboots, vm.tries, vm.backups.pending(), vm.disks.revision, vm.seed_revision);
     let migration = vm.migration.map(|migration| (migration.stage, migration.other));
     (vm.placement, migration, vm.wanted, vm.recovery, asked, vm.request, vm.size, &vm.name, &vm.nics)
 }

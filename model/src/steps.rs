@@ -142,6 +142,8 @@ pub struct Memory {
     /// Epoch of the move in which the VM was sent away. Set before it is sent, and kept until the move is settled: a move is
     /// tried once.
     pub leaving: Option<u64>,
+    /// The revision of the data disks that their files are known to have.
+    pub disks_revision: u64,
     pub pressed_first_millis: Option<u64>,
     pub pressed_last_millis: Option<u64>,
 }

@@ -99,6 +99,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     }
 
     /// Adds the rows that differ since the last call, as they were then.
+    #[inline]
     pub(crate) fn take_before(&mut self, rows: &mut Vec<Before>) {
         let Some(kept) = self.kept.filter(|_| !self.before.is_empty()) else { return };
         while let Some((key, before)) = self.before.pop_first() {
@@ -139,6 +140,9 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
     /// Shows each row that changed since the last call, once, in the order of keys; `None` when it is gone.
     pub(crate) fn note(&mut self, mut show: impl FnMut(&K, Option<&V>)) {
+        if self.fresh.is_empty() {
+            return;
+        }
         if self.fresh.len() > 1 {
             self.fresh.sort_unstable();
             self.fresh.dedup();
@@ -150,6 +154,9 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     }
 
     pub(crate) fn drain(&mut self, changes: &mut Vec<RowChange>, state_hash: &mut u128) {
+        if self.fresh.is_empty() && self.changed.is_empty() {
+            return;
+        }
         self.changed.extend(self.fresh.drain(..));
         for key in std::mem::take(&mut self.changed) {
             let encoded_key = encode(&key);

@@ -93,7 +93,7 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `name` fails to compile when one is added.
-    assert_eq!(seen.len(), 104, "{seen:?}");
+    assert_eq!(seen.len(), 107, "{seen:?}");
 }
 
 #[test]

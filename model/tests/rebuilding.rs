@@ -47,6 +47,7 @@ impl Cloud {
             digest: Digest([5; 32]),
             replicas: vec![ALPHA],
             needs: Default::default(),
+            parts: Default::default(),
         }));
         cloud.create("web");
         cloud.done(Command::Vm(VmCommand::Place { vm: VmId(1), node: ALPHA }));
@@ -119,6 +120,7 @@ impl Cloud {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         });
         let Reply::Vm(id) = self.done(command) else { panic!("a machine has an id") };
         id

@@ -84,6 +84,7 @@ impl Cloud {
             digest: Digest([5; 32]),
             replicas: vec![NODE],
             needs: Default::default(),
+            parts: Default::default(),
         }));
         cloud.done(Command::Vm(VmCommand::Create {
             groups: vec![],
@@ -100,6 +101,7 @@ impl Cloud {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }));
         cloud.done(Command::Vm(VmCommand::Place { vm: VM, node: NODE }));
         assert_eq!(cloud.report(1, cloud.epoch(), Phase::Running), Ok(Reply::Done));
@@ -372,6 +374,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }));
     };
     // One of them fits on the empty host, and only one.

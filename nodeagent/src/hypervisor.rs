@@ -10,7 +10,8 @@ use std::{
 };
 
 use model::{
-    Capacity, Consistency, Digest, Firmware, HypervisorKind, ImageFormat, Mac, NetworkId, VmId, telemetry::NodeStatus,
+    Capacity, Consistency, DataDisks, Digest, Extent, Firmware, HypervisorKind, ImageFormat, ImageParts, Mac,
+    NetworkId, VmId, telemetry::NodeStatus,
 };
 
 use crate::lease::Permit;
@@ -62,6 +63,11 @@ pub struct GuestSpec {
     pub password_hash: String,
     /// Set when the image is warm (ADR 0064).
     pub warm: Option<WakeAddress>,
+    pub disks: DataDisks,
+    /// What the base holds beside the root disk.
+    pub base_parts: ImageParts,
+    /// Part of cloud-init's instance id.
+    pub seed_revision: u32,
 }
 
 /// The address of the first card, which a guest that starts warm takes without waiting for DHCP.
@@ -154,6 +160,7 @@ pub struct Backup {
     pub consistency: Consistency,
     /// Parent of an increment, which holds only what was written since that backup.
     pub parent: Option<Digest>,
+    pub parts: ImageParts,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -197,6 +204,8 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     /// The disk of a machine that has run must be there. `Permanent` when it is not: what it held is lost, or must be
     /// brought back by a person.
     fn check_disk(&self, vm: VmId) -> Result<()>;
+    /// Make, grow and delete the data disks of a guest that is off. `Permanent` when one that was made is gone.
+    fn fit_disks(&self, vm: VmId, disks: &DataDisks) -> Result<()>;
     /// Define the guest and switch it on. Its disk must be there. A guest that is on stays as it is, and an earlier
     /// request to go off no longer counts. Refused while a guest of another placement is there, or this one was not
     /// handed over. A first start that fails leaves no guest.
@@ -223,11 +232,15 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     fn reset(&self, vm: VmId) -> Result<()>;
     /// Switch it off, undefine it, and remove disk and seed.
     fn remove(&self, vm: VmId) -> Result<()>;
-    /// Copy a guest's disk as it is at one moment, while it goes on. Its file systems are frozen for that moment when its
+    /// Copy a guest's disks as they are at one moment, while it goes on. Its file systems are frozen for that moment when its
     /// guest agent answers. Off, it is copied as it lies there. Whatever an earlier backup left that was cut short is
     /// cleared away first. Refused while it arrives. Only what was written since `parent`, when the hypervisor knows that:
     /// it often does not, and copies all.
-    fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup>;
+    fn copy(&self, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup>;
+    /// Copy all disks, without the memory.
+    fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+        self.copy(vm, Extent::Disks, parent, job)
+    }
     /// Learn the digest of the last backup, so that the next one may be an increment of it.
     fn backed_up(&self, vm: VmId, digest: Digest) -> Result<()>;
     /// Boot a copy of a disk apart from everything, watch it until it is known whether it comes up, and leave nothing of

@@ -275,4 +275,4 @@ async fn deliver(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -144,7 +144,7 @@ fn a_backup_whose_agent_and_libvirtd_died_is_in_nobodys_way() {
     // As an agent leaves it that was killed in the middle: the job runs on in QEMU.
     let part = host.agent_dir().join("vms/vm-1/backup.part");
     let xml = host.dir.path().join("backup.xml");
-    std::fs::write(&xml, backup_xml(&part, None)).unwrap();
+    std::fs::write(&xml, backup_xml(std::slice::from_ref(&part), None)).unwrap();
     let virsh = |words: &[&str]| {
         let done = Command::new("virsh").args(["-q", "-c", &host.uri()]).args(words).output().unwrap();
         assert!(done.status.success(), "{words:?}: {done:?}");

@@ -115,6 +115,7 @@ impl Cloud {
             digest,
             replicas: vec![NodeId(1), NodeId(2)],
             needs: Default::default(),
+            parts: Default::default(),
         }));
         for id in [NodeId(1), NodeId(2)] {
             self.hosts.get_mut(&id).expect("it has just joined").images.insert(digest);

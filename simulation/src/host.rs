@@ -200,7 +200,7 @@ impl Host {
                 self.claims.insert(wish.network, wish.router.claims.clone());
             }
             Step::RemoveNetwork(network) => drop((self.networks.remove(network), self.claims.remove(network))),
-            Step::MakeDisk(_) | Step::CheckDisk(_) => {}
+            Step::MakeDisk(_) | Step::CheckDisk(_) | Step::FitDisks { .. } => {}
             // Nobody asks for backups or rehearsals here, and reports never come this far.
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
             Step::PrepareMigration(vm) => {

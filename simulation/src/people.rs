@@ -152,6 +152,7 @@ fn create(cloud: &mut Cloud) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
+        extras: Default::default(),
     })
 }
 

@@ -146,6 +146,7 @@ impl Cloud {
                 digest: Digest([5; 32]),
                 replicas: vec![NodeId(1), NodeId(nodes.min(2))],
                 needs: Default::default(),
+                parts: Default::default(),
             }));
         }
         cloud
@@ -202,6 +203,7 @@ impl Cloud {
                 password_hash: String::new(),
                 anti_affinity_group: String::new(),
                 count: None,
+                extras: Default::default(),
             }));
         }
     }

@@ -76,7 +76,7 @@ impl Seen {
     /// When the bar was missed.
     pub fn expect(self, test: &str) {
         match self {
-            Self::Reached(_) => {}
+            Self::Reached(seen) => println!("{test}: {seen}"),
             Self::Missed(seen) => panic!("{test}: {seen}"),
             Self::Skipped(why) => skipped(test, &why),
         }

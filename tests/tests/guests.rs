@@ -161,6 +161,9 @@ fn debians_cloud_init_reads_the_seeds() {
             ssh_keys: vec![KEY.into()],
             user_data: String::new(),
             password_hash: "$6$a$b".into(),
+            disks: Default::default(),
+            base_parts: Default::default(),
+            seed_revision: 0,
         };
         std::fs::write(dir.path().join(name), seed_image(&spec).unwrap()).unwrap();
     }
@@ -224,5 +227,81 @@ async fn machines_are_created_together_and_changed_alone() {
     assert!(refused(&stage, "vm delete shop").contains("vm set shop --protected false"));
     done(&stage, "vm set shop --protected false");
     done(&stage, "vm delete shop --wait");
+    stage.strike().await;
+}
+
+const MACHINE: &str = "--image disk --network blue --flavor tiny";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_disks_count_against_the_quota_and_none_is_given_up_unasked() {
+    let stage = Stage::furnished(1).await;
+    let first = done(&stage, &format!("vm create web {MACHINE} --data-disk db=1G --wait"));
+    done(&stage, "snapshot create web before --memory --wait");
+    assert_eq!(done(&stage, "snapshot list")[0]["has_memory"], true);
+    assert!(refused(&stage, "vm add-disk web log 1G").contains("while it is stopped"));
+    for line in ["vm stop web --grace 0 --wait", "tenant set-quota acme --disk 50G", "vm set web --protected true"] {
+        done(&stage, line);
+    }
+    assert_eq!(done(&stage, "vm add-disk web log 30G")["disk_bytes"], first["disk_bytes"]);
+    for (line, why) in [
+        ("vm add-disk web db 1G", "no other disk"),
+        ("vm add-disk web a-name-of-21-letters1 1G", "at most 20 characters"),
+        ("vm add-disk web odd 1500K", "whole MiB"),
+        ("vm grow-disk web db 30G", "bytes of disk"),
+        ("vm grow-disk web log 1G", "at least the present 30 GiB"),
+        ("vm remove-disk web none", "a data disk of machine 'web'"),
+        ("vm remove-disk web log", "protected"),
+        ("snapshot create web off --memory", "only a running or suspended"),
+        ("snapshot revert web before --discard-changes", "'log' is not in before"),
+        ("vm recover web --from-image", "'db' is not in disk"),
+    ] {
+        let said = refused(&stage, line);
+        assert!(said.contains(why), "{line}: {said}");
+    }
+    for line in ["vm set web --protected false", "vm remove-disk web log", "vm remove-disk web db"] {
+        done(&stage, line);
+    }
+    assert!(
+        refused(&stage, "snapshot revert web before --discard-changes").contains("has the data disk 'db' of 1 GiB")
+    );
+    let copy = done(&stage, "backup restore before copy --flavor tiny --network blue --data-disk more=30G --wait");
+    assert!(copy["data_disks"][0] == first["data_disks"][0] && copy["data_disks"][1]["name"] == "more");
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_affinity_group_waits_for_its_label_and_is_drained_as_one() {
+    let stage = Stage::furnished(3).await;
+    let names = |filter: &str| -> Vec<_> {
+        done(&stage, &format!("vm list {filter}"))["vms"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|vm| vm["name"].clone())
+            .collect()
+    };
+    done(&stage, &format!("vm create app --count 3 {MACHINE} --affinity-group shop --node-label ssd"));
+    assert_eq!(done(&stage, "vm explain app-1")["nodes"][0]["failed"][0]["check"], "label");
+    done(&stage, "node label node-1 ssd");
+    for name in ["app-1", "app-2", "app-3"] {
+        stage.vm_is(name, "running").await;
+    }
+    for line in ["node label node-2 rack-4 ssd", "node label node-3 ssd", "node drain node-1 --wait"] {
+        done(&stage, line);
+    }
+    assert!(matches!(["--node node-2", "--node node-3"].map(|node| names(node).len()), [3, 0] | [0, 3]));
+
+    done(&stage, "network create red --range 10.1.0.0/24");
+    done(&stage, &format!("vm create web {MACHINE} --network red --wait"));
+    assert_eq!(names("--network red --image disk --no-backup-within 1h"), ["web"]);
+    done(&stage, "snapshot create web other --wait");
+    assert!(names("--image other").is_empty());
+    done(&stage, "backup create web --wait");
+    let is_safe = async || (names("--no-backup-within 1h").len() == 3).then_some(()).ok_or_else(String::new);
+    until("its backup is on another node", is_safe).await;
+
+    let set = |bytes| format!("vm cloud-init web --user-data {}", stage.file("data", &vec![b'#'; bytes]));
+    done(&stage, &set(64 << 10));
+    assert!(refused(&stage, &set((64 << 10) + 1)).contains("at most 65536 bytes"));
     stage.strike().await;
 }

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use api::{
     error::ApiError,
-    proto::{
-        BackUpVmRequest, CreateVmRequest, GetVmRequest, Image, RehearseBackupRequest, Rehearsed, SetVmBackupRequest,
-    },
+    proto::{BackUpVmRequest, GetVmRequest, Image, RehearseBackupRequest, Rehearsed, SetVmBackupRequest},
 };
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 
+use super::vm::{CreateArgs, create};
 use crate::{
     context::{Context, all_pages, change, read},
     moment::moment_text,
@@ -22,7 +21,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Backs up a machine's disk into an image while it runs; only the changes since its last backup, where they are known
+    /// Backs up a machine's disks into an image while it runs; only the changes since its last backup, where they are known
     #[command(after_help = "Examples:\n  trefoil backup create web\n  trefoil backup create web --full")]
     Create {
         /// Name or id of the machine
@@ -45,16 +44,8 @@ pub enum BackupCommand {
     Restore {
         /// Name or id of the backup
         backup: String,
-        /// Name of the new machine
-        name: String,
-        /// Flavor of the new machine
-        #[arg(long)]
-        flavor: String,
-        /// Network of the new machine
-        #[arg(long)]
-        network: String,
         #[command(flatten)]
-        wait: WaitArgs,
+        machine: Box<CreateArgs>,
     },
     /// Test-boots a backup in isolation, reports whether it came up, and removes the copy
     ///
@@ -117,16 +108,7 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
             let images = backups(vm, context).await?;
             context.print(&images, || table(&images).render(None))
         }
-        BackupCommand::Restore { backup, name, flavor, network, wait } => {
-            let body = CreateVmRequest { tenant, name, image: backup, flavor, network, ..CreateVmRequest::default() };
-            let vm = change!(context, create_vm, body)?;
-            let vm = if wait.wanted(context) {
-                until(context, &vm, Goal::Status("running"), &wait).await?.unwrap_or(vm)
-            } else {
-                vm
-            };
-            context.print(&vm, || format!("{} '{}' {}", vm.id, vm.name, vm.status))
-        }
+        BackupCommand::Restore { backup, machine } => create(backup, *machine, context).await,
         BackupCommand::Rehearse { backup, abort: true, .. } => {
             let image = change!(context, end_rehearsal, context.named(backup))?;
             context.print(&image, || format!("the rehearsal of {} is ended", image.name))

@@ -249,6 +249,7 @@ fn describe(image: &Image) -> String {
             ("format", image.format.clone()),
             ("size", size_text(image.size_bytes)),
             ("disk", size_text(image.virtual_bytes)),
+            ("data disks", api::proto::DataDisk::list_text(&image.data_disks)),
             ("firmware", needs.firmware),
             ("warm", if needs.warm { "yes" } else { "" }.into()),
             ("min memory", least(needs.memory_bytes)),

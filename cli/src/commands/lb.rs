@@ -19,7 +19,7 @@ use crate::{
     quantity::{duration, duration_text},
 };
 
-use super::vm::{read_text, ssh_key};
+use super::vm::{ssh_key, user_data};
 
 mod autoscale;
 
@@ -249,7 +249,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
                 image: args.image,
                 flavor: args.flavor,
                 ssh_keys: args.ssh_keys.iter().map(|key| ssh_key(key)).collect::<Result<_, _>>()?,
-                user_data: args.user_data.as_deref().map_or(Ok(String::new()), read_text)?,
+                user_data: args.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
                 security_groups: args.security_groups,
             };
             print(context, &change!(context, scale_balancer, body)?)

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{CordonNodeRequest, MaintainNodeRequest, Node, Probe, RemoveNodeRequest},
+    proto::{CordonNodeRequest, LabelNodeRequest, MaintainNodeRequest, Node, Probe, RemoveNodeRequest},
 };
 use clap::Subcommand;
 use serde_json::json;
@@ -28,6 +28,18 @@ pub enum NodeCommand {
     Show {
         /// Name or id
         node: String,
+    },
+    /// Sets the labels of a node; a machine asks for one with 'vm create --node-label'
+    #[command(after_help = "Example:\n  trefoil node label node-2 ssd rack-4")]
+    Label {
+        /// Name or id
+        node: String,
+        /// Labels, at most 32; they replace the present ones
+        #[arg(required_unless_present = "none")]
+        labels: Vec<String>,
+        /// Remove all labels
+        #[arg(long, conflicts_with = "labels")]
+        none: bool,
     },
     /// Stops placing new machines on a node; its present ones stay
     #[command(after_help = "Example:\n  trefoil node cordon node-2")]
@@ -89,6 +101,10 @@ pub async fn run(command: NodeCommand, context: &Context) -> Result<(), ApiError
             let node = read!(context, get_node, context.named(node))?;
             context.print(&node, || describe(&node))
         }
+        NodeCommand::Label { node, labels, none: _ } => {
+            let node = change!(context, label_node, LabelNodeRequest { name: node, labels })?;
+            context.print(&node, || describe(&node))
+        }
         NodeCommand::Cordon { node } => cordon(node, true, context).await,
         NodeCommand::Uncordon { node } => cordon(node, false, context).await,
         NodeCommand::Drain { node, wait } => moves::drain(node, &wait, context).await,
@@ -146,6 +162,7 @@ fn describe(node: &Node) -> String {
             ("name", node.name.clone()),
             ("state", state(node)),
             ("hypervisor", node.hypervisor.clone()),
+            ("labels", node.labels.join(" ")),
             ("address", node.address.clone()),
             ("underlay", node.underlay.clone()),
             ("uplink", if node.no_uplink { "none: its machines go out by gateways" } else { "yes" }.into()),

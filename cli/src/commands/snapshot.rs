@@ -17,9 +17,15 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Copies the whole disk of a running or stopped machine, without its memory; kept until it is deleted
+    /// Copies all disks of a running or stopped machine; kept until it is deleted
     #[command(after_help = "Example:\n  trefoil snapshot create web before-upgrade --wait")]
-    Create(CopyArgs),
+    Create {
+        #[command(flatten)]
+        args: CopyArgs,
+        /// Keep its memory too: after a revert it goes on without a boot. It pauses while its memory is written
+        #[arg(long)]
+        memory: bool,
+    },
     /// Lists snapshots
     #[command(after_help = "Example:\n  trefoil snapshot list --vm web")]
     List {
@@ -27,7 +33,7 @@ pub enum SnapshotCommand {
         #[arg(long)]
         vm: Option<String>,
     },
-    /// Takes the disk of a stopped machine back to a snapshot; all snapshots stay
+    /// Takes the disks of a stopped machine back to a snapshot; all snapshots stay
     #[command(after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes")]
     Revert {
         /// Name or id of the machine
@@ -60,7 +66,9 @@ pub struct CopyArgs {
 
 pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        SnapshotCommand::Create(args) => copy("snapshot", args, context).await,
+        SnapshotCommand::Create { args, memory } => {
+            copy(if memory { "memory-snapshot" } else { "snapshot" }, args, context).await
+        }
         SnapshotCommand::List { vm } => {
             let mut images = backups(vm, context).await?;
             images.retain(|image| image.snapshot);
@@ -102,7 +110,7 @@ fn table(images: &[Image]) -> Rows {
             image.name.clone(),
             image.backup_of.clone(),
             moment_text(image.taken_at_millis),
-            image.consistency.clone(),
+            if image.has_memory { "with memory".into() } else { image.consistency.clone() },
             size_text(image.size_bytes),
             format!("{}/{}", image.replicas.len(), image.wanted_replicas),
         ]

@@ -19,12 +19,15 @@ use crate::{
     wait::{Goal, WaitArgs, until},
 };
 
-use create::{CreateArgs, create};
+pub(super) use cloud_init::user_data;
+pub(super) use create::{CreateArgs, create};
 use page::describe;
 pub(super) use ssh_key::ssh_key;
 
+mod cloud_init;
 mod console;
 mod create;
+mod disk;
 mod explain;
 mod guest;
 mod nic;
@@ -45,20 +48,16 @@ pub enum VmCommand {
     #[command(
         after_help = "Example:\n  trefoil vm create web --image debian --flavor normal --network blue \\\n    --ssh-key ~/.ssh/id_ed25519.pub"
     )]
-    Create(CreateArgs),
+    Create {
+        /// Image that its disk is created from
+        #[arg(long)]
+        image: String,
+        #[command(flatten)]
+        args: Box<CreateArgs>,
+    },
     /// Lists machines
     #[command(after_help = "Example:\n  trefoil vm list --status failed")]
-    List {
-        /// Only machines on this node
-        #[arg(long)]
-        node: Option<String>,
-        /// Only machines with this status: pending, creating, running, suspended, stopped, failed, ...
-        #[arg(long)]
-        status: Option<String>,
-        /// Only machines with this text in their name or address
-        #[arg(long, value_name = "TEXT")]
-        search: Option<String>,
-    },
+    List(Filters),
     /// Shows one machine, and what its guest agent says
     #[command(after_help = "Example:\n  trefoil vm show web --output json")]
     Show(Target),
@@ -68,7 +67,7 @@ pub enum VmCommand {
     /// Lists what users, planners and hosts changed of a machine, newest first; also of a deleted one
     #[command(after_help = "Example:\n  trefoil vm history web")]
     History(Target),
-    /// Deletes a machine and its disk
+    /// Deletes a machine and its disks
     #[command(after_help = "Example:\n  trefoil vm delete web")]
     Delete {
         #[command(flatten)]
@@ -127,7 +126,7 @@ pub enum VmCommand {
         #[arg(long, value_name = "BOOL")]
         disposable: Option<bool>,
     },
-    /// Renames a machine, protects it from deletion, or grows its disk
+    /// Renames a machine, protects it from deletion, or grows its root disk
     #[command(after_help = "Example:\n  trefoil vm set web --name shop --protected true --disk 40GiB")]
     Set {
         #[command(flatten)]
@@ -138,7 +137,7 @@ pub enum VmCommand {
         /// true: it cannot be deleted, not even with --force
         #[arg(long, value_name = "BOOL")]
         protected: Option<bool>,
-        /// Larger size of its disk; only while it is stopped
+        /// Larger size of its root disk; only while it is stopped
         #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
         disk: Option<u64>,
     },
@@ -159,6 +158,13 @@ pub enum VmCommand {
     /// Takes a network card from a stopped machine, and frees its address; the first card stays
     #[command(after_help = "Example:\n  trefoil vm remove-nic web data")]
     RemoveNic(nic::RemoveArgs),
+    #[command(flatten)]
+    Disk(disk::DiskCommand),
+    /// Gives a machine other SSH keys or user data, from its next start on
+    ///
+    /// cloud-init then sets the guest up as at a first boot: it runs the user data again, and makes new SSH host keys.
+    #[command(after_help = "Example:\n  trefoil vm cloud-init web --ssh-key ~/.ssh/id_ed25519.pub")]
+    CloudInit(cloud_init::CloudInitArgs),
     /// Sets a machine's security groups, which say what it lets in
     #[command(after_help = "Example:\n  trefoil vm security-groups web http ssh")]
     SecurityGroups {
@@ -205,6 +211,28 @@ pub enum VmCommand {
 }
 
 #[derive(Debug, Args)]
+pub struct Filters {
+    /// Only machines on this node
+    #[arg(long)]
+    node: Option<String>,
+    /// Only machines with this status: pending, creating, running, suspended, stopped, failed, ...
+    #[arg(long)]
+    status: Option<String>,
+    /// Only machines with this text in their name or address
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// Only machines that were created from this image
+    #[arg(long)]
+    image: Option<String>,
+    /// Only machines with a card in this network
+    #[arg(long)]
+    network: Option<String>,
+    /// Only machines whose newest backup on another node is older than this, or that have none
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    no_backup_within: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
 pub struct Target {
     /// Name or id
     vm: String,
@@ -240,8 +268,10 @@ pub struct MigrateArgs {
 
 pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        VmCommand::Create(args) => create(args, context).await,
-        VmCommand::List { node, status, search } => list(node, status, search, context).await,
+        VmCommand::Create { image, args } => create(image, *args, context).await,
+        VmCommand::Disk(command) => disk::run(command, context).await,
+        VmCommand::CloudInit(args) => cloud_init::run(args, context).await,
+        VmCommand::List(only) => list(only, context).await,
         VmCommand::Show(target) => guest::show(target.vm, context).await,
         VmCommand::History(target) => super::audit::history(target.vm, context).await,
         VmCommand::Explain(target) => explain::explain(target.vm, context).await,
@@ -288,17 +318,15 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
     }
 }
 
-async fn list(
-    node: Option<String>,
-    status: Option<String>,
-    search: Option<String>,
-    context: &Context,
-) -> Result<(), ApiError> {
+async fn list(only: Filters, context: &Context) -> Result<(), ApiError> {
     let asked = ListVmsRequest {
         tenant: context.tenant.clone(),
-        node: node.unwrap_or_default(),
-        status: status.unwrap_or_default(),
-        text: search.unwrap_or_default(),
+        node: only.node.unwrap_or_default(),
+        status: only.status.unwrap_or_default(),
+        text: only.search.unwrap_or_default(),
+        image: only.image.unwrap_or_default(),
+        network: only.network.unwrap_or_default(),
+        no_backup_within_millis: only.no_backup_within.map(millis),
         stale: context.stale,
         ..ListVmsRequest::default()
     };
@@ -395,7 +423,7 @@ fn table(vms: &[Vm]) -> Rows {
         .of_tenants(vms.iter().map(|vm| vm.tenant.as_str()))
 }
 
-pub(super) fn read_text(path: &Path) -> Result<String, ApiError> {
+fn read_text(path: &Path) -> Result<String, ApiError> {
     fs::read_to_string(path).map_err(|e| ApiError::invalid(format!("cannot read {}: {e}", path.display())))
 }
 

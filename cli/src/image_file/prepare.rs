@@ -26,6 +26,9 @@ const MOST_STEPS: usize = 4;
 /// A raw disk with more zeros than this is smaller as qcow2, whose tables take a third of a mebibyte.
 const ZEROS_WORTH_SAVING: usize = 1 << 20;
 
+const HAS_PARTS: &str = "is a backup with more than a root disk, but an image has only that; 'qemu-img convert -O qcow2' takes \
+    the root disk out, and 'unzip' the rest";
+
 /// An image that is ready for its upload.
 #[derive(Debug)]
 pub struct Prepared {
@@ -57,6 +60,11 @@ pub fn prepare(
 ) -> Result<Prepared, ApiError> {
     let prepared = fetch(source, vendor, step).and_then(|file| convert(file, asked, step));
     prepared.map_err(|reason| ApiError::invalid(format!("{} {reason}", source.display())))
+}
+
+/// Returns whether a qcow2 file ends as a ZIP archive does (ADR 0075).
+fn has_parts(head: &[u8], tail: &[u8]) -> bool {
+    head.starts_with(b"QFI\xfb") && tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06"))
 }
 
 fn fetch(source: &Path, vendor: Option<&VendorDigest>, step: &dyn Fn(&'static str)) -> Result<File, String> {
@@ -99,6 +107,7 @@ fn convert(mut file: File, mut asked: Option<ImageFormat>, step: &dyn Fn(&'stati
                 continue;
             }
             Some(Kind::Disk(format)) => format,
+            None if has_parts(&head, &tail) => return Err(HAS_PARTS.into()),
             None => {
                 let found = judge(&head, &tail, &file, size_bytes, asked)?;
                 if found.format == ImageFormat::Qcow2 || !has_many_zeros(&file)? {

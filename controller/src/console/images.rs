@@ -34,7 +34,7 @@ pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td.number { (size_text(image.virtual_bytes)) }
             td { (image.replicas.join(", ")) }
             td { (time(image.created_at_millis)) }
-            td { @if visit.may_change() { .row {
+            td { @if visit.may_change() && visit.tenant().is_none_or(|own| own == image.tenant) { .row {
                 (download(image))
                 (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id)))
             } } }

@@ -151,6 +151,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
             ("Floating IP", vm.floating_ip.clone()),
             ("Security groups", if vm.security_groups.is_empty() { "none: it lets nothing in".into() } else { vm.security_groups.join(", ") }),
             ("Flavor", format!("{}: {} vCPU, {} of memory, {} of disk", vm.flavor, vm.vcpus, size_text(vm.memory_bytes), size_text(vm.disk_bytes))),
+            ("Data disks", api::proto::DataDisk::list_text(&vm.data_disks)),
             ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
             ("Image", vm.image.clone()),
             ("Node", vm.node.clone()),

@@ -12,7 +12,7 @@ pub(super) const ABOVE_MEMBERS: [(Role, &str); 3] = [
         Role::Operator,
         "MigrateVm CancelMigration SetBalancerImage SetUplink SetFloatingPool SetPrice SetSeller CloseInvoice CreateCredit \
          CreateTenant SetQuota DeleteTenant CreateFlavor DeleteFlavor SetSetting CordonNode DrainNode RemoveNode MaintainNode \
-         RebootNode PauseRecovery IssueJoinToken QuorumCheck",
+         LabelNode RebootNode PauseRecovery IssueJoinToken QuorumCheck",
     ),
 ];
 

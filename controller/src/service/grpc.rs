@@ -9,7 +9,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Flow, Service, balancer, bill, floating, image, invoice, network, nic, node, operator, parameter, security,
+    Flow, Service, balancer, bill, disk, floating, image, invoice, network, nic, node, operator, parameter, security,
     snapshot, user, vm,
 };
 use crate::{access::Caller, call::Call, view};
@@ -80,19 +80,19 @@ impl Trefoil for Service {
         self.answer(self.vm_stream(Call::of(request)?).await.map(parts))
     }
     async fn set_vm_power(&self, request: Request<proto::SetVmPowerRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_power(Call::of(request)?).await)
+        self.change_vm("SetVmPower", request, vm::power).await
     }
     async fn reboot_vm(&self, request: Request<proto::RebootVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_reboot(Call::of(request)?).await)
+        self.change_vm("RebootVm", request, vm::reboot).await
     }
     async fn set_vm(&self, request: Request<proto::SetVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_set(Call::of(request)?).await)
+        self.change_vm("SetVm", request, vm::set).await
     }
     async fn resize_vm(&self, request: Request<proto::ResizeVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_resize(Call::of(request)?).await)
+        self.change_vm("ResizeVm", request, vm::resize).await
     }
     async fn back_up_vm(&self, request: Request<proto::BackUpVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_back_up(Call::of(request)?).await)
+        self.change_vm("BackUpVm", request, vm::back_up).await
     }
     async fn copy_vm_disk(&self, request: Request<proto::CopyVmDiskRequest>) -> Answer<proto::Vm> {
         self.change_vm("CopyVmDisk", request, snapshot::copy).await
@@ -106,14 +106,26 @@ impl Trefoil for Service {
     async fn remove_vm_nic(&self, request: Request<proto::RemoveVmNicRequest>) -> Answer<proto::Vm> {
         self.change_vm("RemoveVmNic", request, nic::remove).await
     }
+    async fn add_vm_disk(&self, request: Request<proto::VmDiskRequest>) -> Answer<proto::Vm> {
+        self.change_vm("AddVmDisk", request, disk::add).await
+    }
+    async fn grow_vm_disk(&self, request: Request<proto::VmDiskRequest>) -> Answer<proto::Vm> {
+        self.change_vm("GrowVmDisk", request, disk::grow).await
+    }
+    async fn remove_vm_disk(&self, request: Request<proto::RemoveVmDiskRequest>) -> Answer<proto::Vm> {
+        self.change_vm("RemoveVmDisk", request, disk::remove).await
+    }
+    async fn set_vm_cloud_init(&self, request: Request<proto::SetVmCloudInitRequest>) -> Answer<proto::Vm> {
+        self.change_vm("SetVmCloudInit", request, vm::set_seed).await
+    }
     async fn set_vm_backup(&self, request: Request<proto::SetVmBackupRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_backup_set(Call::of(request)?).await)
+        self.change_vm("SetVmBackup", request, vm::set_backup).await
     }
     async fn set_vm_recovery(&self, request: Request<proto::SetVmRecoveryRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_recovery(Call::of(request)?).await)
+        self.change_vm("SetVmRecovery", request, vm::set_recovery).await
     }
     async fn recover_vm(&self, request: Request<proto::RecoverVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_recover(Call::of(request)?).await)
+        self.change_vm("RecoverVm", request, vm::recover).await
     }
     async fn migrate_vm(&self, request: Request<proto::MigrateVmRequest>) -> Answer<proto::Vm> {
         self.answer(self.vm_migrate(Call::of(request)?).await)
@@ -199,10 +211,10 @@ impl Trefoil for Service {
         self.do_change("DeleteSecurityGroup", request, security::delete).await
     }
     async fn set_vm_security_groups(&self, request: Request<proto::SetVmSecurityGroupsRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_security_groups(Call::of(request)?).await)
+        self.change_vm("SetVmSecurityGroups", request, security::set_of_vm).await
     }
     async fn set_vm_rates(&self, request: Request<proto::SetVmRatesRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_rates(Call::of(request)?).await)
+        self.change_vm("SetVmRates", request, nic::set_rates).await
     }
     async fn explain_traffic(
         &self,
@@ -385,6 +397,9 @@ impl Trefoil for Service {
     }
     async fn get_node(&self, request: Request<proto::NamedRef>) -> Answer<proto::Node> {
         self.answer(self.node_get(Call::of(request)?).await)
+    }
+    async fn label_node(&self, request: Request<proto::LabelNodeRequest>) -> Answer<proto::Node> {
+        self.answer(self.node_label(Call::of(request)?).await)
     }
     async fn cordon_node(&self, request: Request<proto::CordonNodeRequest>) -> Answer<proto::Node> {
         self.answer(self.node_cordon(Call::of(request)?).await)

@@ -203,6 +203,7 @@ fn import(
         digest,
         replicas: holders.to_vec(),
         needs: needs_of(header)?,
+        parts: Default::default(),
     }))
 }
 

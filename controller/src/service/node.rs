@@ -38,25 +38,34 @@ impl Service {
     }
 
     pub(super) async fn node_cordon(&self, call: Call<proto::CordonNodeRequest>) -> Result<proto::Node, ApiError> {
-        let make = |state: &State, caller: &Caller, body: &proto::CordonNodeRequest| {
-            caller.must_be_operator()?;
-            let node = name::node(state, &body.name)?.id;
-            Ok(Command::Node(NodeCommand::Cordon { node, cordoned: body.cordoned }))
-        };
-        let (_, index, _) = self.change("CordonNode", &call, make).await?;
-        self.core.applied(index).await?;
-        self.core.replica.read(|state| self.node_shown(state, &call.body.name))
+        let command = |node| NodeCommand::Cordon { node, cordoned: call.body.cordoned };
+        self.change_node("CordonNode", &call, &call.body.name, command).await
     }
 
     pub(super) async fn node_maintain(&self, call: Call<proto::MaintainNodeRequest>) -> Result<proto::Node, ApiError> {
-        let make = |state: &State, caller: &Caller, body: &proto::MaintainNodeRequest| {
+        let command = |node| NodeCommand::Maintain { node, maintenance: call.body.maintenance };
+        self.change_node("MaintainNode", &call, &call.body.name, command).await
+    }
+
+    pub(super) async fn node_label(&self, call: Call<proto::LabelNodeRequest>) -> Result<proto::Node, ApiError> {
+        let command = |node| NodeCommand::Label { node, labels: call.body.labels.clone() };
+        self.change_node("LabelNode", &call, &call.body.name, command).await
+    }
+
+    async fn change_node<B: prost::Message>(
+        &self,
+        method: &str,
+        call: &Call<B>,
+        node: &str,
+        command: impl Fn(NodeId) -> NodeCommand,
+    ) -> Result<proto::Node, ApiError> {
+        let make = |state: &State, caller: &Caller, _: &B| {
             caller.must_be_operator()?;
-            let node = name::node(state, &body.name)?.id;
-            Ok(Command::Node(NodeCommand::Maintain { node, maintenance: body.maintenance }))
+            Ok(Command::Node(command(name::node(state, node)?.id)))
         };
-        let (_, index, _) = self.change("MaintainNode", &call, make).await?;
+        let (_, index, _) = self.change(method, call, make).await?;
         self.core.applied(index).await?;
-        self.core.replica.read(|state| self.node_shown(state, &call.body.name))
+        self.core.replica.read(|state| self.node_shown(state, node))
     }
 
     /// Asks the node's agent to reboot its host. The agent notes in the log that the host goes down as planned.

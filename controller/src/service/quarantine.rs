@@ -114,6 +114,11 @@ impl Service {
                 digest,
                 replicas: vec![node],
                 needs: vm.map(|vm| state.needs_of(vm)).unwrap_or_default(),
+                parts: model::ImageParts {
+                    disks: made.data_disks.iter().map(Into::into).collect(),
+                    uefi_variables: made.has_uefi_variables,
+                    memory: false,
+                },
             }))
         };
         let (index, reply) = self.core.change(&caller.actor(), id, make).await?;

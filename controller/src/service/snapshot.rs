@@ -9,8 +9,13 @@ pub(super) fn copy(state: &State, caller: &Caller, body: &proto::CopyVmDiskReque
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let kind = match body.kind.as_str() {
         "snapshot" => CopyKind::Snapshot,
+        "memory-snapshot" => CopyKind::MemorySnapshot,
         "image" => CopyKind::Image,
-        other => return Err(ApiError::invalid(format!("kind is '{other:.80}', but must be snapshot or image"))),
+        other => {
+            return Err(ApiError::invalid(format!(
+                "kind is '{other:.80}', but must be snapshot, memory-snapshot or image"
+            )));
+        }
     };
     Ok(Command::Vm(VmCommand::CopyDisk { vm, kind, name: body.name.clone() }))
 }

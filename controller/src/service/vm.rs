@@ -59,59 +59,6 @@ impl Service {
         Ok(proto::ListVmsReply { vms, ..Default::default() })
     }
 
-    pub(super) async fn vm_power(&self, call: Call<proto::SetVmPowerRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVmPower", &call, power).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_recovery(&self, call: Call<proto::SetVmRecoveryRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVmRecovery", &call, set_recovery).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_set(&self, call: Call<proto::SetVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVm", &call, set).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_resize(&self, call: Call<proto::ResizeVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("ResizeVm", &call, resize).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_security_groups(
-        &self,
-        call: Call<proto::SetVmSecurityGroupsRequest>,
-    ) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVmSecurityGroups", &call, security::set_of_vm).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_rates(&self, call: Call<proto::SetVmRatesRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVmRates", &call, nic::set_rates).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_recover(&self, call: Call<proto::RecoverVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("RecoverVm", &call, recover).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_back_up(&self, call: Call<proto::BackUpVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("BackUpVm", &call, back_up).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_backup_set(&self, call: Call<proto::SetVmBackupRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("SetVmBackup", &call, set_backup).await?;
-        self.vm_shown(index, reply).await
-    }
-
-    pub(super) async fn vm_reboot(&self, call: Call<proto::RebootVmRequest>) -> Result<proto::Vm, ApiError> {
-        let (_, index, reply) = self.change("RebootVm", &call, reboot).await?;
-        self.vm_shown(index, reply).await
-    }
-
     pub(super) async fn vm_migrate(&self, call: Call<proto::MigrateVmRequest>) -> Result<proto::Vm, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::MigrateVmRequest| {
             caller.must_be_operator()?;
@@ -200,9 +147,9 @@ impl Service {
         &self,
         call: Call<proto::ConsoleLogRequest>,
     ) -> Result<proto::ConsoleLogReply, ApiError> {
-        let Call { caller, body, .. } = call;
+        let Call { caller, body, .. } = &call;
         let look = |state: &State| {
-            let vm = name::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
+            let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
             let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
             let node = node
                 .ok_or_else(|| ApiError::new("stale", format!("{} has no node yet, so it has no console", vm.name)))?;
@@ -210,6 +157,7 @@ impl Service {
         };
         let (found, _) = self.core.read(false.into(), look).await?;
         let (vm, target) = found?;
+        self.note_access(&call, model::UserCommand::OpenConsole { vm, graphical: false }).await?;
         let max_bytes = if body.max_bytes == 0 { MOST_LOG_BYTES } else { body.max_bytes.min(MOST_LOG_BYTES) };
         replicas::console_log(&self.core, &target, vm, max_bytes).await
     }
@@ -236,6 +184,11 @@ fn create(
         password_hash: password_hash.into(),
         anti_affinity_group: body.anti_affinity_group.clone(),
         count,
+        extras: model::VmExtras {
+            disks: body.data_disks.iter().map(Into::into).collect(),
+            affinity_group: body.affinity_group.clone(),
+            node_label: body.node_label.clone(),
+        },
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
             "" => Recovery::default(),
@@ -246,7 +199,11 @@ fn create(
     }))
 }
 
-fn set_recovery(state: &State, caller: &Caller, body: &proto::SetVmRecoveryRequest) -> Result<Command, ApiError> {
+pub(super) fn set_recovery(
+    state: &State,
+    caller: &Caller,
+    body: &proto::SetVmRecoveryRequest,
+) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::SetRecovery {
         vm: vm.id,
@@ -256,7 +213,7 @@ fn set_recovery(state: &State, caller: &Caller, body: &proto::SetVmRecoveryReque
     }))
 }
 
-fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Result<Command, ApiError> {
+pub(super) fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let from = match body.from_image.as_deref() {
         None => DiskSource::NewestBackup,
@@ -266,12 +223,16 @@ fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Re
     Ok(Command::Vm(VmCommand::ReplaceDisk { vm, from }))
 }
 
-fn back_up(state: &State, caller: &Caller, body: &proto::BackUpVmRequest) -> Result<Command, ApiError> {
+pub(super) fn back_up(state: &State, caller: &Caller, body: &proto::BackUpVmRequest) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::BackUp { vm, full: body.full }))
 }
 
-fn set_backup(state: &State, caller: &Caller, body: &proto::SetVmBackupRequest) -> Result<Command, ApiError> {
+pub(super) fn set_backup(
+    state: &State,
+    caller: &Caller,
+    body: &proto::SetVmBackupRequest,
+) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let (every_millis, keep, full_every) = (body.every_millis, body.keep, body.full_every);
     Ok(Command::Vm(VmCommand::SetBackup { vm, every_millis, keep, full_every }))
@@ -292,14 +253,23 @@ async fn page_of_vms(
             known.join(", ")
         )));
     }
+    let now = crate::past::current().map_or_else(|| core.replica.now(), |past| past.state.now());
     let look = |state: &State| {
         let node = if asked.node.is_empty() { None } else { Some(name::node(state, &asked.node)?.id) };
         let all_tenants = caller.sees_all() && asked.tenant.is_empty();
         let tenant = if all_tenants { None } else { Some(name::tenant(state, caller, &asked.tenant)?.id) };
+        let image = (!asked.image.is_empty()).then(|| name::usable_image(state, caller, &asked.tenant, &asked.image));
+        let network = (!asked.network.is_empty())
+            .then(|| name::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
+        let (image, network) = (image.transpose()?, network.transpose()?);
+        let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_backup(vm)?.backup?.taken_at));
         let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let fits = |vm: &Vm| {
             !vm.ghost
                 && tenant.is_none_or(|tenant| vm.tenant == tenant)
+                && image.is_none_or(|image| vm.image == image.id)
+                && network.is_none_or(|network| vm.nics.iter().any(|nic| nic.network == network.id))
+                && asked.no_backup_within_millis.is_none_or(|most| backup_age(vm).is_none_or(|age| age > most))
                 && (asked.status.is_empty() || vm.status().to_string() == asked.status)
                 && (vm.name.contains(&asked.text) || (may_be_address && has_address(state, vm, &asked.text)))
         };
@@ -337,7 +307,7 @@ fn manner(text: &str) -> Result<Option<Manner>, ApiError> {
     }
 }
 
-fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequest) -> Result<Command, ApiError> {
+pub(super) fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequest) -> Result<Command, ApiError> {
     let wanted = match body.wanted.as_str() {
         "running" => Wanted::Running,
         "suspended" => Wanted::Suspended,
@@ -350,18 +320,28 @@ fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequest) -> Res
     Ok(Command::Vm(VmCommand::SetPower { vm, wanted, stop_grace_millis: body.grace_millis }))
 }
 
-fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) -> Result<Command, ApiError> {
+pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let proto::SetVmRequest { name, protected, disk_bytes, .. } = body.clone();
     Ok(Command::Vm(VmCommand::Set { vm, name, protected, disk_bytes }))
 }
 
-fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {
+pub(super) fn set_seed(
+    state: &State,
+    caller: &Caller,
+    body: &proto::SetVmCloudInitRequest,
+) -> Result<Command, ApiError> {
+    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let ssh_keys = (!body.ssh_keys.is_empty()).then(|| body.ssh_keys.clone());
+    Ok(Command::Vm(VmCommand::SetSeed { vm, ssh_keys, user_data: body.user_data.clone() }))
+}
+
+pub(super) fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::Resize { vm, flavor: body.flavor.clone() }))
 }
 
-fn reboot(state: &State, caller: &Caller, body: &proto::RebootVmRequest) -> Result<Command, ApiError> {
+pub(super) fn reboot(state: &State, caller: &Caller, body: &proto::RebootVmRequest) -> Result<Command, ApiError> {
     let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::Reboot { vm, stop_grace_millis: body.grace_millis }))
 }
@@ -427,6 +407,7 @@ mod tests {
                 digest: Digest([5; 32]),
                 replicas: vec![NodeId(1)],
                 needs: Default::default(),
+                parts: Default::default(),
             }))
             .await;
         }
@@ -446,6 +427,7 @@ mod tests {
                 password_hash: String::new(),
                 anti_affinity_group: String::new(),
                 count: None,
+                extras: Default::default(),
             }))
             .await;
             if let Some(node) = on {

@@ -82,7 +82,9 @@ impl State {
         let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { return };
         let (room, kind) = (vm.backups.room(), vm.backups.pending_kind());
         vm.backups.answered = report.number;
-        if let Ok(made) = &report.outcome {
+        if let Ok(made) = &report.outcome
+            && !made.parts.memory
+        {
             let last = if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
             *last = made.size_bytes;
         }
@@ -151,6 +153,7 @@ impl State {
     fn keep_backup(&mut self, m: Moment, vm: &Vm, node: NodeId, made: &BackupMade, room: u64) -> Result<(), Rejection> {
         check::between("size_bytes", made.size_bytes, 1, MOST_BYTES)?;
         check::between("virtual_bytes", made.virtual_bytes, 1, MOST_BYTES)?;
+        check::data_disks(&made.parts.disks)?;
         self.has_room_for_backup(vm, made.size_bytes, room)?;
         let parent = made.parent.map(|digest| self.parent_of(vm, digest, made.virtual_bytes)).transpose()?;
         let parent = parent.map(|image| image.id);
@@ -158,7 +161,7 @@ impl State {
         if kind.is_some() && parent.is_some() {
             return Err(Rejection::Stale("its host made an increment instead of a full copy".into()));
         }
-        let snapshot = kind == Some(CopyKind::Snapshot);
+        let snapshot = matches!(kind, Some(CopyKind::Snapshot | CopyKind::MemorySnapshot));
         let id = self.cluster_mut(|cluster| {
             cluster.last_image += 1;
             ImageId(cluster.last_image)
@@ -182,6 +185,7 @@ impl State {
             created_at: m.now,
             needs: self.needs_of(vm),
             sharing: Default::default(),
+            parts: made.parts.clone(),
         };
         if self.named::<Image>(vm.tenant, &image.name).is_some() {
             return Err(check::exists(Noun::Image, &image.name));
@@ -223,9 +227,11 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        // A recovery neither undoes a return to a snapshot, nor makes one unasked.
+        // A recovery neither undoes a return to a snapshot, nor makes one unasked. Nor does it leave a data disk in the backup.
         let counts = |image: &Image| {
-            !image.is_snapshot() && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
+            vm.lacks(&image.parts).is_none()
+                && !image.is_snapshot()
+                && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
         };
         self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
     }

@@ -114,6 +114,7 @@ impl State {
             groups,
             password_hash: "",
             anti_affinity_group: if pair { &vm_name } else { "" },
+            extras: &Default::default(),
         };
         let Reply::Vm(director) = self.create_vms(m, tenant, made, pair.then_some(2))? else {
             return Err(Rejection::Stale("a director is a machine".into()));
@@ -274,6 +275,7 @@ impl State {
                 groups,
                 password_hash: "",
                 anti_affinity_group: "",
+                extras: &Default::default(),
             };
             // What was made before a refusal stays: all servers are as many as there is room for.
             match self.create_vm(m, row.tenant, order) {

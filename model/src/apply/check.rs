@@ -1,12 +1,12 @@
 //! Checks of what people type: each refusal names the field, the value and what is allowed.
 
 use crate::{
-    Capacity, Command, ImageCommand, NetworkCommand, Noun, ParameterCommand, Rejection, SecurityGroupCommand,
-    UserCommand, VmCommand,
+    Capacity, Command, DataDisk, DataDisks, ImageCommand, NetworkCommand, Noun, ParameterCommand, Rejection,
+    SecurityGroupCommand, UserCommand, VmCommand, VmExtras,
 };
 
 /// Limits user data to what cloud-init reads in one go; larger things belong in an image.
-pub const MAX_USER_DATA_BYTES: usize = 16 << 10;
+pub const MAX_USER_DATA_BYTES: usize = 64 << 10;
 const MOST_KEY_BYTES: usize = 256;
 const MOST_VALUE_BYTES: usize = 4096;
 /// Limits the phrase that a rehearsal looks for on the console.
@@ -28,18 +28,21 @@ impl Command {
                 user_data: data,
                 anti_affinity_group: group,
                 nics: cards,
+                extras: more,
                 ..
             }) => {
                 label("name", name)?;
                 label("flavor", flavor)?;
                 anti_affinity_group(group)?;
                 nics(cards)?;
-                ssh_keys(keys)?;
-                ssh_keys_together(keys)?;
-                user_data(data)
+                extras(more)?;
+                seed(keys, data)
+            }
+            Self::Vm(VmCommand::SetSeed { ssh_keys, user_data, .. }) => {
+                seed(ssh_keys.as_deref().unwrap_or_default(), user_data.as_deref().unwrap_or_default())
             }
             Self::Network(NetworkCommand::Create { name, .. })
-            | Self::Vm(VmCommand::Set { name: Some(name), .. })
+            | Self::Vm(VmCommand::Set { name: Some(name), .. } | VmCommand::ChangeDisk { name, .. })
             | Self::SecurityGroup(SecurityGroupCommand::Create { name, .. }) => label("name", name),
             Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
                 dotted("name", name)
@@ -100,6 +103,35 @@ pub(super) fn label(field: &str, name: &str) -> Result<(), Rejection> {
 
 pub(super) fn anti_affinity_group(name: &str) -> Result<(), Rejection> {
     if name.is_empty() { Ok(()) } else { label("anti_affinity_group", name) }
+}
+
+pub(super) fn seed(keys: &[String], data: &str) -> Result<(), Rejection> {
+    ssh_keys(keys)?;
+    ssh_keys_together(keys)?;
+    user_data(data)
+}
+
+pub(super) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
+    let names = [("affinity_group", &extras.affinity_group), ("node_label", &extras.node_label)];
+    names.into_iter().filter(|(_, name)| !name.is_empty()).try_for_each(|(field, name)| label(field, name))?;
+    data_disks(&extras.disks)
+}
+
+pub(super) fn data_disks(disks: &[DataDisk]) -> Result<(), Rejection> {
+    between("the number of data disks", disks.len() as u64, 0, DataDisks::MOST as u64)?;
+    for (at, DataDisk { name, bytes }) in disks.iter().enumerate() {
+        label("disk", name)?;
+        if name.len() > DataDisks::MOST_NAME_BYTES {
+            return Err(invalid("disk", name, format!("a name of at most {} characters", DataDisks::MOST_NAME_BYTES)));
+        }
+        if disks[..at].iter().any(|earlier| earlier.name == *name) {
+            return Err(invalid("disk", name, "a name that no other disk of the machine has"));
+        }
+        if !(1..=64 << 40).contains(bytes) || !bytes.is_multiple_of(1 << 20) {
+            return Err(invalid("size", crate::amount::size_text(*bytes), "whole MiB, from 1 MiB to 64 TiB"));
+        }
+    }
+    Ok(())
 }
 
 /// Checks a label that may also hold dots and underscores: `debian-12.5`.

@@ -14,6 +14,7 @@ pub(super) struct File {
     pub virtual_bytes: u64,
     pub digest: Digest,
     pub needs: ImageNeeds,
+    pub parts: crate::ImageParts,
 }
 
 /// Larger than any disk a host has; keeps sums far from overflow.
@@ -48,6 +49,7 @@ impl State {
         check::between("virtual_bytes", file.virtual_bytes, 1, MOST_BYTES)?;
         check::between("min_memory", file.needs.memory_bytes, 0, MOST_BYTES)?;
         check::between("min_disk", file.needs.disk_bytes, 0, MOST_BYTES)?;
+        check::data_disks(&file.parts.disks)?;
         let replicas: BTreeMap<_, _> = holders.iter().map(|node| (*node, ReplicaState::Good)).collect();
         if replicas.is_empty() {
             return Err(check::invalid("replicas", "none", "at least one node that holds the bytes"));
@@ -59,7 +61,7 @@ impl State {
             cluster.last_image += 1;
             ImageId(cluster.last_image)
         });
-        let File { format, size_bytes, virtual_bytes, digest, needs } = file;
+        let File { format, size_bytes, virtual_bytes, digest, needs, parts } = file;
         let wanted_replicas = u32::try_from(self.setting(setting::IMAGE_REPLICAS)).unwrap_or(1);
         let nodes: Vec<_> = replicas.keys().copied().collect();
         let image = Image {
@@ -78,6 +80,7 @@ impl State {
             created_at: m.now,
             needs,
             sharing: Sharing::default(),
+            parts,
         };
         self.meter_image(m.now, &image);
         self.put_image(image);

@@ -46,7 +46,7 @@ impl State {
     }
 
     pub(super) fn add_nic(&mut self, m: Moment, id: VmId, nic: &NewNic) -> Applied {
-        let mut vm = self.rewirable_vm(m, id)?.clone();
+        let mut vm = self.stopped_vm(m, id, "cards")?.clone();
         let network = self.visible::<Network>(m, nic.network)?;
         if vm.nics.iter().any(|old| old.network == nic.network) {
             return Err(check::invalid(
@@ -71,7 +71,7 @@ impl State {
     }
 
     pub(super) fn remove_nic(&mut self, m: Moment, id: VmId, network: NetworkId) -> Applied {
-        let mut vm = self.rewirable_vm(m, id)?.clone();
+        let mut vm = self.stopped_vm(m, id, "cards")?.clone();
         let name = &self.visible::<Network>(m, network)?.name;
         // The first card has the default route and the floating IP, and the guest knows it by its MAC address.
         let Some(at @ 1..) = vm.nics.iter().position(|nic| nic.network == network) else {
@@ -88,13 +88,13 @@ impl State {
         self.put_rewired(m, vm, network)
     }
 
-    /// Returns a VM whose cards may change: no guest runs with the present ones.
-    fn rewirable_vm(&self, m: Moment, id: VmId) -> Result<&Vm, Rejection> {
+    /// Returns a VM whose `devices` may change: no guest runs with the present ones.
+    pub(super) fn stopped_vm(&self, m: Moment, id: VmId, devices: &str) -> Result<&Vm, Rejection> {
         let vm = self.owned_vm(m, id)?;
         self.directs_nothing(vm)?;
         if vm.placement.is_some() && vm.status() != Status::Stopped {
             let (name, status) = (&vm.name, vm.status());
-            return Err(Rejection::Stale(format!("{name} is {status}; cards can be changed while it is stopped")));
+            return Err(Rejection::Stale(format!("{name} is {status}; {devices} can be changed while it is stopped")));
         }
         Ok(vm)
     }

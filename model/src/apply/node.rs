@@ -57,6 +57,7 @@ impl State {
             no_uplink: false,
             wiring: Wiring::default(),
             mtu: 0,
+            labels: Vec::new(),
         });
         Ok(Reply::Node(id))
     }
@@ -137,6 +138,13 @@ impl State {
 
     pub(super) fn cordon_node(&mut self, id: NodeId, cordoned: bool) -> Applied {
         self.changed_node(id, |node| (node.cordoned, node.draining) = (cordoned, node.draining && cordoned))
+    }
+
+    pub(super) fn label_node(&mut self, id: NodeId, labels: &[String]) -> Applied {
+        check::between("labels", labels.len() as u64, 0, 32)?;
+        labels.iter().try_for_each(|label| check::label("label", label))?;
+        let sorted: std::collections::BTreeSet<_> = labels.iter().cloned().collect();
+        self.changed_node(id, |node| node.labels = sorted.into_iter().collect())
     }
 
     /// Cordons the host and lets planners move its VMs away, until it is uncordoned.

@@ -170,6 +170,11 @@ impl State {
                 backup => backup,
             },
         };
+        if let Some(image) =
+            next.or(self.images.get(&vm.image)).filter(|_| lost.is_none() && vm.status() == Status::Stopped)
+        {
+            super::disk::must_have_same_disks(&vm, image)?;
+        }
         give_disk_up(m, &mut vm, next);
         vm.backups.answered = vm.backups.asked;
         let stays = vm.placement.filter(|_| lost.is_none());
@@ -184,9 +189,10 @@ impl State {
     fn fitting_image(&self, m: Moment, vm: &Vm, id: ImageId) -> Result<&Image, Rejection> {
         let image = self.images.get(&id).filter(|image| image.is_usable_by(vm.tenant) || m.may_see(image.tenant));
         let image = image.ok_or_else(|| check::missing(Noun::Image, id))?;
-        image.must_fit(&vm.flavor, vm.size)?;
-        if image.virtual_bytes > vm.size.disk_bytes {
-            let allowed = format!("a disk of at most {}, as {} has", size_text(vm.size.disk_bytes), vm.name);
+        let size = vm.root_size();
+        image.must_fit(&vm.flavor, size)?;
+        if image.virtual_bytes > size.disk_bytes {
+            let allowed = format!("a disk of at most {}, as {} has", size_text(size.disk_bytes), vm.name);
             return Err(check::invalid(
                 "image",
                 format!("{}, of {}", image.name, size_text(image.virtual_bytes)),

@@ -35,7 +35,8 @@ impl State {
             return Err(Rejection::Quota { tenant: owner.name.clone(), what, limit: MOST_AT_ONCE, used, asked: 1 });
         }
         let size = self.vms.get(&of.vm).map_or(SIZE_OF_THE_FORGOTTEN, |vm| vm.size);
-        let size = Capacity { disk_bytes: image.virtual_bytes, ..size };
+        let disk_bytes = image.virtual_bytes + image.parts.disks.iter().map(|disk| disk.bytes).sum::<u64>();
+        let size = Capacity { disk_bytes, ..size };
         self.within_quota(owner, 1, size)?;
         let rehearsal = Rehearsal {
             size,

@@ -14,6 +14,13 @@ impl State {
         if self.named::<Image>(vm.tenant, name).is_some() {
             return Err(check::exists(Noun::Image, name));
         }
+        if kind == CopyKind::MemorySnapshot && !matches!(vm.status(), Status::Running | Status::Suspended) {
+            return Err(Rejection::Stale(format!(
+                "{} is {}; only a running or suspended machine has memory to keep",
+                vm.name,
+                vm.status()
+            )));
+        }
         // A copy under way shows the disk as it was before this request.
         must_not_be_copied(&vm)?;
         self.ask(&mut vm, true)?;
@@ -48,7 +55,7 @@ impl State {
     }
 }
 
-fn must_not_be_copied(vm: &Vm) -> Result<(), Rejection> {
+pub(super) fn must_not_be_copied(vm: &Vm) -> Result<(), Rejection> {
     match vm.backups.pending() {
         Some(_) => Err(Rejection::Stale(format!("the disk of {} is being copied; ask again afterwards", vm.name))),
         None => Ok(()),

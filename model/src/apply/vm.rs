@@ -3,7 +3,8 @@
 use super::{Applied, Moment, check};
 use crate::{
     Backups, Balancer, Capacity, ImageId, NewNic, Nic, NodeState, Noun, Phase, Recovery, Rejection, Reply,
-    SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmId, Wanted, amount::size_text, setting,
+    SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmExtras, VmId, Wanted, amount::size_text,
+    setting,
 };
 
 pub(super) struct Order<'a> {
@@ -17,6 +18,7 @@ pub(super) struct Order<'a> {
     pub groups: &'a [SecurityGroupId],
     pub password_hash: &'a str,
     pub anti_affinity_group: &'a str,
+    pub extras: &'a VmExtras,
 }
 
 impl Order<'_> {
@@ -60,6 +62,16 @@ const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
 const MOST_AT_ONCE: u64 = 1000;
 const MOST_BYTES_AT_ONCE: usize = 8 << 20;
 
+impl Vm {
+    pub(super) fn must_not_be_protected(&self) -> Result<(), Rejection> {
+        if self.protected {
+            let by = format!("it is protected from deletion; 'vm set {} --protected false' ends that", self.name);
+            return Err(check::in_use(Noun::Vm, &self.name, by));
+        }
+        Ok(())
+    }
+}
+
 impl State {
     pub(super) fn create_vm(&mut self, m: Moment, tenant: TenantId, order: Order) -> Applied {
         self.create_vms(m, tenant, order, None)
@@ -68,9 +80,7 @@ impl State {
     /// Checks everything for all machines before it makes the first. Replies with that one.
     pub(super) fn create_vms(&mut self, m: Moment, tenant: TenantId, order: Order, count: Option<u32>) -> Applied {
         let names = order.names(count)?;
-        check::ssh_keys(order.ssh_keys)?;
-        check::ssh_keys_together(order.ssh_keys)?;
-        check::user_data(order.user_data)?;
+        check::seed(order.ssh_keys, order.user_data)?;
         check::anti_affinity_group(order.anti_affinity_group)?;
         order.after_loss.check()?;
         let owner = self.visible_tenant(m, tenant)?;
@@ -86,12 +96,17 @@ impl State {
         self.check_groups(tenant, order.groups)?;
         let size = Capacity { disk_bytes: flavor.size.disk_bytes.max(image.virtual_bytes), ..flavor.size };
         image.must_fit(&flavor.name, size)?;
+        let extras =
+            &VmExtras { disks: [&image.parts.disks[..], &order.extras.disks].concat(), ..order.extras.clone() };
+        check::extras(extras)?;
+        let size =
+            Capacity { disk_bytes: size.disk_bytes + extras.disks.iter().map(|disk| disk.bytes).sum::<u64>(), ..size };
         self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
         let addresses = self.addresses_for(tenant, order.nics, names.len())?;
         let (weight_milli, first) = (flavor.weight_milli, VmId(self.cluster().last_vm + 1));
         for (number, name) in names.iter().enumerate() {
             let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
-            self.add_vm(m, tenant, Order { name, ..order }, size, weight_milli, nics);
+            self.add_vm(m, tenant, Order { name, extras, ..order }, size, weight_milli, nics);
         }
         Ok(Reply::Vm(first))
     }
@@ -146,6 +161,10 @@ impl State {
             password_hash: order.password_hash.into(),
             protected: false,
             anti_affinity_group: order.anti_affinity_group.into(),
+            disks: order.extras.disks.iter().cloned().collect(),
+            affinity_group: order.extras.affinity_group.clone(),
+            node_label: order.extras.node_label.clone(),
+            seed_revision: 0,
         });
     }
 
@@ -163,7 +182,7 @@ impl State {
     }
 
     /// Checks that the VM is at rest or only grows, and that its tenant and its host have room for this size.
-    fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
+    pub(super) fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
         let grows = vm.status() == Status::Running && vm.size.fits_in(size) && size.disk_bytes == vm.size.disk_bytes;
         if !at_rest && !grows {
@@ -205,18 +224,36 @@ impl State {
             self.may_name_vm(vm.tenant, name)?;
             vm.name = name.into();
         }
-        if let Some(disk_bytes) = disk_bytes.filter(|bytes| *bytes != vm.size.disk_bytes) {
-            if disk_bytes < vm.size.disk_bytes || !disk_bytes.is_multiple_of(1 << 20) {
-                let allowed = format!("whole MiB, and more than the present {}", size_text(vm.size.disk_bytes));
+        let present = vm.root_size().disk_bytes;
+        if let Some(disk_bytes) = disk_bytes.filter(|bytes| *bytes != present) {
+            if disk_bytes < present || !disk_bytes.is_multiple_of(1 << 20) {
+                let allowed = format!("whole MiB, and more than the present {}", size_text(present));
                 return Err(check::invalid("disk", size_text(disk_bytes), allowed));
             }
-            let size = Capacity { disk_bytes, ..vm.size };
+            let size = Capacity { disk_bytes: disk_bytes.saturating_add(vm.disks.bytes()), ..vm.size };
             check::size(size, 0)?;
             self.may_resize(m, self.owned_vm(m, id)?, size)?;
             vm.size = size;
         }
         (vm.protected, vm.request) = (protected.unwrap_or(vm.protected), m.request);
         self.put_vm(vm);
+        Ok(Reply::Vm(id))
+    }
+
+    pub(super) fn set_seed(&mut self, m: Moment, id: VmId, keys: Option<&[String]>, data: Option<&str>) -> Applied {
+        let vm = self.owned_vm(m, id)?;
+        self.directs_nothing(vm)?;
+        let (keys, data) = (keys.unwrap_or(&vm.ssh_keys), data.unwrap_or(&vm.user_data));
+        check::seed(keys, data)?;
+        if keys != vm.ssh_keys || data != vm.user_data {
+            let mut vm = Vm { ssh_keys: keys.into(), user_data: data.into(), request: m.request, ..vm.clone() };
+            vm.seed_revision += 1;
+            if vm.existed {
+                // cloud-init would bring the first password back.
+                vm.password_hash.clear();
+            }
+            self.put_vm(vm);
+        }
         Ok(Reply::Vm(id))
     }
 
@@ -310,10 +347,7 @@ impl State {
     pub(super) fn delete_vm(&mut self, m: Moment, id: VmId, force: bool) -> Applied {
         let mut vm = self.visible_vm(m, id)?.clone();
         self.directs_nothing(&vm)?;
-        if vm.protected {
-            let by = format!("it is protected from deletion; 'vm set {} --protected false' ends that", vm.name);
-            return Err(check::in_use(Noun::Vm, &vm.name, by));
-        }
+        vm.must_not_be_protected()?;
         self.leave_all_balancers(m.now, id);
         self.stop_meter(m.now, crate::Resource::Vm(id));
         if vm.placement.is_none() {
@@ -350,7 +384,7 @@ impl State {
     }
 
     /// Records a new request of the owner: forgets earlier failures and gives the transition its deadline.
-    fn asked_anew(&mut self, m: Moment, mut vm: Vm) {
+    pub(super) fn asked_anew(&mut self, m: Moment, mut vm: Vm) {
         vm.attempts = 0;
         if matches!(vm.phase, Some(Phase::Stopped | Phase::Suspended)) && vm.wanted == Wanted::Running {
             // A higher number tells the host that this is a new request, made after the guest had stopped or gone to sleep.
@@ -378,6 +412,8 @@ impl State {
         }
         vm.deadline = match vm.status() {
             Status::Creating => Some(self.setting(setting::CREATE_DEADLINE)),
+            // The first start after a revert makes the disks.
+            Status::Starting if vm.restored_from.is_some() => Some(self.setting(setting::CREATE_DEADLINE)),
             _ if vm.in_transition() && vm.placement.is_some() => {
                 Some(self.setting(setting::CHANGE_DEADLINE) + vm.stop_grace_millis)
             }

@@ -3,9 +3,10 @@
 //! Facts are named one by one, so that no secret gets into the trail with a new field.
 
 use crate::{
-    Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, FlavorCommand, FloatingIp, FloatingIpCommand,
-    GatewayCommand, Image, ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand, NodeId, Owned, Reply,
-    SecurityGroup, SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Wanted,
+    Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, DiskChange, FlavorCommand, FloatingIp,
+    FloatingIpCommand, GatewayCommand, Image, ImageCommand, InvoiceCommand, Network, NetworkCommand, NodeCommand,
+    NodeId, Owned, Reply, SecurityGroup, SecurityGroupCommand, State, TenantCommand, TenantId, UserCommand, Vm,
+    VmCommand, Wanted,
     moment::moment_text,
     quantity::{duration_text, milli_text, nano_text, size_text},
     setting,
@@ -48,6 +49,10 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
         Of::Vm(V::SetRates { vm, .. }) => ("vm rate", see.row(vm, of_vm)),
         Of::Vm(V::AddNic { vm, .. }) => ("vm add-nic", see.row(vm, of_vm)),
+        Of::Vm(V::ChangeDisk { vm, change: DiskChange::Add(_), .. }) => ("vm add-disk", see.row(vm, of_vm)),
+        Of::Vm(V::ChangeDisk { vm, change: DiskChange::Grow(_), .. }) => ("vm grow-disk", see.row(vm, of_vm)),
+        Of::Vm(V::ChangeDisk { vm, change: DiskChange::Remove, .. }) => ("vm remove-disk", see.row(vm, of_vm)),
+        Of::Vm(V::SetSeed { vm, .. }) => ("vm cloud-init", see.row(vm, of_vm)),
         Of::Vm(V::RemoveNic { vm, .. }) => ("vm remove-nic", see.row(vm, of_vm)),
         Of::Vm(V::CopyDisk { vm, kind: CopyKind::Image, .. }) => ("image create", see.row(vm, of_vm)),
         Of::Vm(V::CopyDisk { vm, .. }) => ("snapshot create", see.row(vm, of_vm)),
@@ -109,6 +114,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::User(U::ExportImage { image }) => ("image export", see.row(image, of_image)),
         Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
         Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
+        Of::Node(N::Label { node, .. }) => ("node label", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: false }) => ("node uncordon", see.node(*node)),
         Of::Node(N::Drain { node }) => ("node drain", see.node(*node)),
@@ -197,7 +203,8 @@ impl Sight<'_> {
         let Some(node) = self.state.nodes().get(&id) else { return Subject::default() };
         let flags = [("cordoned", node.cordoned), ("draining", node.draining), ("maintenance", node.maintenance)];
         let flags = flags.into_iter().chain([("uplink", !node.no_uplink)]);
-        let facts = flags.map(|(field, on)| (field, on.to_string())).collect();
+        let labels = node.labels.iter().map(|label| ("labels", label.clone()));
+        let facts = flags.map(|(field, on)| (field, on.to_string())).chain(labels).collect();
         Subject { id: id.to_string(), ..named(&node.name, Some(facts)) }
     }
 
@@ -244,8 +251,9 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
         ("image", name_of::<Image>(state, &vm.image)),
         ("recovery", vm.recovery.to_string()),
         ("name", vm.name.clone()),
-        ("disk", size_text(vm.size.disk_bytes)),
+        ("disk", size_text(vm.root_size().disk_bytes)),
     ];
+    facts.extend(vm.disks.iter().map(|disk| ("data disks", format!("{} {}", disk.name, size_text(disk.bytes)))));
     facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
     let rates = vm.nics.iter().flat_map(|nic| [("rate in", nic.rates.in_mbit), ("rate out", nic.rates.out_mbit)]);
     facts.extend(rates.filter(|(_, mbit)| *mbit > 0).map(|(way, mbit)| (way, format!("{mbit} Mbit/s"))));

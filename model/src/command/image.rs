@@ -31,6 +31,8 @@ pub enum ImageCommand {
         digest: Digest,
         replicas: Vec<NodeId>,
         needs: ImageNeeds,
+        /// Empty for an upload: hosts trust what this names.
+        parts: crate::ImageParts,
     },
     /// Refused while a VM, a rehearsal or an increment needs the image.
     Delete { image: ImageId },

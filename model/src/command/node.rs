@@ -54,6 +54,11 @@ pub enum NodeCommand {
         node: NodeId,
         generation: u64,
     },
+    /// Replace the labels of a host. Its VMs stay.
+    Label {
+        node: NodeId,
+        labels: Vec<String>,
+    },
 }
 
 /// Reports of a host's agent, through the controller that it is connected to.

@@ -103,7 +103,7 @@ pub struct BackupReport {
 }
 
 /// A finished backup. Its bytes are on the reporting host, synced, verified and opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMade {
     pub digest: Digest,
     pub size_bytes: u64,
@@ -113,6 +113,7 @@ pub struct BackupMade {
     pub consistency: Consistency,
     /// Digest of the backup that an increment stands on.
     pub parent: Option<Digest>,
+    pub parts: crate::ImageParts,
 }
 
 /// The result of a rehearsal.

@@ -28,6 +28,7 @@ pub enum VmCommand {
         anti_affinity_group: String,
         /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
         count: Option<u32>,
+        extras: crate::VmExtras,
     },
     /// Give a stopped VM another size, or a running one a larger one. Its disk stays as it is.
     Resize { vm: VmId, flavor: String },
@@ -79,4 +80,8 @@ pub enum VmCommand {
     AddNic { vm: VmId, nic: NewNic },
     /// Take the card in this network from a stopped VM.
     RemoveNic { vm: VmId, network: NetworkId },
+    /// Add, grow or remove a data disk of a stopped VM.
+    ChangeDisk { vm: VmId, name: String, change: crate::DiskChange },
+    /// Replace what cloud-init reads at the next start. `None` leaves a value as it is.
+    SetSeed { vm: VmId, ssh_keys: Option<Vec<String>>, user_data: Option<String> },
 }

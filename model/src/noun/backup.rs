@@ -43,8 +43,10 @@ impl fmt::Display for Consistency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyKind {
     Snapshot,
-    /// An image like an imported one.
+    /// An image like an imported one, of the root disk.
     Image,
+    /// A snapshot from which the guest goes on without a boot.
+    MemorySnapshot,
 }
 
 /// A VM's return to a snapshot.

@@ -70,7 +70,7 @@ pub struct Vm {
     pub name: String,
     pub flavor: String,
     pub image: ImageId,
-    /// Copied from the flavor at creation: a later change of the flavor does not change the machine.
+    /// Copied from the flavor at creation: a later change of the flavor does not change the machine. The data disks count too.
     pub size: Capacity,
     pub weight_milli: u64,
     pub nics: Vec<Nic>,
@@ -125,6 +125,22 @@ pub struct Vm {
     pub protected: bool,
     /// The tenant's VMs with the same name here never share a host; empty: none.
     pub anti_affinity_group: String,
+    pub disks: crate::DataDisks,
+    /// The tenant's VMs with the same name here share a host; empty: none.
+    pub affinity_group: String,
+    /// The label that the VM's host must have; empty: any host will do.
+    pub node_label: String,
+    /// Counts the changes of keys and user data. After each, cloud-init sets the guest up again.
+    pub seed_revision: u32,
+}
+
+/// The rarer options of a new VM, as in [`Vm`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmExtras {
+    /// Empty disks, after those of the image.
+    pub disks: Vec<crate::DataDisk>,
+    pub affinity_group: String,
+    pub node_label: String,
 }
 
 /// The policy for a VM whose host is lost, or whose host no leader answers any more.
@@ -213,6 +229,15 @@ impl Backups {
     /// Returns the kind of the named copy under way.
     pub(crate) fn pending_kind(&self) -> Option<crate::CopyKind> {
         self.pending().and(self.named.as_ref()).map(|(kind, _)| *kind)
+    }
+
+    /// Returns how much the copy under way takes.
+    pub(crate) fn extent(&self) -> crate::Extent {
+        match self.pending_kind() {
+            Some(crate::CopyKind::Image) => crate::Extent::RootDisk,
+            Some(crate::CopyKind::MemorySnapshot) => crate::Extent::DisksAndMemory,
+            Some(crate::CopyKind::Snapshot) | None => crate::Extent::Disks,
+        }
     }
 
     /// Returns the quota bytes reserved for the backup under way.

@@ -11,7 +11,7 @@ use std::{
 use super::share;
 use crate::{
     Capacity, Node, NodeId, Rejection, State, Telemetry,
-    placement::{Need, Planned, takes_machines},
+    placement::{Group, Need, Planned, takes_machines},
     setting,
     telemetry::Heard,
 };
@@ -26,6 +26,8 @@ pub(super) struct Idlest<'a> {
     telemetry: &'a Telemetry,
     ranked: Option<Ranked<'a>>,
     promised: bool,
+    /// Affinity groups that this plan gives a new node.
+    rehomed: BTreeSet<Group>,
 }
 
 struct Ranked<'a> {
@@ -64,12 +66,17 @@ struct Seat<'a> {
 
 impl<'a> Idlest<'a> {
     pub fn new(state: &'a State, telemetry: &'a Telemetry) -> Self {
-        Self { state, telemetry, ranked: None, promised: false }
+        Self { state, telemetry, ranked: None, promised: false, rehomed: BTreeSet::new() }
     }
 
     /// Returns whether this plan has given something to a node.
     pub fn has_promised(&self) -> bool {
         self.promised
+    }
+
+    /// Returns whether this plan gives the need's affinity group a new node. Its other VMs wait for the next plan.
+    pub fn rehomes(&self, need: &Need) -> bool {
+        need.affinity.is_some_and(|group| self.rehomed.contains(&group))
     }
 
     /// Returns the idlest node on which `size` fits and that `room` does not refuse. `room` gets the node and what this plan
@@ -105,6 +112,7 @@ impl<'a> Idlest<'a> {
     /// Records that this plan gives a VM of this need to `node`.
     pub fn promise(&mut self, node: NodeId, need: Need) {
         self.promised = true;
+        self.rehomed.extend(need.affinity.filter(|_| need.home.is_none()));
         if let Some(ranked) = &mut self.ranked {
             ranked.promise(node, need);
         }

@@ -59,21 +59,24 @@ fn best(state: &State, idlest: &mut Idlest, vm: &Vm) -> Result<NodeId, String> {
     idlest.with_room(vm.size, |node, extra| state.may_move_to(vm, node.id, extra))
 }
 
-/// Plans the next moves off draining nodes. Each node sends and takes a few VMs at a time.
-pub(super) fn drain(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<Command> {
+/// Plans the next moves off draining nodes, and towards affinity groups. Each node sends and takes a few VMs at a time.
+pub(super) fn due(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<Command> {
     let mut chosen: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut commands = Vec::new();
     let most = usize::try_from(state.setting(setting::MOVES_AT_ONCE)).unwrap_or(usize::MAX);
-    for node in state.nodes().values().filter(|node| node.draining && node.state == NodeState::Up) {
+    let strays = strays(state);
+    let sends = |node: &&Node| node.draining || strays.contains_key(&node.id);
+    for node in state.nodes().values().filter(|node| sends(node) && node.state == NodeState::Up) {
         let mut under_way = state.vms_on_node(node.id).filter(|vm| vm.is_moving()).count();
         // A VM that found no room in this plan shows that its like find none later in it: room only shrinks.
         let mut refused: BTreeSet<Need> = BTreeSet::new();
-        for vm in state.vms_on_node(node.id) {
+        for vm in state.vms_on_node(node.id).filter(|vm| node.draining || strays[&node.id].contains(&vm.id)) {
             if under_way >= most {
                 break;
             }
             let need = state.need(vm);
-            if state.may_leave(vm).is_err() || pause_ends(vm) > now || refused.contains(&need) {
+            if state.may_leave(vm).is_err() || pause_ends(vm) > now || refused.contains(&need) || idlest.rehomes(&need)
+            {
                 continue;
             }
             let room = |node: &Node, extra: &Planned| {
@@ -95,6 +98,18 @@ pub(super) fn drain(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<C
         }
     }
     commands
+}
+
+/// Returns the VMs that are not on the node of their affinity group, by the node that they are on.
+fn strays(state: &State) -> BTreeMap<NodeId, BTreeSet<crate::VmId>> {
+    let mut strays: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for group in &state.index.affinity.split {
+        let home = state.home(*group);
+        for (node, vm) in state.index.affinity.members(*group).filter(|(node, _)| Some(*node) != home) {
+            strays.entry(node).or_default().insert(vm);
+        }
+    }
+    strays
 }
 
 fn pause_ends(vm: &Vm) -> Timestamp {
@@ -195,7 +210,7 @@ fn best_relief(
     let extra = &Planned { size: to.1.minus(state.reserved(to.0)), groups: coming.filter_map(Vm::group).collect() };
     let relief = |vm: &Vm| {
         let again = before.iter().any(|earlier| earlier.vm == vm.id);
-        if again || state.may_move_to(vm, to.0, extra).is_err() {
+        if again || vm.affinity().is_some() || state.may_move_to(vm, to.0, extra).is_err() {
             return None;
         }
         let after = fill(&from.0, from.1.minus(vm.size)).max(fill(&to.0, to.1.plus(vm.size)));

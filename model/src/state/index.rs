@@ -55,6 +55,7 @@ pub struct Index {
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
     /// VMs of each anti-affinity group on each node. A moving VM counts on both.
     pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
+    pub(crate) affinity: super::affinity::Affinity,
     pub(crate) reserved: BTreeMap<NodeId, Capacity>,
     /// Capacity of VMs that are being created on each node: promised already, and not yet in the use that it reports.
     pub(crate) coming: BTreeMap<NodeId, Capacity>,
@@ -291,6 +292,7 @@ impl Index {
             self.others_by_node.entry(migration.other.node).or_default().insert(vm.id);
         }
         vm.hosts().for_each(|node| self.enter_node(vm, node));
+        self.affinity.count(vm, true);
         vm.due_times().for_each(|at| {
             self.due.insert((at, vm.id));
         });
@@ -328,6 +330,7 @@ impl Index {
             forget(&mut self.others_by_node, migration.other.node, vm.id);
         }
         vm.hosts().for_each(|node| self.leave_node(vm, node));
+        self.affinity.count(vm, false);
         self.unplaced.remove(vm);
         vm.due_times().for_each(|at| {
             self.due.remove(&(at, vm.id));

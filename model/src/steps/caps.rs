@@ -22,6 +22,10 @@ pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: 
         Step::FetchImage(image) if !is_waited_for(image, assignment) => MOST_COPIES,
         Step::FetchImage(_) => MOST_FETCHES,
         Step::BackUp { .. } => MOST_BACKUPS,
+        // This copies data disks out of a backup.
+        Step::MakeDisk(vm) if assignment.vms.iter().any(|it| it.vm == *vm && !it.image.parts.disks.is_empty()) => {
+            MOST_BACKUPS
+        }
         Step::Rehearse { .. } => MOST_REHEARSALS,
         _ => MOST_BUSY,
     };

@@ -20,6 +20,11 @@ pub(super) fn is_going_down(wish: &VmWish, memory: &Memory) -> bool {
 
 pub(super) fn stop(wish: &VmWish, power: FoundPower, memory: Memory, now_millis: u64) -> Next {
     match power {
+        FoundPower::OffByGuest | FoundPower::OffByAgent | FoundPower::Crashed
+            if memory.disks_revision != wish.disks.revision =>
+        {
+            Next::Do(Step::FitDisks { vm: wish.vm, disks: wish.disks.clone() })
+        }
         FoundPower::OffByGuest | FoundPower::OffByAgent | FoundPower::Crashed => OFF_AS_WISHED,
         FoundPower::Arriving | FoundPower::Arrived | FoundPower::Moved => Next::Wait,
         FoundPower::Running | FoundPower::Suspended | FoundPower::Asleep | FoundPower::Stalled => {

@@ -39,6 +39,7 @@ mod tests {
             parents: vec![],
             firmware: Default::default(),
             warm: false,
+            parts: Default::default(),
         };
         let rehearsal = RehearsalWish {
             image,

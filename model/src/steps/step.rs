@@ -75,6 +75,11 @@ pub enum Step {
         vm: VmId,
         size: Capacity,
     },
+    /// Make, grow and delete the data disks of a guest that is off.
+    FitDisks {
+        vm: VmId,
+        disks: crate::DataDisks,
+    },
 }
 
 impl Step {
@@ -95,6 +100,7 @@ impl Step {
             | Self::Reset { vm, .. }
             | Self::Remove(vm)
             | Self::Grow { vm, .. }
+            | Self::FitDisks { vm, .. }
             | Self::PrepareMigration(vm)
             | Self::Migrate { vm, .. }
             | Self::FinishMigration { vm, .. }
@@ -147,6 +153,7 @@ impl fmt::Display for Step {
             Self::PowerOff(vm) => write!(f, "power off {vm}"),
             Self::Reset { vm, reboots } => write!(f, "reset {vm} for reboot {reboots}"),
             Self::Grow { vm, .. } => write!(f, "grow {vm}"),
+            Self::FitDisks { vm, .. } => write!(f, "fit data disks {vm}"),
             Self::Remove(vm) => write!(f, "remove {vm}"),
             Self::Quarantine { vm, epoch } => write!(f, "quarantine {vm} epoch {epoch}"),
             Self::PrepareMigration(vm) => write!(f, "prepare for {vm} to come"),

@@ -25,6 +25,7 @@ fn image(n: u8) -> ImageWish {
         parents: vec![],
         firmware: Default::default(),
         warm: false,
+        parts: Default::default(),
     }
 }
 
@@ -50,6 +51,8 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> VmWish {
         deleted: false,
         directs: None,
         password_hash: String::new(),
+        disks: Default::default(),
+        seed_revision: 0,
     }
 }
 

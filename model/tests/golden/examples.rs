@@ -25,6 +25,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::Vm(V::Revert { .. }) => "vm.revert",
         Command::Vm(V::AddNic { .. }) => "vm.add-nic",
         Command::Vm(V::RemoveNic { .. }) => "vm.remove-nic",
+        Command::Vm(V::ChangeDisk { .. }) => "vm.change-disk",
+        Command::Vm(V::SetSeed { .. }) => "vm.set-seed",
         Command::Vm(V::SetGroups { .. }) => "vm.set-groups",
         Command::Vm(V::ReplaceDisk { .. }) => "vm.replace-disk",
         Command::Vm(V::SetPower { .. }) => "vm.set-power",
@@ -92,6 +94,7 @@ pub fn name(command: &Command) -> &'static str {
         Command::Invoice(InvoiceCommand::Credit { .. }) => "invoice.credit",
         Command::Flavor(L::Create { .. }) => "flavor.create",
         Command::Flavor(L::Delete { .. }) => "flavor.delete",
+        Command::Node(N::Label { .. }) => "node.label",
         Command::Node(N::Cordon { .. }) => "node.cordon",
         Command::Node(N::Drain { .. }) => "node.drain",
         Command::Node(N::Maintain { .. }) => "node.maintain",
@@ -257,6 +260,7 @@ fn life() -> Vec<Command> {
             digest,
             replicas: vec![node_id],
             needs: ImageNeeds { memory_bytes: 64 << 20, disk_bytes: GIB, firmware: Firmware::Uefi, warm: true },
+            parts: Default::default(),
         }),
         Command::Vm(VmCommand::Create {
             groups: vec![],
@@ -273,6 +277,7 @@ fn life() -> Vec<Command> {
             password_hash: "$6$salt$hash".into(),
             anti_affinity_group: "web".into(),
             count: None,
+            extras: Default::default(),
         }),
         Command::Vm(VmCommand::Defer { vm, reason: "no node has room".into() }),
         Command::Vm(VmCommand::Place { vm, node: node_id }),
@@ -300,6 +305,7 @@ fn end() -> Vec<Command> {
         age_millis: 30_000,
         consistency: Consistency::Frozen,
         parent: None,
+        parts: Default::default(),
     });
     let since = |made: BackupMade| BackupMade { digest: Digest([7; 32]), parent: Some(made.digest), ..made };
     let increment = BackupReport { vm, epoch: 19, number: 2, outcome: outcome.clone().map(since) };
@@ -457,6 +463,9 @@ fn end() -> Vec<Command> {
         Command::Vm(VmCommand::RemoveNic { vm, network: NetworkId(2) }),
         Command::Image(ImageCommand::Share { image: ImageId(1), add: vec![tenant], remove: vec![], all: Some(false) }),
         Command::Image(ImageCommand::AbortUpload { tenant, name: "debian-11".into() }),
+        Command::Vm(VmCommand::ChangeDisk { vm, name: "db".into(), change: model::DiskChange::Add(GIB) }),
+        Command::Vm(VmCommand::SetSeed { vm, ssh_keys: None, user_data: Some("#!/bin/sh".into()) }),
+        Command::Node(NodeCommand::Label { node: node_id, labels: vec!["ssd".into()] }),
     ]
 }
 

@@ -205,6 +205,7 @@ impl Source {
             password_hash: String::new(),
             anti_affinity_group: if r.one_in(3) { "apart".into() } else { String::new() },
             count: (priority == 2).then_some(2),
+            extras: super::orders::extras(priority),
         });
         self.asked(actor, command)
     }

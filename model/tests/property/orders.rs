@@ -34,6 +34,7 @@ pub fn import(tenant: TenantId, name: &str, size_bytes: u64, digest: u8, replica
         digest,
         replicas,
         needs: Default::default(),
+        parts: Default::default(),
     })
 }
 
@@ -79,5 +80,15 @@ pub fn floating_ip(which: usize, tenant: TenantId, floating_ip: FloatingIpId, vm
         0 => Command::FloatingIp(FloatingIpCommand::Create { tenant, vm }),
         1 => Command::FloatingIp(FloatingIpCommand::Set { floating_ip, vm }),
         _ => Command::FloatingIp(FloatingIpCommand::Delete { floating_ip }),
+    }
+}
+
+/// Gives some machines a data disk and an affinity group.
+pub fn extras(which: u8) -> model::VmExtras {
+    let disks = vec![model::DataDisk { name: "db".into(), bytes: GIB }];
+    if which == 1 {
+        model::VmExtras { disks, affinity_group: "near".into(), ..Default::default() }
+    } else {
+        Default::default()
     }
 }

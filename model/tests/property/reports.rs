@@ -35,6 +35,7 @@ pub fn backup_report(state: &State, vm: &Vm, r: &mut Reader) -> BackupReport {
         age_millis: 1000,
         consistency: Consistency::Crash,
         parent,
+        parts: Default::default(),
     };
     let outcome = if r.one_in(4) { Err("no room".into()) } else { Ok(made) };
     BackupReport { vm: vm.id, epoch, number, outcome }

@@ -49,6 +49,7 @@ impl Cloud {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }))
     }
 }
@@ -179,6 +180,7 @@ fn a_machine_goes_to_no_host_whose_kernel_or_wiring_lacks_what_it_needs() {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
+        extras: Default::default(),
     }));
     for (interface, lacks, reason) in [
         ("eth2", None, Some("it has no free interface 'eth1'")),

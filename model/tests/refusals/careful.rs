@@ -37,6 +37,7 @@ impl Cloud {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }))
     }
 }
@@ -112,6 +113,7 @@ fn images_for_which_nothing_can_be_done_do_not_stand_before_the_others() {
             digest,
             replicas,
             needs: Default::default(),
+            parts: Default::default(),
         });
         match cloud.apply(command) {
             Ok(Reply::Image(id)) => id,

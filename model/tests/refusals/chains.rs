@@ -30,6 +30,7 @@ impl Cloud {
             age_millis: 0,
             consistency: if self.vm().status() == Status::Stopped { Consistency::Off } else { Consistency::Frozen },
             parent,
+            parts: ImageParts { disks: self.vm().disks.iter().cloned().collect(), ..Default::default() },
         };
         let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: self.epoch(), number, outcome: Ok(made) })];
         self.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));
@@ -198,4 +199,22 @@ proptest! {
         prop_assert_eq!(wish.digests().collect::<Vec<_>>(), digests, "the host gets all of it");
         cloud.is_whole();
     }
+}
+
+#[test]
+fn a_failed_machine_can_give_a_data_disk_up_and_is_then_not_recovered_from_a_backup_with_it() {
+    let mut cloud = chained();
+    let disk = |change| Command::Vm(VmCommand::ChangeDisk { vm: VM, name: "db".into(), change });
+    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+    cloud.done(disk(DiskChange::Add(1 << 30)));
+    let (number, image) = (cloud.index, cloud.back_up(true, true).unwrap());
+    cloud.done(Command::Image(ImageCommand::AddReplica { image, node: BETA }));
+    cloud.says(BETA, image, true);
+    cloud.report(1, cloud.epoch(), Phase::Failed).unwrap();
+    assert!(cloud.vm().status() == Status::Failed && cloud.state.safe_backup(cloud.vm()).is_some());
+    cloud.done(disk(DiskChange::Remove));
+    assert_eq!((cloud.vm().status(), &cloud.vm().disks.removed[..]), (Status::Stopping, &[number][..]));
+    assert_eq!((cloud.state.safe_backup(cloud.vm()), cloud.vm().backups.full_bytes), (None, 0));
+    cloud.is_whole();
 }

@@ -18,6 +18,7 @@ fn create(name: &str, count: Option<u32>) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count,
+        extras: Default::default(),
     })
 }
 

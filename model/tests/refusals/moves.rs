@@ -246,6 +246,7 @@ fn what_is_uneven_is_evened_out_once_and_then_left_alone() {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }));
         let vm = cloud.state.vms().iter().last().map(|(id, _)| *id).unwrap();
         cloud.done(Command::Vm(VmCommand::Place { vm, node: NODE }));

@@ -67,6 +67,7 @@ fn an_upload_counts_from_before_its_first_byte_until_it_ends() {
         digest: Digest([8; 32]),
         replicas: vec![NODE],
         needs: Default::default(),
+        parts: Default::default(),
     });
     cloud.index += 1;
     let entry = Entry {
@@ -130,6 +131,7 @@ fn a_backup_without_room_is_not_even_made() {
             age_millis: 0,
             consistency: Consistency::Frozen,
             parent: None,
+            parts: Default::default(),
         };
         let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: cloud.epoch(), number, outcome: Ok(made) })];
         cloud.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));

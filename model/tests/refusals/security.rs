@@ -39,6 +39,7 @@ impl Cloud {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }));
         let vm = VmId(self.state.cluster().last_vm);
         self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));

@@ -345,6 +345,7 @@ impl Story {
                 age_millis: 1000,
                 consistency: if row.phase == Some(Phase::Stopped) { Consistency::Off } else { Consistency::Frozen },
                 parent: since,
+                parts: Default::default(),
             }),
             Err(_) => Err(line.reason.clone()),
         };

@@ -19,6 +19,7 @@ impl Story {
             digest: Digest::of(name.as_bytes()),
             replicas: holders.collect::<Result<_, _>>()?,
             needs: Default::default(),
+            parts: Default::default(),
         }))
     }
 
@@ -45,6 +46,7 @@ impl Story {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: None,
+            extras: Default::default(),
         }))
     }
 }

@@ -225,6 +225,7 @@ fn base(sources: Vec<String>) -> ImageWish {
         parents: vec![],
         firmware: Default::default(),
         warm: false,
+        parts: Default::default(),
     }
 }
 

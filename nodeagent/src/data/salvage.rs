@@ -121,6 +121,8 @@ fn copy(host: &Host, folder: &std::path::Path, job: &Job) -> Result<SaveReply, S
         digest: held.digest.to_string(),
         size_bytes: held.size_bytes,
         virtual_bytes: saved.virtual_bytes,
+        data_disks: saved.parts.disks.iter().map(Into::into).collect(),
+        has_uefi_variables: saved.parts.uefi_variables,
     })
 }
 

@@ -56,7 +56,8 @@ async fn perform(
     let done = match step {
         Step::BackUp { vm, parent, .. } => {
             let job = job.ok_or_else(|| mistake("a backup without a job"))?;
-            return back_up(host, vm, parent, job).await;
+            let wish = assignment.vms.iter().find(|wish| wish.vm == vm).and_then(|wish| wish.backup);
+            return back_up(host, vm, wish.map(|wish| wish.extent).unwrap_or_default(), parent, job).await;
         }
         Step::Rehearse { image, epoch } => {
             let wish = assignment.rehearsals.iter().find(|wish| (wish.image, wish.epoch) == (image, epoch)).cloned();
@@ -75,6 +76,7 @@ async fn perform(
         Step::RemoveNetwork(id) => host.network.remove(id).await.map_err(|error| fault(FaultKind::Transient, error)),
         Step::MakeDisk(vm) => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.make_disk(spec)).await,
         Step::CheckDisk(vm) => hypervisor(host, move |hypervisor| hypervisor.check_disk(vm)).await,
+        Step::FitDisks { vm, disks } => hypervisor(host, move |hypervisor| hypervisor.fit_disks(vm, &disks)).await,
         Step::Start { vm, .. } => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.start(spec)).await,
         Step::Suspend(vm) => hypervisor(host, move |hypervisor| hypervisor.suspend(vm)).await,
         Step::Resume(vm) => hypervisor(host, move |hypervisor| hypervisor.resume(vm)).await,
@@ -115,14 +117,20 @@ async fn perform(
     done.map(|()| Done::Nothing)
 }
 
-async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job>) -> Result<Done, Fault> {
+async fn back_up(
+    host: Arc<Host>,
+    vm: VmId,
+    extent: model::Extent,
+    parent: Option<Digest>,
+    job: Arc<Job>,
+) -> Result<Done, Fault> {
     let copied = spawn_blocking(move || {
         let at_millis = clock::boottime_millis();
         // Without an undamaged parent here, the copy is a full one.
         let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
         let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
         let parent = parent.map(|digest| Parent { digest });
-        let backup = host.hypervisor.back_up(vm, parent.as_ref(), &job).map_err(hypervisor_fault)?;
+        let backup = host.hypervisor.copy(vm, extent, parent.as_ref(), &job).map_err(hypervisor_fault)?;
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
         if let Err(error) = host.hypervisor.backed_up(vm, held.digest) {
             tracing::warn!(%vm, %error, "the next backup of it will be a full one");
@@ -134,6 +142,7 @@ async fn back_up(host: Arc<Host>, vm: VmId, parent: Option<Digest>, job: Arc<Job
             age_millis: 0,
             consistency: backup.consistency,
             parent: backup.parent,
+            parts: backup.parts,
         };
         Ok(Done::Copied { made, at_millis })
     });
@@ -161,10 +170,13 @@ async fn rehearse(
             base_virtual_bytes: wish.base.virtual_bytes,
             firmware: wish.base.firmware,
             warm: None,
+            disks: wish.base.parts.disks.iter().cloned().collect(),
+            base_parts: wish.base.parts.clone(),
             nics: vec![],
             ssh_keys: vec![],
             user_data: String::new(),
             password_hash: String::new(),
+            seed_revision: 0,
         };
         let (image, limit) = (wish.image, Duration::from_millis(wish.limit_millis));
         let rehearsal = Rehearsal { image, spec, limit, expect: wish.expect };
@@ -263,6 +275,9 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         ssh_keys: wish.ssh_keys.clone(),
         user_data: wish.user_data.clone(),
         password_hash: wish.password_hash.clone(),
+        disks: wish.disks.clone(),
+        base_parts: wish.image.parts.clone(),
+        seed_revision: wish.seed_revision,
     })
 }
 

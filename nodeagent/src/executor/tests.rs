@@ -262,6 +262,7 @@ fn vm(epoch: u64, power: Power) -> VmWish {
             parents: vec![],
             firmware: Default::default(),
             warm: false,
+            parts: Default::default(),
         },
         nics: vec![NicRef { network: NetworkId(1), mac: MAC }],
         ..contract::vm(VmId(1), "web")
@@ -375,7 +376,7 @@ async fn a_start_ends_a_copy_of_the_disk_and_does_not_fail_by_it() {
     world.wish(2, vec![vm(7, Power::Stopped)]);
     world.until_reported(7, Phase::Stopped).await;
     world.hypervisor.set(Mood::Copying(VmId(1)));
-    let backup = Some(model::BackupWish { number: 1, parent: None });
+    let backup = Some(model::BackupWish { number: 1, parent: None, extent: Default::default() });
     world.wish(3, vec![VmWish { backup, ..vm(7, Power::Stopped) }]);
     world.until("it is copied", |world| world.hypervisor.hung.load(Ordering::SeqCst) == 1).await;
     world.wish(4, vec![VmWish { backup, ..vm(7, Power::Running) }]);

@@ -1,7 +1,7 @@
 //! Describes a guest to libvirt: the domain XML as a pure function, and the mark by which the guest is found again.
 //!
-//! Every machine is the same modest PC: BIOS or UEFI, i440FX, one virtio disk over the base image, a read-only seed disk, virtio
-//! NICs, a serial console that is logged, the guest agent's channel. Deliberately not here: talking to libvirt, and
+//! Every machine is the same modest PC: BIOS or UEFI, i440FX, a virtio disk over the base image, data disks, a read-only seed disk,
+//! virtio NICs, a serial console that is logged, the guest agent's channel. Deliberately not here: talking to libvirt, and
 //! anything that differs from host to host except the kind of hypervisor.
 
 use std::{
@@ -10,14 +10,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Capacity, Firmware, HypervisorKind, ImageId, VmId};
+use model::{Capacity, DataDisks, Firmware, HypervisorKind, ImageId, VmId};
 use quick_xml::{
     NsReader, Writer, XmlVersion,
     events::{BytesText, Event},
     name::{Namespace, ResolveResult},
 };
 
-use super::{GuestNic, GuestSpec, growth};
+use super::{GuestNic, GuestSpec, growth, guest_dir::data_disk};
 use crate::network::CloudTag;
 
 /// Namespace of the mark inside a domain's `<metadata>`. The number rises when the mark changes its meaning.
@@ -40,9 +40,13 @@ const WARM_CARD_SLOT: usize = 0x10;
 /// Names that libvirt has for the guest's own disk, and for the seed.
 pub const DISK: &str = "vda";
 const SEED: &str = "vdb";
+/// Names of the root disk and the data disks.
+const DISKS: [&str; 1 + DataDisks::MOST] = [DISK, "vdc", "vdd", "vde", "vdf", "vdg", "vdh", "vdi", "vdj"];
+/// PCI slot of the first data disk. Data disks come last, so that adding one moves no other device.
+const DATA_DISK_SLOT: usize = 0x18;
 
 /// Paths of a guest's files.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DomainPaths {
     pub disk: PathBuf,
     pub seed: PathBuf,
@@ -168,7 +172,7 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
             text(w, "vcpu", &[], "1")?;
             machine(w, kind, None, None)?;
             element(w, "devices", &[], |w| {
-                file_disk(w, "raw", disk, ("vda", "virtio"), false)?;
+                file_disk(w, "raw", disk, DISK, |_| Ok(()))?;
                 element(w, "serial", &[("type", "file")], |w| {
                     leaf(w, "source", &[("path", &output.to_string_lossy()), ("append", "off")])
                 })?;
@@ -179,31 +183,48 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
     })
 }
 
-/// Tells libvirt what a backup copies, and where to: the guest's own disk, whole, or what was written since a
-/// checkpoint.
-pub fn backup_xml(file: &Path, since: Option<&str>) -> String {
+/// Tells libvirt where a backup puts the root disk and each data disk: whole, or what was written since a checkpoint.
+pub fn backup_xml(files: &[PathBuf], since: Option<&str>) -> String {
     document(|w| {
         element(w, "domainbackup", &[("mode", "push")], |w| {
             since.map_or(Ok(()), |checkpoint| text(w, "incremental", &[], checkpoint))?;
             element(w, "disks", &[], |w| {
-                element(w, "disk", &[("name", DISK), ("backup", "yes"), ("type", "file")], |w| {
-                    leaf(w, "driver", &[("type", "qcow2")])?;
-                    leaf(w, "target", &[("file", &file.to_string_lossy())])
-                })?;
+                for (name, file) in DISKS.into_iter().zip(files) {
+                    element(w, "disk", &[("name", name), ("backup", "yes"), ("type", "file")], |w| {
+                        leaf(w, "driver", &[("type", "qcow2")])?;
+                        leaf(w, "target", &[("file", &file.to_string_lossy())])
+                    })?;
+                }
                 leaf(w, "disk", &[("name", SEED), ("backup", "no")])
             })
         })
     })
 }
 
-/// Makes libvirt track what is written to the guest's own disk from here on.
-pub fn checkpoint_xml(name: &str) -> String {
+/// Makes libvirt track what is written to the guest's first `count` disks from here on.
+pub fn checkpoint_xml(name: &str, count: usize) -> String {
     document(|w| {
         element(w, "domaincheckpoint", &[], |w| {
             text(w, "name", &[], name)?;
             element(w, "disks", &[], |w| {
-                leaf(w, "disk", &[("name", DISK), ("checkpoint", "bitmap")])?;
+                DISKS
+                    .iter()
+                    .take(count)
+                    .try_for_each(|disk| leaf(w, "disk", &[("name", disk), ("checkpoint", "bitmap")]))?;
                 leaf(w, "disk", &[("name", SEED), ("checkpoint", "no")])
+            })
+        })
+    })
+}
+
+/// Makes libvirt save a guest's memory, and leave its `count` disks alone.
+pub fn memory_xml(file: &Path, count: usize) -> String {
+    document(|w| {
+        element(w, "domainsnapshot", &[], |w| {
+            leaf(w, "memory", &[("snapshot", "external"), ("file", &file.to_string_lossy())])?;
+            let mut disks = DISKS.into_iter().take(count).chain([SEED]);
+            element(w, "disks", &[], |w| {
+                disks.try_for_each(|disk| leaf(w, "disk", &[("name", disk), ("snapshot", "no")]))
             })
         })
     })
@@ -318,8 +339,14 @@ fn lifecycle(w: &mut Xml) -> io::Result<()> {
 }
 
 fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
-    file_disk(w, "qcow2", &paths.disk, (DISK, "virtio"), false)?;
-    file_disk(w, "raw", &paths.seed, (SEED, "virtio"), true)?;
+    file_disk(w, "qcow2", &paths.disk, DISK, |_| Ok(()))?;
+    file_disk(w, "raw", &paths.seed, SEED, |w| leaf(w, "readonly", &[]))?;
+    for (((number, disk), target), slot) in spec.disks.list.iter().zip(&DISKS[1..]).zip(DATA_DISK_SLOT..) {
+        file_disk(w, "qcow2", &data_disk(&paths.disk, *number), target, |w| {
+            text(w, "serial", &[], &disk.name)?;
+            leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])
+        })?;
+    }
     for (nic, slot) in spec.nics.iter().zip(WARM_CARD_SLOT..) {
         interface(w, CloudTag::of(&spec.cluster), nic, spec.warm.map(|_| slot))?;
     }
@@ -341,12 +368,18 @@ fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()>
 
 /// Writeback: the guest's flushes reach the disk, the pages of a base that many guests share are cached once, and file
 /// systems without O_DIRECT work. Discard keeps the overlay as small as what the guest uses.
-fn file_disk(w: &mut Xml, format: &str, file: &Path, target: (&str, &str), read_only: bool) -> io::Result<()> {
+fn file_disk(
+    w: &mut Xml,
+    format: &str,
+    file: &Path,
+    target: &str,
+    more: impl FnOnce(&mut Xml) -> io::Result<()>,
+) -> io::Result<()> {
     element(w, "disk", &[("type", "file"), ("device", "disk")], |w| {
         leaf(w, "driver", &[("name", "qemu"), ("type", format), ("cache", "writeback"), ("discard", "unmap")])?;
         leaf(w, "source", &[("file", &file.to_string_lossy())])?;
-        leaf(w, "target", &[("dev", target.0), ("bus", target.1)])?;
-        if read_only { leaf(w, "readonly", &[]) } else { Ok(()) }
+        leaf(w, "target", &[("dev", target), ("bus", "virtio")])?;
+        more(w)
     })
 }
 

@@ -1,7 +1,7 @@
 //! Keeps guests' files on the host's disk: one folder each, a small record in it, and the folder of what was set aside.
 //!
 //! ```text
-//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (backup.qcow2  variables.fd)
+//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (data-1.qcow2  backup.qcow2  variables.fd)
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```
@@ -26,6 +26,9 @@ const MAX_CONSOLE_BYTES: u64 = 4 << 20;
 
 /// Size of the older part that is kept.
 const KEPT_CONSOLE_BYTES: usize = 1 << 20;
+
+/// The file with a guest's record, in its folder.
+pub(super) const RECORD: &str = "guest.json";
 
 #[derive(Debug)]
 pub struct GuestDirs {
@@ -128,8 +131,19 @@ impl GuestDirs {
 
     /// Set everything of a machine aside.
     pub fn quarantine(&self, vm: VmId, epoch: u64) -> Result<()> {
+        rename(&self.dir(vm), &self.aside(vm, epoch))
+    }
+
+    /// Sets one data disk aside, as an entry of its own.
+    pub fn quarantine_data_disk(&self, vm: VmId, number: u64) -> Result<()> {
+        let dir = self.aside(vm, number);
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(|e| failed("make", &dir, e))?;
+        rename(&data_disk(&self.paths(vm).disk, number), &dir.join("disk.qcow2"))
+    }
+
+    fn aside(&self, vm: VmId, epoch: u64) -> PathBuf {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
-        rename(&self.dir(vm), &self.root.join("quarantine").join(format!("{vm}-{epoch}-{now}")))
+        self.root.join("quarantine").join(format!("{vm}-{epoch}-{now}"))
     }
 
     /// The end of the console's log, across the part that was dropped from it.
@@ -161,13 +175,28 @@ impl GuestDirs {
     }
 
     fn record(&self, vm: VmId) -> PathBuf {
-        self.dir(vm).join("guest.json")
+        self.dir(vm).join(RECORD)
     }
 
     fn finish_removals(&self) -> Result<()> {
         let vms = self.root.join("vms");
         names(&vms)?.iter().filter(|n| n.starts_with(".gone-")).try_for_each(|n| remove_tree(&vms.join(n)))
     }
+}
+
+/// Returns the file of a data disk of the guest that has this root disk.
+pub fn data_disk(root: &Path, number: u64) -> PathBuf {
+    root.with_file_name(format!("data-{number}.qcow2"))
+}
+
+/// Returns the number of the data disk that this file is.
+pub fn data_disk_number(file: &Path) -> Option<u64> {
+    file.file_name()?.to_str()?.strip_prefix("data-")?.strip_suffix(".qcow2")?.parse().ok()
+}
+
+/// Lists the numbers of the data disks that lie beside a root disk.
+pub fn data_disks(root: &Path) -> Result<Vec<u64>> {
+    Ok(names(&root.with_file_name(""))?.iter().filter_map(|name| data_disk_number(name.as_ref())).collect())
 }
 
 /// Readers see the old file or the new one. Not synced: seeds are made anew, and a console's end is nobody's promise.

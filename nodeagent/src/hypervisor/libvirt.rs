@@ -28,6 +28,7 @@ mod access;
 mod at_rest;
 mod backup;
 mod connection;
+mod data_disk;
 mod disk;
 mod domain_job;
 mod freeze;
@@ -35,7 +36,9 @@ mod grow;
 mod handle;
 mod host;
 mod increment;
+mod memory;
 mod migration;
+mod parts;
 mod pause;
 mod power;
 pub mod probe;
@@ -77,6 +80,8 @@ pub struct Libvirt {
     freezer: freeze::Freezer,
     /// Guests that this process is starting warm.
     waking: Mutex<BTreeSet<VmId>>,
+    /// Guests that are paused while their memory is saved, each with the power that it counts as having.
+    saving: Mutex<BTreeMap<VmId, GuestPower>>,
 }
 
 impl Libvirt {
@@ -98,6 +103,7 @@ impl Libvirt {
             rehearsals_cleared: AtomicBool::new(false),
             freezer: freeze::Freezer::new(dirs.root()),
             waking: Mutex::default(),
+            saving: Mutex::default(),
             dirs,
         })
     }
@@ -143,6 +149,7 @@ impl Libvirt {
 
     /// The domain of a guest that must be on, and all here.
     fn running(&self, vm: VmId) -> Result<(Handle<'_>, Seen)> {
+        memory::must_not_be_saving(self, vm)?;
         let off = || HypervisorError::Transient(format!("{vm} is not running here"));
         let domain = self.domain(vm)?.ok_or_else(off)?;
         let seen = domain.seen()?;
@@ -180,6 +187,9 @@ impl Libvirt {
 
     /// Returns a guest's power, and records it when it is news.
     fn observe(&self, vm: VmId, domain: &Handle) -> Result<GuestPower> {
+        if let Some(power) = lock(&self.saving).get(&vm) {
+            return Ok(*power);
+        }
         let record: Option<Record> = self.dirs.read(vm)?;
         if record.as_ref().is_some_and(|record| record.waking) && warm::goes_on(self, vm, domain)? {
             return Ok(GuestPower::Running);
@@ -402,8 +412,12 @@ impl Hypervisor for Libvirt {
         self.abolish(vm, |dirs| dirs.remove(vm))
     }
 
-    fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
-        backup::back_up(self, vm, parent, job)
+    fn fit_disks(&self, vm: VmId, disks: &model::DataDisks) -> Result<()> {
+        data_disk::fit(self, vm, disks)
+    }
+
+    fn copy(&self, vm: VmId, extent: model::Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+        backup::back_up(self, vm, extent, parent, job)
     }
 
     fn backed_up(&self, vm: VmId, digest: Digest) -> Result<()> {

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 
 use model::{Mac, VmId};
 
+use super::{GuestSpec, domain_xml::DomainPaths};
+
 /// Tells the source where the guest's files will be on the destination, and under which placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
@@ -31,6 +33,14 @@ pub struct Destination {
     pub console: PathBuf,
     /// The bridge that each network card joins there.
     pub bridges: Vec<(Mac, String)>,
+}
+
+impl Destination {
+    /// Describes a guest with these files on this host.
+    pub fn of(spec: &GuestSpec, DomainPaths { disk, seed, console }: DomainPaths) -> Self {
+        let bridges = spec.nics.iter().map(|nic| (nic.mac, nic.bridge.clone())).collect();
+        Self { epoch: spec.epoch, disk, seed, console, bridges }
+    }
 }
 
 /// Unix sockets with the same paths on both hosts. On the destination the hypervisor listens on `memory` and `disk`; on

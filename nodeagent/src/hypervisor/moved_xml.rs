@@ -16,6 +16,7 @@ use quick_xml::{
 use super::{
     HypervisorError, Result,
     domain_xml::{DomainPaths, MARK_NAMESPACE, console_socket, uefi_variables},
+    guest_dir::{data_disk, data_disk_number},
     migration::Destination,
 };
 
@@ -34,6 +35,10 @@ pub fn moved_xml(xml: &str, here: &DomainPaths, to: &Destination) -> Result<Stri
         let marked = matches!(namespace, ResolveResult::Bound(Namespace(MARK_NAMESPACE)));
         let written = match event {
             Event::Eof => break,
+            // libvirt finds what a disk stands on in its header. That may be another file there.
+            Event::Start(element) if element.local_name().as_ref() == "backingStore" => {
+                reader.read_to_end(element.name()).map(drop).map_err(io::Error::other)
+            }
             Event::Start(element) => writer.write_event(Event::Start(changes.apply(element, marked)?)),
             Event::Empty(element) => writer.write_event(Event::Empty(changes.apply(element, marked)?)),
             other => writer.write_event(other),
@@ -94,6 +99,9 @@ impl Changes<'_> {
     /// Returns the path that a file of the guest will have on the destination.
     fn file(&self, file: &Path) -> Option<String> {
         let (here, to) = (self.here, self.to);
+        if let Some(number) = data_disk_number(file) {
+            return Some(data_disk(&to.disk, number).to_string_lossy().into_owned());
+        }
         let pairs = [(&here.disk, &to.disk), (&here.seed, &to.seed), (&here.console, &to.console)];
         let (_, there) = pairs.into_iter().find(|(here, _)| *here == file)?;
         Some(there.to_string_lossy().into_owned())
@@ -158,7 +166,10 @@ mod tests {
             user_data: String::new(),
             firmware: model::Firmware::Uefi,
             warm: None,
+            disks: [model::DataDisk { name: "db".into(), bytes: 1 << 30 }].into_iter().collect(),
             password_hash: String::new(),
+            base_parts: Default::default(),
+            seed_revision: 0,
         }
     }
 

@@ -70,8 +70,10 @@ fn with_last_block(mut seed: Vec<u8>, block: &[u8]) -> Vec<u8> {
 }
 
 /// The instance id is the machine's, not the placement's: a guest that keeps its disk is not configured a second time.
+/// New keys or user data change it, because cloud-init reads those once for each id.
 fn meta_data(spec: &GuestSpec) -> String {
-    let (instance, name) = (text(&domain_name(&spec.cluster, spec.vm)), text(&host_name(spec)));
+    let revision = if spec.seed_revision == 0 { String::new() } else { format!("-{}", spec.seed_revision) };
+    let (instance, name) = (text(&(domain_name(&spec.cluster, spec.vm) + &revision)), text(&host_name(spec)));
     let mut lines = format!("instance-id: {instance}\nlocal-hostname: {name}\n");
     if !spec.ssh_keys.is_empty() {
         lines.push_str(&format!("public-keys: {}\n", texts(&spec.ssh_keys)));
@@ -171,6 +173,9 @@ mod tests {
             firmware: Default::default(),
             warm: None,
             password_hash: String::new(),
+            disks: Default::default(),
+            base_parts: Default::default(),
+            seed_revision: 0,
         }
     }
 

@@ -383,8 +383,12 @@ impl Hypervisor for Simulated {
         Ok(())
     }
 
-    fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
-        backup::back_up(self, vm, parent, job)
+    fn fit_disks(&self, vm: VmId, disks: &model::DataDisks) -> Result<()> {
+        self.change(vm, |guest| guest.disks = disks.clone())
+    }
+
+    fn copy(&self, vm: VmId, extent: model::Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+        backup::back_up(self, vm, extent, parent, job)
     }
 
     fn backed_up(&self, vm: VmId, digest: Digest) -> Result<()> {

@@ -65,6 +65,7 @@ pub fn vm(vm: VmId, name: &str) -> VmWish {
         parents: vec![],
         firmware: Default::default(),
         warm: false,
+        parts: Default::default(),
     };
     VmWish {
         vm,
@@ -87,6 +88,8 @@ pub fn vm(vm: VmId, name: &str) -> VmWish {
         deleted: false,
         directs: None,
         password_hash: String::new(),
+        disks: Default::default(),
+        seed_revision: 0,
     }
 }
 

@@ -31,20 +31,41 @@ use super::{Arrival, DepartureError, HEADER_LIMIT};
 use crate::{
     durable,
     host::Host,
-    hypervisor::{HypervisorError, domain_xml::uefi_variables, job::Job},
+    hypervisor::{
+        HypervisorError,
+        domain_xml::uefi_variables,
+        guest_dir::{data_disk, data_disks},
+        job::Job,
+        qcow2,
+    },
     images::{CHUNK_BYTES, CHUNKS_UNDER_WAY, IDLE_TIMEOUT},
 };
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
-/// Sends the disk, on the source. Dropping this call ends it, and the destination removes what has come so far.
+/// Sends the data disks and then the root disk, on the source. Dropping this call ends it, and the destination removes what has come so far.
 ///
 /// # Errors
 /// When the file cannot be read, or the destination has not taken it in.
 pub async fn send(
+    to: NodeDataClient<Channel>,
+    vm: VmId,
+    epoch: u64,
+    root: PathBuf,
+    job: Arc<Job>,
+) -> Result<(), DepartureError> {
+    let unlisted = |error| DepartureError::File { path: root.clone(), source: io::Error::other(error) };
+    for number in data_disks(&root).map_err(unlisted)? {
+        send_one(to.clone(), vm, epoch, number, data_disk(&root, number), job.clone()).await?;
+    }
+    send_one(to, vm, epoch, 0, root, job).await
+}
+
+async fn send_one(
     mut to: NodeDataClient<Channel>,
     vm: VmId,
     epoch: u64,
+    data_disk: u64,
     disk: PathBuf,
     job: Arc<Job>,
 ) -> Result<(), DepartureError> {
@@ -54,7 +75,7 @@ pub async fn send(
             let mut file = File::open(disk)?;
             let size_bytes = file.metadata()?.len();
             let uefi_variables = durable::read(&uefi_variables(disk))?.unwrap_or_default().into();
-            let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes, uefi_variables };
+            let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes, uefi_variables, data_disk };
             let _ = parts.blocking_send(SendDiskRequest { part: Some(Part::Header(header)) });
             read(&mut file, |part, done| {
                 job.note(done, size_bytes);
@@ -122,6 +143,12 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
     let working = host.clone();
     let Arrival { spec, .. } = arrival;
     let taken = spawn_blocking(move || {
+        if header.data_disk != 0 {
+            // Taking in the root disk syncs the folder.
+            let kept =
+                qcow2::stands_on(&file, None).and_then(|()| Ok(fs::rename(&file, data_disk(&file, header.data_disk))?));
+            return kept.map_err(|why| HypervisorError::Transient(format!("a data disk {why}")));
+        }
         if !header.uefi_variables.is_empty() {
             let kept = durable::replace(&uefi_variables(&file), &header.uefi_variables);
             kept.map_err(|e| HypervisorError::Transient(format!("cannot write the UEFI variables: {e}")))?;

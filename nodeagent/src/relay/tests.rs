@@ -23,6 +23,9 @@ pub fn spec() -> GuestSpec {
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),
+        disks: Default::default(),
+        base_parts: Default::default(),
+        seed_revision: 0,
     }
 }
 

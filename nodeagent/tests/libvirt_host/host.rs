@@ -132,6 +132,9 @@ impl Host {
             firmware: Default::default(),
             warm: None,
             password_hash: String::new(),
+            disks: Default::default(),
+            base_parts: Default::default(),
+            seed_revision: 0,
         }
     }
 

@@ -12,6 +12,8 @@ use super::{Line, Seen};
 use crate::stage::{Stage, until};
 
 pub mod booted;
+pub mod debian;
+pub mod disks;
 pub mod store;
 pub mod warm;
 
@@ -51,7 +53,7 @@ pub fn lines() -> Vec<Line> {
         },
         Line {
             what: "A VHDX that only UEFI boots, on real hosts",
-            bar: "boots without an option, moves live and stopped with its variables, and its backup boots",
+            bar: "boots without an option, moves live and stopped with its variables, and its backup boots with them",
             attempt: || async { booted::by_uefi() }.boxed_local(),
         },
         Line {
@@ -63,6 +65,31 @@ pub fn lines() -> Vec<Line> {
             what: "Warm machines whose kernel has no driver for the generation id",
             bar: "have their own random numbers and the time; grow, move and reboot; boot cold after damage; outlive a killed agent",
             attempt: || async { warm::copies() }.boxed_local(),
+        },
+        Line {
+            what: "Ten warm machines at once, beside ten cold ones",
+            bar: "all answer in at most 1/3 of the time",
+            attempt: || async { warm::ten_at_once() }.boxed_local(),
+        },
+        Line {
+            what: "Data disks, on real hosts",
+            bar: "they grow, go, move live and stopped, and come back from increments and snapshots",
+            attempt: || async { disks::data_disks() }.boxed_local(),
+        },
+        Line {
+            what: "A snapshot with memory, of a guest that writes to two disks",
+            bar: "it goes on on another host without a boot, and its disks fit its memory; with a larger disk it boots",
+            attempt: || async { disks::memory() }.boxed_local(),
+        },
+        Line {
+            what: "Debian 12 from packages, by BIOS",
+            bar: "name, key, user data, grown root, data disk, MTU, IPv6 and clock are right; a later key logs in",
+            attempt: || async { debian::twelve() }.boxed_local(),
+        },
+        Line {
+            what: "Debian 13 from packages, by UEFI",
+            bar: "the same",
+            attempt: || async { debian::thirteen() }.boxed_local(),
         },
     ]
 }

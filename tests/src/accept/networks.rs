@@ -56,6 +56,7 @@ pub fn lines() -> Vec<Line> {
             "a connection under the network's fixed address goes on",
             booted::lose_gateway()
         ),
+        line!("A guest's card is limited to 8 Mbit/s while it runs", "TCP has 5 to 10, each way", booted::rates()),
         line!(
             "100 DHCP clients in namespaces and 8 guests ask at once",
             "0 failures of address, name, metadata",

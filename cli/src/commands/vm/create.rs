@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use api::{
     error::ApiError,
-    proto::{CreateVmRequest, CreateVmsRequest, NewNic, Vm},
+    proto::{CreateVmRequest, CreateVmsRequest, DataDisk, NewNic, Vm},
 };
 use clap::{Args, ValueEnum};
 
-use super::{POLICIES, guest, read_text, sentence, ssh_key, table};
+use super::{POLICIES, guest, sentence, ssh_key, table, user_data};
 use crate::{
     context::{Context, change},
     output::Format,
@@ -19,9 +19,6 @@ use crate::{
 pub struct CreateArgs {
     /// Name, and host name of the guest: letters, digits and dashes
     name: String,
-    /// Image that its disk is created from
-    #[arg(long)]
-    image: String,
     /// Flavor of the machine
     #[arg(long)]
     flavor: String,
@@ -31,7 +28,7 @@ pub struct CreateArgs {
     /// Public SSH key for the guest, a file or the key itself; may be given several times
     #[arg(long = "ssh-key", value_name = "KEY")]
     ssh_keys: Vec<String>,
-    /// File with cloud-init user data
+    /// File with cloud-init user data: cloud-config, a script or multi-part, plain or compressed by gzip
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
     #[arg(long, default_value = "", hide_default_value = true, help = format!("{POLICIES}\n[default: restart-in-place; with --disposable: available]"))]
@@ -48,6 +45,15 @@ pub struct CreateArgs {
     /// Never share a node with the tenant's other machines of this group; any name makes a group
     #[arg(long, value_name = "NAME")]
     anti_affinity_group: Option<String>,
+    /// Share a node with the tenant's other machines of this group; when one is migrated, the others follow
+    #[arg(long, value_name = "NAME")]
+    affinity_group: Option<String>,
+    /// Run only on nodes that an operator gave this label
+    #[arg(long, value_name = "LABEL")]
+    node_label: Option<String>,
+    /// Empty disk beside the root disk: db=20G. Up to 8; Linux has it as /dev/disk/by-id/virtio-NAME
+    #[arg(long = "data-disk", value_name = "NAME=SIZE", value_parser = super::disk::parse)]
+    data_disks: Vec<DataDisk>,
     /// Make a password for root, for the console; it is shown once
     #[arg(long)]
     password: bool,
@@ -71,26 +77,25 @@ enum WaitFor {
     Boot,
 }
 
-pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), ApiError> {
-    let user_data = match &args.user_data {
-        Some(path) => read_text(path)?,
-        None => String::new(),
-    };
+pub async fn create(image: String, args: CreateArgs, context: &Context) -> Result<(), ApiError> {
     let body = CreateVmRequest {
         tenant: context.tenant.clone(),
         name: args.name,
-        image: args.image,
+        image,
         flavor: args.flavor,
         network: String::new(),
         nics: args.nics,
         ssh_keys: args.ssh_keys.iter().map(|key| ssh_key(key)).collect::<Result<_, _>>()?,
-        user_data,
+        user_data: args.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
         recovery: args.recovery,
         disposable: args.disposable,
         priority: args.priority.into(),
         security_groups: args.security_groups,
         password: args.password,
         anti_affinity_group: args.anti_affinity_group.unwrap_or_default(),
+        affinity_group: args.affinity_group.unwrap_or_default(),
+        node_label: args.node_label.unwrap_or_default(),
+        data_disks: args.data_disks,
     };
     let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
     if let Some(count) = args.count {

@@ -20,7 +20,8 @@ pub(super) async fn explain(vm: String, context: &Context) -> Result<(), ApiErro
 
 fn table(reply: &ExplainVmReply) -> String {
     let vm = reply.vm.clone().unwrap_or_default();
-    let needs = [format!("{} vCPUs", vm.vcpus), size_text(vm.memory_bytes), size_text(vm.disk_bytes)].join(", ");
+    let disks = vm.disk_bytes + vm.data_disks.iter().map(|disk| disk.size_bytes).sum::<u64>();
+    let needs = [format!("{} vCPUs", vm.vcpus), size_text(vm.memory_bytes), size_text(disks)].join(", ");
     let why = if vm.reason.is_empty() { String::new() } else { format!(": {}", vm.reason) };
     let header = &["NODE", ">LOAD", ">FREE VCPUS", ">MEMORY", ">DISK", "VERDICT"];
     let nodes = Rows::new(header, reply.nodes.iter().map(row)).render(None);

@@ -1,6 +1,6 @@
 //! A machine's page: what `vm show` prints of it.
 
-use api::proto::{Guest, GuestProcess, Vm};
+use api::proto::{DataDisk, Guest, GuestProcess, Vm};
 
 use crate::{
     commands::backup::outcome,
@@ -65,9 +65,12 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("last recovery", loss.unwrap_or_default()),
             ("protected", if vm.protected { "from deletion" } else { "" }.into()),
             ("anti-affinity group", vm.anti_affinity_group.clone()),
+            ("affinity group", vm.affinity_group.clone()),
+            ("node label", vm.node_label.clone()),
             ("vcpus", vcpus),
             ("memory", memory),
             ("disk", size_text(vm.disk_bytes)),
+            ("data disks", DataDisk::list_text(&vm.data_disks)),
             ("networks", nics.join("\n")),
             ("floating ip", vm.floating_ip.clone()),
             ("security groups", vm.security_groups.join(", ")),

@@ -172,3 +172,9 @@ fn a_url_is_fetched_and_compared_with_its_vendors_digest() {
     assert!(fetch(Some(&digest)).unwrap_err().contains("is not what its vendor published"));
     assert!(fetch(Some(&digest)).unwrap_err().contains("error: 404"));
 }
+
+#[test]
+fn a_backup_with_data_disks_is_not_taken_for_its_root_disk() {
+    let said = Folder::new().made_by("qemu-img convert -O qcow2 disk x; python3 -m zipfile -c parts x; cat parts >>x");
+    assert!(said.unwrap_err().contains("more than a root disk"));
+}

@@ -113,6 +113,7 @@ impl Ledger {
         let Some(memory) = self.found.memories.get_mut(&vm) else { return };
         match step {
             Step::MakeDisk(_) | Step::CheckDisk(_) => memory.disk_made = true,
+            Step::FitDisks { disks, .. } => memory.disks_revision = disks.revision,
             Step::Reset { reboots, .. } => memory.rebooted = *reboots,
             Step::CancelMigration(_) => memory.leaving = None,
             Step::Remove(_) => {

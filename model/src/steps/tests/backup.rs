@@ -5,7 +5,10 @@ use crate::{BackupWish, assignment::ParentWish};
 
 #[test]
 fn a_backup_is_made_once_of_a_machine_that_is_here_and_told_whatever_came_of_it() {
-    let asked = VmWish { backup: Some(BackupWish { number: 3, parent: None }), ..vm(1, 7, Power::Running) };
+    let asked = VmWish {
+        backup: Some(BackupWish { number: 3, parent: None, extent: Default::default() }),
+        ..vm(1, 7, Power::Running)
+    };
     let of_backups = |found: &Observed| {
         let todo = steps(&wish(vec![asked.clone()]), found);
         todo.into_iter()
@@ -89,4 +92,15 @@ fn a_replica_in_the_bucket_needs_a_file_only_for_a_machine() {
     let used = kept(vec![vm(1, 7, Power::Running)]);
     assert_eq!(steps(&used, &found(&[])), [Step::FetchImage(image(1))]);
     assert_eq!(steps(&used, &found(&[1])), [Step::MakeDisk(VmId(1))]);
+}
+
+#[test]
+fn the_data_disks_of_a_stopped_machine_are_changed_before_they_are_copied() {
+    let disks = crate::DataDisks { list: vec![], revision: 2, removed: vec![1] };
+    let backup = Some(BackupWish { number: 1, parent: None, extent: Default::default() });
+    let wished = wish(vec![VmWish { backup, disks: disks.clone(), ..vm(1, 7, Power::Stopped) }]);
+    let found = with(ready(), 7, FoundPower::OffByAgent);
+    assert_eq!(steps(&wished, &found), [Step::FitDisks { vm: VmId(1), disks }]);
+    let found = remembering(found, Memory { epoch: 7, disks_revision: 2, ..Memory::default() });
+    assert!(steps(&wished, &found).contains(&Step::BackUp { vm: VmId(1), number: 1, parent: None }));
 }

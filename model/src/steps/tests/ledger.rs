@@ -37,12 +37,20 @@ fn pauses_double_and_the_third_failure_is_reported_once() {
 
 #[test]
 fn a_backup_is_reported_once_a_session_with_its_present_age() {
-    let backup = Some(BackupWish { number: 1, parent: None });
+    let backup = Some(BackupWish { number: 1, parent: None, extent: Default::default() });
     let mut ledger = obeying(VmWish { backup, ..vm(1, 7, Power::Running) });
     let running = || with(ready(), 7, FoundPower::Running);
     let step = turn(&mut ledger, running(), 100).pop().unwrap();
     let (digest, consistency) = (Digest([2; 32]), Consistency::Frozen);
-    let made = BackupMade { digest, size_bytes: 1, virtual_bytes: 1, age_millis: 0, consistency, parent: None };
+    let made = BackupMade {
+        digest,
+        size_bytes: 1,
+        virtual_bytes: 1,
+        age_millis: 0,
+        consistency,
+        parent: None,
+        parts: Default::default(),
+    };
     ledger.finish(&step, Ok(Done::Copied { made, at_millis: 100 }), 200);
     let age = |ledger: &mut Ledger, now| match turn(ledger, running(), now).pop()? {
         Step::Report(Report::Backup(report)) => Some(report.outcome.unwrap().age_millis),

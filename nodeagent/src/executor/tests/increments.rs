@@ -35,6 +35,7 @@ fn chained(world: &World, named_by_the_last: &str) -> (VmWish, Vec<Digest>) {
         parents,
         firmware: Default::default(),
         warm: false,
+        parts: Default::default(),
     };
     (VmWish { image: wish, ..vm(7, Power::Running) }, vec![last, middle, full])
 }

@@ -153,7 +153,10 @@ impl Hypervisor for Moody {
     fn remove(&self, vm: VmId) -> Hyper<()> {
         self.inner.remove(vm)
     }
-    fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Hyper<Backup> {
+    fn fit_disks(&self, vm: VmId, disks: &model::DataDisks) -> Hyper<()> {
+        self.inner.fit_disks(vm, disks)
+    }
+    fn copy(&self, vm: VmId, extent: model::Extent, parent: Option<&Parent>, job: &Job) -> Hyper<Backup> {
         if self.mood() == Mood::Copying(vm) {
             self.hung.fetch_add(1, Ordering::SeqCst);
             while job.must_end().is_none() {
@@ -164,7 +167,7 @@ impl Hypervisor for Moody {
         if let Some(why) = job.must_end() {
             return Err(HypervisorError::Transient(why.into()));
         }
-        self.inner.back_up(vm, parent, job)
+        self.inner.copy(vm, extent, parent, job)
     }
     fn backed_up(&self, vm: VmId, digest: Digest) -> Hyper<()> {
         self.inner.backed_up(vm, digest)

@@ -24,6 +24,7 @@ fn wish(world: &World, epoch: u64, expect: &str) -> RehearsalWish {
             parents: vec![],
             firmware: Default::default(),
             warm: false,
+            parts: Default::default(),
         },
     }
 }

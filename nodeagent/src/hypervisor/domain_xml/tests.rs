@@ -29,6 +29,9 @@ fn spec() -> GuestSpec {
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),
+        disks: Default::default(),
+        base_parts: Default::default(),
+        seed_revision: 0,
     }
 }
 
@@ -61,17 +64,18 @@ fn the_xml_is_the_golden_one() {
     check("domain-rehearsal.xml", &rehearsal_xml(&alone, ImageId(12), &paths(), HypervisorKind::Kvm));
     let output = Path::new("/srv/trefoil/probe/output");
     let uuid = uuid_of("probe", "demo", "kvm");
-    let part = Path::new("/srv/trefoil/vms/vm-17/backup.part");
+    let part = &["/srv/trefoil/vms/vm-17/backup.part".into()];
     check("backup.xml", &backup_xml(part, None));
     check("backup-increment.xml", &backup_xml(part, Some(&checkpoint_name(17))));
-    check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18)));
+    check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18), 1));
     check("probe-kvm.xml", &probe_xml("trefoil-probe", &uuid, HypervisorKind::Kvm, Path::new("/d"), output));
 }
 
 #[test]
 fn hostile_strings_stay_data() {
     let hostile = GuestSpec {
-        tenant: "a\"/><b>&\0\u{1b}\n]]>".into(),
+        tenant: "a\"/><b>&\0\u{1b}\n, disks: Default::default(), base_parts: Default::default(), seed_revision: 0 ]]>"
+            .into(),
         hostname: "</title><on_crash>preserve</on_crash>".into(),
         cluster: "c'<!--".into(),
         ..spec()

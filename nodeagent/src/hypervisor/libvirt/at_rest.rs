@@ -18,7 +18,7 @@ pub fn disk(h: &Libvirt, vm: VmId) -> Result<Option<PathBuf>> {
         power if power.is_on() => Ok(None),
         GuestPower::Arriving | GuestPower::Arrived => Err(not_handed_over(vm)),
         GuestPower::Off(OffReason::Moved) => Err(HypervisorError::Transient(format!("{vm} has moved"))),
-        _ => Ok(Some(h.dirs.paths(vm).disk)),
+        _ => super::data_disk::must_be_there(h, vm).map(|()| Some(h.dirs.paths(vm).disk)),
     }
 }
 

@@ -5,6 +5,7 @@
 //! overwrites later is copied first. Around that moment the guest's file systems are frozen, when its agent answers.
 //! Off, `qemu-img` copies, always all of it. A full copy is base and overlay in one file, so that it needs nothing else.
 //! An increment names its parent by digest alone: in every host's store that is the file beside it.
+//! Data disks are copied at the same moment, and appended to that file (`parts`).
 //!
 //! An agent that is killed meanwhile may leave a job, a file or a frozen guest. They are cleared by the next agent's
 //! first look that finds the guest's process not stopped, and by the next backup. Deliberately not here: how it is
@@ -12,33 +13,37 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, File},
-    path::Path,
+    fs::{self, DirBuilder, File},
+    iter,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
 };
 
-use model::{Consistency, VmId};
-use serde::Deserialize;
+use model::{Consistency, Extent, ImageParts, VmId};
 use serde_json::json;
 
 use super::{
     super::{
         Backup, GuestPower, HypervisorError, OffReason, Parent, Result,
-        domain_xml::{backup_xml, checkpoint_xml},
-        guest_dir::{failed, remove_file},
+        domain_xml::{backup_xml, checkpoint_xml, uefi_variables},
+        guest_dir::{RECORD, data_disk, data_disks, failed, remove_file, remove_tree},
         job::Job,
         qcow2,
     },
     Libvirt,
-    disk::{allocated_bytes, qemu_img, rename_backing},
+    disk::{allocated_bytes, qemu_img, rename_backing, virtual_bytes},
     domain_job::{self, GLANCE},
     handle::Handle,
-    increment,
+    increment, memory, parts,
     power::Record,
 };
 
-pub fn back_up(h: &Libvirt, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+const ROOT_COPY: &str = "backup.part";
+const PARTS: &str = "backup.parts";
+
+pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
     clear(h, vm)?;
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
     let seen = domain.seen()?;
@@ -46,41 +51,100 @@ pub fn back_up(h: &Libvirt, vm: VmId, parent: Option<&Parent>, job: &Job) -> Res
     if h.arrives(vm)? || h.observe(vm, &domain)? == GuestPower::Off(OffReason::Moved) {
         return Err(HypervisorError::Transient(format!("{vm} is moving between hosts")));
     }
-    let file = h.dirs.backup(vm);
-    let part = file.with_extension("part");
-    let copied = if seen.is_on() {
-        push(h, vm, &domain, parent, &part, job)
-    } else {
-        convert(&h.dirs.paths(vm).disk, &part, job).map(|consistency| (consistency, None))
-    };
-    let checked = copied.and_then(|(consistency, parent)| {
-        // A cancelled backup fails even when it was complete by then: whoever cancelled it counts on there being none.
-        job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
-        parent.map_or(Ok(()), |parent| stand_on(&part, parent))?;
-        Ok((consistency, parent.map(|parent| parent.digest), check(&part, parent)?))
-    });
-    let (consistency, parent, virtual_bytes) = match checked {
-        Ok(checked) => checked,
-        Err(e) => {
-            remove_file(&part)?;
-            return Err(e);
+    let draft = Draft::begin(&h.dirs.dir(vm), extent)?;
+    let (consistency, parent) = match extent {
+        Extent::DisksAndMemory => {
+            begin(h, vm, &domain, None, &draft.copies)?;
+            watch(&domain, job)?;
+            memory::save(h, vm, &draft.copies, &draft.folder, job)?;
+            (Consistency::Crash, None)
         }
+        _ if seen.is_on() => push(h, vm, &domain, parent, &draft.copies, job)?,
+        _ => draft.convert(job).map(|()| (Consistency::Off, None))?,
     };
-    fs::rename(&part, &file).map_err(|e| failed("move", &part, e))?;
-    let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
-    Ok(Backup { file, size_bytes, virtual_bytes, consistency, parent })
+    if extent != Extent::Disks {
+        // No increment may stand on this copy.
+        h.amend(vm, |record| record.begun = None)?;
+    }
+    draft.finish(consistency, parent, job)
 }
 
-/// Copies the disk of a guest that was set aside. Nobody runs it, and its base is still here.
+/// Copies the disks of a guest that was set aside. Nobody runs it, and its base is still here.
 pub fn save(folder: &Path, job: &Job) -> Result<Backup> {
-    let file = folder.join("backup.qcow2");
-    let part = file.with_extension("part");
-    remove_file(&part)?;
-    let copied = convert(&folder.join("disk.qcow2"), &part, job).and_then(|_| check(&part, None));
-    let virtual_bytes = copied.inspect_err(|_| drop(remove_file(&part)))?;
-    fs::rename(&part, &file).map_err(|e| failed("move", &part, e))?;
-    let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
-    Ok(Backup { file, size_bytes, virtual_bytes, consistency: Consistency::Crash, parent: None })
+    let draft = Draft::begin(folder, Extent::Disks)?;
+    draft.convert(job)?;
+    draft.finish(Consistency::Crash, None, job)
+}
+
+/// A backup in the making. Dropping it removes its files.
+struct Draft {
+    /// The root disk and the data disks, and the copy of each.
+    disks: Vec<PathBuf>,
+    copies: Vec<PathBuf>,
+    /// Holds all but the root disk's copy.
+    folder: PathBuf,
+    parts: ImageParts,
+}
+
+impl Draft {
+    fn begin(guest: &Path, extent: Extent) -> Result<Self> {
+        remove_draft(guest)?;
+        let (root, folder) = (guest.join("disk.qcow2"), guest.join(PARTS));
+        let record = fs::read(guest.join(RECORD)).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+        if record.is_none() && !data_disks(&root)?.is_empty() {
+            return Err(transient("the names of its data disks are lost with its record"));
+        }
+        let data = record.filter(|_| extent != Extent::RootDisk).map(|record| record.disks).unwrap_or_default();
+        DirBuilder::new().mode(0o711).create(&folder).map_err(|e| failed("make", &folder, e))?;
+        Ok(Self {
+            disks: iter::once(root.clone())
+                .chain(data.list.iter().map(|(number, _)| data_disk(&root, *number)))
+                .collect(),
+            copies: iter::once(guest.join(ROOT_COPY))
+                .chain(data.iter().map(|disk| folder.join(parts::name_of(disk))))
+                .collect(),
+            parts: ImageParts {
+                disks: data.iter().cloned().collect(),
+                uefi_variables: uefi_variables(&root).exists(),
+                memory: extent == Extent::DisksAndMemory,
+            },
+            folder,
+        })
+    }
+
+    fn convert(&self, job: &Job) -> Result<()> {
+        self.disks.iter().zip(&self.copies).try_for_each(|(disk, copy)| convert(disk, copy, job))
+    }
+
+    fn finish(self, consistency: Consistency, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+        // A cancelled backup fails even when it was complete by then: whoever cancelled it counts on there being none.
+        job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
+        for copy in &self.copies {
+            parent.map_or(Ok(()), |parent| stand_on(copy, parent))?;
+            check(copy, parent)?;
+        }
+        if self.parts.uefi_variables {
+            let variables = uefi_variables(&self.disks[0]);
+            fs::copy(&variables, self.folder.join(parts::VARIABLES)).map_err(|e| failed("copy", &variables, e))?;
+        }
+        let (root, file) = (&self.copies[0], self.copies[0].with_extension("qcow2"));
+        parts::append(root, &self.folder)?;
+        fs::rename(root, &file).map_err(|e| failed("move", root, e))?;
+        let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
+        let (parent, parts) = (parent.map(|parent| parent.digest), self.parts.clone());
+        Ok(Backup { size_bytes, virtual_bytes: virtual_bytes(&file)?, file, consistency, parent, parts })
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // The next backup removes what is left.
+        let _ = remove_draft(&self.folder.with_file_name(""));
+    }
+}
+
+fn remove_draft(guest: &Path) -> Result<()> {
+    remove_file(&guest.join(ROOT_COPY)).and(remove_tree(&guest.join(PARTS)))
 }
 
 /// Ends what an earlier agent, or an earlier attempt, left under way, and removes its files.
@@ -95,9 +159,8 @@ pub fn clear(h: &Libvirt, vm: VmId) -> Result<()> {
             thaw(h, vm, &domain)?;
         }
     }
-    let file = h.dirs.backup(vm);
-    remove_file(&file.with_extension("part"))?;
-    remove_file(&file)
+    remove_draft(&h.dirs.dir(vm))?;
+    remove_file(&h.dirs.backup(vm))
 }
 
 /// QEMU copies while the guest goes on.
@@ -106,11 +169,9 @@ fn push<'a>(
     vm: VmId,
     domain: &Handle,
     parent: Option<&'a Parent>,
-    part: &Path,
+    copies: &[PathBuf],
     job: &Job,
 ) -> Result<(Consistency, Option<&'a Parent>)> {
-    // Drops the result of an earlier job, so that it is not taken for this one's.
-    domain_job::ended(domain)?;
     // Recorded first: an agent that dies with the guest frozen must not leave it so.
     h.amend(vm, |record| record.frozen = true)?;
     let frozen = match domain_job::freeze(&domain.domain) {
@@ -120,7 +181,7 @@ fn push<'a>(
             Consistency::Crash
         }
     };
-    let begun = begin(h, vm, domain, parent, part);
+    let begun = begin(h, vm, domain, parent, copies);
     let thawed = if frozen == Consistency::Frozen {
         thaw(h, vm, domain)
     } else {
@@ -129,11 +190,7 @@ fn push<'a>(
         h.amend(vm, |record| record.frozen = false)
     };
     let parent = begun?;
-    let outcome = watch(domain, job);
-    if outcome.is_err() {
-        domain_job::end(domain)?;
-    }
-    outcome.and(thawed).map(|()| (frozen, parent))
+    watch(domain, job).and(thawed).map(|()| (frozen, parent))
 }
 
 /// Begins an increment if that is possible, or else a full copy. Begins a checkpoint too if possible, so that the next
@@ -143,12 +200,14 @@ fn begin<'a>(
     vm: VmId,
     domain: &Handle,
     parent: Option<&'a Parent>,
-    part: &Path,
+    copies: &[PathBuf],
 ) -> Result<Option<&'a Parent>> {
+    // Drops the result of an earlier job, so that it is not taken for this one's.
+    domain_job::ended(domain)?;
     let since = parent.map(|parent| increment::of(h, vm, parent.digest)).transpose()?.flatten();
     let begin = |since: Option<&str>, checkpoint: Option<&str>| {
-        let checkpoint = checkpoint.map(checkpoint_xml);
-        domain.call("backing up", |d| domain_job::begin_backup(d, &backup_xml(part, since), checkpoint.as_deref()))
+        let checkpoint = checkpoint.map(|name| checkpoint_xml(name, copies.len()));
+        domain.call("backing up", |d| domain_job::begin_backup(d, &backup_xml(copies, since), checkpoint.as_deref()))
     };
     let next = increment::begin(h, vm)?;
     if let Some(since) = since {
@@ -165,7 +224,12 @@ fn begin<'a>(
     Ok(None)
 }
 
-fn watch(domain: &Handle, job: &Job) -> Result<()> {
+/// Waits for the backup that was begun, and ends it after an error.
+pub fn watch(domain: &Handle, job: &Job) -> Result<()> {
+    follow(domain, job).or_else(|error| domain_job::end(domain).and(Err(error)))
+}
+
+fn follow(domain: &Handle, job: &Job) -> Result<()> {
     while domain.seen()?.is_on() {
         let Some(stats) = domain_job::running(domain)? else {
             let ended = domain_job::ended(domain)?.filter(|stats| stats.is_backup());
@@ -190,7 +254,7 @@ fn thaw(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
 }
 
 /// Copies the disk with `qemu-img`. That takes QEMU's own lock on the disk, so a guest cannot run meanwhile.
-fn convert(disk: &Path, part: &Path, job: &Job) -> Result<Consistency> {
+fn convert(disk: &Path, part: &Path, job: &Job) -> Result<()> {
     let total = allocated_bytes(disk) + qcow2::files_under(disk).iter().map(|file| allocated_bytes(file)).sum::<u64>();
     let said = part.with_extension("said");
     let output = File::create(&said).map_err(|e| failed("make", &said, e))?;
@@ -208,7 +272,7 @@ fn convert(disk: &Path, part: &Path, job: &Job) -> Result<Consistency> {
     let words = fs::read_to_string(&said).unwrap_or_default();
     remove_file(&said)?;
     match ended? {
-        true => Ok(Consistency::Off),
+        true => Ok(()),
         false => Err(transient(&format!("qemu-img cannot copy the disk: {}", words.trim()))),
     }
 }
@@ -231,28 +295,19 @@ fn wait(child: &mut Child, must_end: impl Fn() -> Option<&'static str>) -> Resul
     }
 }
 
-/// The part of `qemu-img info` that matters here.
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Info {
-    virtual_size: u64,
-}
-
 /// Makes the increment name its parent by digest. QEMU has written it as an increment of the guest's own disk.
 fn stand_on(file: &Path, parent: &Parent) -> Result<()> {
     rename_backing(file, OsStr::new(&parent.digest.to_string()), "qcow2")
 }
 
-/// Opens the file as a disk, with all that it stands on, and checks its tables. Returns the size that a guest sees.
-fn check(file: &Path, parent: Option<&Parent>) -> Result<u64> {
+/// Opens the file as a disk, with all that it stands on, and checks its tables.
+fn check(file: &Path, parent: Option<&Parent>) -> Result<()> {
     let stands = qcow2::stands_on(file, parent.map(|parent| parent.digest));
     stands.map_err(|why| transient(&format!("the backup {why}")))?;
     // The parents are not opened: they may be in a bucket.
     let whole = json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file }, "backing": null });
     qemu_img(&["check", "-q"], &[OsStr::new(&format!("json:{whole}"))])?;
-    let told = qemu_img(&["info", "--output=json", "-f", "qcow2"], &[file.as_os_str()])?;
-    let info: Info = serde_json::from_slice(&told).map_err(|e| transient(&format!("qemu-img info: {e}")))?;
-    Ok(info.virtual_size)
+    Ok(())
 }
 
 fn transient(why: &str) -> HypervisorError {

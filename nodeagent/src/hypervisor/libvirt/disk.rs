@@ -16,7 +16,7 @@ use model::ImageFormat;
 use super::{
     super::{
         GuestSpec, HypervisorError, Result,
-        guest_dir::{failed, write_whole},
+        guest_dir::{failed, remove_file, write_whole},
         qcow2,
         seed::seed_image,
     },
@@ -46,12 +46,8 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     }
     h.claim(spec)?;
     write_whole(&paths.seed, &seed_image(spec)?)?;
-    // A qcow2 header has the size of the disk at offset 24.
-    let mut size = [0; 8];
-    File::open(&paths.disk)
-        .and_then(|file| file.read_exact_at(&mut size, 24))
-        .map_err(|e| failed("read", &paths.disk, e))?;
-    if u64::from_be_bytes(size) < spec.size.disk_bytes {
+    super::data_disk::fit(h, spec.vm, &spec.disks)?;
+    if virtual_bytes(&paths.disk)? < spec.size.disk_bytes {
         // An increment cannot stand on a backup of another length.
         h.amend(spec.vm, |record| record.since = None)?;
         grow(paths.disk.as_os_str(), spec.size.disk_bytes)?;
@@ -59,8 +55,22 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     Ok(())
 }
 
+/// Returns the size that a guest sees. A qcow2 header has it at offset 24.
+pub fn virtual_bytes(disk: &Path) -> Result<u64> {
+    let mut size = [0; 8];
+    File::open(disk).and_then(|file| file.read_exact_at(&mut size, 24)).map_err(|e| failed("read", disk, e))?;
+    Ok(u64::from_be_bytes(size))
+}
+
+/// Writes an increment into the disk that it is of, and deletes it. The file that its header names is never opened.
+pub fn merge(increment: &Path, disk: &Path) -> Result<()> {
+    rename_backing(increment, disk.as_os_str(), "qcow2")?;
+    qemu_img(&["commit", "-q", "-d", "-f", "qcow2"], &[increment.as_os_str()])?;
+    remove_file(increment)
+}
+
 /// Removes the bitmaps of backups first: a QEMU that was killed leaves them broken, and then the disk cannot be resized.
-fn grow(disk: &OsStr, bytes: u64) -> Result<()> {
+pub fn grow(disk: &OsStr, bytes: u64) -> Result<()> {
     let info = qemu_img(&["info", "-f", "qcow2", "--output=json"], &[disk])?;
     let info: serde_json::Value = serde_json::from_slice(&info).unwrap_or_default();
     let bitmaps = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();

@@ -71,6 +71,8 @@ pub fn must_not_be_coming(h: &Libvirt, vm: VmId, seen: Seen) -> Result<()> {
 }
 
 pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
+    // Data disks arrive whole, without their holes, so they begin empty.
+    let spec = &GuestSpec { base_parts: Default::default(), ..spec.clone() };
     let vm = spec.vm;
     match h.domain(vm)? {
         Some(domain) => {
@@ -89,9 +91,7 @@ pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
             h.amend(vm, |record| (record.arriving, record.blank, record.assigned) = (true, false, Default::default()))?;
         }
     }
-    let paths = h.dirs.paths(vm);
-    let bridges = spec.nics.iter().map(|nic| (nic.mac, nic.bridge.clone())).collect();
-    Ok(Destination { epoch: spec.epoch, disk: paths.disk, seed: paths.seed, console: paths.console, bridges })
+    Ok(Destination::of(spec, h.dirs.paths(vm)))
 }
 
 pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Result<()> {

@@ -49,7 +49,7 @@ pub struct Record {
     /// The size that the guest was last started with or asked to grow to.
     #[serde(default)]
     pub assigned: Capacity,
-    /// Set from the making of a warm image's disk until the first start: a frozen machine's disk may replace it.
+    /// Set from the making of the disk until the first start, for a guest that may begin with saved memory.
     #[serde(default)]
     pub blank: bool,
     /// Set while the guest may be a copy of a frozen machine that has no identity yet.
@@ -57,6 +57,9 @@ pub struct Record {
     pub waking: bool,
     #[serde(default)]
     pub started: Option<Started>,
+    /// The data disks as their files are.
+    #[serde(default)]
+    pub disks: model::DataDisks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +112,7 @@ impl Record {
             blank: false,
             waking: false,
             started: None,
+            disks: spec.disks.clone(),
         }
     }
 }
@@ -225,6 +229,9 @@ mod tests {
             firmware: Default::default(),
             warm: None,
             password_hash: String::new(),
+            disks: Default::default(),
+            base_parts: Default::default(),
+            seed_revision: 0,
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })
     }

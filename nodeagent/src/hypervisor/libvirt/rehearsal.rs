@@ -74,6 +74,7 @@ fn boot<'a>(h: &'a Libvirt, rehearsal: &Rehearsal, dir: &Path) -> Result<(Handle
     let paths =
         DomainPaths { disk: dir.join("disk.qcow2"), seed: dir.join("seed.img"), console: dir.join("console.log") };
     write_whole(&paths.seed, &seed_image(&rehearsal.spec)?)?;
+    super::parts::restore(&rehearsal.spec, &paths.disk)?;
     disk::make_overlay(&rehearsal.spec, &paths.disk)?;
     let xml = rehearsal_xml(&rehearsal.spec, rehearsal.image, &paths, h.proven_kind()?);
     let connect = h.connection.get()?;

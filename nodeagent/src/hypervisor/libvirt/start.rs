@@ -2,7 +2,7 @@
 
 use super::{
     super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image},
-    Libvirt, Record, Remembered, disk, migration, other_placement, warm,
+    Libvirt, Record, Remembered, disk, memory, migration, other_placement, parts, warm,
 };
 
 pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
@@ -15,8 +15,10 @@ pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     if paths.disk.exists() {
         return Ok(());
     }
+    // The root disk comes last: with it, everything is there.
+    parts::restore(spec, &paths.disk)?;
     disk::make_overlay(spec, &paths.disk)?;
-    h.amend(spec.vm, |record| record.blank = spec.warm.is_some() && !record.arriving)
+    h.amend(spec.vm, |record| record.blank = (spec.warm.is_some() || spec.base_parts.memory) && !record.arriving)
 }
 
 pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
@@ -39,7 +41,11 @@ pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     h.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
     let domain = h.define(spec)?;
     let switch_on = || {
-        let started = spec.warm.filter(|_| blank).map(|address| warm::start(h, spec, address, &domain)).transpose()?;
+        let started = match spec.warm {
+            _ if !blank => None,
+            Some(address) => Some(warm::start(h, spec, address, &domain)?),
+            None => Some(memory::resume(h, spec, &domain)?),
+        };
         if !matches!(started, Some(Started::Warm { .. })) {
             domain.create()?;
         }

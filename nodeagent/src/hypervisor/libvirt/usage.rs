@@ -10,13 +10,20 @@ use virt::{
     },
 };
 
-use super::{super::GuestUsage, disk::allocated_bytes};
+use super::{
+    super::{
+        GuestUsage,
+        guest_dir::{data_disk, data_disks},
+    },
+    disk::allocated_bytes,
+};
 
 pub fn of(domain: &Domain, disk: &Path, macs: &[String]) -> GuestUsage {
+    let data = data_disks(disk).into_iter().flatten().map(|number| allocated_bytes(&data_disk(disk, number)));
     let mut usage = GuestUsage {
         cpu_time_millis: domain.info().map_or(0, |info| info.cpu_time / 1_000_000),
         memory_used_bytes: domain.memory_stats(0).map_or(0, |stats| memory_used(&stats)),
-        disk_used_bytes: allocated_bytes(disk),
+        disk_used_bytes: allocated_bytes(disk) + data.sum::<u64>(),
         ..GuestUsage::default()
     };
     // libvirt finds an interface by its address as well as by its name, and counts as the guest does.

@@ -39,8 +39,8 @@ const GLANCE: Duration = Duration::from_millis(20);
 pub fn start(h: &Libvirt, spec: &GuestSpec, address: WakeAddress, domain: &Handle) -> Result<Started> {
     let (vm, began) = (spec.vm, Instant::now());
     let cold = |reason: &str| Ok(Started::Cold { reason: reason.into() });
-    let ([nic], Firmware::Bios) = (&spec.nics[..], spec.firmware) else {
-        return cold("a warm start needs BIOS and one network card");
+    let ([nic], Firmware::Bios, []) = (&spec.nics[..], spec.firmware, &spec.disks.list[..]) else {
+        return cold("a warm start needs BIOS, one network card and no data disk");
     };
     let Ok(key) = freeze::key(h, spec) else { return cold("its node could not look for a frozen machine") };
     if !h.freezer.store.has(&key) {
@@ -121,6 +121,6 @@ fn is_awake(h: &Libvirt, vm: VmId) -> Result<bool> {
     Ok(String::from_utf8_lossy(&h.dirs.read_console(vm, Some(0), FIRST_WORDS_BYTES)?.data).contains(AWAKE))
 }
 
-fn memory_file(h: &Libvirt, vm: VmId) -> PathBuf {
+pub fn memory_file(h: &Libvirt, vm: VmId) -> PathBuf {
     h.dirs.dir(vm).join("memory")
 }

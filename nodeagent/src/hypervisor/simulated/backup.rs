@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use model::{Consistency, Digest, VmId};
+use model::{Consistency, Digest, Extent, ImageParts, VmId};
 
 use super::{
     super::{
@@ -19,7 +19,7 @@ use super::{
 /// Time that the disk of a small guest took with libvirt on a busy host.
 const BACKUP_MILLIS: u64 = 450;
 
-pub fn back_up(h: &Simulated, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
+pub fn back_up(h: &Simulated, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
     let absent = || HypervisorError::Transient(format!("{vm} is not on this host"));
     let guest = h.look()?.guests.get(&vm).filter(|guest| guest.power != Power::Made).cloned().ok_or_else(absent)?;
     if guest.is_coming() || guest.power == Power::Off(Why::Moved) {
@@ -33,7 +33,14 @@ pub fn back_up(h: &Simulated, vm: VmId, parent: Option<&Parent>, job: &Job) -> R
     let bytes = image(&guest, parent);
     write_whole(&file, &bytes)?;
     let consistency = if guest.is_on() { Consistency::Frozen } else { Consistency::Off };
-    Ok(Backup { file, size_bytes: bytes.len() as u64, virtual_bytes: guest.disk_bytes, consistency, parent })
+    Ok(Backup {
+        file,
+        size_bytes: bytes.len() as u64,
+        virtual_bytes: guest.disk_bytes,
+        consistency,
+        parent,
+        parts: parts(&guest, extent),
+    })
 }
 
 /// Makes the disk of a guest that was set aside from the record in its folder.
@@ -44,7 +51,19 @@ pub fn save(h: &Simulated, folder: &Path, job: &Job) -> Result<Backup> {
     let (bytes, file) = (image(&guest, None), folder.join("backup.qcow2"));
     write_whole(&file, &bytes)?;
     let (size_bytes, virtual_bytes) = (bytes.len() as u64, guest.disk_bytes);
-    Ok(Backup { file, size_bytes, virtual_bytes, consistency: Consistency::Crash, parent: None })
+    Ok(Backup {
+        file,
+        size_bytes,
+        virtual_bytes,
+        consistency: Consistency::Crash,
+        parent: None,
+        parts: parts(&guest, Extent::Disks),
+    })
+}
+
+fn parts(guest: &SimGuest, extent: Extent) -> ImageParts {
+    let disks = guest.disks.iter().filter(|_| extent != Extent::RootDisk).cloned().collect();
+    ImageParts { disks, uefi_variables: false, memory: extent == Extent::DisksAndMemory }
 }
 
 /// Removes what an earlier backup left.

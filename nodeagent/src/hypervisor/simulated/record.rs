@@ -29,6 +29,8 @@ pub struct SimGuest {
     pub vcpus: u64,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
+    #[serde(default)]
+    pub disks: model::DataDisks,
     /// The addresses that it has while it is on.
     #[serde(default)]
     pub macs: Vec<Mac>,
@@ -94,6 +96,7 @@ impl SimGuest {
             vcpus: spec.size.vcpus,
             memory_bytes: spec.size.memory_bytes,
             disk_bytes: spec.size.disk_bytes,
+            disks: spec.disks.clone(),
             macs: spec.nics.iter().map(|nic| nic.mac).collect(),
             power: Power::Made,
             on_since_nanos: 0,

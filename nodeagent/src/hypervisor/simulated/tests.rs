@@ -44,6 +44,9 @@ fn spec(vm: u64) -> GuestSpec {
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),
+        disks: Default::default(),
+        base_parts: Default::default(),
+        seed_revision: 0,
     }
 }
 

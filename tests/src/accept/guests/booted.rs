@@ -117,18 +117,15 @@ pub fn by_uefi() -> Seen {
         lab.ask("vm create web --image it --flavor it --network it --wait-for guest");
         // The first four bytes say that the variable is not volatile.
         lab.types(&format!(r"{VARIABLE}; printf '\7\0\0\0%s' $((6 * 7))kept >$v; cat $v"), "42kept");
-        lab.ask("vm migrate web --wait");
-        lab.ask("vm stop web --wait");
-        until("it has moved back", PATIENCE, || {
-            lab.0.run(&["vm", "migrate", "vm-1", "--tenant", "acme", "--wait"]).map(Some)
-        })
-        .unwrap();
-        lab.ask("vm start web --wait");
+        lab.run("vm migrate web --wait; vm stop web --wait; vm migrate web --wait; vm start web --wait");
         lab.says("boots=2", 0);
         lab.types(&format!("{VARIABLE}; cat $v"), "42kept");
         lab.ask("backup create web --wait");
         let rehearsed = &lab.ask("backup rehearse web --wait")["rehearsed"];
         assert_eq!(rehearsed["verdict"], "ok");
+        lab.run("vm stop web --wait; vm recover web --wait; vm start web --wait");
+        lab.says("boots=3", 0);
+        lab.types(&format!("{VARIABLE}; cat $v"), "42kept");
         format!("all of it; the backup came up in {} ms", rehearsed["took_millis"])
     })
 }
@@ -137,7 +134,7 @@ pub fn by_uefi() -> Seen {
 pub(super) struct Lab(pub Cloud);
 
 /// Starts a cloud, and imports the file `image` that the script makes of `$small`.
-fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
+pub(super) fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
     judged_with_image(script, |lab| Seen::Reached(attempt(lab)))
 }
 
@@ -160,29 +157,37 @@ pub(super) fn judged_with_image(script: &str, attempt: impl FnOnce(&Lab) -> Seen
 }
 
 impl Lab {
-    fn ask(&self, line: &str) -> Value {
+    pub fn ask(&self, line: &str) -> Value {
         self.0.ask(&line.split(' ').chain(["--tenant", "acme"]).collect::<Vec<_>>()).unwrap()
     }
 
     /// Runs a script in the cloud's folder; `$0` is `trefoil`.
-    fn sh(&self, script: &str, argument: &str) {
+    pub fn sh(&self, script: &str, argument: &str) {
         let mut sh = Command::new("sh");
         sh.args(["-ec", script]).arg(self.0.binary()).arg(argument).current_dir(self.0.dir());
         sh.env("TREFOIL_CONFIG", self.0.config()).env("TREFOIL_TENANT", "acme");
         finish(script, &sh.output().unwrap()).unwrap();
     }
 
-    fn log(&self) -> String {
+    /// Runs commands that `; ` separates. Each waits until the last move is cleared away.
+    pub fn run(&self, lines: &str) {
+        for line in lines.split("; ") {
+            until("no move is left", PATIENCE, || Ok(self.ask("vm show vm-1")["migration"].as_null())).unwrap();
+            self.ask(line);
+        }
+    }
+
+    pub fn log(&self) -> String {
         self.ask("vm console vm-1 --log --bytes 1M")["log"].as_str().expect("a text").into()
     }
 
     /// Waits until the console has said this more often than `before`.
-    fn says(&self, text: &str, before: usize) {
+    pub fn says(&self, text: &str, before: usize) {
         let said = until(text, PATIENCE, || Ok(self.log().matches(text).nth(before).map(drop)));
         said.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
     }
 
-    fn types(&self, line: &str, answer: &str) {
+    pub fn types(&self, line: &str, answer: &str) {
         let before = self.log().matches(answer).count();
         self.sh(r#"printf '%s\n' "$1" | "$0" vm console vm-1"#, line);
         self.says(answer, before);

@@ -57,6 +57,29 @@ pub fn beside_cold() -> Seen {
     })
 }
 
+/// Times ten warm machines that are created at once, and ten cold ones.
+pub fn ten_at_once() -> Seen {
+    with_owner(|cloud, owner| {
+        owner.ask(&format!("image import {} --name cold", cloud.dir().join("image").display()))?;
+        owner.ask("setting set overcommit-cpu-permille 64000")?;
+        owner.first("first", "tiny")?;
+        owner.ask("vm suspend first --wait")?;
+        let network = &owner.network()?;
+        let slowest = |image: &str, first: u8| -> Result<Duration> {
+            let options = |last| format!("--image {image} --flavor tiny --network blue,ip=10.0.0.{last}");
+            let one = |last: u8| owner.timed(&format!("m{last}"), &options(last), Some(network));
+            let times: Result<Vec<_>> = thread::scope(|scope| {
+                let all: Vec<_> = (first..first + 10).map(|last| scope.spawn(move || one(last))).collect();
+                all.into_iter().map(|one| one.join().expect("it does not panic")).collect()
+            });
+            (first..first + 10).try_for_each(|last| owner.ask(&format!("vm delete m{last} --wait")).map(drop))?;
+            Ok(times?.into_iter().max().unwrap_or_default())
+        };
+        let (warm, cold) = (slowest("warm", 100)?, slowest("cold", 110)?);
+        Ok(judged(3 * warm <= cold, format!("{warm:.1?} beside {cold:.1?}: 1/{:.1}", cold.div_duration_f64(warm))))
+    })
+}
+
 /// Tries what must hold of the copies of one frozen machine.
 pub fn copies() -> Seen {
     with_owner(|cloud, owner| {

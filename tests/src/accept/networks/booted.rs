@@ -113,6 +113,24 @@ pub fn lose_gateway() -> Seen {
     judged(goes_on && host() != first, format!("from {first} to {}, silent for {:.0?}", host(), began.elapsed()))
 }
 
+pub fn rates() -> Seen {
+    const MBIT: usize = 8;
+    let lab = Lab::with(&["web"]);
+    let measure = |limits: &str| {
+        lab.ask(&format!("vm rate web {limits}"));
+        let stream = &lab.calls_out("web", 1)[0];
+        let began = Instant::now();
+        thread::scope(|scope| {
+            scope.spawn(|| (&*stream).write_all(&vec![7; MBIT * 1_000_000]).unwrap());
+            (&*stream).read_exact(&mut vec![0; MBIT * 1_000_000]).unwrap();
+        });
+        8.0 * MBIT as f64 / began.elapsed().as_secs_f64()
+    };
+    let [free, inward, outward] = ["--in none", "--in 8M", "--in none --out 8M"].map(measure);
+    let holds = free > 12.0 && [inward, outward].iter().all(|rate| (5.0..10.0).contains(rate));
+    judged(holds, format!("{inward:.1} in and {outward:.1} out, beside {free:.0} without a limit"))
+}
+
 pub fn crowd() -> Seen {
     let lab = Lab::with(&[]);
     lab.ask("tenant set-quota acme --vms unlimited --vcpus unlimited --memory unlimited --disk unlimited");
@@ -128,18 +146,20 @@ pub fn crowd() -> Seen {
         vm.unwrap()
     };
     let clients: Vec<Value> = (0..100).map(client).collect();
+    clients.iter().for_each(|vm| lab.plug_in(vm));
     lab.ask("vm create g --count 8 --image guest --flavor tiny --network blue");
-    let lab = &lab;
+    let (lab, clients) = (&lab, &clients);
     let said: Vec<String> = thread::scope(|scope| {
         let guest =
             move |name: String| lab.runs(&name, &format!("{}\n{ASK}", facts(&lab.ask(&format!("vm show {name}")))));
-        let guests = (1..=8).map(|number| scope.spawn(move || guest(format!("g-{number}"))));
-        let all: Vec<_> = guests.chain(clients.iter().map(|vm| scope.spawn(|| lab.stands_in_for(vm)))).collect();
-        all.into_iter().map(|asked| asked.join().unwrap()).collect()
+        let guests = (1..=8).map(|number| scope.spawn(move || vec![guest(format!("g-{number}"))]));
+        let all: Vec<_> =
+            guests.chain(["h1", "h2", "h3"].map(|host| scope.spawn(move || lab.stand_in(host, clients)))).collect();
+        all.into_iter().flat_map(|asked| asked.join().unwrap()).collect()
     });
     let failed: Vec<_> = said.iter().filter(|said| !said.starts_with("ok")).collect();
     judged(
-        failed.is_empty(),
+        failed.is_empty() && said.len() == 108,
         format!("{} of {} failed {}", failed.len(), said.len(), failed.first().map_or("", |said| said)),
     )
 }
@@ -219,16 +239,23 @@ impl Lab {
         (0..count).map(call).collect()
     }
 
-    /// Plugs a namespace in as the machine's card, and lets it ask as the machine would.
-    fn stands_in_for(&self, vm: &Value) -> String {
+    /// Plugs a namespace in as the machine's card. Making a hundred at once would stall this machine for longer than DHCP waits.
+    fn plug_in(&self, vm: &Value) {
         let plug = r#"bridge=$(ip -br link | grep -o '^tfb[a-z]*'); tap=tfn${bridge#tfb}$(echo $mac | tr -d : | cut -c5-)
             ip netns add $name; ip link add $tap mtu 1450 master ${bridge}1 up type veth peer name eth0 address $mac mtu 1450 netns $name
             ip -n $name link set eth0 up
             printf '#!/bin/sh\n[ $1 = bound ] && ip address add $ip/24 dev eth0 && ip route add default via $router' >/run/$name
-            chmod +x /run/$name; ip netns exec $name busybox udhcpc -nqf -s /run/$name >&2; ip netns exec $name sh -c "$0""#;
+            chmod +x /run/$name"#;
         let host = vm["node"].as_str().expect("a host");
-        let said = self.cloud.run(&["lab", "exec", host, "sh", "-ec", &format!("{}\n{plug}", facts(vm)), ASK]);
-        said.unwrap_or_else(|error| error.to_string())
+        self.cloud.run(&["lab", "exec", host, "sh", "-ec", &format!("{}\n{plug}", facts(vm))]).unwrap();
+    }
+
+    /// Lets all clients of a host ask at once, as their machines would. Returns a line of each.
+    fn stand_in(&self, host: &str, clients: &[Value]) -> Vec<String> {
+        let ask = |vm| format!(r#"({}; echo $(nsenter --net=/run/netns/$name sh -c "$0")) &"#, facts(vm));
+        let all = clients.iter().filter(|vm| vm["node"] == host).map(ask).collect::<String>() + " wait";
+        let one = format!("busybox udhcpc -nqf -s /run/$name >&2 || echo no lease\n{ASK}");
+        self.cloud.run(&["lab", "exec", host, "sh", "-c", &all, &one]).unwrap().lines().map(String::from).collect()
     }
 }
 

@@ -1,0 +1,72 @@
+//! Data disks: they change while their VM is stopped (ADR 0075).
+
+use super::{Applied, Moment, check, snapshot::must_not_be_copied};
+use crate::{
+    DataDisk, DataDisks, DiskChange, Image, Noun, Rejection, Reply, State, Status, Vm, VmId, Wanted, amount::size_text,
+};
+
+impl State {
+    pub(super) fn change_disk(&mut self, m: Moment, id: VmId, name: &str, change: DiskChange) -> Applied {
+        let old = self.owned_vm(m, id)?;
+        // A VM whose data disk is gone has failed until that disk is removed.
+        let has_failed = (old.status(), old.wanted) == (Status::Failed, Wanted::Stopped) && old.placement.is_some();
+        if !has_failed {
+            self.stopped_vm(m, id, "disks")?;
+        }
+        must_not_be_copied(old)?;
+        let mut vm = old.clone();
+        vm.disks.revision = m.index.max(vm.disks.revision + 1);
+        match (change, old.disks.iter().position(|disk| disk.name == name)) {
+            (DiskChange::Add(bytes), _) => {
+                vm.disks.list.push((vm.disks.revision, DataDisk { name: name.into(), bytes }))
+            }
+            (_, None) => return Err(check::invalid("disk", name, format!("a data disk of machine '{}'", vm.name))),
+            (DiskChange::Grow(bytes), Some(at)) => {
+                let present = std::mem::replace(&mut vm.disks.list[at].1.bytes, bytes);
+                if bytes < present {
+                    return Err(check::invalid(
+                        "size",
+                        size_text(bytes),
+                        format!("at least the present {}", size_text(present)),
+                    ));
+                }
+            }
+            (DiskChange::Remove, Some(at)) => {
+                vm.must_not_be_protected()?;
+                vm.disks.removed.insert(0, vm.disks.list.remove(at).0);
+                vm.disks.removed.truncate(2 * DataDisks::MOST);
+                // The last backups no longer tell how large the next will be.
+                (vm.backups.full_bytes, vm.backups.increment_bytes) = (0, 0);
+            }
+        }
+        check::data_disks(&vm.disks.iter().cloned().collect::<Vec<_>>())?;
+        vm.size.disk_bytes = old.root_size().disk_bytes + vm.disks.bytes();
+        if change != DiskChange::Remove {
+            self.may_resize(m, old, vm.size)?;
+        }
+        vm.backups.outdate();
+        vm.request = m.request;
+        if has_failed {
+            self.asked_anew(m, vm)
+        } else {
+            self.put_vm(vm)
+        }
+        Ok(Reply::Vm(id))
+    }
+}
+
+/// Refuses to make a VM anew from an image whose data disks differ from the VM's: data would be left behind unasked.
+pub(super) fn must_have_same_disks(vm: &Vm, image: &Image) -> Result<(), Rejection> {
+    if let Some(part) = vm.lacks(&image.parts) {
+        return Err(Rejection::Stale(format!(
+            "{} has the data disk '{}' of {}; give {} such a disk first, with 'vm add-disk' or 'vm grow-disk'",
+            image.name,
+            part.name,
+            size_text(part.bytes),
+            vm.name
+        )));
+    }
+    let Some(disk) = vm.disks.iter().find(|disk| !image.parts.fills(disk)) else { return Ok(()) };
+    let why = format!("its data disk '{}' is not in {}; 'vm remove-disk' gives it up", disk.name, image.name);
+    Err(check::in_use(Noun::Vm, &vm.name, why))
+}

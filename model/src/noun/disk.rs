@@ -1,0 +1,95 @@
+//! Data disks, and the parts of a backup beside the root disk (ADR 0075).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Capacity, Vm};
+
+/// A disk beside a VM's root disk.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DataDisk {
+    /// The guest sees this as the disk's serial number.
+    pub name: String,
+    pub bytes: u64,
+}
+
+/// The data disks of one VM.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DataDisks {
+    /// Each disk with its number, which is the revision that added it.
+    pub list: Vec<(u64, DataDisk)>,
+    /// Rises to the log index of each change, so that even a rebuilt quorum gives no number twice.
+    pub revision: u64,
+    /// Numbers of the disks that were removed last. A host deletes no other disk.
+    pub removed: Vec<u64>,
+}
+
+impl DataDisks {
+    /// Each disk takes a PCI slot.
+    pub const MOST: usize = 8;
+    /// The length of a virtio disk's serial number.
+    pub const MOST_NAME_BYTES: usize = 20;
+
+    /// Iterates over the disks, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &DataDisk> {
+        self.list.iter().map(|(_, disk)| disk)
+    }
+
+    /// Returns the size of all disks together.
+    pub fn bytes(&self) -> u64 {
+        self.iter().map(|disk| disk.bytes).sum()
+    }
+}
+
+impl FromIterator<DataDisk> for DataDisks {
+    fn from_iter<I: IntoIterator<Item = DataDisk>>(disks: I) -> Self {
+        let list: Vec<_> = (1..).zip(disks).collect();
+        Self { revision: list.len() as u64, list, removed: Vec::new() }
+    }
+}
+
+/// A change of one data disk. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskChange {
+    Add(u64),
+    Grow(u64),
+    Remove,
+}
+
+/// The contents of an image beside the root disk. Only a copy that a host made has any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ImageParts {
+    pub disks: Vec<DataDisk>,
+    pub uefi_variables: bool,
+    pub memory: bool,
+}
+
+impl ImageParts {
+    /// Returns whether this disk begins with data from the image. Otherwise it begins empty.
+    pub fn fills(&self, disk: &DataDisk) -> bool {
+        self.disks.iter().any(|part| part.name == disk.name && part.bytes <= disk.bytes)
+    }
+}
+
+/// How much of a VM is copied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Extent {
+    #[default]
+    Disks,
+    RootDisk,
+    DisksAndMemory,
+}
+
+impl Vm {
+    /// Returns a data disk of an image for which the VM has none.
+    pub(crate) fn lacks<'a>(&self, parts: &'a ImageParts) -> Option<&'a DataDisk> {
+        parts
+            .disks
+            .iter()
+            .find(|part| !self.disks.iter().any(|disk| disk.name == part.name && disk.bytes >= part.bytes))
+    }
+
+    /// Returns the VM's size without its data disks.
+    pub fn root_size(&self) -> Capacity {
+        Capacity { disk_bytes: self.size.disk_bytes - self.disks.bytes(), ..self.size }
+    }
+}

@@ -1,0 +1,49 @@
+//! Affinity groups: a group belongs on the node that one of its VMs was last given to (ADR 0076).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{State, forget};
+use crate::{NodeId, Vm, VmId, Wanted, placement::Group};
+
+/// A VM with the epoch and node of its placement, or of the one that it moves to.
+type Member = (u64, NodeId, VmId);
+
+/// The placed VMs of each affinity group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Affinity {
+    members: BTreeMap<Group, BTreeSet<Member>>,
+    /// Groups that are on several nodes.
+    pub split: BTreeSet<Group>,
+}
+
+impl Affinity {
+    /// Adds the VM, or removes it.
+    pub(super) fn count(&mut self, vm: &Vm, present: bool) {
+        let place = vm.migration.filter(|_| vm.is_moving()).map(|migration| migration.other).or(vm.placement);
+        let Some((group, place)) = vm.affinity().zip(place).filter(|_| vm.wanted != Wanted::Deleted) else { return };
+        let member = (place.epoch, place.node, vm.id);
+        if present {
+            self.members.entry(group).or_default().insert(member);
+        } else {
+            forget(&mut self.members, group, member);
+        }
+        let first = self.members(group).next();
+        if self.members(group).any(|(node, _)| first.is_some_and(|(first, _)| first != node)) {
+            self.split.insert(group);
+        } else {
+            self.split.remove(&group);
+        }
+    }
+
+    /// Iterates over the VMs of a group with their nodes, the latest placement first.
+    pub fn members(&self, group: Group) -> impl Iterator<Item = (NodeId, VmId)> {
+        self.members.get(&group).into_iter().flatten().rev().map(|(_, node, vm)| (*node, *vm))
+    }
+}
+
+impl State {
+    /// Returns the node that an affinity group belongs on; `None` when it has no VM but on lost nodes.
+    pub(crate) fn home(&self, group: Group) -> Option<NodeId> {
+        self.index.affinity.members(group).map(|(node, _)| node).find(|node| !self.index.lost_nodes.contains(node))
+    }
+}

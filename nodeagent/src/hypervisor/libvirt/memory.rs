@@ -1,0 +1,127 @@
+//! A guest's memory in a snapshot, and the start from it (ADR 0075).
+//!
+//! ```text
+//!  copy the disks while it runs ──▶ pause ──▶ copy what it wrote meanwhile ──▶ save its memory ──▶ go on
+//! ```
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Instant,
+};
+
+use model::{Capacity, DataDisk, VmId};
+use serde::{Deserialize, Serialize};
+use virt::sys;
+
+use super::{
+    super::{
+        GuestPower, GuestSpec, HypervisorError, Result,
+        access::Started,
+        domain_xml::{DomainPaths, backup_xml, memory_xml},
+        guest_dir::{failed, remove_file, write_whole},
+        job::Job,
+        migration::Destination,
+        moved_xml::moved_xml,
+    },
+    Libvirt, Record, Seen, backup, disk, domain_job,
+    handle::Handle,
+    lock, parts, pause,
+    warm::memory_file,
+};
+
+const MEMORY: &str = "memory";
+const MANIFEST: &str = "memory.json";
+
+/// Describes the guest whose memory was saved.
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    shape: Shape,
+    xml: String,
+    paths: DomainPaths,
+}
+
+/// Machine, size, cards and data disks: saved memory fits only a guest with the same.
+type Shape = (VmId, Capacity, Vec<String>, Vec<(u64, DataDisk)>);
+
+fn shape(record: Record) -> Shape {
+    (record.vm, record.assigned, record.macs, record.disks.list)
+}
+
+/// Puts other work on a guest off while its memory is saved: its disks must not change meanwhile.
+pub fn must_not_be_saving(h: &Libvirt, vm: VmId) -> Result<()> {
+    match lock(&h.saving).get(&vm) {
+        Some(_) => Err(HypervisorError::Unreachable(format!("it saves the memory of {vm}"))),
+        None => Ok(()),
+    }
+}
+
+/// Saves the memory into `folder`, and brings the `copies` that a backup has just made to the same moment.
+pub fn save(h: &Libvirt, vm: VmId, copies: &[PathBuf], folder: &Path, job: &Job) -> Result<()> {
+    let (domain, seen) = h.running(vm)?;
+    let record = h.dirs.read::<Record>(vm)?.filter(|record| record.begun.is_some());
+    let record =
+        record.ok_or_else(|| HypervisorError::Transient("the writes to its disks cannot be tracked".into()))?;
+    let rests: Vec<_> = (0..copies.len()).map(|number| folder.join(number.to_string())).collect();
+    let paused = || {
+        domain.call("suspending", |d| d.suspend())?;
+        domain
+            .call("backing up", |d| domain_job::begin_backup(d, &backup_xml(&rests, record.begun.as_deref()), None))?;
+        backup::watch(&domain, job)?;
+        let xml = memory_xml(&folder.join(MEMORY), copies.len());
+        domain.call("saving the memory of", |d| {
+            d.create_snapshot_xml(&xml, sys::VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA)
+        })?;
+        if domain.seen()? != Seen::Suspended {
+            return Err(HypervisorError::Transient("the guest did not stay paused".into()));
+        }
+        domain.call("describing", |d| d.xml_desc(sys::VIR_DOMAIN_XML_MIGRATABLE | sys::VIR_DOMAIN_XML_SECURE))
+    };
+    let ran = seen == Seen::Running;
+    lock(&h.saving).insert(vm, if ran { GuestPower::Running } else { GuestPower::Suspended });
+    let xml = paused();
+    let resumed = if ran { pause::go_on(vm, &domain) } else { Ok(()) };
+    lock(&h.saving).remove(&vm);
+    let manifest = Manifest { xml: xml?, shape: shape(record), paths: h.dirs.paths(vm) };
+    resumed?;
+    rests.iter().zip(copies).try_for_each(|(rest, copy)| disk::merge(rest, copy))?;
+    write_whole(
+        &folder.join(MANIFEST),
+        &serde_json::to_vec(&manifest).map_err(|e| failed("describe", folder, e.into()))?,
+    )
+}
+
+/// Starts a guest whose disks were just made from a snapshot with memory. After `Cold` it is off, and ready to boot.
+pub fn resume(h: &Libvirt, spec: &GuestSpec, domain: &Handle) -> Result<Started> {
+    let (began, file) = (Instant::now(), memory_file(h, spec.vm));
+    let restored = restore(h, spec, domain, &file);
+    remove_file(&file)?;
+    let reason = match restored {
+        Ok(true) => {
+            pause::go_on(spec.vm, domain)?;
+            return Ok(Started::Warm { millis: began.elapsed().as_millis() as u64 });
+        }
+        Ok(false) => "the snapshot's memory is of another machine, or of another size, cards or disks",
+        Err(error) => {
+            tracing::warn!(vm = %spec.vm, %error, "saved memory cannot be restored, the guest boots");
+            domain.destroy()?;
+            "its node could not restore the snapshot's memory"
+        }
+    };
+    Ok(Started::Cold { reason: reason.into() })
+}
+
+/// Restores the guest, paused. Returns false when the memory does not fit it.
+fn restore(h: &Libvirt, spec: &GuestSpec, domain: &Handle, file: &Path) -> Result<bool> {
+    parts::extract(&spec.base, MANIFEST, file)?;
+    let saved = fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    let saved: Manifest = saved.map_err(|e| failed("read", file, e))?;
+    if saved.shape != shape(Record::new(spec)) {
+        return Ok(false);
+    }
+    let xml = moved_xml(&saved.xml, &saved.paths, &Destination::of(spec, h.dirs.paths(spec.vm)))?;
+    parts::extract(&spec.base, MEMORY, file)?;
+    let restored =
+        domain.connect.restore_domain_flags(&file.to_string_lossy(), Some(&xml), sys::VIR_DOMAIN_SAVE_PAUSED);
+    domain.call("restoring", |_| restored).map(|_| true)
+}
