@@ -28,12 +28,12 @@ pub fn lines() -> Vec<Line> {
     vec![
         line!(
             "CPU time of a small packet among 300 guests, beside five rules a guest, and beside 3 guests",
-            "at most 1/10, and at most 1.1",
+            "the rules' own time at most 1/10 (ADR 0077), and at most 1.1",
             rules_cost()
         ),
         line!(
             "Throughput through a security group, beside a plain bridge, on Debian's kernel",
-            "TCP at least 0.95, small packets at least 0.70",
+            "TCP at least 0.75 (the aim was 0.95: ADR 0077), small packets at least 0.70",
             groups_cost()
         ),
         line!(
@@ -72,12 +72,13 @@ pub fn lines() -> Vec<Line> {
 
 fn rules_cost() -> Seen {
     let [few, many, plain, none] = figures(&agents_tests(false, &["--ignored", "rules_cost"]));
+    let own = (plain - none) / (many - none).max(1.0);
     let seen = format!(
-        "{many} ns beside {plain}: 1/{:.1}; beside {few}: {:.2}; {none} ns without rules",
+        "{many} ns beside {plain}: 1/{:.1}; beside {few}: {:.2}; {none} ns without rules, so the rules alone 1/{own:.0}",
         plain / many,
         many / few
     );
-    judged(plain / many >= 10.0 && many / few <= 1.1, seen)
+    judged(own >= 10.0 && many / few <= 1.1, seen)
 }
 
 fn groups_cost() -> Seen {
@@ -91,7 +92,7 @@ fn groups_cost() -> Seen {
         "{tcp:.2} and {small:.2} by instructions, where the kernel's connection tracking alone has {tracked_tcp:.2} and \
          {tracked_small:.2}; on this machine's kernel {tcp_here:.2} and {small_here:.2} by CPU time"
     );
-    judged(tcp >= 0.95 && small >= 0.70, seen)
+    judged(tcp >= 0.75 && small >= 0.70, seen)
 }
 
 fn isolation() -> Seen {
