@@ -247,7 +247,7 @@ async fn data_disks_count_against_the_quota_and_none_is_given_up_unasked() {
         ("vm add-disk web db 1G", "no other disk"),
         ("vm add-disk web a-name-of-21-letters1 1G", "at most 20 characters"),
         ("vm add-disk web odd 1500K", "whole MiB"),
-        ("vm grow-disk web db 30G", "bytes of disk"),
+        ("vm grow-disk web db 30G", "allows 50 GiB of disk"),
         ("vm grow-disk web log 1G", "at least the present 30 GiB"),
         ("vm remove-disk web none", "a data disk of machine 'web'"),
         ("vm remove-disk web log", "protected"),

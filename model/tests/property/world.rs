@@ -113,11 +113,22 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
         };
         source.telemetry.clock = clock;
         source.telemetry.nodes = state.nodes().values().map(heard).collect();
-        said = plan::plan(state, &source.telemetry, now);
-        for command in &said {
-            index += 1;
-            let entry = Entry { at: now, request: None, actor: Actor::System, command: command.clone() };
-            state.apply(index, &entry).map_err(|refusal| format!("{command:?} was planned and refused: {refusal}"))?;
+        said.clear();
+        // Each planner looks at the state for itself, as on a leader.
+        for planner in 0..3 {
+            let commands = match planner {
+                0 => plan::watch(state, &source.telemetry),
+                1 => plan::press(state, now),
+                _ => plan::work(state, &source.telemetry, now),
+            };
+            for command in commands {
+                index += 1;
+                let entry = Entry { at: now, request: None, actor: Actor::System, command: command.clone() };
+                state
+                    .apply(index, &entry)
+                    .map_err(|refusal| format!("{command:?} was planned and refused: {refusal}"))?;
+                said.push(command);
+            }
         }
         let before = rows_besides_time(state);
         for (actor, command) in reports(state) {

@@ -74,8 +74,7 @@ fn the_xml_is_the_golden_one() {
 #[test]
 fn hostile_strings_stay_data() {
     let hostile = GuestSpec {
-        tenant: "a\"/><b>&\0\u{1b}\n, disks: Default::default(), base_parts: Default::default(), seed_revision: 0 ]]>"
-            .into(),
+        tenant: "a\"/><b>&\0\u{1b}\n]]>".into(),
         hostname: "</title><on_crash>preserve</on_crash>".into(),
         cluster: "c'<!--".into(),
         ..spec()
