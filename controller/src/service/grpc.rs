@@ -2,7 +2,11 @@
 
 use std::pin::Pin;
 
-use api::{client::LEADER_KEY, error::ApiError, proto, proto::trefoil_server::Trefoil};
+use api::{
+    client::LEADER_KEY,
+    error::ApiError,
+    proto::{trefoil_server::Trefoil, *},
+};
 use model::{Command, State};
 use prost::Message;
 use tokio_stream::{Stream, StreamExt};
@@ -33,450 +37,194 @@ impl Service {
     }
 
     /// Runs a change whose reply is the machine.
-    async fn change_vm<B, F>(&self, method: &str, request: Request<B>, command: F) -> Answer<proto::Vm>
+    async fn change_vm<B, F>(&self, method: &str, call: Call<B>, command: F) -> Result<Vm, ApiError>
     where
         B: Message,
         F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
     {
         let view = |state: &State, vm: &model::Vm| self.core.hear(|ears| view::vm(state, ears, vm));
-        self.answer(self.changed(method, Call::of(request)?, command, view).await)
+        self.changed(method, call, command, view).await
     }
 
     /// Runs a change whose reply is only that it was done.
-    async fn do_change<B, F>(&self, method: &str, request: Request<B>, command: F) -> Answer<proto::Done>
+    async fn do_change<B, F>(&self, method: &str, call: Call<B>, command: F) -> Result<Done, ApiError>
     where
         B: Message,
         F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
     {
-        self.answer(self.change(method, &Call::of(request)?, command).await.map(|_| proto::Done {}))
+        self.change(method, &call, command).await.map(|_| Done {})
     }
 }
 
-#[tonic::async_trait]
-impl Trefoil for Service {
-    type StreamVmsStream = Parts<proto::ListVmsReply>;
-    type FollowConsoleStream = Parts<proto::ConsoleOutput>;
-    type ExportImageStream = Parts<proto::Chunk>;
-    type BackUpQuorumStream = Parts<proto::Chunk>;
-    type OpenScreenStream = Parts<proto::Chunk>;
-    type WatchStream = Parts<proto::WatchReply>;
+/// Implements the service. Each line is `method(Request) -> Reply = what answers it;`
+macro_rules! calls {
+    (|$it:ident, $call:ident| $($method:ident($Body:ty) -> $Reply:ty = $result:expr;)*) => {
+        #[tonic::async_trait]
+        impl Trefoil for Service {
+            type StreamVmsStream = Parts<ListVmsReply>;
+            type FollowConsoleStream = Parts<ConsoleOutput>;
+            type ExportImageStream = Parts<Chunk>;
+            type BackUpQuorumStream = Parts<Chunk>;
+            type OpenScreenStream = Parts<Chunk>;
+            type WatchStream = Parts<WatchReply>;
 
-    async fn create_vm(&self, request: Request<proto::CreateVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_create(Call::of(request)?).await)
-    }
-    async fn create_vms(&self, request: Request<proto::CreateVmsRequest>) -> Answer<proto::ListVmsReply> {
-        self.answer(self.vms_create(Call::of(request)?).await)
-    }
-    async fn get_vm(&self, request: Request<proto::GetVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_get(Call::of(request)?).await)
-    }
-    async fn list_vms(&self, request: Request<proto::ListVmsRequest>) -> Answer<proto::ListVmsReply> {
-        self.answer(self.vm_list(Call::of(request)?).await)
-    }
-    async fn explain_vm(&self, request: Request<proto::GetVmRequest>) -> Answer<proto::ExplainVmReply> {
-        self.answer(self.vm_explain(Call::of(request)?).await)
-    }
-    async fn stream_vms(&self, request: Request<proto::ListVmsRequest>) -> Answer<Self::StreamVmsStream> {
-        self.answer(self.vm_stream(Call::of(request)?).await.map(parts))
-    }
-    async fn set_vm_power(&self, request: Request<proto::SetVmPowerRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmPower", request, vm::power).await
-    }
-    async fn reboot_vm(&self, request: Request<proto::RebootVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("RebootVm", request, vm::reboot).await
-    }
-    async fn set_vm(&self, request: Request<proto::SetVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVm", request, vm::set).await
-    }
-    async fn resize_vm(&self, request: Request<proto::ResizeVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("ResizeVm", request, vm::resize).await
-    }
-    async fn back_up_vm(&self, request: Request<proto::BackUpVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("BackUpVm", request, vm::back_up).await
-    }
-    async fn copy_vm_disk(&self, request: Request<proto::CopyVmDiskRequest>) -> Answer<proto::Vm> {
-        self.change_vm("CopyVmDisk", request, snapshot::copy).await
-    }
-    async fn revert_vm(&self, request: Request<proto::RevertVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("RevertVm", request, snapshot::revert).await
-    }
-    async fn add_vm_nic(&self, request: Request<proto::AddVmNicRequest>) -> Answer<proto::Vm> {
-        self.change_vm("AddVmNic", request, nic::add).await
-    }
-    async fn remove_vm_nic(&self, request: Request<proto::RemoveVmNicRequest>) -> Answer<proto::Vm> {
-        self.change_vm("RemoveVmNic", request, nic::remove).await
-    }
-    async fn add_vm_disk(&self, request: Request<proto::VmDiskRequest>) -> Answer<proto::Vm> {
-        self.change_vm("AddVmDisk", request, disk::add).await
-    }
-    async fn grow_vm_disk(&self, request: Request<proto::VmDiskRequest>) -> Answer<proto::Vm> {
-        self.change_vm("GrowVmDisk", request, disk::grow).await
-    }
-    async fn remove_vm_disk(&self, request: Request<proto::RemoveVmDiskRequest>) -> Answer<proto::Vm> {
-        self.change_vm("RemoveVmDisk", request, disk::remove).await
-    }
-    async fn set_vm_cloud_init(&self, request: Request<proto::SetVmCloudInitRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmCloudInit", request, vm::set_seed).await
-    }
-    async fn set_vm_backup(&self, request: Request<proto::SetVmBackupRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmBackup", request, vm::set_backup).await
-    }
-    async fn set_vm_recovery(&self, request: Request<proto::SetVmRecoveryRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmRecovery", request, vm::set_recovery).await
-    }
-    async fn recover_vm(&self, request: Request<proto::RecoverVmRequest>) -> Answer<proto::Vm> {
-        self.change_vm("RecoverVm", request, vm::recover).await
-    }
-    async fn migrate_vm(&self, request: Request<proto::MigrateVmRequest>) -> Answer<proto::Vm> {
-        self.answer(self.vm_migrate(Call::of(request)?).await)
-    }
-    async fn cancel_migration(&self, request: Request<proto::VmRef>) -> Answer<proto::Vm> {
-        self.answer(self.vm_migration_cancel(Call::of(request)?).await)
-    }
-    async fn delete_vm(&self, request: Request<proto::DeleteVmRequest>) -> Answer<proto::Done> {
-        self.do_change("DeleteVm", request, vm::delete).await
-    }
-    async fn console_log(&self, request: Request<proto::ConsoleLogRequest>) -> Answer<proto::ConsoleLogReply> {
-        self.answer(self.vm_console(Call::of(request)?).await)
-    }
-    async fn follow_console(&self, request: Request<proto::FollowConsoleRequest>) -> Answer<Self::FollowConsoleStream> {
-        self.answer(self.console_follow(Call::of(request)?).await.map(parts))
-    }
-    async fn send_console_input(&self, request: Request<proto::ConsoleInput>) -> Answer<proto::Done> {
-        self.answer(self.console_input(Call::of(request)?).await)
-    }
-    async fn get_guest(&self, request: Request<proto::VmRef>) -> Answer<proto::Guest> {
-        self.answer(self.guest_get(Call::of(request)?).await)
-    }
-    async fn set_vm_password(&self, request: Request<proto::SetVmPasswordRequest>) -> Answer<proto::Login> {
-        self.answer(self.password_set(Call::of(request)?).await)
-    }
+            $(async fn $method(&self, request: Request<$Body>) -> Answer<$Reply> {
+                let ($it, $call) = (self, Call::of(request)?);
+                $it.answer($result)
+            })*
+        }
+    };
+}
 
-    async fn create_network(&self, request: Request<proto::CreateNetworkRequest>) -> Answer<proto::Network> {
-        self.answer(self.network_create(Call::of(request)?).await)
-    }
-    async fn list_networks(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListNetworksReply> {
-        self.answer(self.network_list(Call::of(request)?).await)
-    }
-    async fn delete_network(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteNetwork", request, network::delete).await
-    }
+calls! { |it, call|
+    create_vm(CreateVmRequest) -> Vm = it.vm_create(call).await;
+    create_vms(CreateVmsRequest) -> ListVmsReply = it.vms_create(call).await;
+    get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
+    list_vms(ListVmsRequest) -> ListVmsReply = it.vm_list(call).await;
+    explain_vm(GetVmRequest) -> ExplainVmReply = it.vm_explain(call).await;
+    stream_vms(ListVmsRequest) -> Self::StreamVmsStream = it.vm_stream(call).await.map(parts);
+    set_vm_power(SetVmPowerRequest) -> Vm = it.change_vm("SetVmPower", call, vm::power).await;
+    reboot_vm(RebootVmRequest) -> Vm = it.change_vm("RebootVm", call, vm::reboot).await;
+    set_vm(SetVmRequest) -> Vm = it.change_vm("SetVm", call, vm::set).await;
+    resize_vm(ResizeVmRequest) -> Vm = it.change_vm("ResizeVm", call, vm::resize).await;
+    back_up_vm(BackUpVmRequest) -> Vm = it.change_vm("BackUpVm", call, vm::back_up).await;
+    copy_vm_disk(CopyVmDiskRequest) -> Vm = it.change_vm("CopyVmDisk", call, snapshot::copy).await;
+    revert_vm(RevertVmRequest) -> Vm = it.change_vm("RevertVm", call, snapshot::revert).await;
+    add_vm_nic(AddVmNicRequest) -> Vm = it.change_vm("AddVmNic", call, nic::add).await;
+    remove_vm_nic(RemoveVmNicRequest) -> Vm = it.change_vm("RemoveVmNic", call, nic::remove).await;
+    add_vm_disk(VmDiskRequest) -> Vm = it.change_vm("AddVmDisk", call, disk::add).await;
+    grow_vm_disk(VmDiskRequest) -> Vm = it.change_vm("GrowVmDisk", call, disk::grow).await;
+    remove_vm_disk(RemoveVmDiskRequest) -> Vm = it.change_vm("RemoveVmDisk", call, disk::remove).await;
+    set_vm_cloud_init(SetVmCloudInitRequest) -> Vm = it.change_vm("SetVmCloudInit", call, vm::set_seed).await;
+    set_vm_backup(SetVmBackupRequest) -> Vm = it.change_vm("SetVmBackup", call, vm::set_backup).await;
+    set_vm_recovery(SetVmRecoveryRequest) -> Vm = it.change_vm("SetVmRecovery", call, vm::set_recovery).await;
+    recover_vm(RecoverVmRequest) -> Vm = it.change_vm("RecoverVm", call, vm::recover).await;
+    migrate_vm(MigrateVmRequest) -> Vm = it.vm_migrate(call).await;
+    cancel_migration(VmRef) -> Vm = it.vm_migration_cancel(call).await;
+    delete_vm(DeleteVmRequest) -> Done = it.do_change("DeleteVm", call, vm::delete).await;
+    console_log(ConsoleLogRequest) -> ConsoleLogReply = it.vm_console(call).await;
+    follow_console(FollowConsoleRequest) -> Self::FollowConsoleStream = it.console_follow(call).await.map(parts);
+    send_console_input(ConsoleInput) -> Done = it.console_input(call).await;
+    get_guest(VmRef) -> Guest = it.guest_get(call).await;
+    set_vm_password(SetVmPasswordRequest) -> Login = it.password_set(call).await;
 
-    async fn create_balancer(&self, request: Request<proto::BalancerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_create(Call::of(request)?).await)
-    }
-    async fn set_balancer(&self, request: Request<proto::BalancerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_set(Call::of(request)?).await)
-    }
-    async fn join_balancer(&self, request: Request<proto::BalancerServerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_join(Call::of(request)?).await)
-    }
-    async fn leave_balancer(&self, request: Request<proto::BalancerServerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_leave(Call::of(request)?).await)
-    }
-    async fn scale_balancer(&self, request: Request<proto::ScaleBalancerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_scale(Call::of(request)?).await)
-    }
-    async fn grow_balancer(&self, request: Request<proto::GrowBalancerRequest>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_grow(Call::of(request)?).await)
-    }
-    async fn list_balancers(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListBalancersReply> {
-        self.answer(self.balancer_list(Call::of(request)?).await)
-    }
-    async fn get_balancer(&self, request: Request<proto::NamedRef>) -> Answer<proto::Balancer> {
-        self.answer(self.balancer_get(Call::of(request)?).await)
-    }
-    async fn delete_balancer(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteBalancer", request, balancer::delete).await
-    }
-    async fn set_balancer_image(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("SetBalancerImage", request, balancer::set_image).await
-    }
-    async fn create_security_group(
-        &self,
-        request: Request<proto::SecurityGroupRequest>,
-    ) -> Answer<proto::SecurityGroup> {
-        self.answer(self.security_group_create(Call::of(request)?).await)
-    }
-    async fn set_security_group(&self, request: Request<proto::SecurityGroupRequest>) -> Answer<proto::SecurityGroup> {
-        self.answer(self.security_group_set(Call::of(request)?).await)
-    }
-    async fn list_security_groups(
-        &self,
-        request: Request<proto::ListRequest>,
-    ) -> Answer<proto::ListSecurityGroupsReply> {
-        self.answer(self.security_group_list(Call::of(request)?).await)
-    }
-    async fn delete_security_group(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteSecurityGroup", request, security::delete).await
-    }
-    async fn set_vm_security_groups(&self, request: Request<proto::SetVmSecurityGroupsRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmSecurityGroups", request, security::set_of_vm).await
-    }
-    async fn set_vm_rates(&self, request: Request<proto::SetVmRatesRequest>) -> Answer<proto::Vm> {
-        self.change_vm("SetVmRates", request, nic::set_rates).await
-    }
-    async fn explain_traffic(
-        &self,
-        request: Request<proto::ExplainTrafficRequest>,
-    ) -> Answer<proto::ExplainTrafficReply> {
-        self.answer(self.traffic_explain(Call::of(request)?).await)
-    }
-    async fn create_floating_ip(&self, request: Request<proto::FloatingIpRequest>) -> Answer<proto::FloatingIp> {
-        self.answer(self.floating_ip_create(Call::of(request)?).await)
-    }
-    async fn set_floating_ip(&self, request: Request<proto::FloatingIpRequest>) -> Answer<proto::FloatingIp> {
-        self.answer(self.floating_ip_set(Call::of(request)?).await)
-    }
-    async fn list_floating_ips(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListFloatingIpsReply> {
-        self.answer(self.floating_ip_list(Call::of(request)?).await)
-    }
-    async fn delete_floating_ip(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteFloatingIp", request, floating::delete).await
-    }
-    async fn list_gateways(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListGatewaysReply> {
-        self.answer(self.gateway_list(Call::of(request)?).await)
-    }
-    async fn set_gateway(&self, request: Request<proto::SetGatewayRequest>) -> Answer<proto::Gateway> {
-        self.answer(self.gateway_set(Call::of(request)?).await)
-    }
-    async fn set_uplink(&self, request: Request<proto::SetUplinkRequest>) -> Answer<proto::Done> {
-        self.do_change("SetUplink", request, super::gateway::set_uplink).await
-    }
-    async fn get_floating_pool(&self, request: Request<proto::ListRequest>) -> Answer<proto::FloatingPool> {
-        self.answer(self.floating_pool_get(Call::of(request)?).await)
-    }
-    async fn set_floating_pool(&self, request: Request<proto::FloatingPool>) -> Answer<proto::Done> {
-        self.do_change("SetFloatingPool", request, floating::set_pool).await
-    }
+    create_network(CreateNetworkRequest) -> Network = it.network_create(call).await;
+    list_networks(ListRequest) -> ListNetworksReply = it.network_list(call).await;
+    delete_network(NamedRef) -> Done = it.do_change("DeleteNetwork", call, network::delete).await;
 
-    async fn import_image(&self, request: Request<Streaming<proto::ImportImageRequest>>) -> Answer<proto::Image> {
-        let (call, parts) = Call::of(request)?.split();
-        let parts = parts.map(|part| part.map_err(ApiError::from));
-        self.answer(self.image_import(call.with(Box::pin(parts))).await)
-    }
-    async fn export_image(&self, request: Request<proto::NamedRef>) -> Answer<Self::ExportImageStream> {
-        self.answer(self.image_export(Call::of(request)?).await.map(parts))
-    }
-    async fn list_images(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListImagesReply> {
-        self.answer(self.image_list(Call::of(request)?).await)
-    }
-    async fn get_image(&self, request: Request<proto::NamedRef>) -> Answer<proto::Image> {
-        self.answer(self.image_get(Call::of(request)?).await)
-    }
-    async fn share_image(&self, request: Request<proto::ShareImageRequest>) -> Answer<proto::Image> {
-        self.answer(self.changed("ShareImage", Call::of(request)?, image::share, view::image).await)
-    }
-    async fn get_upload(&self, request: Request<proto::GetUploadRequest>) -> Answer<proto::UploadOffset> {
-        self.answer(self.upload_get(Call::of(request)?).await)
-    }
-    async fn abort_upload(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("AbortUpload", request, image::abort_upload).await
-    }
-    async fn delete_image(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteImage", request, image::delete).await
-    }
+    create_balancer(BalancerRequest) -> Balancer = it.balancer_create(call).await;
+    set_balancer(BalancerRequest) -> Balancer = it.balancer_set(call).await;
+    join_balancer(BalancerServerRequest) -> Balancer = it.balancer_join(call).await;
+    leave_balancer(BalancerServerRequest) -> Balancer = it.balancer_leave(call).await;
+    scale_balancer(ScaleBalancerRequest) -> Balancer = it.balancer_scale(call).await;
+    grow_balancer(GrowBalancerRequest) -> Balancer = it.balancer_grow(call).await;
+    list_balancers(ListRequest) -> ListBalancersReply = it.balancer_list(call).await;
+    get_balancer(NamedRef) -> Balancer = it.balancer_get(call).await;
+    delete_balancer(NamedRef) -> Done = it.do_change("DeleteBalancer", call, balancer::delete).await;
+    set_balancer_image(NamedRef) -> Done = it.do_change("SetBalancerImage", call, balancer::set_image).await;
+    create_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_create(call).await;
+    set_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_set(call).await;
+    list_security_groups(ListRequest) -> ListSecurityGroupsReply = it.security_group_list(call).await;
+    delete_security_group(NamedRef) -> Done = it.do_change("DeleteSecurityGroup", call, security::delete).await;
+    set_vm_security_groups(SetVmSecurityGroupsRequest) -> Vm =
+        it.change_vm("SetVmSecurityGroups", call, security::set_of_vm).await;
+    set_vm_rates(SetVmRatesRequest) -> Vm = it.change_vm("SetVmRates", call, nic::set_rates).await;
+    explain_traffic(ExplainTrafficRequest) -> ExplainTrafficReply = it.traffic_explain(call).await;
+    create_floating_ip(FloatingIpRequest) -> FloatingIp = it.floating_ip_create(call).await;
+    set_floating_ip(FloatingIpRequest) -> FloatingIp = it.floating_ip_set(call).await;
+    list_floating_ips(ListRequest) -> ListFloatingIpsReply = it.floating_ip_list(call).await;
+    delete_floating_ip(NamedRef) -> Done = it.do_change("DeleteFloatingIp", call, floating::delete).await;
+    list_gateways(ListRequest) -> ListGatewaysReply = it.gateway_list(call).await;
+    set_gateway(SetGatewayRequest) -> Gateway = it.gateway_set(call).await;
+    set_uplink(SetUplinkRequest) -> Done = it.do_change("SetUplink", call, super::gateway::set_uplink).await;
+    get_floating_pool(ListRequest) -> FloatingPool = it.floating_pool_get(call).await;
+    set_floating_pool(FloatingPool) -> Done = it.do_change("SetFloatingPool", call, floating::set_pool).await;
 
-    async fn rehearse_backup(&self, request: Request<proto::RehearseBackupRequest>) -> Answer<proto::Image> {
-        self.answer(self.backup_rehearse(Call::of(request)?).await)
-    }
-    async fn end_rehearsal(&self, request: Request<proto::NamedRef>) -> Answer<proto::Image> {
-        self.answer(self.rehearsal_end(Call::of(request)?).await)
-    }
+    import_image(Streaming<ImportImageRequest>) -> Image = it.image_import(flowing(call)).await;
+    export_image(NamedRef) -> Self::ExportImageStream = it.image_export(call).await.map(parts);
+    list_images(ListRequest) -> ListImagesReply = it.image_list(call).await;
+    get_image(NamedRef) -> Image = it.image_get(call).await;
+    share_image(ShareImageRequest) -> Image = it.changed("ShareImage", call, image::share, view::image).await;
+    get_upload(GetUploadRequest) -> UploadOffset = it.upload_get(call).await;
+    abort_upload(NamedRef) -> Done = it.do_change("AbortUpload", call, image::abort_upload).await;
+    delete_image(NamedRef) -> Done = it.do_change("DeleteImage", call, image::delete).await;
 
-    async fn set_parameter(&self, request: Request<proto::SetParameterRequest>) -> Answer<proto::Parameter> {
-        self.answer(self.parameter_set(Call::of(request)?).await)
-    }
-    async fn get_parameter(&self, request: Request<proto::GetParameterRequest>) -> Answer<proto::Parameter> {
-        self.answer(self.parameter_get(Call::of(request)?).await)
-    }
-    async fn list_parameters(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListParametersReply> {
-        self.answer(self.parameter_list(Call::of(request)?).await)
-    }
-    async fn delete_parameter(&self, request: Request<proto::DeleteParameterRequest>) -> Answer<proto::Done> {
-        self.do_change("DeleteParameter", request, parameter::delete).await
-    }
+    rehearse_backup(RehearseBackupRequest) -> Image = it.backup_rehearse(call).await;
+    end_rehearsal(NamedRef) -> Image = it.rehearsal_end(call).await;
 
-    async fn watch(&self, request: Request<proto::WatchRequest>) -> Answer<Self::WatchStream> {
-        self.answer(self.watch_begin(Call::of(request)?).await.map(parts))
-    }
+    set_parameter(SetParameterRequest) -> Parameter = it.parameter_set(call).await;
+    get_parameter(GetParameterRequest) -> Parameter = it.parameter_get(call).await;
+    list_parameters(ListRequest) -> ListParametersReply = it.parameter_list(call).await;
+    delete_parameter(DeleteParameterRequest) -> Done = it.do_change("DeleteParameter", call, parameter::delete).await;
 
-    async fn get_bill(&self, request: Request<proto::GetBillRequest>) -> Answer<proto::Bill> {
-        self.answer(self.bill_get(Call::of(request)?).await)
-    }
-    async fn set_price(&self, request: Request<proto::SetPriceRequest>) -> Answer<proto::Done> {
-        self.do_change("SetPrice", request, bill::set_price).await
-    }
-    async fn set_seller(&self, request: Request<proto::Seller>) -> Answer<proto::Done> {
-        self.do_change("SetSeller", request, invoice::set_seller).await
-    }
-    async fn close_invoice(&self, request: Request<proto::CloseInvoiceRequest>) -> Answer<proto::Invoice> {
-        self.answer(self.invoice_close(Call::of(request)?).await)
-    }
-    async fn create_credit(&self, request: Request<proto::CreateCreditRequest>) -> Answer<proto::Done> {
-        self.do_change("CreateCredit", request, invoice::credit).await
-    }
-    async fn list_invoices(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListInvoicesReply> {
-        self.answer(self.invoice_list(Call::of(request)?).await)
-    }
-    async fn get_invoice(&self, request: Request<proto::NamedRef>) -> Answer<proto::Invoice> {
-        self.answer(self.invoice_get(Call::of(request)?).await)
-    }
-    async fn list_alerts(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListAlertsReply> {
-        self.answer(self.alert_list(Call::of(request)?).await)
-    }
-    async fn list_audit(&self, request: Request<proto::ListAuditRequest>) -> Answer<proto::ListAuditReply> {
-        self.answer(self.audit_list(Call::of(request)?).await)
-    }
-    async fn get_vm_history(&self, request: Request<proto::VmRef>) -> Answer<proto::ListAuditReply> {
-        self.answer(self.vm_history(Call::of(request)?).await)
-    }
-    async fn open_screen(&self, request: Request<Streaming<proto::ScreenInput>>) -> Answer<Self::OpenScreenStream> {
-        let (call, input) = Call::of(request)?.split();
-        let input = input.map(|part| part.map_err(ApiError::from));
-        self.answer(self.screen_open(call.with(Box::pin(input))).await.map(parts))
-    }
-    async fn list_prices(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListPricesReply> {
-        self.answer(self.price_list(Call::of(request)?).await)
-    }
+    watch(WatchRequest) -> Self::WatchStream = it.watch_begin(call).await.map(parts);
 
-    async fn create_tenant(&self, request: Request<proto::CreateTenantRequest>) -> Answer<proto::Tenant> {
-        self.answer(self.tenant_create(Call::of(request)?).await)
-    }
-    async fn set_quota(&self, request: Request<proto::CreateTenantRequest>) -> Answer<proto::Tenant> {
-        self.answer(self.tenant_quota(Call::of(request)?).await)
-    }
-    async fn list_tenants(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListTenantsReply> {
-        self.answer(self.tenant_list(Call::of(request)?).await)
-    }
-    async fn delete_tenant(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteTenant", request, operator::delete_tenant).await
-    }
-    async fn create_user(&self, request: Request<proto::CreateUserRequest>) -> Answer<proto::CreateUserReply> {
-        self.answer(self.user_create(Call::of(request)?).await)
-    }
-    async fn get_caller(&self, request: Request<proto::Done>) -> Answer<proto::User> {
-        self.answer(self.caller_get(&Call::of(request)?))
-    }
-    async fn create_token(&self, request: Request<proto::CreateTokenRequest>) -> Answer<proto::CreateUserReply> {
-        self.answer(self.token_create(Call::of(request)?).await)
-    }
-    async fn renew_token(&self, request: Request<proto::RenewTokenRequest>) -> Answer<proto::CreateUserReply> {
-        self.answer(self.token_renew(Call::of(request)?).await)
-    }
-    async fn delete_token(&self, request: Request<proto::TokenRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteToken", request, user::delete_token).await
-    }
-    async fn sign_in(&self, request: Request<proto::Done>) -> Answer<proto::CreateUserReply> {
-        self.answer(self.session_begin(Call::of(request)?).await)
-    }
-    async fn list_users(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListUsersReply> {
-        self.answer(self.user_list(Call::of(request)?).await)
-    }
-    async fn delete_user(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteUser", request, user::delete).await
-    }
-    async fn create_flavor(&self, request: Request<proto::Flavor>) -> Answer<proto::Flavor> {
-        self.answer(self.flavor_create(Call::of(request)?).await)
-    }
-    async fn list_flavors(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListFlavorsReply> {
-        self.answer(self.flavor_list(Call::of(request)?).await)
-    }
-    async fn delete_flavor(&self, request: Request<proto::NamedRef>) -> Answer<proto::Done> {
-        self.do_change("DeleteFlavor", request, operator::delete_flavor).await
-    }
-    async fn set_setting(&self, request: Request<proto::Setting>) -> Answer<proto::Setting> {
-        self.answer(self.setting_set(Call::of(request)?).await)
-    }
-    async fn list_settings(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListSettingsReply> {
-        self.answer(self.setting_list(Call::of(request)?).await)
-    }
+    get_bill(GetBillRequest) -> Bill = it.bill_get(call).await;
+    set_price(SetPriceRequest) -> Done = it.do_change("SetPrice", call, bill::set_price).await;
+    set_seller(Seller) -> Done = it.do_change("SetSeller", call, invoice::set_seller).await;
+    close_invoice(CloseInvoiceRequest) -> Invoice = it.invoice_close(call).await;
+    create_credit(CreateCreditRequest) -> Done = it.do_change("CreateCredit", call, invoice::credit).await;
+    list_invoices(ListRequest) -> ListInvoicesReply = it.invoice_list(call).await;
+    get_invoice(NamedRef) -> Invoice = it.invoice_get(call).await;
+    list_alerts(ListRequest) -> ListAlertsReply = it.alert_list(call).await;
+    list_audit(ListAuditRequest) -> ListAuditReply = it.audit_list(call).await;
+    get_vm_history(VmRef) -> ListAuditReply = it.vm_history(call).await;
+    open_screen(Streaming<ScreenInput>) -> Self::OpenScreenStream = it.screen_open(flowing(call)).await.map(parts);
+    list_prices(ListRequest) -> ListPricesReply = it.price_list(call).await;
 
-    async fn list_nodes(&self, request: Request<proto::ListRequest>) -> Answer<proto::ListNodesReply> {
-        self.answer(self.node_list(Call::of(request)?).await)
-    }
-    async fn get_node(&self, request: Request<proto::NamedRef>) -> Answer<proto::Node> {
-        self.answer(self.node_get(Call::of(request)?).await)
-    }
-    async fn label_node(&self, request: Request<proto::LabelNodeRequest>) -> Answer<proto::Node> {
-        self.answer(self.node_label(Call::of(request)?).await)
-    }
-    async fn cordon_node(&self, request: Request<proto::CordonNodeRequest>) -> Answer<proto::Node> {
-        self.answer(self.node_cordon(Call::of(request)?).await)
-    }
-    async fn reboot_node(&self, request: Request<proto::RebootNodeRequest>) -> Answer<proto::Node> {
-        self.answer(self.node_reboot(Call::of(request)?).await)
-    }
-    async fn maintain_node(&self, request: Request<proto::MaintainNodeRequest>) -> Answer<proto::Node> {
-        self.answer(self.node_maintain(Call::of(request)?).await)
-    }
-    async fn drain_node(&self, request: Request<proto::NamedRef>) -> Answer<proto::DrainStatus> {
-        self.answer(self.node_drain(Call::of(request)?).await)
-    }
-    async fn get_drain(&self, request: Request<proto::NamedRef>) -> Answer<proto::DrainStatus> {
-        self.answer(self.drain_get(Call::of(request)?).await)
-    }
-    async fn suggest_moves(&self, request: Request<proto::ListRequest>) -> Answer<proto::SuggestMovesReply> {
-        self.answer(self.moves_suggest(Call::of(request)?).await)
-    }
-    async fn list_set_aside(&self, request: Request<proto::ListSetAsideRequest>) -> Answer<proto::ListSetAsideReply> {
-        self.answer(self.set_aside_list(Call::of(request)?).await)
-    }
-    async fn save_set_aside(&self, request: Request<proto::SaveSetAsideRequest>) -> Answer<proto::SaveSetAsideReply> {
-        self.answer(self.set_aside_save(Call::of(request)?).await)
-    }
-    async fn delete_set_aside(&self, request: Request<proto::SetAsideRef>) -> Answer<proto::Done> {
-        self.answer(self.set_aside_delete(Call::of(request)?).await)
-    }
+    create_tenant(CreateTenantRequest) -> Tenant = it.tenant_create(call).await;
+    set_quota(CreateTenantRequest) -> Tenant = it.tenant_quota(call).await;
+    list_tenants(ListRequest) -> ListTenantsReply = it.tenant_list(call).await;
+    delete_tenant(NamedRef) -> Done = it.do_change("DeleteTenant", call, operator::delete_tenant).await;
+    create_user(CreateUserRequest) -> CreateUserReply = it.user_create(call).await;
+    get_caller(Done) -> User = it.caller_get(&call);
+    create_token(CreateTokenRequest) -> CreateUserReply = it.token_create(call).await;
+    renew_token(RenewTokenRequest) -> CreateUserReply = it.token_renew(call).await;
+    delete_token(TokenRef) -> Done = it.do_change("DeleteToken", call, user::delete_token).await;
+    sign_in(Done) -> CreateUserReply = it.session_begin(call).await;
+    list_users(ListRequest) -> ListUsersReply = it.user_list(call).await;
+    delete_user(NamedRef) -> Done = it.do_change("DeleteUser", call, user::delete).await;
+    create_flavor(Flavor) -> Flavor = it.flavor_create(call).await;
+    list_flavors(ListRequest) -> ListFlavorsReply = it.flavor_list(call).await;
+    delete_flavor(NamedRef) -> Done = it.do_change("DeleteFlavor", call, operator::delete_flavor).await;
+    set_setting(Setting) -> Setting = it.setting_set(call).await;
+    list_settings(ListRequest) -> ListSettingsReply = it.setting_list(call).await;
 
-    async fn pause_recovery(&self, request: Request<proto::PauseRecoveryRequest>) -> Answer<proto::RecoveryStatus> {
-        self.answer(self.recovery_pause(Call::of(request)?).await)
-    }
-    async fn get_recovery(&self, request: Request<proto::RecoveryRequest>) -> Answer<proto::RecoveryStatus> {
-        self.answer(self.recovery_get(Call::of(request)?).await)
-    }
-    async fn end_rebuilding(&self, request: Request<proto::EndRebuildingRequest>) -> Answer<proto::RecoveryStatus> {
-        self.answer(self.rebuilding_end(Call::of(request)?).await)
-    }
-    async fn remove_node(&self, request: Request<proto::RemoveNodeRequest>) -> Answer<proto::Done> {
-        self.do_change("RemoveNode", request, node::remove).await
-    }
+    list_nodes(ListRequest) -> ListNodesReply = it.node_list(call).await;
+    get_node(NamedRef) -> Node = it.node_get(call).await;
+    label_node(LabelNodeRequest) -> Node = it.node_label(call).await;
+    cordon_node(CordonNodeRequest) -> Node = it.node_cordon(call).await;
+    reboot_node(RebootNodeRequest) -> Node = it.node_reboot(call).await;
+    maintain_node(MaintainNodeRequest) -> Node = it.node_maintain(call).await;
+    drain_node(NamedRef) -> DrainStatus = it.node_drain(call).await;
+    get_drain(NamedRef) -> DrainStatus = it.drain_get(call).await;
+    suggest_moves(ListRequest) -> SuggestMovesReply = it.moves_suggest(call).await;
+    list_set_aside(ListSetAsideRequest) -> ListSetAsideReply = it.set_aside_list(call).await;
+    save_set_aside(SaveSetAsideRequest) -> SaveSetAsideReply = it.set_aside_save(call).await;
+    delete_set_aside(SetAsideRef) -> Done = it.set_aside_delete(call).await;
 
-    async fn issue_join_token(
-        &self,
-        request: Request<proto::IssueJoinTokenRequest>,
-    ) -> Answer<proto::IssueJoinTokenReply> {
-        self.answer(self.join_token_issue(Call::of(request)?).await)
-    }
-    async fn quorum_status(&self, request: Request<proto::QuorumStatusRequest>) -> Answer<proto::QuorumStatusReply> {
-        self.answer(self.quorum_survey(Call::of(request)?).await)
-    }
-    async fn quorum_check(&self, request: Request<proto::QuorumCheckRequest>) -> Answer<proto::QuorumCheckReply> {
-        self.answer(self.quorum_examine(Call::of(request)?).await)
-    }
-    async fn back_up_quorum(&self, request: Request<proto::BackUpQuorumRequest>) -> Answer<Self::BackUpQuorumStream> {
-        self.answer(self.quorum_back_up(Call::of(request)?).await.map(parts))
-    }
-    async fn upgrade_quorum(&self, request: Request<proto::UpgradeQuorumRequest>) -> Answer<proto::UpgradeQuorumReply> {
-        self.answer(self.quorum_upgrade(Call::of(request)?).await)
-    }
-    async fn add_voter(&self, request: Request<proto::ControllerRef>) -> Answer<proto::Done> {
-        self.answer(self.quorum_add(Call::of(request)?).await)
-    }
-    async fn remove_controller(&self, request: Request<proto::ControllerRef>) -> Answer<proto::Done> {
-        self.answer(self.quorum_remove(Call::of(request)?).await)
-    }
-    async fn transfer_leader(&self, request: Request<proto::ControllerRef>) -> Answer<proto::Done> {
-        self.answer(self.quorum_transfer(Call::of(request)?).await)
-    }
-    async fn get_authority(&self, request: Request<proto::GetAuthorityRequest>) -> Answer<proto::AuthorityReply> {
-        self.answer(self.authority_get(Call::of(request)?).await)
-    }
-    async fn exchange_authority(&self, request: Request<proto::Authority>) -> Answer<proto::AuthorityReply> {
-        self.answer(self.authority_exchange(Call::of(request)?).await)
-    }
+    pause_recovery(PauseRecoveryRequest) -> RecoveryStatus = it.recovery_pause(call).await;
+    get_recovery(RecoveryRequest) -> RecoveryStatus = it.recovery_get(call).await;
+    end_rebuilding(EndRebuildingRequest) -> RecoveryStatus = it.rebuilding_end(call).await;
+    remove_node(RemoveNodeRequest) -> Done = it.do_change("RemoveNode", call, node::remove).await;
+
+    issue_join_token(IssueJoinTokenRequest) -> IssueJoinTokenReply = it.join_token_issue(call).await;
+    quorum_status(QuorumStatusRequest) -> QuorumStatusReply = it.quorum_survey(call).await;
+    quorum_check(QuorumCheckRequest) -> QuorumCheckReply = it.quorum_examine(call).await;
+    back_up_quorum(BackUpQuorumRequest) -> Self::BackUpQuorumStream = it.quorum_back_up(call).await.map(parts);
+    upgrade_quorum(UpgradeQuorumRequest) -> UpgradeQuorumReply = it.quorum_upgrade(call).await;
+    add_voter(ControllerRef) -> Done = it.quorum_add(call).await;
+    remove_controller(ControllerRef) -> Done = it.quorum_remove(call).await;
+    transfer_leader(ControllerRef) -> Done = it.quorum_transfer(call).await;
+    get_authority(GetAuthorityRequest) -> AuthorityReply = it.authority_get(call).await;
+    exchange_authority(Authority) -> AuthorityReply = it.authority_exchange(call).await;
 }
 
 fn parts<T: 'static>(flow: Flow<T>) -> Parts<T> {
     Box::pin(flow.map(|part| part.map_err(Status::from)))
+}
+
+fn flowing<T: 'static>(call: Call<Streaming<T>>) -> Call<Flow<T>> {
+    let (call, parts) = call.split();
+    call.with(Box::pin(parts.map(|part| part.map_err(ApiError::from))))
 }
