@@ -54,7 +54,7 @@ pub async fn plug_controller(cloud: &Cloud, name: &str, underlay: IpAddr) -> Res
     set_up(cloud, &Place::Network(namespace.clone()), underlay).await
 }
 
-/// Plugs in a host by its first process.
+/// Connects a host to the switch, by a veth pair into the namespace of its first process.
 ///
 /// # Errors
 /// When the kernel refuses.

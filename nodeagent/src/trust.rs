@@ -1,8 +1,10 @@
 //! Decides which certificates this host accepts, and which identity it shows to others.
 //!
-//! Only the highest authority that the host has met counts. A lower one belongs to a quorum that was given up, or that
+//! Authorities are numbered.
+//! The host refuses any below the highest that it has seen. A lower one belongs to a quorum that was given up, or that
 //! has removed a controller since. Only the recovery key makes a higher one, so nobody else can turn the host away from
-//! its quorum. A controller decides what the host should be; other hosts only send and fetch.
+//! its quorum. Only controllers may command this host.
+//! Other hosts may only transfer data.
 
 use std::{
     fs, io,

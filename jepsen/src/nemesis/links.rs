@@ -71,7 +71,7 @@ impl Shape {
         }
     }
 
-    /// Returns the cut links; none for a shape that is no cut. `order` has the leader first, the others in any order.
+    /// Returns the blocked links as (from, to); none for `Lossy`, `Flapping` and `Late`. `order` has the leader first, the others in any order.
     pub fn cut(self, order: &[usize]) -> Cuts {
         let all = order.len();
         let (leader, followers) = (order[0], &order[1..]);

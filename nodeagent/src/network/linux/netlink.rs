@@ -125,7 +125,7 @@ impl Netlink {
     pub async fn delete(&self, link: &Link) -> Result<()> {
         let gone = self.handle.link().del(link.index).execute().await;
         match gone {
-            // The other end of a pair takes this one with it.
+            // The link is gone already: deleting one end of a veth pair deletes both.
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -nix::libc::ENODEV => Ok(()),
             other => other.map_err(failed(format!("remove {}", link.name))),
         }
