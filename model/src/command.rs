@@ -189,6 +189,11 @@ pub enum Rejection {
     Halted(String),
     #[error("{network} has no free address")]
     NoAddress { network: String },
+    #[error(
+        "the cloud has no pool of floating IPs: an operator names unused addresses of the hosts' network by \
+         'trefoil floating-ip pool FIRST-LAST'"
+    )]
+    NoFloatingPool,
 }
 
 impl Rejection {
@@ -207,7 +212,7 @@ impl Rejection {
             Self::Forbidden(_) => "forbidden",
             Self::Stale(_) => "stale",
             Self::Halted(_) => "recovery-halted",
-            Self::NoAddress { .. } => "no-address",
+            Self::NoAddress { .. } | Self::NoFloatingPool => "no-address",
         }
     }
 }

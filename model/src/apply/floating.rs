@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{Applied, Moment, check, network::overlap};
-use crate::{FloatingIp, FloatingIpId, Noun, Outside, Rejection, Reply, State, TenantId, VmId, setting};
+use crate::{FloatingIp, FloatingIpId, Network, Noun, Outside, Rejection, Reply, State, TenantId, VmId, setting};
 
 /// Limits the whole pool, because each new floating IP searches it for the first free address.
 const MOST_ADDRESSES: u64 = 65_536;
@@ -22,12 +22,15 @@ impl State {
             return Err(Rejection::Quota { tenant, what, limit, used, asked: 1 });
         }
         self.check_way_in(m, tenant, None, vm)?;
+        if self.cluster().floating_pool.is_empty() {
+            return Err(Rejection::NoFloatingPool);
+        }
         let ranges = self.cluster().floating_pool.iter();
         let mut pool = ranges.flat_map(|(first, last)| u32::from(*first)..=u32::from(*last)).map(Ipv4Addr::from);
         // Skip addresses of hosts and controllers: a host would send its own packets for them to the VM.
         let taken = self.host_addresses();
         let free = pool.find(|ip| !self.index.floating_ips.contains_key(ip) && !taken.contains(&IpAddr::V4(*ip)));
-        let network = "the pool of floating IPs, which operators set with 'floating-ip pool',";
+        let network = "the pool of floating IPs, which operators set with 'trefoil floating-ip pool',";
         let ip = free.ok_or_else(|| Rejection::NoAddress { network: network.into() })?;
         let id = self.take_id::<FloatingIp>();
         let row = FloatingIp { id, tenant, ip, vm, created_at: m.now, network: None, epoch: m.index };
@@ -68,9 +71,12 @@ impl State {
         if let Some((first, last)) = ranges.iter().find(|(first, last)| odd(first) || odd(last)) {
             return Err(check::invalid("ranges", format!("{first}-{last}"), "addresses that a machine may have"));
         }
-        for (network, bridge) in self.bridged() {
-            if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, bridge.pool)) {
-                let allowed = format!("addresses that network '{}' does not give to its machines", network.name);
+        for network in self.networks.values().filter(|network| network.outside != Outside::Isolated) {
+            let whole = (network.range.first, network.range.broadcast());
+            let given = network.outside.bridge().map_or(whole, |bridge| bridge.pool);
+            if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, given)) {
+                let Network { name, id, .. } = network;
+                let allowed = format!("addresses that network '{name}' ({id}) does not give to its machines");
                 return Err(check::invalid("ranges", format!("{first}-{last}"), allowed));
             }
         }

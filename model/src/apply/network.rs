@@ -105,11 +105,27 @@ impl State {
                 "outside of 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16 and 224.0.0.0/3",
             ));
         }
-        let is_hidden = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if range.contains(*ip));
-        if *outside == Outside::Nat && self.host_addresses().iter().any(is_hidden) {
-            return Err(check::invalid("range", range, "one that does not overlap the addresses of the cloud's hosts"));
+        if *outside != Outside::Nat {
+            return Ok(());
         }
-        Ok(())
+        let refuse = |what: String| Err(check::invalid("range", range, format!("one that does not overlap {what}")));
+        let is_hidden = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if range.contains(*ip));
+        if self.host_addresses().iter().any(is_hidden) {
+            return refuse("the addresses of the cloud's hosts".into());
+        }
+        let meets = |other: &&(Ipv4Addr, Ipv4Addr)| overlap(**other, (range.first, range.broadcast()));
+        match self.nodes.values().flat_map(|node| &node.wiring.nearby).find(meets) {
+            Some((first, last)) if first == last => return refuse(format!("{first}, which the cloud's hosts use")),
+            Some((first, last)) => return refuse(format!("{first}-{last}, the network of the cloud's hosts")),
+            None => {}
+        }
+        // Floating IPs that were given from an earlier pool stay.
+        let held = self.index.floating_ips.range(range.first..=range.broadcast()).next();
+        match (self.cluster().floating_pool.iter().find(meets), held) {
+            (Some((first, last)), _) => refuse(format!("{first}-{last}, which floating IPs are given from")),
+            (None, Some((ip, _))) => refuse(format!("the floating IP {ip}")),
+            (None, None) => Ok(()),
+        }
     }
 
     /// Checks that no other network has the same frames of a physical interface.

@@ -10,6 +10,8 @@ use crate::{
 
 /// Most bridges that are kept of one host.
 const MOST_BRIDGES: usize = 256;
+/// Most subnets and name servers that are kept of one host: it has one subnet and a few servers.
+const MOST_NEARBY: usize = 16;
 
 pub(super) struct Host<'a> {
     pub address: &'a str,
@@ -74,6 +76,7 @@ impl State {
         let bridges = host.bridges.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
         let interfaces =
             host.wiring.interfaces.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
+        let nearby = host.wiring.nearby.iter().take(MOST_NEARBY).copied().collect();
         let before = self.nodes.get(&id).ok_or_else(|| check::missing(Noun::Node, id))?;
         let known = before.state != NodeState::Joined;
         let moved = known && (before.address != host.address || before.underlay != host.underlay);
@@ -84,7 +87,7 @@ impl State {
             hypervisor: host.hypervisor,
             capacity: *host.capacity,
             bridges,
-            wiring: Wiring { interfaces, lacks: host.wiring.lacks.clone() },
+            wiring: Wiring { interfaces, lacks: host.wiring.lacks.clone(), nearby },
             mtu: host.mtu,
             // A lost host starts as silent until it is heard: if only its beats are cut off, it would be lost again at once.
             state: if before.state == NodeState::Lost { NodeState::Silent } else { NodeState::Up },

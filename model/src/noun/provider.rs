@@ -1,6 +1,6 @@
 //! How hosts reach provider networks, and what their kernels lack (ADR 0059).
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,12 +18,14 @@ pub enum Attachment {
     Vlan(u16),
 }
 
-/// What an agent has found on its host.
+/// The network facts that an agent has found on its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wiring {
     /// Physical interfaces that the host does not use itself.
     pub interfaces: BTreeSet<String>,
     pub lacks: BTreeSet<KernelFeature>,
+    /// The subnet of the host's underlay, and its name servers, each from its first to its last address.
+    pub nearby: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
 }
 
 /// A part of the kernel that networks use. A host gets no VM without all of them, but for `Vlan`.

@@ -28,6 +28,29 @@ fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
 }
 
 impl Cloud {
+    /// Attaches the first host again, with this wiring.
+    fn wire(&mut self, wiring: Wiring) {
+        let Node { id: node, address, underlay, hypervisor, capacity, bridges, mtu, .. } =
+            self.state.nodes().get(&NODE).unwrap().clone();
+        self.done(Command::Host(HostCommand::Attach {
+            node,
+            address,
+            underlay,
+            hypervisor,
+            capacity,
+            bridges,
+            mtu,
+            wiring,
+        }));
+    }
+
+    /// Returns why a network with a way out cannot have this range.
+    pub fn refusal_of(&mut self, range: &str) -> String {
+        let (tenant, name, range) = (TenantId(1), "wrong".into(), range.parse().unwrap());
+        let create = NetworkCommand::Create { tenant, name, range, outside: Outside::Nat, range6: None };
+        self.apply(Command::Network(create)).unwrap_err().to_string()
+    }
+
     /// Makes a machine in the network on a bridge.
     fn desk(&mut self, name: &str) -> Applied {
         self.create_in(OFFICE, name)
@@ -188,37 +211,46 @@ fn a_machine_goes_to_no_host_whose_kernel_or_wiring_lacks_what_it_needs() {
         ("eth1", Some(KernelFeature::Vlan), Some("its kernel lacks 802.1Q")),
         ("eth1", None, None),
     ] {
-        let Node { id: node, address, underlay, hypervisor, capacity, bridges, mtu, .. } =
-            cloud.state.nodes().get(&NODE).unwrap().clone();
-        let wiring = Wiring { interfaces: [interface.into()].into(), lacks: lacks.into_iter().collect() };
-        cloud.done(Command::Host(HostCommand::Attach {
-            node,
-            address,
-            underlay,
-            hypervisor,
-            capacity,
-            bridges,
-            mtu,
-            wiring,
-        }));
+        cloud.wire(Wiring {
+            interfaces: [interface.into()].into(),
+            lacks: lacks.into_iter().collect(),
+            ..Wiring::default()
+        });
         let refusal = reason.map(|reason| Rejection::NoRoom { node: "alpha".into(), reason: reason.into() });
-        assert_eq!(cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node })).err(), refusal);
+        assert_eq!(cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node: NODE })).err(), refusal);
     }
 }
 
 #[test]
 fn a_range_that_hides_the_hosts_is_refused() {
-    for range in ["192.0.2.0/24", "169.0.0.0/8", "240.0.0.0/8"] {
-        let (tenant, name, range) = (TenantId(1), "wrong".into(), range.parse().unwrap());
-        let refused = Cloud::new().apply(Command::Network(NetworkCommand::Create {
-            tenant,
-            name,
-            range,
-            outside: Outside::Nat,
-            range6: None,
-        }));
-        assert!(matches!(refused, Err(Rejection::Invalid { .. })), "{range}: {refused:?}");
+    let mut cloud = Cloud::new();
+    let nearby = [(ip(0), ip(255)), ([10, 5, 0, 53].into(), [10, 5, 0, 53].into())].into();
+    cloud.wire(Wiring { nearby, ..Wiring::default() });
+    let reserved = "outside of 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16 and 224.0.0.0/3";
+    for (range, allowed) in [
+        ("192.0.2.0/24", "one that does not overlap the addresses of the cloud's hosts"),
+        ("192.0.2.128/25", "one that does not overlap 192.0.2.0-192.0.2.255, the network of the cloud's hosts"),
+        ("10.5.0.0/24", "one that does not overlap 10.5.0.53, which the cloud's hosts use"),
+        ("169.0.0.0/8", reserved),
+        ("240.0.0.0/8", reserved),
+    ] {
+        assert_eq!(cloud.refusal_of(range), format!("range is '{range}', but must be {allowed}"));
     }
+}
+
+#[test]
+fn a_vlan_is_used_once() {
+    let mut cloud = Cloud::new();
+    let quota = cloud.state.tenants().get(&TenantId(1)).unwrap().quota;
+    cloud.done(Command::Tenant(TenantCommand::Create { name: "other".into(), quota }));
+    let mut on_vlan = |tenant| {
+        let (device, attachment, pool) = ("eth1".into(), Attachment::Vlan(7), (ip(100), ip(110)));
+        let outside = Outside::Bridge(HostBridge { device, router: None, pool, attachment, external_dhcp: false });
+        let (tenant, name, range) = (TenantId(tenant), "office".into(), "192.0.2.0/24".parse().unwrap());
+        cloud.apply(Command::Network(NetworkCommand::Create { tenant, name, range, outside, range6: None }))
+    };
+    on_vlan(1).unwrap();
+    assert_eq!(on_vlan(2).unwrap_err().to_string(), "vlan is '7', but must be free on eth1: network 'office' has it");
 }
 
 #[test]

@@ -34,8 +34,8 @@ fn a_floating_ip_is_answered_where_its_machine_is_and_is_free_when_that_is_gone(
     assert!(matches!(second, Err(Rejection::InUse { .. })), "{second:?}");
 
     assert_eq!(cloud.floating_ip(None), Ok(Reply::FloatingIp(FloatingIpId(2))));
-    let none_left = cloud.floating_ip(None);
-    assert!(matches!(none_left, Err(Rejection::NoAddress { .. })), "{none_left:?}");
+    let full = "the pool of floating IPs, which operators set with 'trefoil floating-ip pool', has no free address";
+    assert_eq!(cloud.floating_ip(None).unwrap_err().to_string(), full);
     // The second one takes the place of the first.
     let lead = |id, vm| Command::FloatingIp(FloatingIpCommand::Set { floating_ip: FloatingIpId(id), vm });
     cloud.done(lead(1, None));
@@ -69,4 +69,22 @@ fn a_floating_ip_is_refused_beyond_the_limit_and_from_others() {
         let refused = cloud.apply(Command::FloatingIp(FloatingIpCommand::SetPool { ranges }));
         assert!(matches!(refused, Err(Rejection::Invalid { .. })), "{refused:?}");
     }
+}
+
+#[test]
+fn a_pool_is_set_first_and_lies_in_no_network() {
+    let unset = Cloud::new().floating_ip(None).unwrap_err().to_string();
+    assert!(unset.starts_with("the cloud has no pool") && unset.ends_with("'trefoil floating-ip pool FIRST-LAST'"));
+    let mut cloud = Cloud::with_pool();
+    let set = |ranges| Command::FloatingIp(FloatingIpCommand::SetPool { ranges });
+    assert_eq!(
+        cloud.apply(set(vec![([10, 0, 0, 7].into(), [10, 0, 0, 9].into())])).unwrap_err().to_string(),
+        "ranges is '10.0.0.7-10.0.0.9', but must be addresses that network 'lan' (net-1) does not give to its machines"
+    );
+    assert!(
+        cloud.refusal_of("203.0.113.0/24").ends_with("203.0.113.10-203.0.113.11, which floating IPs are given from")
+    );
+    cloud.floating_ip(None).unwrap();
+    cloud.done(set(vec![]));
+    assert!(cloud.refusal_of("203.0.113.0/24").ends_with("does not overlap the floating IP 203.0.113.10"));
 }

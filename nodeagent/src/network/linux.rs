@@ -37,10 +37,11 @@ use tokio::{
 
 use super::{CloudTag, FoundNetwork, Network, NetworkError, Pending, Result, vxlan_overhead};
 use namespace::Namespace;
-use netlink::{Link, Netlink};
+use netlink::{Held, Link, Netlink};
 
 mod cable;
 mod claim;
+mod conntrack;
 mod dhcp;
 mod exit;
 mod gateway;
@@ -139,7 +140,9 @@ impl LinuxNetwork {
             dhcp::Server { names: &names, mtu, wish }.ensure(&inside).await
         };
         // Both run side by side: each starts a process, and a machine that is being made waits for both.
-        tokio::try_join!(outwards, inwards)?;
+        // A failure of one does not cancel the other, which may be between the stop of a server and its start.
+        let (outwards, inwards) = tokio::join!(outwards, inwards);
+        outwards.and(inwards)?;
         segment::adopt_taps(&self.netlink, &names, wish).await
     }
 
@@ -259,7 +262,9 @@ impl Network for LinuxNetwork {
             let lacks = self.lacks.get_or_try_init(kernel::lacks).await?.clone();
             let (links, held) = (self.netlink.links().await?, self.netlink.addresses().await?);
             let free = links.into_iter().filter(|link| physical::is_free(link, &held));
-            Ok(Wiring { interfaces: free.map(|link| link.name).collect(), lacks })
+            let subnet = held.iter().filter(|held| held.ip == self.local).filter_map(Held::subnet);
+            let nearby = subnet.chain(dhcp::resolvers().into_iter().map(|ip| (ip, ip))).collect();
+            Ok(Wiring { interfaces: free.map(|link| link.name).collect(), lacks, nearby })
         })
     }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {

@@ -102,6 +102,8 @@ fn isolation() -> Seen {
         "speaks_under_its_own_addresses_alone",
         "a_vlan_and",
         "no_dhcp_answer",
+        "ipv6_has_addresses",
+        "advertises_no_router",
         "older_epoch_yields",
         "full_packets",
     ];

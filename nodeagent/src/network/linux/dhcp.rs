@@ -3,12 +3,13 @@
 //! network has a way out, it also gives the router, and asks the host's own name servers for other names.
 //!
 //! Everything that the running server was told is in its directory, so any agent can tell whether it is up to date:
-//! `dnsmasq.conf`, `hosts` and `options`, and `loaded`, which is written after the start; and `names/`, a file for each machine, which
-//! the server watches.
+//! `dnsmasq.conf`, and three directories that the server watches, with a file for each address: `names`, `cards` and `card-options`.
+//!
+//! The server forgets a name with its file, but never a card. So the files of a card that has left stay, and the server is replaced
+//! when one of them is in the way. It gets no signal to read them again: dnsmasq 2.90 was seen to die of that.
 
 use std::{
     collections::BTreeMap,
-    fmt::Write as _,
     fs, io,
     net::Ipv4Addr,
     os::unix::fs::MetadataExt,
@@ -39,6 +40,13 @@ const STOP_LIMIT: Duration = Duration::from_secs(2);
 /// Short, because a server ends within a millisecond, and a machine that is being made waits for the next one.
 const STOP_POLL: Duration = Duration::from_millis(1);
 
+const NAMES: &str = "names";
+const CARDS: &str = "cards";
+const OPTIONS: &str = "card-options";
+
+/// The files of one directory: their content by their name.
+type Files = BTreeMap<String, String>;
+
 pub struct Server<'a> {
     pub names: &'a Names,
     pub mtu: u32,
@@ -47,47 +55,62 @@ pub struct Server<'a> {
 
 impl Server<'_> {
     pub fn is_right(&self, inside: &Inside) -> bool {
-        self.has_leases(inside) && self.named() == names(self.wish)
-    }
-
-    fn has_leases(&self, inside: &Inside) -> bool {
-        let leases = Leases::of(self.wish);
-        self.serves(inside) && read(&self.file("loaded")) == leases.hosts + &leases.options
+        let has = |(directory, wanted): &(&str, Files)| {
+            let is = self.files(directory);
+            wanted.iter().all(|(file, text)| is.get(file) == Some(text))
+        };
+        self.serves(inside)
+            && Leases::of(self.wish).by_directory().iter().all(has)
+            && self.files(NAMES) == names(self.wish)
     }
 
     pub async fn ensure(&self, inside: &Inside) -> Result<()> {
         let what = || format!("serve leases in network {}", self.names.network);
-        if self.is_right(inside) {
-            return Ok(());
-        }
-        if self.has_leases(inside) {
-            return self.tell_names().map_err(failed(what()));
+        if self.serves(inside) && self.takes_leases() {
+            return self.tell().map_err(failed(what()));
         }
         // The server can be replaced: it keeps nothing that a new one would miss, and a new one starts in milliseconds.
         stop(self.names, Some(inside)).await?;
-        self.write_leases().map_err(failed(what()))?;
+        let forgotten = [CARDS, OPTIONS].into_iter().try_for_each(|directory| self.keep(directory, &Files::new()));
+        forgotten.and_then(|()| self.tell()).map_err(failed(what()))?;
         fs::write(self.file("dnsmasq.conf"), self.configuration(inside)).map_err(failed(what()))?;
-        self.start(inside).await?;
-        let leases = Leases::of(self.wish);
-        fs::write(self.file("loaded"), leases.hosts + &leases.options).map_err(failed(what()))
+        self.start(inside).await
     }
 
-    /// Updates the files of names. Names come and go with machines on other hosts, which need nothing else of this
-    /// server: it runs on, and sees the files change. Nothing else is asked of it, because dnsmasq 2.90 was seen to
-    /// crash.
-    fn tell_names(&self) -> io::Result<()> {
-        let (is, wanted) = (self.named(), names(self.wish));
-        fs::create_dir_all(self.file("names"))?;
-        for file in is.keys().filter(|file| !wanted.contains_key(*file)) {
-            fs::remove_file(self.file("names").join(file))?;
+    /// Returns whether the wanted leases contradict none that the server has read.
+    fn takes_leases(&self) -> bool {
+        let (wanted, cards) = (Leases::of(self.wish), self.files(CARDS));
+        let agree = |is: &Files, wanted: &Files| {
+            wanted.iter().all(|(file, text)| is.get(file).is_none_or(|known| known == text))
+        };
+        let is_known = |mac: String| cards.values().any(|line| line.starts_with(&mac));
+        let mut new = self.wish.nics.iter().filter(|nic| !cards.contains_key(&nic.ip.to_string()));
+        agree(&cards, &wanted.hosts)
+            && agree(&self.files(OPTIONS), &wanted.options)
+            && !new.any(|nic| is_known(nic.mac.to_string()))
+    }
+
+    /// Writes the files that are missing or differ, and removes the names that are gone.
+    fn tell(&self) -> io::Result<()> {
+        let names = names(self.wish);
+        self.keep(NAMES, &names)?;
+        for (directory, wanted) in Leases::of(self.wish).by_directory().into_iter().chain([(NAMES, names)]) {
+            let (is, path) = (self.files(directory), self.file(directory));
+            fs::create_dir_all(&path)?;
+            let mut new = wanted.iter().filter(|(file, text)| is.get(*file) != Some(text));
+            new.try_for_each(|(file, text)| fs::write(path.join(file), text))?;
         }
-        let mut new = wanted.iter().filter(|(file, line)| is.get(*file) != Some(line));
-        new.try_for_each(|(file, line)| fs::write(self.file("names").join(file), line))
+        Ok(())
     }
 
-    /// Returns the files of names that are there, with their content.
-    fn named(&self) -> BTreeMap<String, String> {
-        let entries = fs::read_dir(self.file("names")).into_iter().flatten().flatten();
+    /// Removes all other files of the directory.
+    fn keep(&self, directory: &str, wanted: &Files) -> io::Result<()> {
+        let mut others = self.files(directory).into_keys().filter(|file| !wanted.contains_key(file));
+        others.try_for_each(|file| fs::remove_file(self.file(directory).join(file)))
+    }
+
+    fn files(&self, directory: &str) -> Files {
+        let entries = fs::read_dir(self.file(directory)).into_iter().flatten().flatten();
         entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, read(&entry.path())))).collect()
     }
 
@@ -96,16 +119,6 @@ impl Server<'_> {
         let in_here =
             |server: Pid| namespace_of(server).is_some_and(|found| Some(found) == inside.namespace.inode().ok());
         server(self.names).is_some_and(in_here) && read(&self.file("dnsmasq.conf")) == self.configuration(inside)
-    }
-
-    fn write_leases(&self) -> io::Result<()> {
-        fs::create_dir_all(&self.names.directory)?;
-        let leases = Leases::of(self.wish);
-        // Removed first: until the server has read the new leases, nobody may believe that it did.
-        let _ = fs::remove_file(self.file("loaded"));
-        self.tell_names()?;
-        fs::write(self.file("hosts"), leases.hosts)?;
-        fs::write(self.file("options"), leases.options)
     }
 
     async fn start(&self, inside: &Inside) -> Result<()> {
@@ -190,7 +203,7 @@ fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) ->
         "# Trefoil network {network}, {place}
 {servers}local=/{domain}/
 domain={domain}
-hostsdir={directory}/names
+hostsdir={directory}/{NAMES}
 interface={INSIDE}
 except-interface=lo
 bind-interfaces
@@ -201,9 +214,10 @@ quiet-dhcp
 leasefile-ro
 dhcp-authoritative
 dhcp-no-override
+dhcp-ignore-names
 dhcp-range={first},static,{mask},12h
-dhcp-hostsfile={directory}/hosts
-dhcp-optsfile={directory}/options
+dhcp-hostsdir={directory}/{CARDS}
+dhcp-optsdir={directory}/{OPTIONS}
 dhcp-option=option:mtu,{mtu}
 dhcp-option=option:router{router}
 dhcp-option=option:dns-server{asked}
@@ -221,7 +235,7 @@ fn domain(wish: &NetworkWish) -> String {
 }
 
 /// Returns the machines of the network by the name of their file, each as the line of a file of hosts.
-fn names(wish: &NetworkWish) -> BTreeMap<String, String> {
+fn names(wish: &NetworkWish) -> Files {
     let domain = domain(wish);
     let named = wish.names.iter().filter(|named| is_label(&named.hostname));
     let line = |Named { ip, hostname }: &Named| {
@@ -232,7 +246,7 @@ fn names(wish: &NetworkWish) -> BTreeMap<String, String> {
 }
 
 /// Returns the name servers of this host that its networks can reach too: none that listens on the host alone.
-fn resolvers() -> Vec<Ipv4Addr> {
+pub fn resolvers() -> Vec<Ipv4Addr> {
     // The second file has the servers that the first hides behind a server on this host.
     let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
     let servers = |file: &&str| -> Vec<Ipv4Addr> {
@@ -243,33 +257,38 @@ fn resolvers() -> Vec<Ipv4Addr> {
     files.iter().map(servers).find(|servers| !servers.is_empty()).unwrap_or_default()
 }
 
-/// The two files of leases. Host names are options under a tag of their own: in the file of hosts, a machine that is
+/// The two files of each lease. Host names are options under a tag of their own: in the file of hosts, a machine that is
 /// called `ignore` or `24h` would be taken for a keyword.
 struct Leases {
-    hosts: String,
-    options: String,
+    hosts: Files,
+    options: Files,
 }
 
 impl Leases {
     fn of(wish: &NetworkWish) -> Self {
-        let mut leases = wish.nics.clone();
-        leases.sort_by_key(|lease| lease.mac);
-        let (mut hosts, mut options) = (String::new(), String::new());
-        for lease in leases {
+        let mut leases = Self { hosts: Files::new(), options: Files::new() };
+        for lease in &wish.nics {
+            let (file, mut options) = (lease.ip.to_string(), String::new());
             let tag = lease.mac.to_string().replace(':', "");
             let ip6 = wish.range6.map(|range| format!(",[{}]", range.address(lease.ip))).unwrap_or_default();
             // Knows a machine by its MAC alone: a machine and its restored copy show one client id, and would take the
             // lease from each other.
-            let _ = writeln!(hosts, "{},id:*,set:{tag},{}{ip6}", lease.mac, lease.ip);
+            leases.hosts.insert(file.clone(), format!("{},id:*,set:{tag},{}{ip6}\n", lease.mac, lease.ip));
             if lease.secondary {
                 // Sends no router, name server, domain or route: with two of each, a guest would answer by the wrong card.
                 options.extend([3, 6, 15, 121].map(|option| format!("tag:{tag},{option}\n")));
             }
             if is_label(&lease.hostname) {
-                let _ = writeln!(options, "tag:{tag},12,{}", lease.hostname);
+                options += &format!("tag:{tag},12,{}\n", lease.hostname);
             }
+            leases.options.insert(file, options);
         }
-        Self { hosts, options }
+        leases
+    }
+
+    /// Options come first: a card is answered as soon as its own file is there.
+    fn by_directory(self) -> [(&'static str, Files); 2] {
+        [(OPTIONS, self.options), (CARDS, self.hosts)]
     }
 }
 
@@ -386,7 +405,7 @@ mod tests {
         assert!(text.starts_with(
             "# Trefoil network net-1, interface 2 of namespace 77\nlocal=/lan.internal/\ndomain=lan.internal\n"
         ));
-        assert!(text.contains("\ndhcp-range=10.0.0.0,static,255.255.255.0,12h\ndhcp-hostsfile=/run/x/5/hosts\n"));
+        assert!(text.contains("\ndhcp-range=10.0.0.0,static,255.255.255.0,12h\ndhcp-hostsdir=/run/x/5/cards\n"));
         assert!(text.contains(
             "\ndhcp-option=option:mtu,1450\ndhcp-option=option:router\ndhcp-option=option:dns-server,10.0.0.1\n"
         ));
@@ -401,8 +420,9 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_sorted_and_a_name_is_never_a_keyword() {
+    fn a_name_is_never_a_keyword() {
         let Leases { hosts, options } = Leases::of(&wish());
+        let [hosts, options] = [hosts, options].map(|files| files.into_values().collect::<String>());
         assert_eq!(
             hosts,
             "02:54:00:00:00:01,id:*,set:025400000001,10.0.0.11\n02:54:00:00:00:02,id:*,set:025400000002,10.0.0.12\n\

@@ -31,7 +31,7 @@ use super::{
     super::{CloudTag, Result},
     Names,
     claim::{self, Claims},
-    failed,
+    conntrack, failed,
     gateway::{self, Inside},
     guard,
     namespace::Namespace,
@@ -120,8 +120,12 @@ impl Exit<'_> {
         }
         // Removed first: what is half done must not pass for the wish before this one.
         let _ = fs::remove_file(self.file());
-        transit::ensure(&netlink_in(&inside.namespace).await?, inside, &self.wish.router).await?;
+        let (inner, router) = (netlink_in(&inside.namespace).await?, self.wish.router.clone());
+        transit::ensure(&inner, inside, &router).await?;
         nft_in(&inside.namespace, translate_once(self.wish)).await?;
+        // The rules come first: the next packet of a deleted connection is translated by them.
+        let own: Vec<IpAddr> = inner.addresses().await?.iter().map(|held| held.ip).collect();
+        conntrack::delete(&inside.namespace, move |connection| way_in::is_stale(&router, &own, connection)).await?;
         let index = expect(&links, &self.names.exit)?.index;
         way_in::lead_in(self.netlink, self.names, &self.wish.router.claims, (index, other_end(host_ip)), &uplinks)
             .await?;
@@ -311,8 +315,8 @@ table ip trefoil {{
     iifname \"{INSIDE}\" ct state related accept
     iifname \"{INSIDE}\" ct direction reply ct mark != {begun_outside} accept
 {forward}    iifname \"{INSIDE}\" drop
+    ct state established,new ct direction original ct status dnat drop
     ct state established,related accept
-    ct status dnat accept
     iifname \"{routers}\" accept
     oifname \"{inside}\" drop
   }}

@@ -70,6 +70,15 @@ pub struct Held {
     pub prefix: u8,
 }
 
+impl Held {
+    /// Returns the first and the last address of its IPv4 subnet.
+    pub fn subnet(&self) -> Option<(Ipv4Addr, Ipv4Addr)> {
+        let IpAddr::V4(ip) = self.ip else { return None };
+        let hosts = Ipv4Addr::from(u32::MAX.checked_shr(self.prefix.into()).unwrap_or(0));
+        Some((ip & !hosts, ip | hosts))
+    }
+}
+
 /// Forwarding entry of a VXLAN device: frames to `mac` go to the host `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarding {

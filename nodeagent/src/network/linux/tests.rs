@@ -23,7 +23,9 @@ mod clouds;
 mod cost;
 mod forged;
 mod groups;
+mod handover;
 mod hosts;
+mod leases;
 mod metadata;
 mod physical;
 mod routers;
@@ -73,9 +75,8 @@ fn tenants_with_equal_ranges_do_not_meet_and_one_tenant_meets_itself_across_host
     assert!(a1.reaches(1) && a2.reaches(1));
     assert!(!one.heard_a_gateway_over_the_tunnel(5) && !two.heard_a_gateway_over_the_tunnel(5));
 
-    // A machine leaves, and its lease with it; the others keep theirs.
+    // A machine leaves; the others keep their leases.
     one.ensure(&[wish(5, &[11], &[two.underlay]), wish(6, &[11], &[two.underlay])]);
-    assert!(b3.lease().is_empty(), "a machine that left gets no lease");
     assert!(!b1.lease().is_empty());
     for host in [&one, &two] {
         host.remove(&[5, 6]);

@@ -4,7 +4,12 @@
 //! translated to the machine's own address, if its security groups let it in. Replies go back the same way. When the machine moves,
 //! its new host announces the address, so that neighbours do not ask the old one any longer.
 
-use std::{collections::BTreeSet, fmt::Write as _, fs, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    fs,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use model::{
     Sender, Traffic,
@@ -15,6 +20,7 @@ use super::{
     super::Result,
     Names,
     claim::{self, Claims},
+    conntrack::Connection,
     failed, guard,
     netlink::Netlink,
 };
@@ -28,7 +34,7 @@ pub const BEGUN_OUTSIDE: u32 = 2;
 #[derive(Default)]
 pub struct Rules {
     pub prerouting: String,
-    /// Asked for every packet that comes from outside, so that a connection ends with the rule that let it in.
+    /// Asked for every packet of a caller, so that a connection ends with the rule that let it in.
     pub forward: String,
     pub postrouting: String,
 }
@@ -54,6 +60,8 @@ pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
             let what = guard::matched(&rule.traffic);
             let _ = writeln!(prerouting, "    ip daddr {address} ip saddr {callers} {what}dnat to {ip}");
             let _ = writeln!(forward, "    iifname \"{outside}\" ip daddr {ip} ip saddr {callers} {what}accept");
+            // Neighbours that call the floating IP come by another device.
+            let _ = writeln!(forward, "    ct status dnat ip daddr {ip} ip saddr {callers} {what}accept");
             if let Traffic::Tcp { first, last } = rule.traffic {
                 let reply = format!("ip saddr {ip} ip daddr {callers} tcp sport {first}-{last}");
                 let _ = writeln!(postrouting, "    {reply} {under_way} ct mark set {BEGUN_OUTSIDE}");
@@ -70,6 +78,21 @@ pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
         let _ = writeln!(postrouting, "    oifname \"{outside}\" snat to {address}");
     }
     Rules { prerouting, forward, postrouting }
+}
+
+/// Returns whether a connection is translated in a way that the rules no longer have. `own`: the router's own addresses.
+pub fn is_stale(router: &RouterWish, own: &[IpAddr], connection: &Connection) -> bool {
+    let Connection { caller, called, seen_as, led_to } = *connection;
+    let target = |address| router.floating.iter().find(|it| it.address == address).map(|it| it.ip);
+    let is_led_right = match target(called) {
+        // A call that left this host before the address came here would go on leaving it.
+        Some(ip) => led_to == ip || (led_to == called && !router.claims.contains_key(&called)),
+        None => led_to == called,
+    };
+    let is_seen_right = [Some(caller), Some(called), router.egress].contains(&Some(seen_as))
+        || own.contains(&seen_as.into())
+        || target(seen_as) == Some(caller);
+    !(is_led_right && is_seen_right)
 }
 
 /// Leads exactly the claimed addresses to the device `index`, whose other end is `by`, and answers for them on the `uplinks`.

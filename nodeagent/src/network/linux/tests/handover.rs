@@ -1,0 +1,84 @@
+//! Open connections when a floating IP, a fixed address or a rule goes. The last host of each test stands for the outside.
+
+use std::{
+    net::{IpAddr, UdpSocket},
+    time::Duration,
+};
+
+use model::Traffic;
+
+use super::{
+    hosts::lab,
+    routers::{FLOATING, WEB, boot, on},
+    sockets::Place,
+};
+use crate::network::contract::float;
+
+const PORT: u16 = 53;
+
+fn bound(place: &impl Place, port: u16) -> UdpSocket {
+    place.enter(move || UdpSocket::bind(("0.0.0.0", port))).expect("a free port")
+}
+
+/// Sends a datagram until it arrives, and returns the address that it comes from.
+fn seen_as(sender: &UdpSocket, to: impl Into<IpAddr>, receiver: &UdpSocket) -> Option<IpAddr> {
+    let to = (to.into(), receiver.local_addr().expect("a port").port());
+    receiver.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
+    (0..3).find_map(|_| sender.send_to(b"x", to).and_then(|_| receiver.recv_from(&mut [0])).ok()).map(|it| it.1.ip())
+}
+
+#[test]
+fn connections_end_with_their_floating_ip_or_fixed_address_and_no_others() {
+    let Some([one, outside]) = lab() else { return };
+    let lead_to = |last: Option<u8>, egress| {
+        let mut wish = on(1, &[11, 12]);
+        last.into_iter().for_each(|last| float(&mut wish, FLOATING, last, &[Traffic::All]));
+        wish.router.egress = egress;
+        wish.router.claims.extend(egress.map(|address| (address, 1)));
+        one.ensure(&[wish]);
+    };
+    lead_to(Some(11), None);
+    let [old, new] = [11, 12].map(|last| boot(&one, last));
+    let far = outside.listen(80);
+    let (called, calling) = (outside.call(FLOATING, &old.listen(80)), old.call(outside.underlay, &far));
+    let beside = new.call(outside.underlay, &far);
+    let ([at_old, at_new], caller) = ([&old, &new].map(|guest| bound(guest, PORT)), bound(&outside, 5000));
+    let (sender, listener) = (bound(&old, 5001), bound(&outside, 5002));
+    let sends_as = || seen_as(&sender, outside.underlay, &listener);
+    assert!(seen_as(&caller, FLOATING, &at_old).is_some());
+    assert_eq!(sends_as(), Some(FLOATING.into()));
+    lead_to(Some(11), Some([10, 77, 0, 51].into()));
+    assert!(called.carries(0) && calling.carries(1), "another change cuts nothing");
+
+    lead_to(Some(12), None);
+    assert!(seen_as(&caller, FLOATING, &at_new).is_some(), "a caller with a fixed port follows the address");
+    assert_eq!(sends_as(), Some(one.underlay), "the old holder no longer sends under it");
+    assert!(calling.is_cut() && called.is_cut() && beside.carries(0));
+    let calling = new.call(outside.underlay, &far);
+    lead_to(None, None);
+    assert!(calling.from == FLOATING && calling.is_cut(), "it is detached");
+
+    lead_to(None, Some(FLOATING));
+    let sender = bound(&old, 5003);
+    assert_eq!(seen_as(&sender, outside.underlay, &listener), Some(FLOATING.into()));
+    lead_to(None, None);
+    assert_eq!(seen_as(&sender, outside.underlay, &listener), Some(one.underlay), "the fixed address is gone");
+    assert!(beside.carries(0));
+}
+
+#[test]
+fn a_neighbours_connection_by_the_floating_ip_ends_with_its_rule() {
+    let Some([one]) = lab() else { return };
+    let other = Traffic::Tcp { first: 81, last: 81 };
+    let open = |traffic: &[Traffic]| {
+        let mut wish = on(1, &[11, 12]);
+        float(&mut wish, FLOATING, 11, traffic);
+        one.ensure(&[wish]);
+    };
+    open(&[WEB, other]);
+    let [server, neighbour] = [11, 12].map(|last| boot(&one, last));
+    let [stays, goes] = [80, 81].map(|port| neighbour.call(FLOATING, &server.listen(port)));
+    assert!(stays.carries(0) && goes.carries(0));
+    open(&[WEB]);
+    assert!(goes.is_cut() && stays.carries(0));
+}
