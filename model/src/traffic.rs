@@ -15,11 +15,11 @@ pub enum Caller<'a> {
     Outside(Ipv4Addr),
 }
 
-/// Whether traffic reaches a VM.
+/// The answer to whether traffic reaches a VM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     pub reaches: bool,
-    /// One sentence.
+    /// The reason, in one sentence.
     pub why: String,
     /// The command that would let it in; empty when none would.
     pub remedy: String,
@@ -128,13 +128,50 @@ impl State {
         match caller {
             Caller::Vm(vm) => match meet(vm) {
                 Some(ip) => self.by_rules(to, traffic, ip, self.groups_of(vm).map(|group| group.id).collect()),
-                None => self.called_from_outside(to, traffic, self.floating_ip_of(vm.id).map(|row| row.ip)),
+                None => self.called_by_way_out(vm, to, traffic),
             },
             Caller::Outside(ip) => match self.neighbour(to, ip) {
                 Some(vm) => self.explain_traffic(Caller::Vm(vm), to, traffic),
                 None => self.called_from_outside(to, traffic, Some(ip)),
             },
         }
+    }
+
+    /// Explains whether this traffic reaches the VM at its floating IP. Rules that name a group do not count there.
+    pub fn explain_traffic_at_floating_ip(&self, caller: Caller, to: &Vm, traffic: Traffic) -> Explanation {
+        let vm = match caller {
+            Caller::Vm(vm) => vm,
+            Caller::Outside(ip) => match self.neighbour(to, ip) {
+                Some(vm) => vm,
+                None => return self.called_from_outside(to, traffic, Some(ip)),
+            },
+        };
+        // A neighbour is seen under its own address when its packets pass the router that has the floating IP.
+        let owner = |vm: &Vm| Some(self.owner_of(self.floating_ip_of(vm.id)?)?.node);
+        let passes = |nic: &&Nic| {
+            let Some(host) = vm.placement.map(|placement| placement.node) else { return false };
+            let routers = [Some(host), owner(vm).or_else(|| self.exit_of(nic.network, host))];
+            to.nics.first().is_some_and(|other| other.network == nic.network) && routers.contains(&owner(to))
+        };
+        match vm.nics.first().filter(passes) {
+            Some(nic) => self.called_from_outside(to, traffic, Some(nic.ip)),
+            None => self.called_by_way_out(vm, to, traffic),
+        }
+    }
+
+    /// Explains a call that leaves the caller's networks.
+    fn called_by_way_out(&self, caller: &Vm, to: &Vm, traffic: Traffic) -> Explanation {
+        let outside = |nic: &Nic| self.networks().get(&nic.network).map(|network| &network.outside);
+        // Only the first card is told of a router.
+        let from = if let Some(nic) = caller.nics.first().filter(|nic| outside(nic) == Some(&Outside::Nat)) {
+            self.floating_ip_of(caller.id).or_else(|| self.egress_of(nic.network)).map(|row| row.ip)
+        } else if let Some(nic) = caller.nics.iter().find(|nic| outside(nic).and_then(Outside::bridge).is_some()) {
+            self.knows_addresses(nic.network).then_some(nic.ip)
+        } else {
+            let why = format!("'{}' reaches nobody outside its networks: it has no way out", caller.name);
+            return Explanation { reaches: false, why, remedy: String::new() };
+        };
+        self.called_from_outside(to, traffic, from)
     }
 
     /// Finds the VM that has this address in a network of `to`.
@@ -157,7 +194,18 @@ impl State {
             Some((Outside::Isolated, name)) => {
                 no(format!("nobody outside reaches '{}': its network '{name}' is isolated", to.name), String::new())
             }
-            _ => self.by_rules(to, traffic, from.unwrap_or(Ipv4Addr::UNSPECIFIED), Vec::new()),
+            _ => {
+                let mut told = self.by_rules(to, traffic, from.unwrap_or(Ipv4Addr::UNSPECIFIED), Vec::new());
+                if !told.reaches && from.is_none() {
+                    told.why += "; the caller has no fixed address, so a rule for it lets in everybody";
+                }
+                match self.floating_ip_of(to.id).filter(|row| told.reaches && self.owner_of(row).is_none()) {
+                    Some(row) => {
+                        no(format!("no host answers for {}, the floating IP of '{}'", row.ip, to.name), String::new())
+                    }
+                    None => told,
+                }
+            }
         }
     }
 

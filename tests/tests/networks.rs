@@ -19,6 +19,9 @@ async fn a_floating_ip_goes_from_machine_to_machine_and_back_into_the_pool() {
     stage.trefoil_ok(&["security-group", "create", "default", "--in", "tcp/22"]);
     let moved = stage.trefoil_ok(&["floating-ip", "set", "192.0.2.10", "--vm", "two"]);
     assert_eq!((&moved["vm"], &moved["open"][0]), (&"two".into(), &"tcp/22".into()));
+    stage.trefoil_ok(&["security-group", "set", "default", "--add", "tcp/80@group:default"]);
+    let reaches = |to| stage.trefoil_ok(&["network", "explain", "one", "--to", to, "--port", "80"])["reaches"] == true;
+    assert!(reaches("two") && !reaches("192.0.2.10"), "a group does not count at a floating IP");
     let listed = stage.trefoil_ok(&["floating-ip", "list"]);
     assert_eq!(listed["floating_ips"][0]["node"], stage.vm("two").await.unwrap().node.as_str());
     for (arguments, named) in [

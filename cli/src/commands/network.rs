@@ -56,7 +56,7 @@ pub enum NetworkCommand {
     Explain {
         /// Machine that sends it, or an address outside of the cloud's networks
         from: String,
-        /// Machine that should get it
+        /// Machine, load balancer or floating IP that should get it
         #[arg(long, value_name = "VM")]
         to: String,
         /// TCP port; or udp/53, or icmp

@@ -43,12 +43,15 @@ impl Service {
         let Call { caller, body, .. } = call;
         let traffic = traffic(&body.traffic)?;
         let look = |state: &State| {
-            let to = called(state, &caller, &body)?;
+            let (to, at_floating_ip) = called(state, &caller, &body)?;
             let from = match body.from.parse() {
                 Ok(address) => From::Outside(address),
                 Err(_) => From::Vm(name::owned::<Vm>(state, &caller, &body.tenant, &body.from)?),
             };
-            let mut explained = state.explain_traffic(from, to, traffic);
+            let mut explained = match at_floating_ip {
+                true => state.explain_traffic_at_floating_ip(from, to, traffic),
+                false => state.explain_traffic(from, to, traffic),
+            };
             if let Some(way) = state.way_by_balancer(from, to, traffic).filter(|_| !explained.reaches) {
                 explained.why += &format!("; {way}");
             }
@@ -63,12 +66,16 @@ impl Service {
     }
 }
 
-/// Finds the machine that is meant by its name, by that of a load balancer, or by a floating IP.
-fn called<'a>(state: &'a State, caller: &Caller, body: &proto::ExplainTrafficRequest) -> Result<&'a Vm, ApiError> {
-    name::owned::<Vm>(state, caller, &body.tenant, &body.to).or_else(|missing| {
+/// Finds the machine that is meant by its name, by that of a load balancer, or by a floating IP. `true`: by the last.
+fn called<'a>(
+    state: &'a State,
+    caller: &Caller,
+    body: &proto::ExplainTrafficRequest,
+) -> Result<(&'a Vm, bool), ApiError> {
+    name::owned::<Vm>(state, caller, &body.tenant, &body.to).map(|vm| (vm, false)).or_else(|missing| {
         let balancer = super::balancer::director(state, caller, &body.tenant, &body.to);
         let floating = || name::owned::<FloatingIp>(state, caller, &body.tenant, &body.to).ok().and_then(|row| row.vm);
-        balancer.or_else(floating).and_then(|vm| state.vms().get(&vm)).ok_or(missing)
+        balancer.or_else(floating).and_then(|vm| state.vms().get(&vm)).map(|vm| (vm, balancer.is_none())).ok_or(missing)
     })
 }
 

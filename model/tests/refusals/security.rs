@@ -24,13 +24,19 @@ impl Cloud {
 
     /// A second machine of the tenant, on the other host.
     fn neighbour(&mut self, groups: Vec<SecurityGroupId>) -> VmId {
+        let vm = self.unplaced(NetworkId(1), groups);
+        self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));
+        vm
+    }
+
+    fn unplaced(&mut self, network: NetworkId, groups: Vec<SecurityGroupId>) -> VmId {
         self.done(Command::Vm(VmCommand::Create {
             groups,
             tenant: TENANT,
             name: "db".into(),
             image: ImageId(1),
             flavor: "tiny".into(),
-            nics: vec![NetworkId(1).into()],
+            nics: vec![network.into()],
             ssh_keys: Vec::new(),
             user_data: String::new(),
             recovery: Recovery::Available,
@@ -41,9 +47,13 @@ impl Cloud {
             count: None,
             extras: Default::default(),
         }));
-        let vm = VmId(self.state.cluster().last_vm);
-        self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));
-        vm
+        VmId(self.state.cluster().last_vm)
+    }
+
+    fn give_floating_ip(&mut self, vm: VmId) {
+        let ranges = vec![([203, 0, 113, 10].into(), [203, 0, 113, 11].into())];
+        self.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges }));
+        self.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TENANT, vm: Some(vm) }));
     }
 
     /// The rules that the host enforces for the machine, and the addresses of the groups in them.
@@ -97,7 +107,7 @@ fn a_group_is_refused_when_it_is_in_use_or_another_tenants() {
     let (tenant, name) = (TenantId(2), "theirs".into());
     cloud.done(Command::SecurityGroup(SecurityGroupCommand::Create { tenant, name, rules: vec![] }));
     let from_theirs = rule("all", Sender::Group(GROUP));
-    assert!(matches!(cloud.group("web", &[from_theirs]), Err(Rejection::NotFound { .. })));
+    assert_eq!(cloud.group("web", &[from_theirs]).unwrap_err().to_string(), "security-group 'sg-1' does not exist");
     let give = |groups| Command::Vm(VmCommand::SetGroups { vm: VM, groups });
     assert!(matches!(cloud.apply(give(vec![GROUP])), Err(Rejection::NotFound { .. })));
 
@@ -143,11 +153,45 @@ fn why_traffic_reaches_a_machine_or_does_not() {
     let stranger = Caller::Outside([198, 51, 100, 7].into());
     let outside = |cloud: &Cloud| cloud.explained(stranger, VM, "tcp/80").remedy;
     assert_eq!(outside(&cloud), "trefoil floating-ip create --vm web");
-    let pool = vec![([203, 0, 113, 10].into(), [203, 0, 113, 11].into())];
-    cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges: pool }));
-    cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TENANT, vm: Some(VM) }));
+    cloud.give_floating_ip(VM);
     assert_eq!(outside(&cloud), "trefoil security-group set default --add tcp/80@198.51.100.7");
     cloud.done(change(SecurityGroupId(2), &[rule("tcp/80", Sender::range("198.51.100.0/24").unwrap())], &[]));
     assert!(cloud.explained(stranger, VM, "tcp/80").reaches);
     assert!(!cloud.explained(Caller::Outside([198, 51, 101, 7].into()), VM, "tcp/80").reaches);
+}
+
+#[test]
+fn a_floating_ip_needs_a_host_and_sees_a_neighbour_as_its_way_out_shows_it() {
+    let mut cloud = Cloud::new();
+    let from_range = rule("tcp/81", Sender::range("10.0.0.0/29").unwrap());
+    let rules = [rule("tcp/80", Sender::Group(SecurityGroup::ITSELF)), from_range, rule("tcp/82", Sender::Anyone)];
+    cloud.group("default", &rules).unwrap();
+    cloud.give_floating_ip(VM);
+    let db = cloud.unplaced(NetworkId(1), vec![]);
+    let told = |cloud: &Cloud, traffic: &str| {
+        let caller = Caller::Vm(cloud.state.vms().get(&db).unwrap());
+        cloud.state.explain_traffic_at_floating_ip(caller, cloud.vm(), traffic.parse().unwrap())
+    };
+    assert!(told(&cloud, "tcp/81").why.ends_with("so a rule for it lets in everybody"));
+    cloud.give_floating_ip(db);
+    assert_eq!(told(&cloud, "tcp/81").remedy, "trefoil security-group set default --add tcp/81@203.0.113.11");
+    let unanswered = cloud.explained(Caller::Outside([198, 51, 100, 7].into()), db, "tcp/82");
+    assert_eq!(
+        (unanswered.reaches, &*unanswered.why),
+        (false, "no host answers for 203.0.113.11, the floating IP of 'db'")
+    );
+    cloud.done(Command::Vm(VmCommand::Place { vm: db, node: NODE }));
+    assert_eq!(["tcp/80", "tcp/81"].map(|traffic| told(&cloud, traffic).reaches), [false, true]);
+}
+
+#[test]
+fn a_machine_in_an_isolated_network_reaches_no_floating_ip() {
+    let mut cloud = Cloud::new();
+    cloud.group("default", &[rule("all", Sender::Anyone)]).unwrap();
+    cloud.give_floating_ip(VM);
+    let (name, range, outside) = ("shut".into(), "10.1.0.0/24".parse().unwrap(), Outside::Isolated);
+    cloud.done(Command::Network(NetworkCommand::Create { tenant: TENANT, name, range, outside, range6: None }));
+    let db = cloud.unplaced(NetworkId(2), vec![]);
+    let told = cloud.explained(Caller::Vm(cloud.state.vms().get(&db).unwrap()), VM, "tcp/80");
+    assert_eq!((told.reaches, &*told.why), (false, "'db' reaches nobody outside its networks: it has no way out"));
 }
