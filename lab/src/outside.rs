@@ -3,6 +3,7 @@
 use std::{fs, net::Ipv4Addr, path::Path};
 
 use anyhow::{Context, Result, bail};
+use api::{client::new_request_id, proto::FloatingPool};
 
 use super::{
     cloud::{Cloud, namespace_prefix},
@@ -14,6 +15,8 @@ use super::{
 /// Address of this machine in the hosts' network, a /16.
 const MACHINE: &str = "10.77.255.254";
 const RANGE: &str = "10.77.0.0/16";
+/// Addresses of that network that no host or controller gets.
+const FLOATING: &str = "10.77.200.1-10.77.200.254";
 const DEVICE: &str = "tflab";
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Exists while this cloud has made the machine a router, which it was not before.
@@ -73,6 +76,21 @@ pub async fn join(cloud: &Cloud) -> Result<String> {
         lead_out(cloud, boot.init).await?;
     }
     Ok(format!("guests reach what this machine reaches: it is their router, {MACHINE} (--offline leaves that out)"))
+}
+
+/// Gives a connected cloud floating IPs that this machine reaches. Returns what it did; `None` when it is not connected.
+///
+/// # Errors
+/// What the quorum answered.
+pub async fn set_floating_pool(cloud: &Cloud) -> Result<Option<String>> {
+    if !cloud.dir.join(JOINED).exists() {
+        return Ok(None);
+    }
+    let (client, pool) = (cloud.client()?, FloatingPool { ranges: vec![FLOATING.into()] });
+    client
+        .mutate(new_request_id(), pool, |mut stub, request| async move { stub.set_floating_pool(request).await })
+        .await?;
+    Ok(Some(format!("floating IPs are given from {FLOATING}, and this machine reaches them")))
 }
 
 /// Gives a booted host a default route and name servers; does nothing when the cloud is not connected.

@@ -156,6 +156,9 @@ async fn start(cloud: &mut Cloud, internet: bool, telling: Telling) -> Result<()
     telling.step(&format!("{} controllers vote", cloud.controllers.len()));
     member::wait_for_nodes(cloud).await?;
     telling.step(&format!("{} hosts are up", cloud.hosts.len()));
+    if let Some(done) = outside::set_floating_pool(cloud).await? {
+        telling.step(&done);
+    }
     console::start(cloud).await
 }
 

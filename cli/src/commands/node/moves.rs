@@ -78,7 +78,14 @@ fn summary(status: &DrainStatus) -> String {
 fn picture(status: &DrainStatus) -> String {
     let node = status.node.clone().unwrap_or_default();
     if status.left.is_empty() {
-        return format!("{} is empty, and gets nothing new before 'trefoil node uncordon {}'", node.name, node.name);
+        let empty =
+            format!("{} is empty, and gets nothing new before 'trefoil node uncordon {}'", node.name, node.name);
+        return match node.lingering {
+            0 => empty,
+            moved => {
+                format!("{empty}\nit may still carry connections of {moved} moved machines, which end when it goes off")
+            }
+        };
     }
     let row = |left: &Left| {
         let percent = left.progress.as_ref().map(|progress| format!(" {}%", progress.percent)).unwrap_or_default();
@@ -148,6 +155,8 @@ mod tests {
         assert!(picture(&status).contains("it has failed: no image"));
         let empty = DrainStatus { node, left: vec![], read_at: None };
         assert_eq!(picture(&empty), "rack1 is empty, and gets nothing new before 'trefoil node uncordon rack1'");
+        let lingers = DrainStatus { node: Some(Node { lingering: 2, ..Node::default() }), ..empty };
+        assert!(picture(&lingers).contains("connections of 2 moved machines"));
     }
 
     #[test]
