@@ -8,6 +8,9 @@ use crate::{
     history::{Function, Kind, Operation},
 };
 
+/// Changes, each with its list, after which an address has surely moved: about every third one moves one.
+const ENOUGH_CHANGES: usize = 150;
+
 /// Address, epoch and host.
 type Claim<'a> = (&'a str, u64, &'a str);
 
@@ -20,6 +23,15 @@ pub fn check(operations: &[Operation], effects: &[Effect]) -> Finding {
     let listed: Vec<_> = rows.filter_map(|row| Some((row[0].as_str()?, row[1].as_u64()?, row[2].as_str()?))).collect();
     let claims = effects.iter().filter(|effect| effect.kind == effect::Kind::Claim);
     judge(&listed, &claims.map(|claim| (&*claim.address, claim.epoch, &*claim.host)).collect::<Vec<_>>())
+}
+
+/// Returns whether the run was long enough for a floating IP to change its host, and none did.
+pub fn never_moved(operations: &[Operation], effects: &[Effect]) -> bool {
+    let changes = operations.iter().filter(|o| o.f == Function::FloatingIps && o.outcome == Kind::Ok).count();
+    let claims: Vec<_> = effects.iter().filter(|effect| effect.kind == effect::Kind::Claim).collect();
+    let mut first = BTreeMap::new();
+    changes >= ENOUGH_CHANGES
+        && claims.iter().all(|claim| *first.entry(&claim.address).or_insert(&claim.host) == &claim.host)
 }
 
 /// `listed`: in the order of the log.
@@ -40,7 +52,22 @@ fn judge(listed: &[Claim], claimed: &[Claim]) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::checker::trial;
+
+    #[test]
+    fn a_long_run_has_to_move_an_address() {
+        let lists = vec![trial::operation(Function::FloatingIps, "k", json!(null), Kind::Ok, 1, 2); ENOUGH_CHANGES];
+        let claim = |(address, host)| -> Effect {
+            serde_json::from_value(json!({ "time_ns": 1, "effect": "claim", "address": address, "host": host }))
+                .unwrap()
+        };
+        let claims = [("a", "one"), ("b", "two"), ("a", "two")].map(claim);
+        assert!(never_moved(&lists, &claims[..2]));
+        assert!(!never_moved(&lists, &claims) && !never_moved(&lists[1..], &claims[..2]));
+    }
 
     #[test]
     fn owners_that_no_epoch_orders_are_found() {

@@ -84,6 +84,9 @@ impl Workload for Machines {
         if !effects.iter().any(|effect| effect.kind == crate::effect::Kind::Claim) {
             return vec!["machines: no host ever answered for a floating IP".into()];
         }
+        if checker::floating::never_moved(operations, effects) {
+            return vec!["machines: no floating IP ever changed its host".into()];
+        }
         let lists = operations.iter().filter(|o| o.f == Function::Nodes && o.outcome == Kind::Ok);
         let mut nodes = lists.flat_map(|o| o.answered.as_array().into_iter().flatten());
         let lost = nodes.any(|node| node["state"] == "lost");
