@@ -70,6 +70,7 @@ pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
         }),
         read_at: None,
         login: None,
+        login_name: state.needs_of(vm).login,
         protected: vm.protected,
         anti_affinity_group: vm.anti_affinity_group.clone(),
         affinity_group: vm.affinity_group.clone(),
@@ -362,6 +363,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
             disk_bytes: image.needs.disk_bytes,
             firmware: image.needs.firmware.to_string(),
             warm: image.needs.warm,
+            login: image.needs.login.clone(),
         }),
     }
 }

@@ -231,7 +231,7 @@ impl State {
                     size_bytes: *size_bytes,
                     virtual_bytes: *virtual_bytes,
                     digest: *digest,
-                    needs: *needs,
+                    needs: needs.clone(),
                     parts: parts.clone(),
                 };
                 self.import_image(m, *tenant, name, file, replicas)

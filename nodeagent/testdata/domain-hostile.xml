@@ -1,6 +1,7 @@
 <domain type="qemu">
   <name>trefoil-51ff7ddf-vm-17</name>
   <uuid>c7271c7a-b4b6-8fd4-a374-108468a73d50</uuid>
+  <genid>45146c8f-fb83-8df2-a8ff-9d5dd2dc291c</genid>
   <title>&lt;/title&gt;&lt;on_crash&gt;preserve&lt;/on_crash&gt;</title>
   <metadata>
     <trefoil:guest xmlns:trefoil="urn:trefoil:guest:1" cluster="c&apos;&lt;!--" vm="vm-17" epoch="4242" tenant="a&quot;/&gt;&lt;b&gt;&amp;���]]&gt;"/>
@@ -41,6 +42,7 @@
       <target dev="tfndvvp00000104"/>
       <model type="virtio"/>
       <mtu size="1450"/>
+      <address type="pci" slot="16"/>
       <rom enabled="no"/>
     </interface>
     <serial type="unix">

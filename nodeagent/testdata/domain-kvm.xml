@@ -1,6 +1,7 @@
 <domain type="kvm">
   <name>trefoil-81171764-vm-17</name>
   <uuid>e8654b36-c31f-8d84-a14b-43bc0eca39b8</uuid>
+  <genid>b7217f0c-af9e-84ec-b7ae-2e9e05f4fa65</genid>
   <title>web-1</title>
   <metadata>
     <trefoil:guest xmlns:trefoil="urn:trefoil:guest:1" cluster="demo" vm="vm-17" epoch="4242" tenant="acme"/>
@@ -38,6 +39,7 @@
       <target dev="tfnzxxw00000104"/>
       <model type="virtio"/>
       <mtu size="1450"/>
+      <address type="pci" slot="16"/>
       <rom enabled="no"/>
     </interface>
     <serial type="unix">

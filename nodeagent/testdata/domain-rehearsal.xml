@@ -1,6 +1,7 @@
 <domain type="kvm">
   <name>trefoil-81171764-rehearsal-img-12</name>
   <uuid>6c587db9-4090-8eed-b22c-2be610f3ed73</uuid>
+  <genid>b7217f0c-af9e-84ec-b7ae-2e9e05f4fa65</genid>
   <title>web-1</title>
   <memory unit="b">100663296</memory>
   <vcpu placement="static" current="2">2</vcpu>

@@ -60,6 +60,26 @@ fn libvirt_keeps_the_contract() {
 }
 
 #[test]
+fn saved_memory_goes_on_with_a_new_generation_id() {
+    let Some(host) = Host::start(1) else { return };
+    let (h, spec) = (host.open(), host.spec(1));
+    let start = |spec: &GuestSpec| {
+        h.make_disk(spec).unwrap();
+        h.start(spec).unwrap();
+        let name = domain_name(CLUSTER, spec.vm);
+        let xml = Command::new("virsh").args(["-c", &host.uri(), "dumpxml", &name]).output().unwrap().stdout;
+        String::from_utf8_lossy(&xml).lines().find(|line| line.contains("<genid>")).unwrap().to_owned()
+    };
+    let before = start(&spec);
+    let copy = h.copy(spec.vm, model::Extent::DisksAndMemory, None, &Job::new(PATIENCE)).unwrap();
+    let base = host.dir.path().join("snapshot");
+    std::fs::rename(&copy.file, &base).unwrap();
+    h.remove(spec.vm).unwrap();
+    // With the same epoch a boot would have the same id.
+    assert_ne!(start(&GuestSpec { base, base_parts: copy.parts, ..spec }), before);
+}
+
+#[test]
 fn a_kind_that_works_is_seen_to_work() {
     let Some(host) = Host::start(1) else { return };
     let h = host.open();

@@ -290,6 +290,8 @@ async fn an_affinity_group_waits_for_its_label_and_is_drained_as_one() {
         done(&stage, line);
     }
     assert!(matches!(["--node node-2", "--node node-3"].map(|node| names(node).len()), [3, 0] | [0, 3]));
+    assert_eq!(names("--node-label rack-4"), names("--node node-2"));
+    assert!(names("--node-label hdd").is_empty());
 
     done(&stage, "network create red --range 10.1.0.0/24");
     done(&stage, &format!("vm create web {MACHINE} --network red --wait"));
@@ -303,5 +305,30 @@ async fn an_affinity_group_waits_for_its_label_and_is_drained_as_one() {
     let set = |bytes| format!("vm cloud-init web --user-data {}", stage.file("data", &vec![b'#'; bytes]));
     done(&stage, &set(64 << 10));
     assert!(refused(&stage, &set((64 << 10) + 1)).contains("at most 65536 bytes"));
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watched_list_follows_a_machine_and_its_image_hands_the_login_name_on() {
+    let stage = Stage::furnished(1).await;
+    let import = format!("image import {} --name debian --format raw --login", stage.file("debian.raw", &[8; 512]));
+    stage.refuses(&format!("{import} a@b"), "login is 'a@b'");
+    stage.typed(&format!("{import} admin"));
+    let log = stage.file("watched", b"");
+    let mut watch = stage.cluster.trefoil(&["vm", "list", "--status", "running", "--watch"]);
+    let mut watch = watch.stdout(File::create(&log).unwrap()).spawn().unwrap();
+    let says = async |text: &str| {
+        let said = || std::fs::read_to_string(&log).unwrap();
+        until(text, async || if said().contains(text) { Ok(()) } else { Err(said()) }).await;
+    };
+    says("\n").await;
+    assert_eq!(stage.typed("vm create web --image debian --network blue --flavor tiny --wait")["login_name"], "admin");
+    says("vm-1 'web' running on").await;
+    stage.typed("image create web web-base --wait");
+    assert_eq!(stage.typed("image show web-base")["needs"]["login"], "admin");
+    stage.typed("vm stop web --grace 0");
+    says("vm-1 'web' has left the list").await;
+    watch.kill().unwrap();
+    watch.wait().unwrap();
     stage.strike().await;
 }

@@ -39,7 +39,7 @@ pub enum ImageCommand {
         name: String,
     },
     /// Makes an image of the disk of a running or stopped machine
-    #[command(after_help = "Example:\n  trefoil image create web web-template --wait")]
+    #[command(after_help = "Example:\n  trefoil image create web web-base --wait")]
     Create(CopyArgs),
     /// Lets other tenants list, export and boot an image, which they name OWNER/NAME
     #[command(after_help = "Example:\n  trefoil image share debian --with bolt,corp")]
@@ -97,6 +97,9 @@ pub struct ImportArgs {
     /// Start its machines from a frozen one, without a boot; the image must have a wake program
     #[arg(long)]
     warm: bool,
+    /// User that gets the SSH keys; 'image show' and 'vm show' name it
+    #[arg(long, value_name = "USER")]
+    login: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -150,6 +153,7 @@ async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
         disk_bytes: args.min_disk.unwrap_or(0),
         firmware: firmware.to_string(),
         warm: args.warm,
+        login: args.login.unwrap_or_default(),
     };
     let bar = progress_bar(found.size_bytes);
     bar.set_message("checking");
@@ -250,6 +254,7 @@ fn describe(image: &Image) -> String {
             ("size", size_text(image.size_bytes)),
             ("disk", size_text(image.virtual_bytes)),
             ("data disks", api::proto::DataDisk::list_text(&image.data_disks)),
+            ("login", needs.login),
             ("firmware", needs.firmware),
             ("warm", if needs.warm { "yes" } else { "" }.into()),
             ("min memory", least(needs.memory_bytes)),

@@ -157,7 +157,9 @@ async fn restore(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
         return follow(vm, Goal::AtRest, &wait, context).await;
     }
     let Some(name) = new else {
-        return context.print(&saved, || format!("{} '{}' {}", saved.id, saved.name, size_text(saved.size_bytes)));
+        let disks: String = saved.data_disks.iter().map(|disk| format!(", data disk '{}'", disk.name)).collect();
+        let size = size_text(saved.size_bytes);
+        return context.print(&saved, || format!("{} '{}' {size}{disks}", saved.id, saved.name));
     };
     let (flavor, network) = (flavor.unwrap_or_default(), network.unwrap_or_default());
     let body = CreateVmRequest { tenant, name, image: from, flavor, network, ..CreateVmRequest::default() };

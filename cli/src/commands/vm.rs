@@ -5,8 +5,8 @@ use std::{fs, path::Path, time::Duration};
 use api::{
     error::ApiError,
     proto::{
-        DeleteVmRequest, GetVmRequest, ListVmsRequest, MigrateVmRequest, RebootVmRequest, RecoverVmRequest,
-        ResizeVmRequest, SetVmPowerRequest, SetVmRecoveryRequest, SetVmRequest, SetVmSecurityGroupsRequest, Vm, VmRef,
+        DeleteVmRequest, GetVmRequest, MigrateVmRequest, RebootVmRequest, RecoverVmRequest, ResizeVmRequest,
+        SetVmPowerRequest, SetVmRecoveryRequest, SetVmRequest, SetVmSecurityGroupsRequest, Vm, VmRef,
     },
 };
 use clap::{Args, Subcommand};
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{
     context::{Context, change, read},
-    output::{self, Rows, printable},
+    output::{Rows, printable},
     quantity::{duration, size_text},
     wait::{Goal, WaitArgs, until},
 };
@@ -30,6 +30,7 @@ mod create;
 mod disk;
 mod explain;
 mod guest;
+mod list;
 mod nic;
 mod page;
 mod ssh_key;
@@ -57,7 +58,7 @@ pub enum VmCommand {
     },
     /// Lists machines
     #[command(after_help = "Example:\n  trefoil vm list --status failed")]
-    List(Filters),
+    List(list::ListArgs),
     /// Shows one machine, and what its guest agent says
     #[command(after_help = "Example:\n  trefoil vm show web --output json")]
     Show(Target),
@@ -211,28 +212,6 @@ pub enum VmCommand {
 }
 
 #[derive(Debug, Args)]
-pub struct Filters {
-    /// Only machines on this node
-    #[arg(long)]
-    node: Option<String>,
-    /// Only machines with this status: pending, creating, running, suspended, stopped, failed, ...
-    #[arg(long)]
-    status: Option<String>,
-    /// Only machines with this text in their name or address
-    #[arg(long, value_name = "TEXT")]
-    search: Option<String>,
-    /// Only machines that were created from this image
-    #[arg(long)]
-    image: Option<String>,
-    /// Only machines with a card in this network
-    #[arg(long)]
-    network: Option<String>,
-    /// Only machines whose newest backup on another node is older than this, or that have none
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    no_backup_within: Option<Duration>,
-}
-
-#[derive(Debug, Args)]
 pub struct Target {
     /// Name or id
     vm: String,
@@ -271,7 +250,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         VmCommand::Create { image, args } => create(image, *args, context).await,
         VmCommand::Disk(command) => disk::run(command, context).await,
         VmCommand::CloudInit(args) => cloud_init::run(args, context).await,
-        VmCommand::List(only) => list(only, context).await,
+        VmCommand::List(args) => list::run(args, context).await,
         VmCommand::Show(target) => guest::show(target.vm, context).await,
         VmCommand::History(target) => super::audit::history(target.vm, context).await,
         VmCommand::Explain(target) => explain::explain(target.vm, context).await,
@@ -316,23 +295,6 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         VmCommand::Console(args) => console::run(args, context).await,
         VmCommand::SetPassword { target, user } => guest::set_password(target.vm, user, context).await,
     }
-}
-
-async fn list(only: Filters, context: &Context) -> Result<(), ApiError> {
-    let asked = ListVmsRequest {
-        tenant: context.tenant.clone(),
-        node: only.node.unwrap_or_default(),
-        status: only.status.unwrap_or_default(),
-        text: only.search.unwrap_or_default(),
-        image: only.image.unwrap_or_default(),
-        network: only.network.unwrap_or_default(),
-        no_backup_within_millis: only.no_backup_within.map(millis),
-        stale: context.stale,
-        ..ListVmsRequest::default()
-    };
-    let reply = context.client.all_vms(asked).await?;
-    output::label(context.format, reply.read_at.as_ref());
-    context.print(&reply, || table(&reply.vms).render(None))
 }
 
 async fn get(vm: String, stale: bool, context: &Context) -> Result<Vm, ApiError> {

@@ -1,6 +1,6 @@
 //! `trefoil watch`: prints one line per change, and continues at another controller when one ends.
 
-use std::time::Duration;
+use std::{ops::ControlFlow, time::Duration};
 
 use api::{
     error::ApiError,
@@ -29,23 +29,35 @@ pub const EXAMPLE: &str = "Example:\n  trefoil watch --output json\n  trefoil wa
 /// Pause before the watch is opened again: an election takes as long.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Prints changes as they happen, and resumes the watch after a retryable error.
+/// Prints changes as they happen.
 ///
 /// # Errors
 /// What a controller refused; `compacted` when the changes after that index are not kept any more.
 pub async fn run(args: WatchArgs, context: &Context) -> Result<(), ApiError> {
-    let mut after = args.after;
+    follow(context, args.after, async |reply| {
+        tell(context.format, reply)?;
+        let ends = args.until.is_some_and(|until| reply.revision >= until);
+        Ok(if ends { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })
+    .await
+}
+
+/// Hands the changes after a log index over until `take` has enough, and resumes the watch after a retryable error.
+pub(super) async fn follow(
+    context: &Context,
+    mut after: Option<u64>,
+    mut take: impl AsyncFnMut(&WatchReply) -> Result<ControlFlow<()>, ApiError>,
+) -> Result<(), ApiError> {
     loop {
         let mut watch = context.client.watch(&context.tenant, after).await?;
         let error = loop {
-            match watch.next().await {
-                Ok(reply) => {
-                    tell(context.format, &reply)?;
-                    after = Some(reply.revision);
-                    if args.until.is_some_and(|until| reply.revision >= until) {
-                        return Ok(());
-                    }
-                }
+            let reply = match watch.next().await {
+                Ok(reply) => reply,
+                Err(error) => break error,
+            };
+            match take(&reply).await {
+                Ok(ControlFlow::Continue(())) => after = Some(reply.revision),
+                Ok(ControlFlow::Break(())) => return Ok(()),
                 Err(error) => break error,
             }
         };

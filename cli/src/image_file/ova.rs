@@ -34,7 +34,7 @@ pub fn disk(archive: &File) -> Result<(File, u64), String> {
     match &descriptor.disks[..] {
         [disk] => Ok((member(disk)?, descriptor.memory_bytes)),
         disks => Err(format!(
-            "has {} disks, but must have one; unpack it with 'tar -xf' and import the one that boots",
+            "has {} disks, but must have one; unpack it with 'tar -xf' and give the one that boots to 'trefoil image import'",
             disks.len()
         )),
     }

@@ -31,12 +31,13 @@ pub(super) async fn upload(
     id: Option<&HeaderValue>,
     mut body: Incoming,
 ) -> Result<Response<Body>, ApiError> {
-    let [tenant, digest, format, firmware] = query(&head.uri, ["tenant", "digest", "format", "firmware"])?;
+    let [tenant, digest, format, firmware, login] =
+        query(&head.uri, ["tenant", "digest", "format", "firmware", "login"])?;
     let size_bytes =
         body.size_hint().exact().ok_or_else(|| ApiError::invalid("the header content-length is missing"))?;
     let start = tokio::time::timeout(IDLE, first_sector(&mut body)).await.unwrap_or_default();
     let (format, virtual_bytes) = disk(&start, size_bytes, &format).map_err(ApiError::invalid)?;
-    let needs = Some(proto::ImageNeeds { firmware, ..Default::default() });
+    let needs = Some(proto::ImageNeeds { firmware, login, ..Default::default() });
     let header = proto::ImportImageHeader {
         tenant,
         name: decoded(name),

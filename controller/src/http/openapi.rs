@@ -72,15 +72,18 @@ fn image_bytes() -> Value {
     let name = json!({ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } });
     let (tenant, mut digest) = (in_query("tenant", ""), in_query("digest", "BLAKE3 of the file, as b3sum prints it."));
     digest["required"] = true.into();
-    let [format, firmware] =
-        [in_query("format", "raw, for a disk without a boot sector."), in_query("firmware", "bios or uefi.")];
+    let [format, firmware, login] = [
+        in_query("format", "raw, for a disk without a boot sector."),
+        in_query("firmware", "bios or uefi."),
+        in_query("login", "The user that gets the SSH keys."),
+    ];
     let bytes = json!({ "description": "The file", "content": { "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } } });
     let answer = |name| json!({ "description": name, "content": { "application/json": { "schema": link(name) } } });
     json!({
         "put": {
             "operationId": "ImportImage", "tags": ["images"], "x-role": "member",
             "description": "Makes an image of a qcow2 file or a raw disk.",
-            "parameters": [name, tenant, digest, format, firmware],
+            "parameters": [name, tenant, digest, format, firmware, login],
             "requestBody": bytes,
             "responses": { "200": answer("Image"), "default": answer("Error") },
         },

@@ -208,12 +208,15 @@ fn import(
 }
 
 fn needs_of(header: &proto::ImportImageHeader) -> Result<ImageNeeds, ApiError> {
-    let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm } = header.needs.clone().unwrap_or_default();
+    let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login } =
+        header.needs.clone().unwrap_or_default();
     let firmware = if firmware.is_empty() { Firmware::Bios } else { firmware.parse().map_err(ApiError::invalid)? };
     if warm && firmware != Firmware::Bios {
         return Err(ApiError::invalid(format!("firmware is {firmware}, but must be bios for a warm image")));
     }
-    Ok(ImageNeeds { memory_bytes, disk_bytes, firmware, warm })
+    let needs = ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login };
+    needs.check()?;
+    Ok(needs)
 }
 
 fn digest_of(text: &str) -> Result<Digest, ApiError> {

@@ -263,6 +263,7 @@ async fn page_of_vms(
             .then(|| name::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
         let (image, network) = (image.transpose()?, network.transpose()?);
         let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_backup(vm)?.backup?.taken_at));
+        let has_label = |vm: &Vm| Some(state.nodes().get(&vm.placement?.node)?.labels.contains(&asked.node_label));
         let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let fits = |vm: &Vm| {
             !vm.ghost
@@ -270,6 +271,7 @@ async fn page_of_vms(
                 && image.is_none_or(|image| vm.image == image.id)
                 && network.is_none_or(|network| vm.nics.iter().any(|nic| nic.network == network.id))
                 && asked.no_backup_within_millis.is_none_or(|most| backup_age(vm).is_none_or(|age| age > most))
+                && (asked.node_label.is_empty() || has_label(vm) == Some(true))
                 && (asked.status.is_empty() || vm.status().to_string() == asked.status)
                 && (vm.name.contains(&asked.text) || (may_be_address && has_address(state, vm, &asked.text)))
         };

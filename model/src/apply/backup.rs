@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, Moment, check, image::MOST_BYTES};
 use crate::{
-    Backups, Consistency, CopyKind, Image, ImageFormat, ImageId, NodeId, NodeState, Phase, Rejection, ReplicaState,
-    Reply, Resource, State, Timestamp, Vm, VmId, Wanted,
+    Backups, Consistency, CopyKind, Extent, Image, ImageFormat, ImageId, NodeId, NodeState, Phase, Rejection,
+    ReplicaState, Reply, Resource, State, Timestamp, Vm, VmId, Wanted,
     command::{BackupMade, BackupReport, Noun},
     noun::BackupOf,
     setting,
@@ -29,7 +29,7 @@ pub(super) struct Schedule {
 impl State {
     pub(super) fn back_up_vm(&mut self, m: Moment, id: VmId, full: bool) -> Applied {
         let mut vm = self.owned_vm(m, id)?.clone();
-        self.ask(&mut vm, full)?;
+        self.ask(&mut vm, full, None)?;
         vm.request = m.request;
         self.put_vm(vm);
         Ok(Reply::Vm(id))
@@ -62,7 +62,7 @@ impl State {
             vm.backups.due_at = Some(m.now.plus_millis(LEAST_EVERY_MILLIS));
         } else if self.is_backed_up(&vm) {
             vm.backups.reason.clear();
-        } else if let Err(refusal) = self.ask(&mut vm, false) {
+        } else if let Err(refusal) = self.ask(&mut vm, false, None) {
             vm.backups.reason = refusal.to_string();
         }
         self.put_vm(vm);
@@ -86,7 +86,9 @@ impl State {
             && !made.parts.memory
         {
             let last = if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
-            *last = made.size_bytes;
+            // An image lacks the data disks, so a backup is at least as large.
+            let partial = kind == Some(CopyKind::Image) && !vm.disks.list.is_empty();
+            *last = if partial { made.size_bytes.max(*last) } else { made.size_bytes };
         }
         vm.backups.reason = match &report.outcome {
             Ok(made) => match self.keep_backup(m, &vm, node, made, room) {
@@ -104,7 +106,7 @@ impl State {
 
     /// Asks for one more backup unless one is under way. A full one replaces a pending one that may be an increment. The
     /// quota is checked before a byte is copied.
-    pub(super) fn ask(&self, vm: &mut Vm, full: bool) -> Result<(), Rejection> {
+    pub(super) fn ask(&self, vm: &mut Vm, full: bool, named: Option<(CopyKind, String)>) -> Result<(), Rejection> {
         let there =
             matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) && vm.placement.is_some();
         if !there {
@@ -124,10 +126,15 @@ impl State {
             let mut asked = vm.clone();
             asked.backups.asked += 1;
             asked.backups.full = full;
-            asked.backups.named = None;
+            asked.backups.named = named;
             asked.backups.off_since = (vm.phase, vm.wanted) == (Some(Phase::Stopped), Wanted::Stopped);
             let increment = self.next_parent(&asked).is_some();
-            let bytes = if increment { vm.backups.increment_bytes } else { vm.backups.full_bytes };
+            let disks = if increment { vm.backups.increment_bytes } else { vm.backups.full_bytes };
+            let bytes = match asked.backups.extent() {
+                Extent::Disks => disks,
+                Extent::RootDisk => disks.min(vm.root_size().disk_bytes),
+                Extent::DisksAndMemory => disks.saturating_add(vm.size.memory_bytes),
+            };
             self.has_room_for_backup(vm, bytes, room)?;
             asked.backups.room_bytes = bytes;
             *vm = asked;

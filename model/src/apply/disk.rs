@@ -1,4 +1,4 @@
-//! Data disks: they change while their VM is stopped (ADR 0075).
+//! Data disks: they change while their VM is stopped, or failed or lost and meant to be stopped (ADR 0075).
 
 use super::{Applied, Moment, check, snapshot::must_not_be_copied};
 use crate::{
@@ -8,16 +8,24 @@ use crate::{
 impl State {
     pub(super) fn change_disk(&mut self, m: Moment, id: VmId, name: &str, change: DiskChange) -> Applied {
         let old = self.owned_vm(m, id)?;
-        // A VM whose data disk is gone has failed until that disk is removed.
-        let has_failed = (old.status(), old.wanted) == (Status::Failed, Wanted::Stopped) && old.placement.is_some();
-        if !has_failed {
-            self.stopped_vm(m, id, "disks")?;
+        // A failed or lost VM may never come to a stop, but it needs the disks of the image that it is to be recovered from.
+        let stuck = old.placement.map(|_| old.status()).filter(|it| matches!(it, Status::Failed | Status::Lost));
+        match stuck {
+            None => drop(self.stopped_vm(m, id, "disks")?),
+            Some(_) if old.wanted == Wanted::Stopped => self.directs_nothing(old)?,
+            Some(status) => {
+                let why = format!("{} is {status}; disks can be changed after 'vm stop'", old.name);
+                return Err(Rejection::Stale(why));
+            }
         }
-        must_not_be_copied(old)?;
+        if stuck != Some(Status::Lost) {
+            must_not_be_copied(old)?;
+        }
         let mut vm = old.clone();
         vm.disks.revision = m.index.max(vm.disks.revision + 1);
         match (change, old.disks.iter().position(|disk| disk.name == name)) {
             (DiskChange::Add(bytes), _) => {
+                vm.disks.first_added.get_or_insert(vm.disks.revision);
                 vm.disks.list.push((vm.disks.revision, DataDisk { name: name.into(), bytes }))
             }
             (_, None) => return Err(check::invalid("disk", name, format!("a data disk of machine '{}'", vm.name))),
@@ -42,11 +50,11 @@ impl State {
         check::data_disks(&vm.disks.iter().cloned().collect::<Vec<_>>())?;
         vm.size.disk_bytes = old.root_size().disk_bytes + vm.disks.bytes();
         if change != DiskChange::Remove {
-            self.may_resize(m, old, vm.size)?;
+            self.has_room_to_resize(m, old, vm.size)?;
         }
         vm.backups.outdate();
         vm.request = m.request;
-        if has_failed {
+        if stuck == Some(Status::Failed) {
             self.asked_anew(m, vm)
         } else {
             self.put_vm(vm)

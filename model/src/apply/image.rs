@@ -20,6 +20,26 @@ pub(super) struct File {
 /// Larger than any disk a host has; keeps sums far from overflow.
 pub(super) const MOST_BYTES: u64 = 1 << 50;
 
+impl ImageNeeds {
+    /// Checks the values, also before the first byte of an upload.
+    ///
+    /// # Errors
+    /// Names the first value that is not allowed.
+    pub fn check(&self) -> Result<(), Rejection> {
+        check::between("min_memory", self.memory_bytes, 0, MOST_BYTES)?;
+        check::between("min_disk", self.disk_bytes, 0, MOST_BYTES)?;
+        let (login, good) = (&self.login, |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        if login.len() > 32 || login.starts_with('-') || !login.bytes().all(good) {
+            return Err(check::invalid(
+                "login",
+                login,
+                "at most 32 letters, digits, '.', '_' or '-', and no '-' first",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl Image {
     /// Refuses a flavor that gives a machine less than the image needs.
     pub(super) fn must_fit(&self, flavor: &str, size: Capacity) -> Result<(), Rejection> {
@@ -34,7 +54,7 @@ impl Image {
 impl State {
     /// Returns what a copy of the VM's disk needs.
     pub fn needs_of(&self, vm: &Vm) -> ImageNeeds {
-        self.images.get(&vm.base()).map(|image| ImageNeeds { warm: false, ..image.needs }).unwrap_or_default()
+        self.images.get(&vm.base()).map(|image| ImageNeeds { warm: false, ..image.needs.clone() }).unwrap_or_default()
     }
 
     pub(super) fn import_image(
@@ -47,8 +67,7 @@ impl State {
     ) -> Applied {
         self.may_import(m, tenant, name, file.size_bytes, m.request)?;
         check::between("virtual_bytes", file.virtual_bytes, 1, MOST_BYTES)?;
-        check::between("min_memory", file.needs.memory_bytes, 0, MOST_BYTES)?;
-        check::between("min_disk", file.needs.disk_bytes, 0, MOST_BYTES)?;
+        file.needs.check()?;
         check::data_disks(&file.parts.disks)?;
         let replicas: BTreeMap<_, _> = holders.iter().map(|node| (*node, ReplicaState::Good)).collect();
         if replicas.is_empty() {

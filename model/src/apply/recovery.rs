@@ -170,9 +170,7 @@ impl State {
                 backup => backup,
             },
         };
-        if let Some(image) =
-            next.or(self.images.get(&vm.image)).filter(|_| lost.is_none() && vm.status() == Status::Stopped)
-        {
+        if let Some(image) = next.or(self.images.get(&vm.image)) {
             super::disk::must_have_same_disks(&vm, image)?;
         }
         give_disk_up(m, &mut vm, next);
@@ -222,5 +220,6 @@ fn give_disk_up(m: Moment, vm: &mut Vm, next: Option<&Image>) {
         vm.loss = Some(Loss { node, at: m.now, data_from: own.map(|of| of.taken_at) });
     }
     (vm.restored_from, vm.existed) = (next.map(|image| image.id), false);
+    vm.disks.first_added = None;
     vm.backups.outdate();
 }

@@ -23,8 +23,8 @@ impl State {
         }
         // A copy under way shows the disk as it was before this request.
         must_not_be_copied(&vm)?;
-        self.ask(&mut vm, true)?;
-        (vm.backups.named, vm.request) = (Some((kind, name.into())), m.request);
+        self.ask(&mut vm, true, Some((kind, name.into())))?;
+        vm.request = m.request;
         self.put_vm(vm);
         Ok(Reply::Vm(id))
     }

@@ -182,7 +182,7 @@ impl State {
     }
 
     /// Checks that the VM is at rest or only grows, and that its tenant and its host have room for this size.
-    pub(super) fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
+    fn may_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
         let grows = vm.status() == Status::Running && vm.size.fits_in(size) && size.disk_bytes == vm.size.disk_bytes;
         if !at_rest && !grows {
@@ -193,6 +193,11 @@ impl State {
         if grows && vm.migration.is_some() {
             return Err(Rejection::Stale(format!("{} can grow when its last move is cleared away", vm.name)));
         }
+        self.has_room_to_resize(m, vm, size)
+    }
+
+    /// Checks the tenant's quota, and the room on the VM's host.
+    pub(super) fn has_room_to_resize(&self, m: Moment, vm: &Vm, size: Capacity) -> Result<(), Rejection> {
         let more = size.minus(vm.size);
         self.within_quota(self.visible_tenant(m, vm.tenant)?, 0, more)?;
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));

@@ -21,6 +21,8 @@ pub struct DataDisks {
     pub revision: u64,
     /// Numbers of the disks that were removed last. A host deletes no other disk.
     pub removed: Vec<u64>,
+    /// Number of the first disk that was added after the VM's image was chosen. It and all later ones begin empty.
+    pub first_added: Option<u64>,
 }
 
 impl DataDisks {
@@ -34,6 +36,12 @@ impl DataDisks {
         self.list.iter().map(|(_, disk)| disk)
     }
 
+    /// Iterates over the disks with their numbers, and says of each whether it begins with data from the VM's image.
+    pub fn filled_from<'a>(&'a self, parts: &'a ImageParts) -> impl Iterator<Item = (u64, &'a DataDisk, bool)> {
+        let was_there = |number: u64| self.first_added.is_none_or(|first| number < first);
+        self.list.iter().map(move |(number, disk)| (*number, disk, was_there(*number) && parts.fills(disk)))
+    }
+
     /// Returns the size of all disks together.
     pub fn bytes(&self) -> u64 {
         self.iter().map(|disk| disk.bytes).sum()
@@ -43,7 +51,7 @@ impl DataDisks {
 impl FromIterator<DataDisk> for DataDisks {
     fn from_iter<I: IntoIterator<Item = DataDisk>>(disks: I) -> Self {
         let list: Vec<_> = (1..).zip(disks).collect();
-        Self { revision: list.len() as u64, list, removed: Vec::new() }
+        Self { revision: list.len() as u64, list, ..Self::default() }
     }
 }
 
@@ -64,8 +72,8 @@ pub struct ImageParts {
 }
 
 impl ImageParts {
-    /// Returns whether this disk begins with data from the image. Otherwise it begins empty.
-    pub fn fills(&self, disk: &DataDisk) -> bool {
+    /// Returns whether the image has data for this disk.
+    pub(crate) fn fills(&self, disk: &DataDisk) -> bool {
         self.disks.iter().any(|part| part.name == disk.name && part.bytes <= disk.bytes)
     }
 }

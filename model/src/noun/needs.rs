@@ -5,13 +5,15 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 /// The least that a machine must have to boot an image. Its backups need the same.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageNeeds {
     pub memory_bytes: u64,
     pub disk_bytes: u64,
     pub firmware: Firmware,
     /// The image has a wake program, so its machines may start from a frozen one (ADR 0064). Backups do not inherit this.
     pub warm: bool,
+    /// The user that gets the SSH keys; empty: not known.
+    pub login: String,
 }
 
 /// The program that starts a machine's boot loader.

@@ -259,7 +259,13 @@ fn life() -> Vec<Command> {
             virtual_bytes: 2 * GIB,
             digest,
             replicas: vec![node_id],
-            needs: ImageNeeds { memory_bytes: 64 << 20, disk_bytes: GIB, firmware: Firmware::Uefi, warm: true },
+            needs: ImageNeeds {
+                memory_bytes: 64 << 20,
+                disk_bytes: GIB,
+                firmware: Firmware::Uefi,
+                warm: true,
+                login: "debian".into(),
+            },
             parts: Default::default(),
         }),
         Command::Vm(VmCommand::Create {

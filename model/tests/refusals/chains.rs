@@ -2,7 +2,7 @@
 //! machine is made again from the newest backup that can be opened elsewhere.
 
 use model::{
-    command::{BackupMade, BackupReport, ImageReport},
+    command::{BackupMade, BackupReport, ImageReport, VmReport},
     *,
 };
 use proptest::prelude::*;
@@ -42,6 +42,13 @@ impl Cloud {
         let digest = self.state.images().get(&image).unwrap().digest;
         let reports = vec![Report::Image(ImageReport { digest, good })];
         self.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports }));
+    }
+
+    /// Has the host answer the machine's latest request.
+    fn is(&mut self, phase: Phase) {
+        let (epoch, attempt) = (self.epoch(), self.vm().tries);
+        let report = VmReport { vm: VM, epoch, attempt, phase, rebooted: 0, reason: String::new(), retry: false };
+        self.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports: vec![Report::Vm(report)] }));
     }
 
     fn pick(&self, dice: u8) -> Option<ImageId> {
@@ -203,18 +210,110 @@ proptest! {
 
 #[test]
 fn a_failed_machine_can_give_a_data_disk_up_and_is_then_not_recovered_from_a_backup_with_it() {
-    let mut cloud = chained();
-    let disk = |change| Command::Vm(VmCommand::ChangeDisk { vm: VM, name: "db".into(), change });
-    cloud.done(Command::Vm(VmCommand::SetPower { vm: VM, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
-    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
-    cloud.done(disk(DiskChange::Add(1 << 30)));
+    let mut cloud = with_db();
     let (number, image) = (cloud.index, cloud.back_up(true, true).unwrap());
     cloud.done(Command::Image(ImageCommand::AddReplica { image, node: BETA }));
     cloud.says(BETA, image, true);
     cloud.report(1, cloud.epoch(), Phase::Failed).unwrap();
     assert!(cloud.vm().status() == Status::Failed && cloud.state.safe_backup(cloud.vm()).is_some());
-    cloud.done(disk(DiskChange::Remove));
+    cloud.done(change_db(DiskChange::Remove));
     assert_eq!((cloud.vm().status(), &cloud.vm().disks.removed[..]), (Status::Stopping, &[number][..]));
     assert_eq!((cloud.state.safe_backup(cloud.vm()), cloud.vm().backups.full_bytes), (None, 0));
     cloud.is_whole();
+}
+
+fn change_db(change: DiskChange) -> Command {
+    Command::Vm(VmCommand::ChangeDisk { vm: VM, name: "db".into(), change })
+}
+
+fn set_power(wanted: Wanted) -> Command {
+    Command::Vm(VmCommand::SetPower { vm: VM, wanted, stop_grace_millis: 0 })
+}
+
+fn copy_disk(kind: CopyKind) -> Command {
+    Command::Vm(VmCommand::CopyDisk { vm: VM, kind, name: "copy".into() })
+}
+
+/// Returns a cloud whose machine is stopped and has the data disk `db`.
+fn with_db() -> Cloud {
+    let mut cloud = chained();
+    cloud.done(set_power(Wanted::Stopped));
+    cloud.is(Phase::Stopped);
+    cloud.done(change_db(DiskChange::Add(1 << 30)));
+    cloud
+}
+
+#[test]
+fn a_failed_or_lost_machine_loses_no_data_disk_unasked_and_has_a_way_out() {
+    for status in [Status::Failed, Status::Lost] {
+        let mut cloud = with_db();
+        let backup = cloud.back_up(true, true).unwrap();
+        cloud.done(set_power(Wanted::Running));
+        if status == Status::Lost {
+            cloud.done(Command::Node(NodeCommand::DeclareLost { node: NODE, incarnation: 1 }));
+            cloud.done(Command::Vm(VmCommand::Recover { vm: VM, epoch: cloud.epoch() }));
+        }
+        let refusal = |cloud: &mut Cloud, command| {
+            if status == Status::Failed {
+                cloud.is(Phase::Failed);
+            }
+            assert_eq!(cloud.vm().status(), status);
+            cloud.apply(command).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+        };
+        let recover = |from| Command::Vm(VmCommand::ReplaceDisk { vm: VM, from });
+        for (command, why) in [
+            (recover(DiskSource::FirstImage), "'db' is not in debian"),
+            (change_db(DiskChange::Remove), "after 'vm stop'"),
+            (set_power(Wanted::Stopped), ""),
+            (change_db(DiskChange::Remove), ""),
+            (recover(DiskSource::Image(backup)), "has the data disk 'db'"),
+            (change_db(DiskChange::Add(1 << 30)), ""),
+            (recover(DiskSource::Image(backup)), ""),
+        ] {
+            let said = refusal(&mut cloud, command);
+            assert!(said.contains(why) && said.is_empty() == why.is_empty(), "{status}: '{said}' is not '{why}'");
+            cloud.is_whole();
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_is_added_after_a_revert_begins_empty() {
+    let mut cloud = with_db();
+    cloud.done(copy_disk(CopyKind::Snapshot));
+    let snapshot = cloud.made(1, None).unwrap();
+    let is_filled = |cloud: &Cloud| {
+        let wish = cloud.state.assignment(NODE).unwrap().vms[0].clone();
+        wish.disks.filled_from(&wish.image.parts).any(|(_, _, filled)| filled)
+    };
+    for _ in 0..2 {
+        cloud.done(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true }));
+        cloud.is(Phase::Stopped);
+        assert!(is_filled(&cloud));
+        cloud.done(change_db(DiskChange::Remove));
+        cloud.done(change_db(DiskChange::Add(1 << 30)));
+        assert!(!is_filled(&cloud));
+    }
+}
+
+#[test]
+fn quota_is_reserved_for_the_memory_too_and_an_image_does_not_lower_the_estimate() {
+    let mut cloud = with_db();
+    cloud.back_up(true, true).unwrap();
+    cloud.done(copy_disk(CopyKind::Image));
+    let outcome = Ok(BackupMade {
+        digest: Digest::of(b"root"),
+        size_bytes: 1,
+        virtual_bytes: 1 << 30,
+        age_millis: 0,
+        consistency: Consistency::Off,
+        parent: None,
+        parts: ImageParts::default(),
+    });
+    let reports = vec![Report::Backup(BackupReport { vm: VM, epoch: cloud.epoch(), number: 2, outcome })];
+    cloud.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));
+    cloud.done(set_power(Wanted::Running));
+    cloud.is(Phase::Running);
+    cloud.done(Command::Vm(VmCommand::CopyDisk { vm: VM, kind: CopyKind::MemorySnapshot, name: "all".into() }));
+    assert_eq!(cloud.vm().backups.room(), (1 << 20) + cloud.vm().size.memory_bytes);
 }

@@ -34,8 +34,8 @@ const BALLOON_PERIOD_SECONDS: &str = "5";
 const OVMF_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const OVMF_VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
-/// PCI slot of the first card of a warm image's machine. libvirt then gives all other devices the slots of the frozen machine.
-const WARM_CARD_SLOT: usize = 0x10;
+/// PCI slot of the first card. libvirt then gives all other devices the same slots with any number of cards.
+const CARD_SLOT: usize = 0x10;
 
 /// Names that libvirt has for the guest's own disk, and for the seed.
 pub const DISK: &str = "vda";
@@ -117,7 +117,7 @@ pub fn rehearsal_xml(spec: &GuestSpec, image: ImageId, paths: &DomainPaths, kind
 
 /// Defines the machine that boots to be frozen: no mark, no card, nothing of `spec`'s identity. It is cleared away as a rehearsal.
 pub fn frozen_xml(spec: &GuestSpec, paths: &DomainPaths, kind: HypervisorKind) -> String {
-    let nobody = GuestSpec { vm: VmId(0), hostname: "frozen".into(), nics: vec![], ..spec.clone() };
+    let nobody = GuestSpec { vm: VmId(0), epoch: 0, hostname: "frozen".into(), nics: vec![], ..spec.clone() };
     guest_xml(&nobody, paths, kind, (frozen_name(&spec.cluster), uuid_of("frozen", &spec.cluster, "")), |_| Ok(()))
 }
 
@@ -128,7 +128,7 @@ pub fn frozen_name(cluster: &str) -> String {
 
 /// Describes the card that is plugged into a guest which starts warm.
 pub fn warm_card_xml(cluster: &str, nic: &GuestNic) -> String {
-    document(|w| interface(w, CloudTag::of(cluster), nic, Some(WARM_CARD_SLOT)))
+    document(|w| interface(w, CloudTag::of(cluster), nic, CARD_SLOT))
 }
 
 pub fn rehearsal_name(cluster: &str, image: ImageId) -> String {
@@ -151,7 +151,8 @@ fn guest_xml(
         element(w, "domain", &[("type", type_of(kind))], |w| {
             text(w, "name", &[], &name)?;
             text(w, "uuid", &[], &uuid)?;
-            spec.warm.map_or(Ok(()), |_| leaf(w, "genid", &[]))?;
+            // A replaced disk comes with a new epoch. For restored memory libvirt makes a random generation id.
+            text(w, "genid", &[], &uuid_of("generation", &spec.cluster, &format!("{}-{}", spec.vm, spec.epoch)))?;
             text(w, "title", &[], &spec.hostname)?;
             mark(w)?;
             let cell = size(w, spec.size)?;
@@ -347,8 +348,8 @@ fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()>
             leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])
         })?;
     }
-    for (nic, slot) in spec.nics.iter().zip(WARM_CARD_SLOT..) {
-        interface(w, CloudTag::of(&spec.cluster), nic, spec.warm.map(|_| slot))?;
+    for (nic, slot) in spec.nics.iter().zip(CARD_SLOT..) {
+        interface(w, CloudTag::of(&spec.cluster), nic, slot)?;
     }
     element(w, "serial", &[("type", "unix")], |w| {
         leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
@@ -384,14 +385,14 @@ fn file_disk(
 }
 
 /// No option ROM: nothing here boots from the network, and the BIOS need not look.
-fn interface(w: &mut Xml, cloud: CloudTag, nic: &GuestNic, slot: Option<usize>) -> io::Result<()> {
+fn interface(w: &mut Xml, cloud: CloudTag, nic: &GuestNic, slot: usize) -> io::Result<()> {
     element(w, "interface", &[("type", "bridge")], |w| {
         leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
         leaf(w, "source", &[("bridge", &nic.bridge)])?;
         leaf(w, "target", &[("dev", &cloud.tap(nic.mac))])?;
         leaf(w, "model", &[("type", "virtio")])?;
         leaf(w, "mtu", &[("size", &nic.mtu.to_string())])?;
-        slot.map_or(Ok(()), |slot| leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())]))?;
+        leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])?;
         leaf(w, "rom", &[("enabled", "no")])
     })
 }

@@ -184,7 +184,10 @@ mod tests {
         moved.nics[0].bridge = "bridge<&>".into();
         let xml = domain_xml::domain_xml(&spec(), &here, HypervisorKind::Qemu);
         let found = moved_xml(&xml, &here, &to).unwrap();
-        assert_eq!(found, domain_xml::domain_xml(&moved, &there, HypervisorKind::Qemu));
+        // The guest goes on, so its generation id stays.
+        let generation = |xml: &str| xml.lines().find(|line| line.contains("<genid>")).unwrap().to_owned();
+        let anew = domain_xml::domain_xml(&moved, &there, HypervisorKind::Qemu);
+        assert_eq!(found, anew.replace(&generation(&anew), &generation(&xml)));
         assert!(moved_xml(&xml, &there, &to).is_err(), "none of its files are in it");
         for bad in ["", "<domain", "<domain/>"] {
             assert!(moved_xml(bad, &here, &to).is_err(), "{bad}");

@@ -2,7 +2,8 @@
 
 use std::{
     fs::File,
-    os::unix::fs::FileExt,
+    io::{self, BufReader},
+    os::unix::fs::{FileExt, MetadataExt},
     time::{Duration, Instant},
 };
 
@@ -100,10 +101,16 @@ async fn sparse_disk() -> Seen {
     let file = File::create(&path).unwrap();
     file.set_len(10 << 30).unwrap();
     (0..100).for_each(|part| file.write_all_at(&vec![7; 1 << 20], part * (100 << 20)).unwrap());
+    let began = Instant::now();
+    io::copy(&mut BufReader::with_capacity(1 << 20, File::open(&path).unwrap()), &mut io::sink()).unwrap();
+    let (read, began) = (began.elapsed(), Instant::now());
     let image = stage.trefoil_ok(&["image", "import", &path, "--name", "sparse", "--format", "raw"]);
+    let imported = began.elapsed();
+    let copy = |host| stage.cluster.agent_data(host).join("images").join(image["digest"].as_str().expect("a digest"));
+    let [one, two] = [0, 1].map(|host| copy(host).metadata().expect("each host has a copy").blocks() * 512);
     stage.strike().await;
-    let times = image["size_bytes"].as_f64().expect("a size") / f64::from(100 << 20);
-    judged(times <= 1.1, format!("{times:.3} times"))
+    let times = one.max(two) as f64 / f64::from(100 << 20);
+    judged(times <= 1.1, format!("{times:.3} times; imported in {imported:.1?}, the file is read once in {read:.1?}"))
 }
 
 async fn many_machines() -> Seen {

@@ -57,6 +57,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("last move", last_move(vm)),
             ("hypervisor", vm.hypervisor.clone()),
             ("image", vm.image.clone()),
+            ("login", vm.login_name.clone()),
             ("flavor", vm.flavor.clone()),
             ("data loss window", data_loss_window(vm)),
             ("backups", schedule(vm)),

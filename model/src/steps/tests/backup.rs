@@ -96,7 +96,7 @@ fn a_replica_in_the_bucket_needs_a_file_only_for_a_machine() {
 
 #[test]
 fn the_data_disks_of_a_stopped_machine_are_changed_before_they_are_copied() {
-    let disks = crate::DataDisks { list: vec![], revision: 2, removed: vec![1] };
+    let disks = crate::DataDisks { list: vec![], revision: 2, removed: vec![1], first_added: None };
     let backup = Some(BackupWish { number: 1, parent: None, extent: Default::default() });
     let wished = wish(vec![VmWish { backup, disks: disks.clone(), ..vm(1, 7, Power::Stopped) }]);
     let found = with(ready(), 7, FoundPower::OffByAgent);

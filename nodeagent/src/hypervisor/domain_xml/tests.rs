@@ -58,8 +58,7 @@ fn the_xml_is_the_golden_one() {
     let uefi = GuestSpec { firmware: Firmware::Uefi, ..spec() };
     check("domain-uefi.xml", &domain_xml(&uefi, &paths(), HypervisorKind::Kvm));
     let size = Capacity { memory_bytes: 1 << 30, ..spec().size };
-    let warm = Some(crate::hypervisor::WakeAddress { ip: [10, 0, 0, 2].into(), prefix: 24 });
-    check("domain-warm.xml", &domain_xml(&GuestSpec { size, warm, ..spec() }, &paths(), HypervisorKind::Kvm));
+    check("domain-growing.xml", &domain_xml(&GuestSpec { size, ..spec() }, &paths(), HypervisorKind::Kvm));
     let alone = GuestSpec { nics: vec![], ..spec() };
     check("domain-rehearsal.xml", &rehearsal_xml(&alone, ImageId(12), &paths(), HypervisorKind::Kvm));
     let output = Path::new("/srv/trefoil/probe/output");
@@ -69,6 +68,18 @@ fn the_xml_is_the_golden_one() {
     check("backup-increment.xml", &backup_xml(part, Some(&checkpoint_name(17))));
     check("checkpoint.xml", &checkpoint_xml(&checkpoint_name(18), 1));
     check("probe-kvm.xml", &probe_xml("trefoil-probe", &uuid, HypervisorKind::Kvm, Path::new("/d"), output));
+}
+
+#[test]
+fn a_warm_image_changes_no_device_and_only_a_new_placement_changes_the_generation_id() {
+    let xml = |spec: &GuestSpec| domain_xml(spec, &paths(), HypervisorKind::Kvm);
+    let warm = Some(crate::hypervisor::WakeAddress { ip: [10, 0, 0, 2].into(), prefix: 24 });
+    assert_eq!(xml(&GuestSpec { warm, ..spec() }), xml(&spec()));
+    let later = GuestSpec { epoch: 5000, ..spec() };
+    let generation = |spec: &GuestSpec| xml(spec).lines().find(|line| line.contains("<genid>")).unwrap().to_owned();
+    assert_ne!(generation(&later), generation(&spec()));
+    let frozen = |spec: &GuestSpec| frozen_xml(spec, &paths(), HypervisorKind::Kvm);
+    assert_eq!(frozen(&GuestSpec { vm: VmId(18), ..later }), frozen(&spec()));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use std::{
     thread,
 };
 
-use model::{Consistency, Extent, ImageParts, VmId};
+use model::{Consistency, DataDisks, Extent, ImageParts, VmId};
 use serde_json::json;
 
 use super::{
@@ -40,6 +40,7 @@ use super::{
     power::Record,
 };
 
+const ROOT: &str = "disk.qcow2";
 const ROOT_COPY: &str = "backup.part";
 const PARTS: &str = "backup.parts";
 
@@ -51,7 +52,8 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
     if h.arrives(vm)? || h.observe(vm, &domain)? == GuestPower::Off(OffReason::Moved) {
         return Err(HypervisorError::Transient(format!("{vm} is moving between hosts")));
     }
-    let draft = Draft::begin(&h.dirs.dir(vm), extent)?;
+    let folder = h.dirs.dir(vm);
+    let draft = Draft::begin(&folder, extent, recorded_disks(&folder)?)?;
     let (consistency, parent) = match extent {
         Extent::DisksAndMemory => {
             begin(h, vm, &domain, None, &draft.copies)?;
@@ -69,11 +71,29 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
     draft.finish(consistency, parent, job)
 }
 
-/// Copies the disks of a guest that was set aside. Nobody runs it, and its base is still here.
+/// Copies the disks of a guest that was set aside, without data disks that are gone. Nobody runs it, and its base is still here.
 pub fn save(folder: &Path, job: &Job) -> Result<Backup> {
-    let draft = Draft::begin(folder, Extent::Disks)?;
+    let (root, mut data) = (folder.join(ROOT), recorded_disks(folder)?);
+    let is_gone = |file: &Path| matches!(file.try_exists(), Ok(false));
+    data.list.retain(|(number, _)| !is_gone(&data_disk(&root, *number)));
+    if is_gone(&root) && !data.list.is_empty() {
+        let files = data.list.iter().map(|(number, disk)| format!("'{}' is data-{number}.qcow2", disk.name));
+        let (files, folder) = (files.collect::<Vec<_>>().join(", "), folder.display());
+        let why = format!("its root disk is gone; copy its data disks from {folder} on the node: {files}");
+        return Err(HypervisorError::Permanent(why));
+    }
+    let draft = Draft::begin(folder, Extent::Disks, data)?;
     draft.convert(job)?;
     draft.finish(Consistency::Crash, None, job)
+}
+
+/// Reads the data disks from the record in a guest's folder.
+fn recorded_disks(guest: &Path) -> Result<DataDisks> {
+    let record = fs::read(guest.join(RECORD)).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+    if record.is_none() && !data_disks(&guest.join(ROOT))?.is_empty() {
+        return Err(transient("the names of its data disks are lost with its record"));
+    }
+    Ok(record.map(|record| record.disks).unwrap_or_default())
 }
 
 /// A backup in the making. Dropping it removes its files.
@@ -87,14 +107,11 @@ struct Draft {
 }
 
 impl Draft {
-    fn begin(guest: &Path, extent: Extent) -> Result<Self> {
+    fn begin(guest: &Path, extent: Extent, data: DataDisks) -> Result<Self> {
         remove_draft(guest)?;
-        let (root, folder) = (guest.join("disk.qcow2"), guest.join(PARTS));
-        let record = fs::read(guest.join(RECORD)).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-        if record.is_none() && !data_disks(&root)?.is_empty() {
-            return Err(transient("the names of its data disks are lost with its record"));
-        }
-        let data = record.filter(|_| extent != Extent::RootDisk).map(|record| record.disks).unwrap_or_default();
+        let (root, folder) = (guest.join(ROOT), guest.join(PARTS));
+        let has_parts = extent != Extent::RootDisk;
+        let data = if has_parts { data } else { DataDisks::default() };
         DirBuilder::new().mode(0o711).create(&folder).map_err(|e| failed("make", &folder, e))?;
         Ok(Self {
             disks: iter::once(root.clone())
@@ -105,7 +122,7 @@ impl Draft {
                 .collect(),
             parts: ImageParts {
                 disks: data.iter().cloned().collect(),
-                uefi_variables: uefi_variables(&root).exists(),
+                uefi_variables: has_parts && uefi_variables(&root).exists(),
                 memory: extent == Extent::DisksAndMemory,
             },
             folder,
@@ -312,4 +329,30 @@ fn check(file: &Path, parent: Option<&Parent>) -> Result<()> {
 
 fn transient(why: &str) -> HypervisorError {
     HypervisorError::Transient(why.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use model::DataDisk;
+
+    use super::{super::data_disk::make, *};
+
+    #[test]
+    fn a_lost_data_disk_is_left_out_of_what_is_salvaged_and_an_image_has_no_parts() {
+        let (guest, job) = (tempfile::tempdir().unwrap(), Job::new(Duration::from_secs(60)));
+        let (guest, root) = (guest.path(), guest.path().join(ROOT));
+        let [db, log] = ["db", "log"].map(|name| DataDisk { name: name.into(), bytes: 1 << 20 });
+        let disks = [db, log.clone()].into_iter().collect();
+        let record = Record { disks, ..Record::new(&crate::relay::tests::spec()) };
+        fs::write(guest.join(RECORD), serde_json::to_vec(&record).unwrap()).unwrap();
+        fs::write(uefi_variables(&root), "secret").unwrap();
+        make(&data_disk(&root, 2), 1 << 20).unwrap();
+        assert!(save(guest, &job).unwrap_err().to_string().ends_with(": 'log' is data-2.qcow2"));
+        make(&root, 1 << 20).unwrap();
+        let saved = save(guest, &job).unwrap();
+        assert_eq!(saved.parts, ImageParts { disks: vec![log], uefi_variables: true, memory: false });
+        assert_eq!(Draft::begin(guest, Extent::RootDisk, record.disks).unwrap().parts, ImageParts::default());
+    }
 }

@@ -78,7 +78,8 @@ mod tests {
         let all: DataDisks =
             ["a", "b", "c"].map(|name| DataDisk { name: name.into(), bytes: 1 << 20 }).into_iter().collect();
         fit(&h, vm, &all).unwrap();
-        fit(&h, vm, &DataDisks { list: all.list[..1].into(), revision: 9, removed: vec![2] }).unwrap();
+        fit(&h, vm, &DataDisks { list: all.list[..1].into(), revision: 9, removed: vec![2], first_added: None })
+            .unwrap();
         assert_eq!(data_disks(&h.dirs.paths(vm).disk).unwrap(), [1]);
         assert!(matches!(&h.dirs.quarantined().unwrap()[..], [only] if only.starts_with(&format!("{vm}-3-"))));
         assert!(fit(&h, vm, &all).unwrap_err().to_string().contains("'b' is gone"));

@@ -67,9 +67,9 @@ pub fn extract(backup: &Path, name: &str, to: &Path) -> Result<()> {
 pub fn restore(spec: &GuestSpec, root: &Path) -> Result<()> {
     let parents = spec.base_parents.iter().rev().map(|digest| spec.base.with_file_name(digest.to_string()));
     let chain: Vec<_> = parents.chain(iter::once(spec.base.clone())).collect();
-    for (number, disk) in &spec.disks.list {
-        let file = data_disk(root, *number);
-        if spec.base_parts.fills(disk) { restore_disk(&chain, disk, &file)? } else { make(&file, disk.bytes)? }
+    for (number, disk, filled) in spec.disks.filled_from(&spec.base_parts) {
+        let file = data_disk(root, number);
+        if filled { restore_disk(&chain, disk, &file)? } else { make(&file, disk.bytes)? }
     }
     if spec.base_parts.uefi_variables {
         let part = uefi_variables(root).with_extension("part");

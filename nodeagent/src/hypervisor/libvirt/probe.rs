@@ -1,10 +1,8 @@
 //! Finds the kind of hypervisor that works here, by trying.
 //!
-//! A device node says little: KVM can be there and refuse, or run each instruction a thousand times too slowly (both
-//! seen under nested virtualisation: QEMU ended with a failed assertion; with a plainer CPU the BIOS took 5 s and a
-//! guest after it made no visible progress). So a small machine runs a boot sector of ours that writes `A` to its
-//! serial port, counts, and writes `B`; KVM is used when `B` comes in time. Hardware too old to run real mode by itself
-//! (before 2010) fails this, and is used without KVM.
+//! A device node says little: KVM can be there and refuse, or run each instruction a thousand times too slowly.
+//! So a small machine runs a boot sector of ours that writes `A` to its serial port, counts, and writes `B`; KVM is used
+//! when `B` comes in time. Hardware too old to run real mode by itself (before 2010) fails this, and is used without KVM.
 
 use std::{
     fs::{self, File},

@@ -22,20 +22,21 @@ runcmd: [echo ran >>/srv/runs]
 END"#;
 const VERSIONS: &str = "echo Debian $(cat /etc/debian_version), Linux $(uname -r), $(dpkg-query -W cloud-init)";
 
-/// Boots Debian 12 by BIOS.
+/// Boots Debian 12 by BIOS, which the import chooses for an image with both boot loaders.
 pub fn twelve() -> Seen {
-    boot("bookworm", "bios")
+    boot("bookworm", "", "bios")
 }
 
 /// Boots Debian 13 by UEFI.
 pub fn thirteen() -> Seen {
-    boot("trixie", "uefi")
+    boot("trixie", " --firmware uefi", "uefi")
 }
 
-fn boot(suite: &str, firmware: &str) -> Seen {
+fn boot(suite: &str, options: &str, firmware: &str) -> Seen {
     with_image(&format!(r#"cp "$small" image; ln -s "$("${{1%/*}}/debian.sh" {suite})" debian; {FILES}"#), |lab| {
         let dir = lab.0.dir().display();
-        lab.ask(&format!("image import {dir}/debian --name debian --firmware {firmware}"));
+        let image = lab.ask(&format!("image import {dir}/debian --name debian --login debian{options}"));
+        assert_eq!(image["needs"]["firmware"], firmware);
         lab.ask("flavor create roomy --vcpus 1 --memory 768M --disk 4G");
         lab.ask("network create dual --range 10.1.0.0/24 --range6 auto");
         let vm = lab.ask(&format!(
