@@ -25,6 +25,7 @@ mod people;
 mod reference;
 mod session;
 mod visit;
+mod vm_settings;
 mod vms;
 mod widget;
 
@@ -117,6 +118,7 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
         ["vms"] => vms::list(visit).await?,
         ["vms", "new"] => vms::new(visit).await?,
         ["vms", vm] => vms::show(visit, vm).await?,
+        ["vms", vm, "settings"] => vm_settings::page(visit, vm).await?,
         ["vms", vm, "console"] => return vms::serial(visit, vm).await,
         ["vms", vm, "screen"] => return vms::screen(visit, vm).await,
         ["api"] => reference::page(visit, "vms")?,

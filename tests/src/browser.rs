@@ -1,6 +1,7 @@
 //! A real Chromium, driven over WebDriver. Things are found as a screen reader finds them: by role and name.
 
 use std::{
+    cell::Cell,
     io::Write,
     os::unix::process::CommandExt,
     path::Path,
@@ -16,9 +17,12 @@ use serde_json::{Value, json};
 
 use crate::stage::PATIENCE;
 
-/// The key of an element's id, and the Enter key (W3C WebDriver, sections 12 and 17).
+/// The key of an element's id, and some keys (W3C WebDriver, sections 12 and 17).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 pub const ENTER: &str = "\u{e007}";
+pub const END: &str = "\u{e010}";
+const SHIFT: &str = "\u{e008}";
+const CONTROL: &str = "\u{e009}";
 /// Preselects the visible controls that mention a name; the browser is then asked for the role and the name of each.
 const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input, select, textarea, summary')].filter((e) => \
     e.checkVisibility() && [e.textContent, e.ariaLabel, e.labels?.[0]?.textContent].some((text) => text?.includes(arguments[0])))";
@@ -27,6 +31,7 @@ const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input
 pub struct Browser {
     driver: Child,
     session: String,
+    steps: Cell<usize>,
 }
 
 impl Browser {
@@ -35,7 +40,11 @@ impl Browser {
         let port = jepsen::cluster::free_port().expect("a port is free");
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={port}")).env("TMPDIR", folder).stdout(Stdio::null()).process_group(0);
-        let mut browser = Self { driver: driver.spawn().ok()?, session: format!("http://127.0.0.1:{port}/session") };
+        let mut browser = Self {
+            driver: driver.spawn().ok()?,
+            session: format!("http://127.0.0.1:{port}/session"),
+            steps: Cell::new(0),
+        };
         let mut args = vec!["--headless", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,860"];
         args.extend([
             "--disable-component-update",
@@ -78,16 +87,39 @@ impl Browser {
     pub fn press(&self, text: &str) {
         let actions: Vec<_> =
             text.chars().flat_map(|key| ["keyDown", "keyUp"].map(|way| json!({ "type": way, "value": key }))).collect();
+        self.act(&actions);
+    }
+
+    /// Puts text on the clipboard, and presses Ctrl+Shift+V on whatever has the focus.
+    pub fn paste(&self, text: &str) {
+        self.order(
+            "Browser.grantPermissions",
+            json!({ "permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"] }),
+        );
+        self.run(&format!("return navigator.clipboard.writeText({})", json!(text)));
+        let actions =
+            ["keyDown", "keyUp"].map(|way| [CONTROL, SHIFT, "V"].map(|key| json!({ "type": way, "value": key })));
+        self.act(&actions.concat());
+    }
+
+    fn act(&self, actions: &[Value]) {
         let keyboard = json!({ "type": "key", "id": "keyboard", "actions": actions });
         self.ask("/actions", Some(json!({ "actions": [keyboard] }))).expect("Chromium takes keys");
     }
 
+    /// Returns the steps since the last call. A step is a click, or going to a control to press keys on it.
+    pub fn take_steps(&self) -> usize {
+        self.steps.take()
+    }
+
     pub fn click(&self, role: &str, name: &str) {
+        self.steps.set(self.steps.get() + 1);
         self.until(name, || self.ask(&format!("{}/click", self.find(role, name)?), Some(json!({}))));
     }
 
     /// Presses keys on a control.
     pub fn keys(&self, role: &str, name: &str, text: &str) {
+        self.steps.set(self.steps.get() + 1);
         self.until(name, || self.ask(&format!("{}/value", self.find(role, name)?), Some(json!({ "text": text }))));
     }
 

@@ -22,7 +22,7 @@ pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
     let (method, fixed) = action.split_once('?').unwrap_or((&action, ""));
     visit.form.extend(http::pairs(fixed));
     if let Some(sure) = visit.sent("_sure").filter(|sure| visit.sent("_confirm").map(str::trim) != Some(sure)) {
-        visit.refusals.push(ApiError::invalid(format!("nothing was deleted: type '{sure}' to confirm")));
+        visit.refusals.push(ApiError::invalid(format!("nothing was changed: type '{sure}' to confirm")));
         return None;
     }
     let then = visit.sent("_then").map_or_else(|| visit.here(), |then| visit.link(then));
@@ -132,6 +132,12 @@ impl<'a> Form<'a> {
         }
     }
 
+    /// Draws the form folded away, for a call that destroys data. It is made once `name` is typed.
+    pub fn confirmed(&self, title: &str, name: &str, warning: &str, label: &str, action: &str) -> Markup {
+        let field = self.text("_confirm", &format!("Type {name} to confirm"), "", warning);
+        html! { .danger { (self.folded(title, field, label, &format!("{action}&_sure={name}"))) } }
+    }
+
     /// Draws a line of text. `first` is its value before anybody has typed.
     pub fn text(&self, name: &str, label: &str, first: &str, hint: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
@@ -178,7 +184,7 @@ impl<'a> Form<'a> {
         let (id, about) = (format!("{}-{name}", self.id), format!("{}-{name}-about", self.id));
         let value = self.value(name, "").trim();
         let names_it = |error: &&ApiError| {
-            error.message.starts_with(name.trim_end_matches("_millis").trim_end_matches('s'))
+            error.message.starts_with(name.trim_end_matches("_millis").trim_end_matches("_bytes").trim_end_matches('s'))
                 || (name != "_confirm" && !value.is_empty() && error.message.contains(&format!("'{value}'")))
         };
         let refusal = self.visit.refusals.iter().find(names_it).filter(|_| self.was_refused());
@@ -208,6 +214,5 @@ pub(super) fn button(label: &str, of: &str, action: &str) -> Markup {
 /// Draws a form that deletes a thing once its name is typed.
 pub(super) fn delete(visit: &Visit, id: &str, name: &str, action: &str) -> Markup {
     let form = Form::new(visit, &format!("delete-{id}"));
-    let field = form.text("_confirm", &format!("Type {name} to confirm"), "", "This cannot be undone.");
-    html! { @if visit.may_change() { (form.folded("Delete", field, &format!("Delete {name}"), &format!("{action}&_sure={name}"))) } }
+    html! { @if visit.may_change() { (form.confirmed("Delete", name, "This cannot be undone.", &format!("Delete {name}"), action)) } }
 }

@@ -10,6 +10,11 @@ use super::{
     widget::{count, facts, pager, share, status, table},
 };
 
+/// Limits the draining nodes whose machines the list of nodes shows, and the machines of each.
+const MOST_DRAINS: usize = 3;
+const MOST_LEFT: usize = 10;
+const UNCORDON: &str = "CordonNode?cordoned=false";
+
 pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let (nodes, next) = visit.list("ListNodes", ROWS, |page: proto::ListNodesReply| (page.nodes, page.next)).await?;
     let rows = html! { @for node in &nodes {
@@ -21,12 +26,45 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (share("vCPUs", node.reserved_vcpus, node.promisable_vcpus, count)) }
             td { (share("Memory", node.reserved_memory_bytes, node.promisable_memory_bytes, size_text)) }
             td { (share("Disk", node.reserved_disk_bytes, node.promisable_disk_bytes, size_text)) }
+            @if visit.is_operator() { td { .row {
+                @if !node.draining { (button(node, "Drain", "DrainNode?")) }
+                @if node.cordoned { (button(node, "Uncordon", UNCORDON)) }
+            } } }
         }
     } };
-    let titles = ["Name", "State", ">Machines", ">CPU load", "vCPUs promised", "Memory promised", "Disk promised"];
-    Ok(Page::new("Nodes", html! { (table("nodes", &titles, rows)) (pager(visit, &next)) })
-        .watching("node")
-        .command("node list"))
+    let mut drains: Vec<proto::DrainStatus> = Vec::new();
+    for node in nodes.iter().filter(|node| node.draining && node.vms > 0).take(MOST_DRAINS) {
+        drains.push(visit.read("GetDrain", visit.named(&node.id)).await?);
+    }
+    let titles =
+        ["Name", "State", ">Machines", ">CPU load", "vCPUs promised", "Memory promised", "Disk promised", "Actions"];
+    let body = html! {
+        (table("nodes", &titles[..7 + usize::from(visit.is_operator())], rows))
+        (pager(visit, &next))
+        @for drain in &drains { @if let Some(node) = &drain.node {
+            h2 { "Left on " (node.name) }
+            (machines(node, &drain.left, MOST_LEFT))
+        } }
+    };
+    Ok(Page::new("Nodes", body).watching("node").command("node list"))
+}
+
+fn button(node: &proto::Node, label: &str, action: &str) -> Markup {
+    form::button(label, &node.name, &format!("{action}&name={}", node.id))
+}
+
+/// Draws the first machines of a node; while it is drained, each with the reason why it is still there.
+fn machines(node: &proto::Node, left: &[proto::Left], most: usize) -> Markup {
+    let rows = html! { @for vm in left.iter().take(most) {
+        tr id=(vm.id) {
+            td { a href={ "/vms/" (vm.id) } { (vm.name) } small { (vm.tenant) } }
+            td { (status(&vm.status)) @if node.draining { small { (vm.why) } } }
+        }
+    } };
+    html! {
+        (table(&format!("machines on {}", node.name), &["Name", "Status"], rows))
+        @if left.len() > most { p { a href={ "/vms?node=" (node.name) } { "All " (node.vms) " machines" } } }
+    }
 }
 
 fn state(node: &proto::Node) -> Markup {
@@ -43,20 +81,14 @@ fn state(node: &proto::Node) -> Markup {
 pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
     let drain: proto::DrainStatus = visit.read("GetDrain", visit.named(name)).await?;
     let node = drain.node.unwrap_or_default();
-    let button = |label, action: &str| form::button(label, &node.name, &format!("{action}&name={}", node.id));
-    let rows = html! { @for vm in drain.left.iter().take(ROWS) {
-        tr id=(vm.id) {
-            td { a href={ "/vms/" (vm.id) } { (vm.name) } small { (vm.tenant) } }
-            td { (status(&vm.status)) @if node.draining { small { (vm.why) } } }
-        }
-    } };
+    let button = |label, action| button(&node, label, action);
     let used = |used, of| format!("{} of {} in use", size_text(used), size_text(of));
     let body = html! {
         p { (state(&node)) }
         @if visit.is_operator() {
             .row {
                 @if !node.draining { (button("Drain", "DrainNode?")) }
-                @if node.cordoned { (button("Uncordon", "CordonNode?cordoned=false")) } @else { (button("Cordon", "CordonNode?cordoned=true")) }
+                @if node.cordoned { (button("Uncordon", UNCORDON)) } @else { (button("Cordon", "CordonNode?cordoned=true")) }
                 @if node.maintenance { (button("End maintenance", "MaintainNode?maintenance=false")) }
                 @else { (button("Begin maintenance", "MaintainNode?maintenance=true")) }
             }
@@ -72,8 +104,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Bridges", node.bridges.join(", ")),
         ]))
         h2 { "Machines on it" }
-        (table("machines", &["Name", "Status"], rows))
-        @if drain.left.len() > ROWS { p { a href={ "/vms?node=" (node.name) } { "All " (node.vms) " machines" } } }
+        (machines(&node, &drain.left, ROWS))
     };
     Ok(Page::new(&node.name, body).watching(&node.id).command(&format!("node show {}", node.name)))
 }

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit, form,
     visit::{ROWS, Rows},
+    vm_settings, vms,
     widget::{owner, pager, status, table, time},
 };
 
@@ -34,6 +35,7 @@ pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td.number { (size_text(image.virtual_bytes)) }
             td { (image.replicas.join(", ")) }
             td { (time(image.created_at_millis)) }
+            td { a href=(visit.link(&format!("/vms?image={}/{}", image.tenant, image.name))) { "Machines" span.unseen { " made from " (image.name) } } }
             td { @if visit.may_change() && visit.tenant().is_none_or(|own| own == image.tenant) { .row {
                 (download(image))
                 (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id)))
@@ -42,7 +44,7 @@ pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
     } };
     let body = html! {
         @if visit.may_change() { (upload(visit)) }
-        (table("images", &["Name", ">File", ">Disk", "Copies on", "Imported", "Actions"], rows))
+        (table("images", &["Name", ">File", ">Disk", "Copies on", "Imported", "Used by", "Actions"], rows))
         (pager(visit, &next))
     };
     Ok(Page::new("Images", body).watching("image").command("image list"))
@@ -77,9 +79,12 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let fits =
         |image: &proto::Image| !image.backup_of.is_empty() && ["", &image.backup_of].contains(&visit.asked("of"));
     let (backups, next) = fitting(visit, ROWS, fits).await?;
+    // Backups outlive their machine.
+    let vm = if visit.asked("of").is_empty() { None } else { vms::get(visit, visit.asked("of")).await.ok() };
     let rows = html! { @for backup in &backups {
         tr id=(backup.id) {
             td { (backup.name) (owner(visit, &backup.tenant)) }
+            td { @if backup.snapshot { "snapshot" } @else { "backup" } @if backup.has_memory { small { "with memory" } } }
             td { (time(backup.taken_at_millis)) }
             td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
             td { (backup.replicas.join(", ")) }
@@ -89,17 +94,37 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 @else { "never" }
             }
             td { @if visit.may_change() { .row {
-                a.button href={ "/vms/new?tenant=" (backup.tenant) "&image=" (backup.name) "&like=" (backup.backup_of) } { "Restore as new" }
+                a.button href={ "/vms/new?tenant=" (backup.tenant) "&image=" (backup.name) "&like=" (backup.backup_of) } { "Restore as new" span.unseen { " " (backup.name) } }
                 @if backup.parent.is_empty() { (download(backup)) }
                 (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}&limit_millis=5m", backup.id)))
+                @if backup.snapshot { (revert(visit, backup, vm.as_ref())) }
                 (form::delete(visit, &backup.id, &backup.name, &format!("DeleteImage?name={}", backup.id)))
             } } }
         }
     } };
     let body = html! {
         p { "Back a machine up on its own page. A rehearsal boots a backup without a network, to see that it works." }
-        (table("backups", &["Name", "Taken", ">Size", "Copies on", "Rehearsed", "Actions"], rows))
+        @if let Some(vm) = vm.as_ref().filter(|_| visit.may_change() && backups.iter().any(|backup| backup.snapshot)) {
+            (vm_settings::power(vm, "A machine is reverted to a snapshot while it is stopped."))
+        }
+        (table("backups", &["Name", "Kind", "Taken", ">Size", "Copies on", "Rehearsed", "Actions"], rows))
         (pager(visit, &next))
     };
-    Ok(Page::new("Backups", body).watching("image").command("backup list"))
+    let title = vm.as_ref().map_or_else(|| "Backups".into(), |vm| format!("{}: backups and snapshots", vm.name));
+    let watched = vm.map_or_else(|| "image".into(), |vm| format!("image {}", vm.id));
+    Ok(Page::new(&title, body).watching(&watched).command("backup list"))
+}
+
+/// Draws the way back to a snapshot. The list of all backups leads to that of the machine, which has its name and status.
+fn revert(visit: &Visit, snapshot: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
+    html! {
+        @if let Some(vm) = vm {
+            @let action = format!("RevertVm?vm={0}&snapshot={1}&discard_changes=true&_then=/vms/{0}", vm.id, snapshot.id);
+            @let warning = "What is on its disks now is lost, unless another snapshot or a backup has it.";
+            (form::Form::new(visit, &format!("revert-{}", snapshot.id))
+                .confirmed("Revert", &vm.name, warning, &format!("Revert to {}", snapshot.name), &action))
+        } @else if visit.asked("of").is_empty() {
+            a.button href=(visit.here_with("of", &snapshot.backup_of)) { "Revert" span.unseen { " to " (snapshot.name) } }
+        }
+    }
 }

@@ -1,6 +1,13 @@
 //! Pages of the bill and of invoices.
 
-use api::{error::ApiError, proto, quantity::duration_text};
+use std::time::SystemTime;
+
+use api::{
+    error::ApiError,
+    moment::{moment, month_of},
+    proto,
+    quantity::duration_text,
+};
 use hyper::{Response, StatusCode, header::CONTENT_DISPOSITION};
 use maud::{Markup, html};
 
@@ -13,7 +20,11 @@ use super::{
 use crate::http::{self, Body};
 
 pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let asked = proto::GetBillRequest { tenant: visit.asked("tenant").into(), ..Default::default() };
+    let month = visit.asked("month");
+    let wrong = |_| ApiError::invalid(format!("month is '{month:.20}', but must be like 2026-11"));
+    let (from_millis, to_millis) =
+        if month.is_empty() { (0, 0) } else { month_of(moment(&format!("{month}-01")).map_err(wrong)?) };
+    let asked = proto::GetBillRequest { tenant: visit.asked("tenant").into(), from_millis, to_millis, stale: false };
     let bill: proto::Bill = visit.read("GetBill", asked).await?;
     let proto::ListInvoicesReply { invoices } =
         visit.read("ListInvoices", proto::ListRequest { tenant: bill.tenant.clone(), ..visit.listing() }).await?;
@@ -27,12 +38,34 @@ pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
         }
     } };
     let body = html! {
-        dl.cards { div { dt { "Use of " (bill.tenant) " that is not invoiced yet" } dd { (money(bill.total_nano)) " " (bill.currency) } } }
+        (months(visit))
+        dl.cards { div { dt { "Use of " (bill.tenant) @if !month.is_empty() { " in " (month) } " that is not invoiced yet" } dd { (money(bill.total_nano)) " " (bill.currency) } } }
+        @if bill.closed_until_millis > from_millis { p.faint { "Use before " (time(bill.closed_until_millis)) " is on the invoices below." } }
         (lines(visit, &bill.lines, &bill.credits))
         h2 { "Invoices" }
         (table("invoices", &["Invoice", "From", "To", ">Payable", "Download"], rows))
     };
     Ok(Page::new("Bill", body).command("bill show"))
+}
+
+/// Draws the choice among the last twelve months.
+fn months(visit: &Visit) -> Markup {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let firsts = std::iter::successors(Some(month_of(now).0), |first| Some(month_of(first.checked_sub(1)?).0));
+    html! {
+        form #filter .row {
+            @for name in ["tenant", "of"] { input type="hidden" name=(name) value=(visit.asked(name)); }
+            label for="month" { "Month" }
+            select #month name="month" {
+                option value="" { "All" }
+                @for first in firsts.take(12) {
+                    @let month = format!("{:.7}", time(first));
+                    option selected[visit.asked("month") == month] { (month) }
+                }
+            }
+            button { "Show" }
+        }
+    }
 }
 
 pub(super) async fn invoice(visit: &Visit<'_>, id: &str) -> Result<Page, ApiError> {
@@ -76,7 +109,7 @@ fn lines(visit: &Visit, lines: &[proto::BillLine], credits: &[proto::Credit]) ->
     let rows = html! { @for group in groups.iter().take(ROWS) {
         @let line = &group[0];
         tr {
-            td { a href=(visit.link(&format!("{}?of={}", visit.path, line.resource))) { (line.name) } small { (line.resource) } }
+            td { a href=(visit.here_with("of", &line.resource)) { (line.name) } small { (line.resource) } }
             @if !of.is_empty() {
                 td { (line.status) }
                 td { (time(line.from_millis)) }

@@ -9,7 +9,9 @@ use super::{
 };
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let found: proto::ListAlertsReply = visit.read("ListAlerts", visit.listing()).await?;
+    // Both calls wait for a controller that is silent, so they run side by side.
+    let (found, leader) = tokio::join!(visit.read("ListAlerts", visit.listing()), leader(visit));
+    let found: proto::ListAlertsReply = found?;
     let shown = || visit.tenants.iter().filter(|row| visit.tenant().is_none_or(|name| name == row.name));
     let card = |title: &str, of: fn(proto::Quota) -> u64, text| {
         let used = shown().filter_map(|row| row.used).map(of).fold(0, u64::saturating_add);
@@ -22,6 +24,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
             (card("vCPUs", |quota| quota.vcpus, count))
             (card("Memory", |quota| quota.memory_bytes, size_text))
             (card("Disk", |quota| quota.disk_bytes, size_text))
+            @if let Some(leader) = leader { div { dt { "Leader" } dd { a href=(visit.link("/quorum")) { (leader) } } } }
         }
         @if visit.tenants.is_empty() {
             p { "Machines belong to tenants, and there is none yet. " a href="/tenants" { "Create a tenant" } "." }
@@ -34,6 +37,15 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
         @if found.more > 0 { p { "And " (found.more) " more." } }
     };
     Ok(Page::new("Overview", body).watching("node tenant controller").command("alert list"))
+}
+
+/// Names the controller that leads, for those who see the quorum.
+async fn leader(visit: &Visit<'_>) -> Option<String> {
+    if !visit.sees_all() {
+        return None;
+    }
+    let quorum: proto::QuorumStatusReply = visit.read("QuorumStatus", proto::QuorumStatusRequest {}).await.ok()?;
+    Some(quorum.controllers.into_iter().find(|row| row.role == "leader").map_or_else(|| "none".into(), |row| row.name))
 }
 
 fn alert(visit: &Visit, alert: &proto::Alert) -> Markup {

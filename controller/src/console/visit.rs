@@ -82,9 +82,10 @@ impl<'a> Visit<'a> {
         self.here_with("", "")
     }
 
-    /// Returns the address of this page with one value of its query replaced.
+    /// Returns the address of this page with one value of its query replaced. A list then begins at its first page.
     pub fn here_with(&self, name: &str, value: &str) -> String {
-        let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(|pair| pair.0 != name);
+        let stays = |pair: &(&str, &str)| name.is_empty() || ![name, "after"].contains(&pair.0);
+        let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(stays);
         let pairs = kept.chain([(name, value)]).filter(|pair| !pair.1.is_empty());
         let query: Vec<_> = pairs.map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
         format!("{}{}{}", self.path, if query.is_empty() { "" } else { "?" }, query.join("&"))

@@ -9,22 +9,30 @@ use super::{
     form::{self, Form},
     frame, images, people,
     visit::ROWS,
+    vm_settings,
     widget::{facts, money, owner, pager, status, table, time},
 };
 use crate::http::Body;
 
 /// Limits the images and networks that a form offers.
-const CHOICES: usize = 500;
+pub(super) const CHOICES: usize = 500;
 const HOURS_A_MONTH: i128 = 730;
-const START: &str = "SetVmPower?wanted=running";
-const STOP: &str = "SetVmPower?wanted=stopped&grace_millis=60s";
+pub(super) const START: &str = "SetVmPower?wanted=running";
+pub(super) const STOP: &str = "SetVmPower?wanted=stopped&grace_millis=60s";
 const REBOOT: &str = "RebootVm?grace_millis=60s";
 const BACK_UP: &str = "BackUpVm?full=false";
+const MIGRATE: &str = "MigrateVm?to=";
+const RECOVERIES: [(&str, &str); 4] = [
+    ("restart-in-place", "restart-in-place: waits for its node"),
+    ("exclusive", "exclusive: made elsewhere from its backup; never two run"),
+    ("available", "available: made elsewhere from its backup; two may run"),
+    ("none", "none: stays off"),
+];
 
 pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let [tenant, node, wanted, text] =
-        ["tenant", "node", "status", "text"].map(|name| visit.asked(name).trim().to_lowercase());
-    let asked = proto::ListVmsRequest { tenant, node, status: wanted, text, ..Default::default() };
+    let [tenant, node, wanted, text, image] =
+        ["tenant", "node", "status", "text", "image"].map(|name| visit.asked(name).trim().to_lowercase());
+    let asked = proto::ListVmsRequest { tenant, node, status: wanted, text, image, ..Default::default() };
     let ask = |after, limit| proto::ListVmsRequest { after, limit, ..asked.clone() };
     let (vms, next) = visit.rows("ListVms", ROWS, ask, |page: proto::ListVmsReply| (page.vms, page.next)).await?;
     let rows = html! { @for vm in &vms {
@@ -40,23 +48,33 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (vm.flavor) }
             td { (vm.node) }
             td { (time(vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis))) }
+            @if visit.may_change() {
+                td { @if !vm.node.is_empty() { a href={ "/vms/" (vm.id) "/console" } { "Console" span.unseen { " of " (vm.name) } } } }
+            }
         }
     } };
+    let titles = ["Name", "Status", "Address", "Flavor", "Node", "Safe backup", "Actions"];
     let body = html! {
         p.row {
             @if visit.may_change() { a.button.primary href=(visit.link("/vms/new")) { "New machine" } }
             @for (word, text) in [("", "All"), ("running", "Running"), ("stopped", "Stopped"), ("pending", "Pending"), ("failed", "Failed")] {
-                a.tab href=(visit.link(&format!("/vms?status={word}"))) aria-current=[(asked.status == word).then_some("true")] { (text) }
+                a.tab href=(visit.here_with("status", word)) aria-current=[(asked.status == word).then_some("true")] { (text) }
+            }
+        }
+        @for (name, label, value) in [("text", "with", &asked.text), ("node", "on node", &asked.node), ("image", "made from", &asked.image)] {
+            @if !value.is_empty() {
+                p { "Only machines " (label) " '" (value) "'. " a href=(visit.here_with(name, "")) { "Remove this filter" } }
             }
         }
         (Form::new(visit, "ticked").around(html! {
-            (table("machines", &["Name", "Status", "Address", "Flavor", "Node", "Safe backup"], rows))
+            (table("machines", &titles[..6 + usize::from(visit.may_change())], rows))
             @if visit.may_change() && !vms.is_empty() {
                 p.row.ticked {
                     span.faint { "Selected machines:" }
                     @for (label, action) in [("Start", START), ("Stop", STOP), ("Reboot", REBOOT), ("Back up", BACK_UP)] {
                         button name="_do" value=(action) { (label) }
                     }
+                    @if visit.is_operator() { button name="_do" value=(MIGRATE) { "Migrate" } }
                 }
             }
         }))
@@ -67,7 +85,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Machines", body).watching(&watched.join(" ")).command("vm list"))
 }
 
-fn state(vm: &proto::Vm) -> Markup {
+pub(super) fn state(vm: &proto::Vm) -> Markup {
     html! {
         (status(&vm.status))
         @if let Some(progress) = &vm.progress {
@@ -101,7 +119,13 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
             summary { "More" }
             (form.text("security_groups", "Security groups", &like.security_groups.join(", "), "Names, by commas. Empty: the group 'default'."))
             (form.lines("user_data", "User data", "For cloud-init."))
+            (form.text("anti_affinity_group", "Anti-affinity group", "", "A name of your choice. Machines with the same one never share a node."))
+            (form.text("affinity_group", "Affinity group", "", "A name of your choice. Machines with the same one share a node."))
+            (form.text("node_label", "Node label", &like.node_label, "It runs only on nodes with this label. Empty: on any."))
+            (form.choice("recovery", "Recovery when its node is lost", &like.recovery, RECOVERIES))
+            (form.text("priority", "Priority", &like.priority.to_string(), "0 to 255. When room is short, a higher one is placed first."))
         }
+        (quota_then(visit))
         p { button.primary name="_do" value="CreateVm?_then=/vms/{id}" { "Create machine" } }
     };
     let body = html! {
@@ -114,8 +138,15 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
         .command("vm create NAME --image IMAGE --flavor FLAVOR --network NETWORK"))
 }
 
+/// Tells how much of its quota of machines the tenant uses with one more.
+fn quota_then(visit: &Visit) -> Markup {
+    let tenant = visit.tenants.iter().find(|row| visit.tenant() == Some(&row.name));
+    let counts = tenant.and_then(|row| Some((row.used?.vms + 1, row.quota?.vms))).filter(|pair| pair.1 != u64::MAX);
+    html! { @if let Some((then, most)) = counts { p.faint { "Quota then: " (then) " of " (most) " machines." } } }
+}
+
 /// Returns the name of each flavor and a text with its size and its price while it runs, the cheapest first.
-async fn flavors(visit: &Visit<'_>) -> Result<Vec<(String, String)>, ApiError> {
+pub(super) async fn flavors(visit: &Visit<'_>) -> Result<Vec<(String, String)>, ApiError> {
     let proto::ListFlavorsReply { mut flavors } = visit.read("ListFlavors", visit.listing()).await?;
     flavors.sort_by_key(|flavor| flavor.weight_milli);
     let text = |row: &proto::Flavor| {
@@ -125,7 +156,7 @@ async fn flavors(visit: &Visit<'_>) -> Result<Vec<(String, String)>, ApiError> {
     Ok(flavors.iter().map(|row| (row.name.clone(), text(row))).collect())
 }
 
-async fn get(visit: &Visit<'_>, vm: &str) -> Result<proto::Vm, ApiError> {
+pub(super) async fn get(visit: &Visit<'_>, vm: &str) -> Result<proto::Vm, ApiError> {
     visit.read("GetVm", proto::GetVmRequest { tenant: visit.asked("tenant").into(), vm: vm.into(), stale: false }).await
 }
 
@@ -134,7 +165,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
     let asked =
         proto::ListAuditRequest { tenant: vm.tenant.clone(), on: vm.id.clone(), limit: 10, ..Default::default() };
     let history: proto::ListAuditReply = visit.read("ListAudit", asked).await?;
-    let (flavors, backups) = (flavors(visit).await?, vm.backups.clone().unwrap_or_default());
+    let backups = vm.backups.clone().unwrap_or_default();
     let safe = match backups.safe_at_millis {
         0 => "none: its data is on one host only".into(),
         at => format!("of {}", time(at)),
@@ -155,67 +186,73 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
             ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
             ("Image", vm.image.clone()),
             ("Node", vm.node.clone()),
+            ("Node label", vm.node_label.clone()),
+            ("Affinity group", vm.affinity_group.clone()),
+            ("Anti-affinity group", vm.anti_affinity_group.clone()),
             ("Last move failed", vm.move_failure.clone()),
-            ("Recovery", vm.recovery.clone()),
+            ("Recovery", if vm.priority == 0 { vm.recovery.clone() } else { format!("{}, priority {}", vm.recovery, vm.priority) }),
+            ("Protection", if vm.protected { "it cannot be deleted" } else { "" }.into()),
             ("Safe backup", if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") }),
             ("Last backup failed", backups.reason.clone()),
             ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
         ]))
         p.row {
-            a href={ "/backups?tenant=" (vm.tenant) "&of=" (vm.id) } { "Its backups" }
+            @if visit.may_change() { a href=(visit.link(&format!("/vms/{}/settings", vm.id))) { "Its settings, disks and cards" } }
+            a href={ "/backups?tenant=" (vm.tenant) "&of=" (vm.id) } { "Its backups and snapshots" }
             a href={ "/bill?tenant=" (vm.tenant) "&of=" (vm.id) } { "Its cost" }
             a href={ "/activity?tenant=" (vm.tenant) "&on=" (vm.id) } { "Its whole history" }
         }
-        @if visit.may_change() { (changes(visit, &vm, flavors)) }
+        @if visit.may_change() { (changes(visit, &vm)) }
         h2 { "Recent changes" }
         (people::records(visit, &history.records))
     };
     Ok(Page::new(&vm.name, body).watching(&vm.id).command(&format!("vm show {}", vm.name)))
 }
 
-/// Draws the buttons that make sense in the machine's status.
+/// Draws the buttons. Those that make no sense in the machine's status are disabled, with the reason below.
 fn buttons(visit: &Visit, vm: &proto::Vm) -> Markup {
-    let all = [
-        ("Start", START, &["stopped", "failed"][..]),
-        ("Resume", START, &["suspended"]),
+    let mut all = vec![
+        (if vm.status == "suspended" { "Resume" } else { "Start" }, START, &["stopped", "failed", "suspended"][..]),
         ("Stop", STOP, &["running", "suspended"]),
         ("Reboot", REBOOT, &["running"]),
         ("Suspend", "SetVmPower?wanted=suspended", &["running"]),
         ("Back up", BACK_UP, &["running", "stopped", "suspended"]),
-        ("Migrate", "MigrateVm?to=", if visit.is_operator() { &["running", "stopped"] } else { &[] }),
     ];
+    all.extend(visit.is_operator().then_some(("Migrate", MIGRATE, &["running", "stopped"][..])));
+    let link = |place, label| html! { a.button href={ "/vms/" (vm.id) "/" (place) } { (label) } };
+    let mut controls = vec![
+        ("Console", (!vm.node.is_empty()).then(|| link("console", "Console"))),
+        ("Screen", (vm.status == "running").then(|| link("screen", "Screen"))),
+    ];
+    controls.extend(all.into_iter().map(|(label, action, statuses)| {
+        let button = || form::button(label, &vm.name, &format!("{action}&vm={}", vm.id));
+        (label, statuses.contains(&vm.status.as_str()).then(button))
+    }));
+    let disabled: Vec<_> = controls.iter().filter(|pair| pair.1.is_none()).map(|pair| pair.0).collect();
     html! {
-        .row {
-            @if !vm.node.is_empty() { a.button href={ "/vms/" (vm.id) "/console" } { "Console" } }
-            @if vm.status == "running" { a.button href={ "/vms/" (vm.id) "/screen" } { "Screen" } }
-            @for (label, action, statuses) in all {
-                @if statuses.contains(&vm.status.as_str()) { (form::button(label, &vm.name, &format!("{action}&vm={}", vm.id))) }
-            }
-        }
+        .row { @for (label, control) in &controls {
+            @if let Some(control) = control { (control) } @else { button disabled aria-describedby="why-not" { (label) } }
+        } }
+        p { small #why-not { (disabled.join(", ")) ": not while it is " (vm.status) "." } }
     }
 }
 
-fn changes(visit: &Visit, vm: &proto::Vm, flavors: Vec<(String, String)>) -> Markup {
-    let (it, backups) = (format!("vm={}&tenant={}", vm.id, vm.tenant), vm.backups.clone().unwrap_or_default());
-    let [resize, groups, schedule, login] = ["resize", "groups", "schedule", "password"].map(|id| Form::new(visit, id));
-    let every = match backups.every_millis {
-        millis if millis % 3_600_000 == 0 => format!("{}h", millis / 3_600_000),
-        millis => format!("{}s", millis / 1000),
-    };
-    let when = html! {
-        (schedule.text("every_millis", "Every", &every, "Such as 6h or 1d; 0: only on demand."))
-        (schedule.text("keep", "Keep", &backups.keep.to_string(), "Number of backups; 0: all."))
-    };
-    let names = groups.text("security_groups", "Security groups", &vm.security_groups.join(", "), "Names, by commas.");
+/// Draws the few forms of every day. The others have a page of their own.
+fn changes(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
+    let [login, snapshot] = ["password", "snapshot"].map(|id| Form::new(visit, id));
+    let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
+    let name = snapshot.text(
+        "name",
+        "Snapshot name",
+        "",
+        "It stays until you delete it, and you can revert the machine to it.",
+    );
     html! {
-        @let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
         (login.folded("Set a password", user, "Make password", &format!("SetVmPassword?{it}")))
-        @if vm.status == "stopped" || vm.status == "running" {
-            (resize.folded("Change flavor", resize.choice("flavor", "Flavor", &vm.flavor, flavors), "Resize", &format!("ResizeVm?{it}")))
-        } @else { p.faint { "Stop the machine to change its flavor." } }
-        (groups.folded("Change security groups", names, "Save groups", &format!("SetVmSecurityGroups?{it}")))
-        (schedule.folded("Schedule backups", when, "Save schedule", &format!("SetVmBackup?{it}&full_every={}", backups.full_every)))
-        (form::delete(visit, &vm.id, &vm.name, &format!("DeleteVm?{it}&_then=/vms")))
+        (snapshot.folded("Take a snapshot", name, "Take snapshot", &format!("CopyVmDisk?{it}&kind=snapshot")))
+        @if vm.protected { (vm_settings::protection(vm)) }
+        @else { (form::delete(visit, &vm.id, &vm.name, &format!("DeleteVm?{it}&_then=/vms"))) }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::up::Up;
 const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const PAGES: &str = "/login / /vms /vms/new /vms/web /vms/web/console /vms/web/screen /images /backups /networks /security-groups \
     /floating-ips /load-balancers /load-balancers/shop /bill /bill/invoice-1 /activity /access /api/images /nodes /nodes/node-1 \
-    /tenants /quorum /settings";
+    /tenants /quorum /settings /vms/spare /vms/spare/settings /backups?of=vm-1 /vms?text=web";
 
 /// Returns the folder of a tool, which is installed at its first use.
 pub(super) fn tool(name: &str) -> Result<PathBuf, String> {
@@ -28,6 +28,11 @@ pub(super) fn axe() -> Result<Seen, String> {
     let axe = fs::read_to_string(tool("axe-core")?.join("node_modules/axe-core/axe.min.js")).expect("axe-core has it");
     let Desk { browser, up, link, address } = &Desk::new().ok_or(NO_BROWSER)?;
     furnish(up);
+    let lines = format!(
+        "snapshot create web before --wait; network create green --range 10.1.0.0/24; node label node-1 ssd; \
+         vm create spare {MACHINE} --node-label ssd --wait; vm stop spare --wait; vm add-disk spare logs 1G; node drain node-1 --no-wait"
+    );
+    lines.split("; ").for_each(|line| drop(up.typed(line)));
     browser.open(link);
     browser.click("button", "Sign in");
     browser.sees("Needs attention");
