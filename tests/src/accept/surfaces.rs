@@ -72,6 +72,11 @@ pub fn lines() -> Vec<Line> {
             attempt: || async { judges::lintian().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
         Line {
+            what: "The Debian package in a clean system",
+            bar: "installs and enables nothing; serves /login; an upgrade restarts nothing; a purge leaves only the data",
+            attempt: || async { judges::clean_system() }.boxed_local(),
+        },
+        Line {
             what: "schemathesis for 5 minutes",
             bar: "no 500, no answer outside its schema",
             attempt: || async { judges::schemathesis().unwrap_or_else(Seen::Skipped) }.boxed_local(),

@@ -93,12 +93,22 @@ pub(super) fn schemathesis() -> Result<Seen, String> {
 pub(super) fn lintian() -> Result<Seen, String> {
     Command::new("lintian").arg("--version").output().map_err(|_| "the package lintian is not installed")?;
     let script = r#"
-        work=$(mktemp -d); trap 'rm -r "$work"' EXIT
-        ln -s "${0%/*}" "$work/release"
-        MAKEFLAGS= CARGO_TARGET_DIR=$work "$PROJECT/packaging/debian/build" "$work" >/dev/null
         lintian --allow-root --fail-on error "$work"/*.deb
         echo "no error; $(dpkg-deb -c "$work"/trefoil_*.deb | grep -c '[.]1[.]gz') manual pages""#;
-    Ok(judged(&mut Command::new("sh"), script))
+    Ok(on_the_packages(script))
+}
+
+pub(super) fn clean_system() -> Seen {
+    on_the_packages(r#""$PROJECT/scripts/try-package" "$work""#)
+}
+
+/// Runs a script with the Debian packages of this build in the folder `$work`.
+fn on_the_packages(script: &str) -> Seen {
+    let build = r#"
+        work=$(mktemp -d); trap 'rm -r "$work"' EXIT
+        ln -s "${0%/*}" "$work/release"
+        MAKEFLAGS= CARGO_TARGET_DIR=$work "$PROJECT/packaging/debian/build" "$work" >/dev/null"#;
+    judged(&mut Command::new("sh"), &format!("{build}\n{script}"))
 }
 
 /// Gives a cloud with a tenant, an image and a network one of everything else, and an invoice for it.
@@ -124,11 +134,15 @@ fn on_a_cloud(tool: &Path, script: &str) -> Seen {
     judged(sh.env("TREFOIL_CONFIG", up.dir.join("client.toml")), script)
 }
 
-/// `$0` is `trefoil`. The exit status is the verdict.
+/// `$0` is `trefoil`. The exit status is the verdict; 77 says that this machine cannot try it.
 fn judged(sh: &mut Command, script: &str) -> Seen {
     let trefoil = jepsen::cluster::binary().expect("the binary is built");
     let said = sh.env("PROJECT", PROJECT).args(["-ec", script]).arg(trefoil).output().expect("sh runs");
     let seen =
         String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).split_whitespace().collect::<Vec<_>>().join(" ");
-    if said.status.success() { Seen::Reached(seen) } else { Seen::Missed(seen) }
+    match said.status.code() {
+        Some(0) => Seen::Reached(seen),
+        Some(77) => Seen::Skipped(seen),
+        _ => Seen::Missed(seen),
+    }
 }
