@@ -112,6 +112,11 @@ impl<K: Ord + Clone> Places<K> {
         taken.insert(who.clone(), own + 1);
         Some(Place { who, taken: self.taken.clone() })
     }
+
+    /// Counts the places that are taken.
+    pub fn taken(&self) -> usize {
+        locked(&self.taken).values().sum()
+    }
 }
 
 impl<K: Ord> Drop for Place<K> {

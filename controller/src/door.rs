@@ -128,7 +128,7 @@ async fn let_in(listener: TcpListener, peers: Arc<Door<TcpStream>>, others: Arc<
     }
 }
 
-async fn refused(error: &io::Error) {
+pub(crate) async fn refused(error: &io::Error) {
     tracing::warn!(%error, "a connection could not be accepted");
     sleep(REFUSED_PAUSE).await;
 }

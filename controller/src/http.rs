@@ -6,14 +6,7 @@
 //!
 //! Images and screens are bytes and not JSON, and have modules of their own. Deliberately not here: the calls that repair a quorum.
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use api::{
@@ -59,8 +52,11 @@ mod listen;
 mod openapi;
 mod role;
 mod screen;
+mod seat;
 
 pub(crate) use listen::listen;
+pub(crate) use seat::Origin;
+use seat::Seat;
 
 /// Time for a request to arrive, and for a connection to show a valid token.
 const IDLE: Duration = Duration::from_secs(30);
@@ -74,6 +70,8 @@ pub(crate) struct Api {
     service: Gate<TrefoilServer<Service>>,
     routes: Vec<Route>,
     pub sign_on: Option<crate::oidc::SignOn>,
+    /// Pause between two looks at the token of a connection.
+    look_every: Duration,
 }
 
 struct Route {
@@ -91,18 +89,15 @@ impl Api {
     pub fn new(core: &Arc<Core>) -> Result<Self> {
         let service = |most| TrefoilServer::new(Service { core: core.clone() }).max_decoding_message_size(most);
         let service = Gate::new(core.clone(), service(MAX_REQUEST_BYTES), service(MAX_LARGE_BYTES));
-        Ok(Self { core: core.clone(), service, routes: routes()?, sign_on: None })
+        Ok(Self { core: core.clone(), service, routes: routes()?, sign_on: None, look_every: IDLE })
     }
 
-    /// Serves one connection to its end. A stranger's connection ends soon, so that its place is free again.
-    pub async fn talk(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let known = Arc::new(AtomicBool::new(false));
-        let answer = {
-            let known = known.clone();
-            move |request: Request<Incoming>| {
-                let (api, known) = (self.clone(), known.clone());
-                async move { Ok::<_, Infallible>(api.answer(request, &known).await.unwrap_or_else(|error| refusal(&error))) }
-            }
+    /// Serves one connection to its end. One without a valid token ends soon, so that its seat is free again.
+    async fn talk(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, seat: Seat) {
+        let seat = Arc::new(seat);
+        let answer = |request: Request<Incoming>| {
+            let (api, seat) = (self.clone(), seat.clone());
+            async move { Ok::<_, Infallible>(api.answer(request, &seat).await.unwrap_or_else(|error| refusal(&error))) }
         };
         let mut server = auto::Builder::new(TokioExecutor::new());
         server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
@@ -110,19 +105,17 @@ impl Api {
         let mut connection =
             std::pin::pin!(server.serve_connection_with_upgrades(TokioIo::new(stream), service_fn(answer)));
         // An error of the connection is the client's business.
-        if tokio::time::timeout(IDLE, &mut connection).await.is_ok() {
-            return;
-        }
-        if known.load(Ordering::Relaxed) {
-            drop(connection.await);
-        } else {
-            connection.as_mut().graceful_shutdown();
-            drop(tokio::time::timeout(IDLE / 6, connection).await);
+        while tokio::time::timeout(self.look_every, &mut connection).await.is_err() {
+            if !seat.is_known(&self.core) {
+                connection.as_mut().graceful_shutdown();
+                return drop(tokio::time::timeout(IDLE / 6, connection).await);
+            }
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, known: &AtomicBool) -> Result<Response<Body>, ApiError> {
+    async fn answer(&self, request: Request<Incoming>, seat: &Seat) -> Result<Response<Body>, ApiError> {
         let (mut head, body) = request.into_parts();
+        head.extensions.insert(seat.origin);
         console::take_session(&mut head)?;
         let path = head.uri.path();
         if path == "/healthz" || path == "/readyz" {
@@ -134,8 +127,11 @@ impl Api {
             ));
         }
         // Before the body is read, so that strangers cannot fill the memory.
-        let caller = access::authenticate(&self.core, &MetadataMap::from_headers(head.headers.clone())).await;
-        known.fetch_or(caller.is_ok(), Ordering::Relaxed);
+        let metadata = MetadataMap::from_headers(head.headers.clone());
+        let caller = access::authenticate(&self.core, &metadata).await;
+        if let Ok(caller) = &caller {
+            seat.shows(access::token_of(&metadata)?, caller)?;
+        }
         if !path.starts_with("/v1/") && path != "/metrics" {
             let most = if caller.is_ok() { MAX_REQUEST_BYTES } else { console::SIGN_IN_BYTES };
             return Ok(console::answer(self, &head, whole(body, most).await).await);

@@ -9,7 +9,7 @@ use prometheus_client::{
     encoding::text::encode,
     metrics::{
         family::Family,
-        gauge::Gauge,
+        gauge::{ConstGauge, Gauge},
         histogram::{Histogram, exponential_buckets},
     },
     registry::Registry,
@@ -53,14 +53,20 @@ pub(crate) async fn scrape(core: &Core) -> String {
         ("raft_term", "Term of Raft; it rises with each election", status.term),
         ("log_committed_index", "Last log entry that a majority has", status.committed),
         ("log_applied_index", "Last log entry in this controller's state", status.applied),
+        ("watchers", "Watches and live pages that this controller serves", core.watchers.taken() as u64),
     ] {
-        all.0.register(name, help, prometheus_client::metrics::gauge::ConstGauge::new(value));
+        all.0.register(name, help, ConstGauge::new(value));
     }
     let mut alerts: BTreeMap<&str, u64> = alert::KINDS.map(|kind| (kind, 0)).into();
     let mut vms = Status::ALL.map(|status| (status, 0));
     let mut count = |alert: alert::Alert| *alerts.entry(alert.kind).or_default() += 1;
     of_cloud(core).await.into_iter().for_each(&mut count);
-    each_vm(core, None, |vm| {
+    let (now, mut oldest) = (core.replica.now(), 0);
+    each_vm(core, None, |state, vm| {
+        if vm.backups.every_millis > 0 {
+            let taken = state.safe_backup(vm).and_then(|image| image.backup).map(|backup| backup.taken_at);
+            oldest = oldest.max(now.millis_since(taken.unwrap_or(vm.created_at)) / 1000);
+        }
         let status = vm.status();
         vms.iter_mut().filter(|(of, _)| *of == status).for_each(|(_, count)| *count += 1);
         alert::of_vm(vm).into_iter().for_each(&mut count);
@@ -68,11 +74,31 @@ pub(crate) async fn scrape(core: &Core) -> String {
     .await;
     all.counts("alerts", "Conditions that need a person, as 'trefoil alert list' has them", "kind", alerts);
     all.counts("vms", "Machines", "status", vms);
+    let help = "Longest time that a machine with a schedule has been without a new backup to recover from";
+    all.0.register("backup_age_max_seconds", help, ConstGauge::new(oldest));
+    let help = "Cost of an hour of a tenant's present use, in the currency";
+    all.add("tenant_hourly_cost", help, "tenant", hourly_costs(core).await.into_iter());
     core.replica.read(|state| all.of_state(state));
     core.replica.read(|state| core.hear(|ears| all.of_heartbeats(state, ears)));
     let mut text = String::new();
     encode(&mut text, &all.0).expect("a string takes everything");
     text
+}
+
+/// Reads one tenant at a time, so that entries are applied in between.
+async fn hourly_costs(core: &Core) -> Vec<(String, f64)> {
+    let (now, mut costs) = (core.replica.now(), Vec::new());
+    let (nano, tenants) = core.replica.read(|state| {
+        let tenants: Vec<_> = state.tenants().values().map(|row| (row.id, row.name.clone())).collect();
+        (state.prices().range(..=now).next_back().map_or(0, |(_, nano)| *nano), tenants)
+    });
+    for (id, name) in tenants {
+        let milli: f64 =
+            core.replica.read(|state| state.meters_of_tenant(id).fold(0.0, |sum, it| sum + it.weight_milli as f64));
+        costs.push((name, milli * nano as f64 / 1e12));
+        tokio::task::yield_now().await;
+    }
+    costs
 }
 
 struct Gauges(Registry);
@@ -104,6 +130,13 @@ impl Gauges {
         let heard = || up().filter_map(|node| Some((&node.name, &ears.nodes.get(&node.id)?.status)));
         let busy = heard().map(|(name, status)| (name, f64::from(status.cpu_permille) / 1000.0));
         self.add("node_used_cpu_ratio", "Busy part of a host's CPUs", "node", busy);
+        let drifts = up().filter_map(|node| Some((&node.name, ears.nodes.get(&node.id)?.drift.rate()?.ppm as f64)));
+        self.add(
+            "clock_drift_ppm",
+            "Parts in a million that a host's clock gains on this controller's",
+            "node",
+            drifts,
+        );
         self.counts(
             "node_used_memory_bytes",
             "Memory in use",

@@ -9,28 +9,40 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use api::{error::ApiError, token::user_token};
+use api::{error::ApiError, share::Places, token::user_token};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use model::{Actor, Command, Digest, Reply, Role, State, UserCommand};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
-use crate::{config::random, console::encoded, core::Core};
+use crate::{config::random, console::encoded, core::Core, http::Origin};
 
 mod https;
 mod id_token;
 
-/// Limits the sign-ins that wait for the provider: anybody can begin one.
-const AT_ONCE: usize = 16;
+/// Limits the codes that are being exchanged at the provider, in all and for one address: anybody can bring one.
+const AT_ONCE: usize = 32;
+const OF_AN_ADDRESS: usize = 8;
+/// Time for which the provider's description of itself is kept, or the failure to get it: anybody can begin a sign-in.
+const CACHED: Duration = Duration::from_secs(2);
 
 pub(crate) struct SignOn {
     core: Arc<Core>,
     file: PathBuf,
-    turns: Semaphore,
+    turns: Places<Option<Origin>>,
+    /// Its lock lets one call ask the provider, while the others wait for that answer.
+    discovery: Arc<Mutex<Option<Discovery>>>,
+}
+
+struct Discovery {
+    issuer: String,
+    at: Instant,
+    found: Result<Arc<(https::Client, Provider)>, String>,
 }
 
 /// The operator's file; `docs/operating.md` explains it.
@@ -69,13 +81,13 @@ impl SignOn {
     /// Checks the file. The provider need not be up.
     pub async fn new(core: &Arc<Core>, file: &Path) -> Result<Self> {
         Config::load(file).await?;
-        Ok(Self { core: core.clone(), file: file.into(), turns: Semaphore::new(AT_ONCE) })
+        let turns = Places::new(AT_ONCE, OF_AN_ADDRESS);
+        Ok(Self { core: core.clone(), file: file.into(), turns, discovery: Arc::default() })
     }
 
     /// Returns the secret for the browser to keep, and the provider's page to send it to.
     pub async fn begin(&self) -> Result<(String, String), ApiError> {
-        let _turn = self.turns.try_acquire().map_err(busy)?;
-        let (config, _, provider) = self.discover().await?;
+        let (config, found) = self.discover().await?;
         let secret = BASE64_URL_SAFE_NO_PAD.encode(random().map_err(failed)?);
         let challenge = ring::digest::digest(&ring::digest::SHA256, derived(&secret, "verifier").as_bytes());
         let query = form(&[
@@ -88,21 +100,27 @@ impl SignOn {
             ("code_challenge", &BASE64_URL_SAFE_NO_PAD.encode(challenge)),
             ("code_challenge_method", "S256"),
         ]);
-        let page = provider.authorization_endpoint;
+        let page = &found.1.authorization_endpoint;
         Ok((secret, format!("{page}{}{query}", if page.contains('?') { '&' } else { '?' })))
     }
 
     /// Returns a token of the person who came back with this `state` and `code`.
-    pub async fn finish(&self, secret: &str, state: &str, code: &str) -> Result<String, ApiError> {
+    pub async fn finish(
+        &self,
+        from: Option<Origin>,
+        secret: &str,
+        state: &str,
+        code: &str,
+    ) -> Result<String, ApiError> {
         if secret.is_empty() || state != derived(secret, "state") {
             return Err(ApiError::unauthenticated("this sign-in was not begun in this browser, or took too long"));
         }
         if code.is_empty() {
             return Err(ApiError::unauthenticated("the provider has not let you in"));
         }
-        let _turn = self.turns.try_acquire().map_err(busy)?;
-        let (config, client, provider) = self.discover().await?;
-        let claims = config.claims(&client, &provider, secret, code, self.core.replica.now().0 / 1000).await;
+        let _turn = self.turns.take(from).ok_or_else(|| busy(()))?;
+        let (config, found) = self.discover().await?;
+        let claims = config.claims(&found.0, &found.1, secret, code, self.core.replica.now().0 / 1000).await;
         let claims = claims.map_err(|error| ApiError::unauthenticated(format!("single sign-on failed: {error:#}")))?;
         self.core.linearize().await?;
         let role = self.core.replica.read(|state| config.role(state, &claims))?;
@@ -116,14 +134,22 @@ impl SignOn {
         }
     }
 
-    async fn discover(&self) -> Result<(Config, https::Client, Provider), ApiError> {
+    async fn discover(&self) -> Result<(Config, Arc<(https::Client, Provider)>), ApiError> {
         let found = async {
             let config = Config::load(&self.file).await?;
-            let client = https::Client::new(config.ca.as_deref()).await?;
-            let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
-            let provider: Provider = serde_json::from_value(client.ask(&url, None, None).await?)?;
-            ensure!(provider.issuer == config.issuer, "the provider calls itself '{}'", provider.issuer);
-            Ok((config, client, provider))
+            let mut last = self.discovery.clone().lock_owned().await;
+            // This goes on when the caller hangs up, so that hanging up does not get around the cache.
+            let asked = tokio::spawn(async move {
+                let discovery = match last.take().filter(|it| it.issuer == config.issuer && it.at.elapsed() < CACHED) {
+                    Some(fresh) => fresh,
+                    None => {
+                        let found = config.provider().await.map(Arc::new).map_err(|error| format!("{error:#}"));
+                        Discovery { issuer: config.issuer.clone(), at: Instant::now(), found }
+                    }
+                };
+                last.insert(discovery).found.clone().map(|found| (config, found))
+            });
+            asked.await?.map_err(anyhow::Error::msg)
         };
         found.await.map_err(|error| {
             if self.core.refusals.take("single sign-on".into(), 1).is_ok() {
@@ -153,6 +179,14 @@ impl Config {
             ensure!(rule.role(model::TenantId(0)).is_some(), "{name}: role is '{}', but must be {allowed}", rule.role);
         }
         Ok(config)
+    }
+
+    async fn provider(&self) -> Result<(https::Client, Provider)> {
+        let client = https::Client::new(self.ca.as_deref()).await?;
+        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
+        let provider: Provider = serde_json::from_value(client.ask(&url, None, None).await?)?;
+        ensure!(provider.issuer == self.issuer, "the provider calls itself '{}'", provider.issuer);
+        Ok((client, provider))
     }
 
     fn way_back(&self) -> String {
@@ -245,9 +279,28 @@ fn failed(error: anyhow::Error) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, future::join_all};
     use serde_json::json;
 
     use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn strangers_ask_the_provider_once_and_leave_turns_for_other_addresses() {
+        let (cloud, file) = (Fixture::new().await, tempfile::NamedTempFile::new().unwrap());
+        let provider = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let rest = "client = ''\nsecret = ''\nconsole = ''\nca = '/dev/null'\nrule = []";
+        std::fs::write(&file, format!("issuer = 'https://{}'\n{rest}", provider.local_addr().unwrap())).unwrap();
+        let (sign_on, state) = (SignOn::new(&cloud.core, file.path()).await.unwrap(), derived("secret", "state"));
+        let finish = |host| sign_on.finish(Some(Origin::Address([192, 0, 2, host].into())), "secret", &state, "code");
+        let begun = join_all((0..2 * AT_ONCE).map(|_| sign_on.begin()));
+        let finished = join_all([1; OF_AN_ADDRESS + 1].into_iter().chain([2]).map(finish));
+        let (begun, finished, ()) = tokio::join!(begun, finished, async { drop(provider.accept().await) });
+        assert!(begun.into_iter().all(|begun| begun.unwrap_err().code == "unavailable"));
+        let codes: Vec<String> = finished.into_iter().map(|finished| finished.unwrap_err().code).collect();
+        assert_eq!(codes[OF_AN_ADDRESS - 1..], ["unavailable", "overloaded", "unavailable"]);
+        assert!(provider.accept().now_or_never().is_none(), "the provider was asked again");
+    }
 
     #[test]
     fn an_address_gives_a_role_only_when_the_provider_has_verified_it() {

@@ -68,7 +68,7 @@ pub(super) async fn to_provider(visit: &Visit<'_>, sign_on: &SignOn) -> Response
 
 pub(super) async fn from_provider(visit: Visit<'_>, sign_on: &SignOn, head: &Parts) -> Response<Body> {
     let (secret, then) = cookie(head, SIGN_ON).and_then(|kept| http::pairs(kept).next()).unwrap_or_default();
-    match sign_on.finish(&secret, visit.asked("state"), visit.asked("code")).await {
+    match sign_on.finish(head.extensions.get().copied(), &secret, visit.asked("state"), visit.asked("code")).await {
         Ok(token) => begin(visit, &token, &then).await,
         Err(error) => page(&visit, Some(&error)),
     }

@@ -4,21 +4,19 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use api::tls::{self, Credentials, Identity};
-use futures::{Stream, StreamExt};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, UnixListener},
-    sync::Semaphore,
-    time::sleep,
+    time::{sleep, timeout},
 };
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio_rustls::TlsAcceptor;
 
-use super::Api;
-use crate::{RunArgs, core::Core};
+use super::{
+    Api, Origin,
+    seat::{OF_AN_ADDRESS, STRANGERS, Seats},
+};
+use crate::{RunArgs, core::Core, door::refused};
 
-/// Limits the connections of each listener.
-const CONNECTIONS: usize = 1024;
-/// Pause between two looks at the files of the certificate, and after a connection that the system refused.
+/// Pause between two looks at the files of the certificate.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Serves in the background until the process ends.
@@ -31,7 +29,7 @@ pub(crate) async fn listen(core: &Arc<Core>, unix: UnixListener, args: &RunArgs)
         api.sign_on = Some(crate::oidc::SignOn::new(core, file).await?);
     }
     let api = Arc::new(api);
-    tokio::spawn(serve(api.clone(), UnixListenerStream::new(unix)));
+    tokio::spawn(serve_socket(api.clone(), unix));
     let Some(address) = args.http else { return Ok(()) };
     let mut credentials = core.credentials.clone();
     if let Some(files) = args.certificate.clone() {
@@ -40,25 +38,41 @@ pub(crate) async fn listen(core: &Arc<Core>, unix: UnixListener, args: &RunArgs)
         tokio::spawn(renew(credentials.clone(), files));
     }
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address} (HTTP)"))?;
-    tokio::spawn(serve(api, tls::incoming(listener, tls::acceptor_for_people(&credentials)?)));
+    tokio::spawn(serve_port(api, listener, tls::acceptor_for_people(&credentials)?));
     Ok(())
 }
 
-async fn serve<S>(api: Arc<Api>, mut connections: impl Stream<Item = std::io::Result<S>> + Unpin)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
-    while let Some(accepted) = connections.next().await {
-        let (Ok(stream), Ok(place)) = (accepted, places.clone().acquire_owned().await) else {
-            sleep(PAUSE).await;
-            continue;
-        };
-        let api = api.clone();
-        tokio::spawn(async move {
-            api.talk(stream).await;
-            drop(place);
-        });
+/// Gives a connection its seat before its handshake, so that silent strangers count too. Closes one that gets none.
+pub(super) async fn serve_port(api: Arc<Api>, listener: TcpListener, acceptor: TlsAcceptor) {
+    let seats = Seats::new(OF_AN_ADDRESS);
+    loop {
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                let Some(seat) = seats.take(from.ip().into()) else { continue };
+                drop(stream.set_nodelay(true));
+                let (api, handshake) = (api.clone(), timeout(tls::HANDSHAKE_TIMEOUT, acceptor.accept(stream)));
+                tokio::spawn(async move {
+                    if let Ok(Ok(stream)) = handshake.await {
+                        api.talk(stream, seat).await;
+                    }
+                });
+            }
+            Err(error) => refused(&error).await,
+        }
+    }
+}
+
+/// Treats all strangers as one: only the proxy knows their addresses.
+async fn serve_socket(api: Arc<Api>, listener: UnixListener) {
+    let seats = Seats::new(STRANGERS);
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let Some(seat) = seats.take(Origin::Socket) else { continue };
+                tokio::spawn(api.clone().talk(stream, seat));
+            }
+            Err(error) => refused(&error).await,
+        }
     }
 }
 

@@ -14,10 +14,14 @@ fn no_two_calls_have_one_path() {
     assert_eq!(places.len(), routes.len(), "two calls have one path");
 }
 
+fn seat() -> Seat {
+    seat::Seats::new(1).take(Origin::Socket).unwrap()
+}
+
 /// Sends a request over a connection; returns the whole answer.
 async fn raw(api: &Arc<Api>, line: &str, headers: &str, body: &str) -> String {
     let (mut near, far) = tokio::io::duplex(64 << 10);
-    let served = tokio::spawn(api.clone().talk(far));
+    let served = tokio::spawn(api.clone().talk(far, seat()));
     let head =
         format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\ncontent-length: {}", body.len());
     near.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
@@ -113,6 +117,9 @@ async fn monitors_get_metrics_and_programs_a_description() {
     let metrics = scrape("/v1/tokens", r#"{"name":"prometheus","scope":"metrics"}"#).await;
     for line in [
         "trefoil_raft_leader 1",
+        "trefoil_watchers 0",
+        "trefoil_backup_age_max_seconds 0",
+        r#"trefoil_tenant_hourly_cost{tenant="acme"} 0.0"#,
         r#"trefoil_alerts{kind="no-quorum"} 0.0"#,
         r#"trefoil_call_duration_seconds_count{method="CreateTenant",code="ok"} 1"#,
     ] {
@@ -146,4 +153,41 @@ async fn a_member_is_refused_the_calls_that_are_described_as_needing_more() {
         ["ListVms", "GrowBalancer", "ConsoleLog"].map(|call| role::least(call).to_string()),
         ["reader", "scaler", "member"]
     );
+}
+
+#[tokio::test]
+async fn a_connection_ends_with_its_token() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api { look_every: Duration::from_millis(200), ..Api::new(&cloud.core).unwrap() });
+    let made = ask(&api, &cloud.token, "POST", "/v1/tokens", r#"{"name":"ci","scope":"all"}"#).await.1;
+    let (mut near, far) = tokio::io::duplex(64 << 10);
+    let token = made["token"].as_str().unwrap();
+    near.write_all(format!("GET /v1/vms HTTP/1.1\r\nauthorization: Bearer {token}\r\n\r\n").as_bytes()).await.unwrap();
+    let mut served = tokio::spawn(api.clone().talk(far, seat()));
+    assert!(tokio::time::timeout(api.look_every * 3, &mut served).await.is_err(), "it stays while the token is valid");
+    assert_eq!(ask(&api, &cloud.token, "DELETE", "/v1/tokens/ci", "").await.0, 200);
+    tokio::time::timeout(IDLE / 2, served).await.expect("it ends").unwrap();
+}
+
+#[tokio::test]
+async fn silent_strangers_of_one_address_do_not_close_the_port() {
+    let cloud = Fixture::new().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let acceptor = api::tls::acceptor_for_people(&cloud.core.credentials).unwrap();
+    tokio::spawn(listen::serve_port(Arc::new(Api::new(&cloud.core).unwrap()), listener, acceptor));
+    let connect = async |host: u8| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        socket.connect(address).await.unwrap()
+    };
+    let mut silent = Vec::new();
+    for _ in 0..=seat::OF_AN_ADDRESS {
+        silent.push(connect(2).await);
+    }
+    let mut other = connect(3).await;
+    other.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    assert_eq!(other.read_u8().await.unwrap(), 21, "TLS answers with an alert");
+    assert!(silent[seat::OF_AN_ADDRESS].read_u8().await.is_err(), "the last one is turned away");
+    assert_eq!(silent[0].try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock, "the first waits");
 }

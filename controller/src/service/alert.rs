@@ -37,7 +37,7 @@ impl Service {
         if caller.sees_all() {
             of_cloud(&self.core).await.into_iter().for_each(&mut add);
         }
-        each_vm(&self.core, tenant, |vm| alert::of_vm(vm).into_iter().for_each(&mut add)).await;
+        each_vm(&self.core, tenant, |_, vm| alert::of_vm(vm).into_iter().for_each(&mut add)).await;
         Ok(reply)
     }
 }
@@ -74,13 +74,13 @@ pub(crate) async fn of_cloud(core: &Core) -> Vec<Alert> {
 }
 
 /// Visits the VMs of one tenant or of all, in steps, so that entries are applied in between.
-pub(crate) async fn each_vm(core: &Core, tenant: Option<TenantId>, mut visit: impl FnMut(&Vm)) {
+pub(crate) async fn each_vm(core: &Core, tenant: Option<TenantId>, mut visit: impl FnMut(&State, &Vm)) {
     let mut step = |state: &State, after: VmId| {
         let rows: Box<dyn Iterator<Item = &Vm>> = match tenant {
             Some(tenant) => Box::new(state.vms_of_tenant_after(tenant, after)),
             None => Box::new(state.vms().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, vm)| vm)),
         };
-        rows.filter(|vm| !vm.ghost).take(AT_ONCE).inspect(|vm| visit(vm)).last().map(|vm| vm.id)
+        rows.filter(|vm| !vm.ghost).take(AT_ONCE).inspect(|vm| visit(state, vm)).last().map(|vm| vm.id)
     };
     let mut after = VmId::default();
     while let Some(last) = core.replica.read(|state| step(state, after)) {

@@ -64,6 +64,8 @@ pub(super) fn at_a_provider() -> Result<Seen, String> {
 
     provider.wait().expect("it ends with its input");
     desk.on_the_command_line("ann.");
+    // A controller remembers the provider for this long.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     browser.open(&format!("{address}/login/sso"));
     browser.sees("Single sign-on does not work now");
     desk.sign_in(&desk.user("cat", "reader"));

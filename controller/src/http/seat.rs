@@ -1,0 +1,125 @@
+//! Shares the connections of a listener out: among addresses until they show a token, and among tenants from then on.
+//!
+//! So strangers take nothing from who is signed in, and neither one address nor one tenant closes the port for the others.
+
+use std::{
+    net::{IpAddr, Ipv6Addr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use api::{
+    error::ApiError,
+    share::{Place, Places},
+};
+use model::Digest;
+
+use crate::{
+    access::{self, Caller},
+    core::Core,
+};
+
+/// Limits the connections without a token. The first one of an address is let in until there are twice as many.
+pub(super) const STRANGERS: usize = 1024;
+/// Limits those of one address: enough for an office behind one router.
+pub(super) const OF_AN_ADDRESS: usize = 128;
+/// Limits the connections with a token.
+const USERS: usize = 2048;
+/// Limits those of one tenant, or of all operators: more than it may have watchers.
+const OF_A_TENANT: usize = 512;
+
+/// Where a connection comes from. Each request has it as an extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Origin {
+    Socket,
+    Address(IpAddr),
+}
+
+impl From<IpAddr> for Origin {
+    /// Takes a /64 of IPv6 as one address, because one machine may use all of it.
+    fn from(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address @ IpAddr::V4(_) => address,
+        })
+    }
+}
+
+pub(super) struct Seats {
+    strangers: Places<Origin>,
+    users: Arc<Places<String>>,
+}
+
+/// The place of one connection.
+pub(super) struct Seat {
+    pub origin: Origin,
+    users: Arc<Places<String>>,
+    holder: Mutex<Holder>,
+}
+
+enum Holder {
+    Stranger { _place: Place<Origin> },
+    User { _place: Place<String>, token: Digest, caller: Caller },
+}
+
+impl Seats {
+    pub fn new(of_an_origin: usize) -> Self {
+        Self { strangers: Places::new(STRANGERS, of_an_origin), users: Arc::new(Places::new(USERS, OF_A_TENANT)) }
+    }
+
+    pub fn take(&self, origin: Origin) -> Option<Seat> {
+        let place = self.strangers.take(origin).filter(|_| self.strangers.taken() <= 2 * STRANGERS)?;
+        Some(Seat { origin, users: self.users.clone(), holder: Mutex::new(Holder::Stranger { _place: place }) })
+    }
+}
+
+impl Seat {
+    /// Notes the valid token of a request. The first one moves the connection to its tenant's share.
+    pub fn shows(&self, token: Digest, caller: &Caller) -> Result<(), ApiError> {
+        match &mut *self.holder() {
+            Holder::User { token: last, caller: user, .. } => (*last, *user) = (token, caller.clone()),
+            stranger @ Holder::Stranger { .. } => {
+                let share = caller.share();
+                let full = || ApiError::overloaded(format!("this controller has too many connections of {share}"));
+                let place = self.users.take(share.clone()).ok_or_else(full)?;
+                *stranger = Holder::User { _place: place, token, caller: caller.clone() };
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells whether the last token that was shown is valid now.
+    pub fn is_known(&self, core: &Core) -> bool {
+        matches!(&*self.holder(), Holder::User { token, caller, .. } if access::still(core, token, caller))
+    }
+
+    fn holder(&self) -> MutexGuard<'_, Holder> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Role, Scope, TenantId};
+
+    use super::*;
+
+    fn from(address: &str) -> Origin {
+        address.parse::<IpAddr>().unwrap().into()
+    }
+
+    #[test]
+    fn neither_an_address_nor_a_tenant_takes_every_seat() {
+        let seats = Seats::new(OF_AN_ADDRESS);
+        let crowd: Vec<Seat> = (0..999).filter_map(|host| seats.take(from(&format!("2001:db8::{host}")))).collect();
+        assert_eq!((crowd.len(), from("::ffff:192.0.2.1")), (OF_AN_ADDRESS, from("192.0.2.1")));
+        let signed_in = |tenant| {
+            let (name, token, role) = (String::new(), String::new(), Role::Member(TenantId(tenant)));
+            let caller = Caller { name, role, scope: Scope::All, token, fingerprint: 0 };
+            seats.take(from("192.0.2.1")).filter(|seat| seat.shows(Digest::of(b""), &caller).is_ok())
+        };
+        let acme: Vec<Seat> = (0..999).filter_map(|_| signed_in(1)).collect();
+        assert!(acme.len() == OF_A_TENANT && signed_in(2).is_some());
+        let many: Vec<Seat> = (0..3000).filter_map(|net| seats.take(from(&format!("2001:db8:1:{net}::")))).collect();
+        assert_eq!(crowd.len() + many.len(), 2 * STRANGERS);
+    }
+}
