@@ -4,7 +4,10 @@
 //! `Core::hear` no telemetry. So each noun has one piece of code for the present and the past.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -14,7 +17,10 @@ use hyper::HeaderMap;
 use model::{State, Timestamp, history::At, setting};
 use tokio::{sync::Mutex, task::spawn_blocking, time::sleep};
 
-use crate::{access::Caller, core::Core};
+use crate::{
+    access::Caller,
+    core::{Core, boottime},
+};
 
 /// Calls that read only tables with a history.
 pub(crate) const CALLS: &[&str] = &[
@@ -37,9 +43,26 @@ pub(crate) const CALLS: &[&str] = &[
     "ListFlavors",
     "ListSettings",
     "ListPrices",
+    "GetFloatingPool",
+    "ListInvoices",
+    "GetInvoice",
+    "GetRecovery",
 ];
-/// Time for which a state stays in memory, for the next pages of a list.
+/// The other calls that read, and why they read only the present.
+const PRESENT: &[(&[&str], &str)] = &[
+    (&["GetParameter", "ListParameters"], "parameters have no history"),
+    (&["GetUpload"], "uploads have no history"),
+    (&["GetBill"], "a bill has a period of its own"),
+    (&["ListAudit", "GetVmHistory"], "this is a list of past changes already"),
+    (&["ExplainVm", "GetDrain", "SuggestMoves"], "the answer depends on the load of hosts, which has no history"),
+    (&["GetGuest", "ListSetAside"], "only the host knows this, and only as it is now"),
+    (&["QuorumStatus", "QuorumCheck", "GetAuthority", "ListAlerts"], "the controllers are asked how they are now"),
+    (&["GetCaller"], "a caller has the rights of now"),
+];
+/// Time for which a state stays in memory after its last use, for the next pages of a list.
 const CACHED: Duration = Duration::from_secs(30);
+/// Limits the states that stay beside the newest one, because calls still read them.
+const HELD: usize = 2;
 const TRIM_EVERY: Duration = Duration::from_secs(600);
 /// A client's clock may be this far ahead of the cloud's, in seconds.
 const AHEAD: u64 = 60;
@@ -50,10 +73,24 @@ pub(crate) struct Past {
     pub state: State,
     /// Log index of its last change.
     pub index: u64,
+    /// Time of its last use, by `boottime`.
+    used: AtomicU64,
 }
 
-/// The state that was built last. Its lock lets one be built at a time.
-pub(crate) type Cache = Arc<Mutex<Option<Arc<Past>>>>;
+impl Past {
+    fn used(self: Arc<Self>) -> Arc<Self> {
+        self.used.store(boottime(), Ordering::Relaxed);
+        self
+    }
+
+    /// Returns the time until it has been unused for `CACHED`.
+    fn left(&self) -> Duration {
+        CACHED.saturating_sub(Duration::from_nanos(boottime().saturating_sub(self.used.load(Ordering::Relaxed))))
+    }
+}
+
+/// The states in memory, oldest first. Its lock lets one be built at a time.
+pub(crate) type Cache = Arc<Mutex<Vec<Arc<Past>>>>;
 
 tokio::task_local! {
     static PAST: Option<Arc<Past>>;
@@ -68,12 +105,12 @@ pub(crate) fn within<F: Future>(past: Option<Arc<Past>>, call: F) -> impl Future
     PAST.scope(past, call)
 }
 
-/// Keeps the running call's state for a stream that outlives the call. A slow reader does not keep that state in memory.
+/// Keeps the running call's state for a stream that outlives the call. A reader that stalls does not keep that state in memory.
 pub(crate) fn carried<T>(parts: impl Stream<Item = Result<T, ApiError>>) -> impl Stream<Item = Result<T, ApiError>> {
     let (past, mut parts) = (current().as_ref().map(Arc::downgrade), Box::pin(parts));
     stream::poll_fn(move |context| match past.as_ref().map(Weak::upgrade) {
         Some(None) => Some(Err(ApiError::new("unavailable", "the earlier state was dropped: ask again"))).into(),
-        past => PAST.sync_scope(past.flatten(), || parts.as_mut().poll_next(context)),
+        past => PAST.sync_scope(past.flatten().map(Past::used), || parts.as_mut().poll_next(context)),
     })
 }
 
@@ -87,7 +124,8 @@ pub(crate) async fn asked(
     let Some(text) = headers.get(AT_KEY) else { return Ok(None) };
     let at: At = text.to_str().unwrap_or_default().parse().map_err(ApiError::invalid)?;
     if !CALLS.contains(&method) {
-        let why = "only resources can be shown or listed as they were; parameters, bills and the quorum cannot";
+        let why = PRESENT.iter().find(|(calls, _)| calls.contains(&method));
+        let why = why.map_or("only calls that show or list can read the past", |(_, why)| why);
         return Err(ApiError::invalid(format!("at is '{at}', but must be left out: {why}")));
     }
     Box::pin(state_at(core, caller, at)).await.map(Some)
@@ -106,19 +144,22 @@ async fn state_at(core: &Arc<Core>, caller: &Caller, at: At) -> Result<Arc<Past>
     core.applied(index).await?;
     let _place = core.readers.take(caller.share()).ok_or_else(busy)?;
     let mut cache = core.past.clone().lock_owned().await;
-    if let Some(past) = cache.as_ref().filter(|past| past.at == at) {
-        return Ok(past.clone());
+    if let Some(past) = cache.iter().find(|past| past.at == at) {
+        return Ok(past.clone().used());
     }
     pace(core, caller)?;
     let core = core.clone();
     // This goes on when the caller gives up, so that its next try finds the state.
     let built = spawn_blocking(move || {
-        *cache = None;
+        // A running call has a strong reference, a running stream a weak one. Those that began first may finish.
+        cache.retain(|past| Arc::strong_count(past) > 1 || Arc::weak_count(past) > 0);
+        cache.truncate(HELD);
         let found = core.replica.tables().frozen(|frozen| frozen.state_at(at)).map_err(damaged)?;
         let (state, index) = found.map_err(|begins| {
             ApiError::new("compacted", format!("at is '{at}', but the history begins at {} UTC", moment_text(begins.0)))
         })?;
-        let past = cache.insert(Arc::new(Past { at, state, index })).clone();
+        let past = Arc::new(Past { at, state, index, used: boottime().into() });
+        cache.push(past.clone());
         tokio::spawn(forget(core.past.clone(), at));
         Ok(past)
     });
@@ -126,9 +167,14 @@ async fn state_at(core: &Arc<Core>, caller: &Caller, at: At) -> Result<Arc<Past>
 }
 
 async fn forget(cache: Cache, at: At) {
-    sleep(CACHED).await;
-    let past = cache.lock().await.take_if(|past| past.at == at);
-    spawn_blocking(move || drop(past));
+    let mut left = CACHED;
+    while !left.is_zero() {
+        sleep(left).await;
+        let mut cache = cache.lock().await;
+        left = cache.iter().find(|past| past.at == at).map(|past| past.left()).unwrap_or_default();
+        let unused: Vec<_> = cache.extract_if(.., |past| past.left().is_zero()).collect();
+        spawn_blocking(move || drop(unused));
+    }
 }
 
 /// Lets a tenant go through the history once a second.
@@ -154,5 +200,49 @@ pub(crate) async fn trim(core: Arc<Core>) {
         if let Ok(Err(error)) = spawn_blocking(move || tables.trim_history(Timestamp(since), bytes)).await {
             tracing::warn!(%error, "the history was not trimmed");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use futures::StreamExt;
+    use model::{CloudCommand, Command, RequestId};
+
+    use super::*;
+    use crate::{fixture::Fixture, gate::Admitted};
+
+    #[test]
+    fn each_call_that_reads_takes_at_or_says_why_not() {
+        let pool = prost_reflect::DescriptorPool::decode(api::proto::DESCRIPTORS).unwrap();
+        let service = pool.get_service_by_name("trefoil.v1.Trefoil").unwrap();
+        let verbs = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum"];
+        let names = service.methods().map(|method| method.name().to_owned());
+        let reads: BTreeSet<String> = names.filter(|name| verbs.iter().any(|verb| name.starts_with(verb))).collect();
+        let decided = CALLS.iter().chain(PRESENT.iter().flat_map(|(calls, _)| *calls)).map(|name| (*name).to_owned());
+        let odd = &reads ^ &decided.collect();
+        assert!(odd.is_empty(), "CALLS and PRESENT must name the calls that read, and no others: {odd:?}");
+    }
+
+    #[tokio::test]
+    async fn running_lists_outlive_other_readers_within_a_bound() {
+        let cloud = Fixture::new().await;
+        let call = cloud.call(&cloud.token, RequestId(1), ()).await;
+        let caller = &call.extensions().get::<Admitted>().unwrap().caller;
+        let mut lists = Vec::new();
+        for value in 1..=4 {
+            let name = setting::TENANT_CHANGES;
+            cloud.operator(Command::Cloud(CloudCommand::SetSetting { name: name.into(), value })).await;
+            let past = state_at(&cloud.core, caller, At::Index(cloud.index())).await.unwrap();
+            let pages = stream::repeat_with(move || Ok(current().unwrap().state.setting(name)));
+            lists.push(PAST.sync_scope(Some(past), || carried(pages)));
+        }
+        let first = cloud.core.past.lock().await[0].clone();
+        first.used.store(0, Ordering::Relaxed);
+        for (list, value) in lists.iter_mut().zip([Some(1), Some(2), None, Some(4)]) {
+            assert_eq!(list.next().await.unwrap().ok(), value);
+        }
+        assert!(!first.left().is_zero(), "a page counts as a use");
     }
 }

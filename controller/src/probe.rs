@@ -49,7 +49,8 @@ struct Suspect {
 
 impl Probes {
     pub fn of(&self, node: NodeId) -> Option<Probed> {
-        self.all().get(&node).cloned()
+        // Probes are of the present, so an earlier state has none.
+        self.all().get(&node).filter(|_| crate::past::current().is_none()).cloned()
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Probed>> {

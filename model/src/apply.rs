@@ -83,10 +83,8 @@ impl State {
 
     /// Moves the cloud's time forward, never back, whatever a leader's clock says.
     fn advance(&mut self, at: Timestamp) -> Timestamp {
-        self.cluster_mut(|cluster| {
-            cluster.now = cluster.now.max(at);
-            cluster.now
-        })
+        self.cluster.update_unkept(&0, |cluster| cluster.now = cluster.now.max(at));
+        self.now()
     }
 
     fn dispatch(&mut self, m: Moment, command: &Command) -> Applied {

@@ -8,7 +8,7 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Actor, Entry, Node, RequestId, State, Timestamp, Vm,
+    Actor, Cluster, Entry, Node, RequestId, State, Timestamp, Vm,
     format::encode,
     moment::{moment, moment_text},
     table::LoadError,
@@ -17,10 +17,10 @@ use crate::{
 /// The number of the machines' table.
 pub const VMS: u8 = 9;
 
-/// Returns whether a table has a history. Those without are the cluster's and the quorum's row, join tokens, parameters, meters and
-/// what is billed, remembered requests, uploads, carriers of VNIs, and the archive with its counters.
+/// Returns whether a table has a history. Those without are join tokens, parameters, meters and what is not billed yet, remembered
+/// requests, uploads, carriers of VNIs, and the archive with its counters.
 pub fn is_kept(table: u8) -> bool {
-    !matches!(table, 0 | 2 | 10 | 13..=19 | 23..=25 | crate::archive::TABLE)
+    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | crate::archive::TABLE)
 }
 
 /// A point in the history.
@@ -63,14 +63,14 @@ impl fmt::Display for At {
 /// Table, key, and the row before a change; `None` when there was none.
 pub type Before = (u8, Vec<u8>, Option<Vec<u8>>);
 
-/// What it takes to undo one log entry, and who asked for the entry.
+/// The record that undoes one log entry. It also names who asked for the entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undo {
     pub index: u64,
     pub at: Timestamp,
     pub actor: Actor,
     pub request: Option<RequestId>,
-    /// As in the audit trail; empty unless a user asked.
+    /// The action as the audit trail names it; empty unless a user asked.
     pub action: String,
     pub rows: Vec<Before>,
 }
@@ -79,6 +79,7 @@ impl State {
     /// Notes from now on how each entry is undone. The caller must call `take_history` regularly.
     pub fn keep_history(&mut self) {
         self.keep_tables();
+        self.cluster.keep(|cluster| encode(&without_counters(cluster)));
         self.nodes.keep(|node| encode(&without_load(node)));
         self.vms.keep(|vm| {
             encode(&Vm { ssh_keys: Vec::new(), user_data: String::new(), password_hash: String::new(), ..vm.clone() })
@@ -103,7 +104,7 @@ impl State {
     /// When a row does not decode.
     pub fn earlier(rows: impl Iterator<Item = (u8, Vec<u8>, Vec<u8>)>, now: Timestamp) -> Result<Self, LoadError> {
         let mut state = Self::load(rows)?;
-        state.cluster_mut(|cluster| cluster.now = now);
+        state.cluster_mut(|cluster| *cluster = Cluster { now, ..without_counters(cluster) });
         for node in state.nodes.values().map(without_load).collect::<Vec<_>>() {
             state.nodes.put(node.id, node);
         }
@@ -122,4 +123,15 @@ impl State {
 /// Clears the fields that change all the time, so that their changes take no room in the history.
 fn without_load(node: &Node) -> Node {
     Node { generation: 0, summary: Default::default(), ..node.clone() }
+}
+
+/// Does the same for the cloud's row, whose time and counters change with most entries.
+fn without_counters(cluster: &Cluster) -> Cluster {
+    Cluster {
+        id: cluster.id.clone(),
+        auto_recovery: cluster.auto_recovery,
+        floating_pool: cluster.floating_pool.clone(),
+        director_image: cluster.director_image,
+        ..Cluster::default()
+    }
 }

@@ -124,6 +124,11 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     /// Changes a row in place; `None` when there is no such row.
     pub(crate) fn update<T>(&mut self, key: &K, change: impl FnOnce(&mut V) -> T) -> Option<T> {
         self.note_before(key);
+        self.update_unkept(key, change)
+    }
+
+    /// Does the same for fields that the history leaves out, and spares encoding the row for it.
+    pub(crate) fn update_unkept<T>(&mut self, key: &K, change: impl FnOnce(&mut V) -> T) -> Option<T> {
         let held = self.rows.get_mut(key)?;
         self.fresh.push(key.clone());
         Some(change(&mut held.row))

@@ -1,5 +1,13 @@
-//! Roles, tokens, invoices and the audit trail, by the command line.
+//! Roles, tokens, invoices and the audit trail, by the command line; the port for people, by `curl`.
 
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
+use api::tls::{CertificateAuthority, RecoveryKey};
+use jepsen::cluster::{free_port, process::Process};
 use serde_json::Value;
 use tests::stage::{Stage, until};
 
@@ -115,13 +123,25 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
     ok(&stage, "flavor create vast --vcpus 1 --memory 32TiB --disk 1GiB");
     ok(&stage, "network create wide --range 10.1.0.0/16");
     ok(&stage, "vm create many --image disk --flavor vast --network wide --count 260 --no-wait");
+    for line in ["floating-ip pool 203.0.113.10", "invoice seller Example --currency EUR", "invoice close --now"] {
+        ok(&stage, line);
+    }
     let lists = |more: &str| {
-        ["network", "tenant", "user", "flavor", "setting", "price", "security-group"].map(|noun| {
-            let mut list = ok(&stage, &format!("{noun} list{more}"));
+        let nouns = ["network", "tenant", "user", "flavor", "setting", "price", "security-group", "invoice"];
+        let others = ["invoice show invoice-1", "floating-ip pool", "recovery status"].map(String::from);
+        let read = |line| {
+            let mut list = ok(&stage, &format!("{line}{more}"));
             list["read_at"].take();
             list
-        })
+        };
+        nouns.map(|noun| format!("{noun} list")).into_iter().chain(others).map(read).collect::<Vec<_>>()
     };
+    // The last machine waits with a reason from here on, so that no planner changes what is compared.
+    until("the machines wait", async || match ok(&stage, "vm show many-260")["reason"].as_str() {
+        Some("") => Err("no reason".into()),
+        _ => Ok(()),
+    })
+    .await;
     let (then, at) = (lists(""), format!(" --at {}", ok(&stage, "vm show web")["read_at"]["index"]));
     for line in [
         "vm delete web --wait",
@@ -129,6 +149,9 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
         "network delete blue",
         "tenant create bolt",
         "price set 9",
+        "invoice close --now",
+        "floating-ip pool 203.0.113.20",
+        "recovery pause",
     ] {
         ok(&stage, line);
     }
@@ -139,6 +162,7 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
     for noun in ["image", "backup", "lb", "floating-ip", "gateway", "node", "token"] {
         ok(&stage, &format!("{noun} list{at}"));
     }
+    stage.refuses(&format!("parameter list{at}"), "parameters have no history");
     let history = String::from_utf8(stage.trefoil(&["vm", "history", "web"]).stdout).unwrap();
     assert!(["vm create", "(host)", "→ running", "vm delete"].iter().all(|it| history.contains(it)), "{history}");
     for (line, status) in [
@@ -152,5 +176,100 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
     ] {
         assert_eq!(with(&stage, &eve, line).0, status, "{line}");
     }
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_that_lists_or_shows_prints_json() {
+    let stage = Stage::furnished(1).await;
+    for line in [
+        "vm create web --image disk --flavor tiny --network blue --wait",
+        "lb image disk",
+        "lb create shop --network blue --port 80",
+        "invoice seller Example --currency EUR",
+        "invoice close --now",
+    ] {
+        ok(&stage, line);
+    }
+    let (pages, node) = (stage.folder().join("man"), format!("node show {}", stage.cluster.agent_name(0)));
+    ok(&stage, &format!("man {}", pages.display()));
+    let named = ["vm show web", "image show disk", "lb show shop", "invoice show invoice-1", &node];
+    let mut tried = 0;
+    for page in fs::read_dir(pages).unwrap() {
+        let page = fs::read_to_string(page.unwrap().path()).unwrap().replace("\\-", "-");
+        let synopsis = page.split_once(".SH SYNOPSIS\n\\fBtrefoil").unwrap().1;
+        let name = synopsis.split_once('\\').unwrap().0.trim();
+        // The lab shows a cloud of `trefoil up`.
+        if [" list", " show", " status"].iter().any(|verb| name.ends_with(verb)) && !name.starts_with("lab ") {
+            ok(&stage, named.into_iter().find(|line| line.starts_with(name)).unwrap_or(name));
+            tried += 1;
+        }
+    }
+    assert!(tried >= 30, "only {tried} commands were found");
+    stage.strike().await;
+}
+
+/// Returns `curl` with the operator's token.
+fn curl(stage: &Stage) -> Command {
+    let mut curl = Command::new("curl");
+    curl.args(["-sSfN", "--noproxy", "*", "--max-time", "60", "--oauth2-bearer", &stage.cluster.access().token]);
+    curl
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_port_speaks_both_versions_of_http_and_takes_up_a_renewed_certificate() {
+    let mut stage = Stage::set(0).await;
+    stage.cluster.terminate(2).unwrap();
+    let issue = |number| {
+        let authority = CertificateAuthority::create("people", &RecoveryKey::new([number; 32])).unwrap();
+        let made = authority.issue("controller-1").unwrap();
+        [("chain.pem", made.cert_pem), ("key.pem", made.key_pem), ("trusted.pem", made.ca_pem)]
+            .map(|(name, pem)| stage.file(name, pem.as_bytes()))
+    };
+    let ([chain, key, trusted], port) = (issue(1), free_port().unwrap());
+    let mut run = stage.cluster.trefoil(&["controller", "run", "--http", &format!("127.0.0.1:{port}")]);
+    run.args(["--http-certificate", &chain, "--http-key", &key, "--data"]).arg(stage.cluster.data(2));
+    let controller = Process::start(run, &stage.folder().join("with-http.log")).unwrap();
+    let serves = async |version: &str| {
+        let mut curl = curl(&stage);
+        curl.args(["--cacert", &trusted, &format!("--http{version}"), "-w", " %{http_version}"]);
+        curl.args(["--connect-to", &format!("::127.0.0.1:{port}"), "https://trefoil/v1/tenants"]);
+        let said = until("the port answers with that certificate", async || {
+            let said = curl.output().unwrap();
+            if said.status.success() { Ok(String::from_utf8(said.stdout).unwrap()) } else { Err(format!("{said:?}")) }
+        })
+        .await;
+        assert!(said.contains("acme") && said.ends_with(&format!(" {version}")), "{said}");
+    };
+    serves("2").await;
+    serves("1.1").await;
+    issue(2);
+    serves("2").await;
+    drop(controller);
+    stage.strike().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_go_on_at_another_controller_from_the_last_id() {
+    let mut stage = Stage::set(0).await;
+    // Returns the id and the data of the first event that holds `text`.
+    let event = |stage: &Stage, controller, header: &str, text: &str| {
+        let mut curl = curl(stage);
+        curl.args(["--retry", "9", "-H", header, "http://trefoil/v1/events?only=parameter", "--unix-socket"]);
+        let mut curl =
+            curl.arg(stage.cluster.data(controller).join("http.sock")).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(curl.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let mut id = String::new();
+        let noted = |line: &String| id = line.strip_prefix("id: ").unwrap_or(&id).to_owned();
+        let data = lines.inspect(noted).find(|line| line.contains(text));
+        drop((curl.kill(), curl.wait()));
+        (id, data.expect("the event comes"))
+    };
+    stage.set_parameter("seen", "1").await.unwrap();
+    let (id, _) = event(&stage, 0, "Accept: text/event-stream", "data: ");
+    stage.cluster.kill(0).unwrap();
+    stage.set_parameter("missed", "1").await.unwrap();
+    let (_, data) = event(&stage, 1, &format!("Last-Event-ID: {id}"), r#""kind":"parameter""#);
+    assert!(data.contains("missed") && !data.contains("seen"), "after {id}: {data}");
     stage.strike().await;
 }
