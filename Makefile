@@ -78,10 +78,10 @@ demo:
 	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))
 
 # Crates that need neither RocksDB nor libvirt.
-QUICK := -p model -p api -p jepsen
+QUICK := -p model -p api -p jepsen -p director
 check:
 	cargo fmt --all --check
-	cargo clippy --locked $(QUICK) --all-targets --quiet -- -D warnings
+	cargo clippy --locked $(QUICK) -p simulation --all-targets --quiet -- -D warnings
 	cargo test --locked $(QUICK) --quiet
 
 # The program ends with 0 when every bar was reached, 1 when one was missed, 2 when something was skipped; make with 2 for either.

@@ -39,7 +39,7 @@ impl ErrorKind {
             "invalid-argument" | "too-large" => Self::Usage,
             "not-found" => Self::NotFound,
             "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition"
-            | "compacted" => Self::Conflict,
+            | "compacted" | "recovery-paused" => Self::Conflict,
             "quota-exceeded" | "no-room" | "no-address" | "internal" | "unimplemented" | "failed" | "inconclusive"
             | "level-too-low" | "damaged" | "too-new" => Self::Refused,
             "unavailable" | "no-quorum" | "overloaded" => Self::Unavailable,
@@ -68,7 +68,7 @@ pub struct ApiError {
     pub kind: ErrorKind,
     /// Stable across versions; programs match on it.
     pub code: String,
-    /// One sentence for a person.
+    /// The reason, in one sentence for a person.
     pub message: String,
 }
 
@@ -262,6 +262,7 @@ mod tests {
             Rejection::BadToken,
             Rejection::Forbidden("ann".into()),
             Rejection::Stale("epoch".into()),
+            Rejection::RecoveryPaused("too many hosts are lost".into()),
             Rejection::NoAddress { network: "n".into() },
         ];
         for rejection in rejections {

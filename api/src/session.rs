@@ -30,7 +30,7 @@ pub enum FromAgent {
         capacity: Capacity,
         /// Bridges that operators have set up on the host.
         bridges: Vec<String>,
-        /// The highest feature level that this agent knows. It is sent no message and no field of a later one.
+        /// The highest feature level that this agent knows. The cloud does not rise above it, and refuses a lower one than its own.
         level: u32,
         /// The largest IP packet, in bytes, that the host's tunnels carry.
         mtu: u32,

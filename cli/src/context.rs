@@ -25,7 +25,7 @@ pub struct Context {
     pub tenant: String,
     pub format: Format,
     pub stale: bool,
-    /// Whether an earlier state is read.
+    /// The command reads an earlier state (`--at`).
     pub is_past: bool,
     /// Id of the one change that a command makes.
     pub request: RequestId,

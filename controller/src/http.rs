@@ -397,7 +397,7 @@ pub(crate) fn status_of(error: &ApiError) -> StatusCode {
         "forbidden" => StatusCode::FORBIDDEN,
         "not-found" => StatusCode::NOT_FOUND,
         "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition"
-        | "recovery-halted" | "level-too-low" => StatusCode::CONFLICT,
+        | "recovery-paused" | "level-too-low" => StatusCode::CONFLICT,
         "compacted" => StatusCode::GONE,
         "too-large" => StatusCode::PAYLOAD_TOO_LARGE,
         "quota-exceeded" | "no-room" | "no-address" => StatusCode::UNPROCESSABLE_ENTITY,

@@ -89,7 +89,7 @@ impl NodeSession for Sessions {
             let settle = Command::Cloud(CloudCommand::SettleKey { node, key });
             self.core.propose(Actor::System, None, settle).await?.applied.map_err(ApiError::from)?;
         }
-        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu };
+        let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu, level };
         let committed = self.core.propose(Actor::Node(node), None, Command::Host(attach)).await?;
         let Reply::Incarnation(incarnation) = committed.applied.map_err(ApiError::from)? else {
             return Err(ApiError::internal("an attach replied with another noun").into());

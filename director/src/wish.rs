@@ -14,7 +14,7 @@ pub struct Wish {
     /// Own ports, each with that of the servers.
     pub ports: BTreeMap<u16, u16>,
     pub check: Check,
-    /// With fewer healthy servers all are used.
+    /// The least number of healthy servers. Below it, all servers get connections.
     pub min_healthy: usize,
     /// Weight by address; 0: the server leaves.
     pub servers: BTreeMap<Ipv4Addr, u16>,

@@ -24,7 +24,7 @@ pub const KINDS: [&str; 15] = [
 /// A condition that needs a person.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alert {
-    /// One of [`KINDS`].
+    /// The kind of alert, from [`KINDS`].
     pub kind: &'static str,
     /// Id of the VM or host; empty for the whole cloud.
     pub id: String,

@@ -2,7 +2,7 @@
 
 const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
-/// At most four digits and a unit, rounded down: `1.5 GiB`.
+/// Writes a size with at most four digits and a unit, rounded down: `1.5 GiB`.
 pub fn size_text(bytes: u64) -> String {
     rounded(bytes, false)
 }

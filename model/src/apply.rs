@@ -310,7 +310,7 @@ impl State {
     fn apply_host(&mut self, m: Moment, command: &HostCommand) -> Applied {
         use HostCommand as C;
         match command {
-            C::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu } => {
+            C::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu, level } => {
                 let host = node::Host {
                     address,
                     underlay: *underlay,
@@ -319,6 +319,7 @@ impl State {
                     bridges,
                     wiring,
                     mtu: *mtu,
+                    level: *level,
                 };
                 self.attach_node(m, *node, host)
             }

@@ -51,7 +51,7 @@ pub struct Leaving {
     pub why: Why,
 }
 
-/// Why a machine leaves a host.
+/// The reason for which a machine leaves a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Why {
     /// The owner deleted the VM, or an operator gave up an unknown one.

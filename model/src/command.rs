@@ -186,7 +186,7 @@ pub enum Rejection {
     #[error("it is about an earlier state: {0}")]
     Stale(String),
     #[error("nothing is recovered from lost hosts now: {0}")]
-    Halted(String),
+    RecoveryPaused(String),
     #[error("{network} has no free address")]
     NoAddress { network: String },
     #[error(
@@ -211,7 +211,7 @@ impl Rejection {
             Self::BadToken => "bad-join-token",
             Self::Forbidden(_) => "forbidden",
             Self::Stale(_) => "stale",
-            Self::Halted(_) => "recovery-halted",
+            Self::RecoveryPaused(_) => "recovery-paused",
             Self::NoAddress { .. } | Self::NoFloatingPool => "no-address",
         }
     }

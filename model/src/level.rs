@@ -1,8 +1,8 @@
-//! Feature levels: what every member of the quorum must understand before anybody says it.
+//! Feature levels: what every controller and agent must understand before anybody says it.
 //!
 //! A controller knows the levels [`OLDEST`] to [`LATEST`]. The level of the cloud stands in its state and rises only by
-//! a log entry ([`crate::CloudCommand::RaiseLevel`]), after every member has said that it knows the new one. A
-//! command of a higher level than the cloud's is never proposed, so that no member finds an entry in its log that it
+//! a log entry ([`crate::CloudCommand::RaiseLevel`]), after every controller and every agent has said that it knows the new one.
+//! An agent says so in its hello, and gets no session below the cloud's level. A command of a higher level than the cloud's is never proposed, so that no member finds an entry in its log that it
 //! cannot read; a controller that does not know the cloud's level does not start.
 //!
 //! | level | since | what it adds |

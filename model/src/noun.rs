@@ -101,7 +101,7 @@ pub struct Keys {
     pub current: Digest,
     /// A newer certified key that its holder has not shown yet. Once it is shown, it replaces the current one.
     pub next: Option<Digest>,
-    /// When the current key was taken up.
+    /// The time at which the current key came into use.
     pub since: Timestamp,
 }
 
@@ -242,6 +242,8 @@ pub struct Node {
     pub mtu: u32,
     /// Words by which VMs may ask for this host, sorted.
     pub labels: Vec<String>,
+    /// The highest feature level that the agent knows; 0 before its first session.
+    pub level: u32,
 }
 
 impl Node {

@@ -33,7 +33,7 @@ pub struct RouterWish {
     pub floating: Vec<FloatingWish>,
     /// Hosts of the VMs elsewhere that this host leads out.
     pub remote: BTreeMap<Ipv4Addr, NodeId>,
-    /// For each VM that has moved, the next host to get the packets of TCP connections that this host does not know.
+    /// Maps each VM that has moved to another host. That host gets the packets of TCP connections that this one does not know.
     pub detours: BTreeMap<Ipv4Addr, NodeId>,
 }
 

@@ -24,12 +24,12 @@ pub struct Picture {
     pub min: u64,
     pub max: u64,
     pub target: Load,
-    /// It refuses to grow, because its last new servers failed.
+    /// The load balancer refuses to grow, because its last new servers failed.
     pub halted: bool,
     pub servers: Vec<Seen>,
 }
 
-/// What should be asked of the cloud.
+/// A request that the scaler should send to the cloud.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     Grow(u64),

@@ -152,7 +152,7 @@ pub struct Memory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub count: u32,
-    /// Not tried again before this time.
+    /// The earliest time of the next attempt.
     pub not_before_millis: u64,
     /// True when the step will fail the same way until the assignment changes.
     pub permanent: bool,

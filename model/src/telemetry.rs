@@ -19,10 +19,10 @@ pub struct Telemetry {
     pub nodes: BTreeMap<NodeId, Heard>,
     /// The present time.
     pub clock: u64,
-    /// When this controller became leader: silence is counted from here at the earliest.
+    /// The time at which this controller became leader. A host's silence before that time does not count.
     pub leader_since: u64,
-    /// When the controller last began to ask a majority whether it still leads, was told that it does, and has since applied
-    /// all that was in the log then. `None` when it does not lead.
+    /// The start of the last round in which a majority confirmed this controller as leader; `None` when it does not lead.
+    /// A round counts once the controller has applied all that was in the log then.
     pub confirmed: Option<u64>,
     /// Start time of each voter's process; `None` for one that has not told it. Only a leader knows them, some moments after
     /// its term began.
@@ -145,11 +145,11 @@ impl Telemetry {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// When a beat or a new session was last heard; 0: never since this process began.
+    /// The time of the last beat or new session; 0 when there was none since this process began.
     pub at: u64,
-    /// When its guard was last heard, which speaks only for an agent that is away.
+    /// The time of the guard's last beat. A guard sends beats only while its agent is away.
     pub guarded_at: u64,
-    /// When this leader last granted it a lease.
+    /// The time at which this leader last granted the host a lease.
     pub answered: Option<u64>,
     /// The incarnation that is about to be declared lost.
     pub condemned: Option<u64>,

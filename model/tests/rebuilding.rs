@@ -127,6 +127,13 @@ impl Cloud {
     }
 
     fn attach(&mut self, node: NodeId) -> u64 {
+        match self.hello(node, level::LATEST) {
+            Ok(Reply::Incarnation(incarnation)) => incarnation,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn hello(&mut self, node: NodeId, level: u32) -> Applied {
         let capacity = Capacity { vcpus: 8, memory_bytes: 1 << 35, disk_bytes: 1 << 40 };
         let (address, underlay, hypervisor) =
             ("192.0.2.9:7480".into(), [192, 0, 2, 9].into(), HypervisorKind::Simulated);
@@ -139,11 +146,9 @@ impl Cloud {
             wiring: Default::default(),
             bridges: vec![],
             mtu: 1450,
+            level,
         };
-        match self.done(Command::Host(attach)) {
-            Reply::Incarnation(incarnation) => incarnation,
-            other => panic!("{other:?}"),
-        }
+        self.apply(Command::Host(attach))
     }
 
     fn says(&mut self, node: NodeId, guests: &[(u64, u64)]) -> Applied {
@@ -219,7 +224,7 @@ fn what_hosts_hold_by_newer_placements_is_believed_and_nothing_moves_before_all_
     let waits = cloud.planned();
     assert!(waits.iter().any(|line| line.starts_with("defer vm-2: the quorum was rebuilt")), "{waits:?}");
     let halted = cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node: ALPHA }));
-    assert!(matches!(halted, Err(Rejection::Halted(_))), "{halted:?}");
+    assert!(matches!(halted, Err(Rejection::RecoveryPaused(_))), "{halted:?}");
     // No host can have it, so it need not wait.
     cloud.done(Command::Vm(VmCommand::Place { vm: later, node: ALPHA }));
 
@@ -260,7 +265,7 @@ fn a_host_that_is_lost_meanwhile_gives_nothing_away() {
     cloud.done(Command::Node(NodeCommand::DeclareLost { node: ALPHA, incarnation }));
     let (vm, epoch) = (VmId(1), cloud.placed(1).unwrap().1);
     let halted = cloud.apply(Command::Vm(VmCommand::Recover { vm, epoch }));
-    assert!(matches!(halted, Err(Rejection::Halted(_))), "{halted:?}");
+    assert!(matches!(halted, Err(Rejection::RecoveryPaused(_))), "{halted:?}");
     assert!(!cloud.planned().iter().any(|line| line.starts_with("recover")), "{:?}", cloud.planned());
 }
 
@@ -283,11 +288,26 @@ fn a_clock_that_was_behind_is_found_out() {
 fn a_level_rises_and_never_falls() {
     let mut cloud = Cloud::new();
     assert_eq!(cloud.state.quorum().level, level::OLDEST);
+    assert!(cloud.hello(ALPHA, 2).is_ok() && cloud.hello(BETA, 2).is_ok());
     cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: 2 }));
     cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: 2 }));
     let lowered = cloud.apply(Command::Cloud(CloudCommand::RaiseLevel { level: 1 }));
     assert!(matches!(lowered, Err(Rejection::Invalid { .. })), "{lowered:?}");
     assert_eq!(cloud.state.quorum().level, 2);
+}
+
+#[test]
+fn no_agent_has_a_session_below_the_level_of_the_cloud() {
+    let (mut cloud, raise) = (Cloud::new(), Command::Cloud(CloudCommand::RaiseLevel { level: 2 }));
+    cloud.hello(ALPHA, 2).unwrap();
+    let incarnation = cloud.attach(BETA);
+    let refused = cloud.apply(raise.clone()).unwrap_err().to_string();
+    assert_eq!(refused, "level is '2', but must be at most 1 until node 'beta' runs a newer version");
+    cloud.done(Command::Node(NodeCommand::DeclareLost { node: BETA, incarnation }));
+    cloud.done(raise);
+    let refused = cloud.hello(BETA, 1).unwrap_err().to_string();
+    assert_eq!(refused, "level is '1', but must be 2 or higher: run a newer version on this host");
+    assert!(cloud.hello(BETA, 2).is_ok());
 }
 
 #[test]
@@ -349,7 +369,7 @@ fn a_move_that_may_have_been_handed_over_is_not_given_up_before_its_other_host_h
     cloud.done(Command::Node(NodeCommand::DeclareLost { node: BETA, incarnation }));
     assert!(moves(&cloud), "the other host may have it");
     let cancelled = cloud.apply(Command::Vm(VmCommand::CancelMigration { vm: VmId(1) }));
-    assert!(matches!(cancelled, Err(Rejection::Halted(_))), "{cancelled:?}");
+    assert!(matches!(cancelled, Err(Rejection::RecoveryPaused(_))), "{cancelled:?}");
     cloud.index += 1 << 40;
     cloud.done(Command::Vm(VmCommand::Expire { vm: VmId(1) }));
     assert!(moves(&cloud));

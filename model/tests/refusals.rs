@@ -140,6 +140,7 @@ impl Cloud {
             wiring: Default::default(),
             bridges: bridges.iter().map(|name| (*name).into()).collect(),
             mtu: 1450,
+            level: model::level::LATEST,
         }));
     }
 
@@ -232,12 +233,15 @@ fn a_host_that_attached_again_is_not_lost_by_what_was_known_before() {
 fn what_is_on_a_host_that_is_not_lost_stays_there() {
     let mut cloud = Cloud::new();
     let epoch = cloud.epoch();
-    assert!(matches!(cloud.recover(epoch), Err(Rejection::Halted(_))));
+    assert!(matches!(cloud.recover(epoch), Err(Rejection::RecoveryPaused(_))));
     cloud.done(Command::Node(NodeCommand::SetState { node: NODE, incarnation: 1, state: NodeState::Silent }));
-    assert!(matches!(cloud.recover(epoch), Err(Rejection::Halted(_))), "silence takes nothing from a host");
+    assert!(matches!(cloud.recover(epoch), Err(Rejection::RecoveryPaused(_))), "silence takes nothing from a host");
     cloud.lose(1).unwrap();
     cloud.attach(NODE);
-    assert!(matches!(cloud.recover(epoch), Err(Rejection::Halted(_))), "it came back before anything was taken");
+    assert!(
+        matches!(cloud.recover(epoch), Err(Rejection::RecoveryPaused(_))),
+        "it came back before anything was taken"
+    );
     cloud.lose(2).unwrap();
     assert!(is_stale(&cloud.recover(epoch - 1)), "another placement");
     assert_eq!(cloud.recover(epoch), Ok(Reply::Done));
@@ -253,10 +257,10 @@ fn nothing_is_taken_while_an_operator_or_losses_forbid_it() {
     assert_eq!(cloud.recover(epoch), Ok(Reply::Done));
     let stays = (cloud.vm().status(), cloud.vm().placement.map(|placement| placement.node));
     assert_eq!(stays, (Status::Lost, Some(NODE)), "nobody is charged for what is not there");
-    assert!(matches!(cloud.recover(epoch), Err(Rejection::Halted(_))), "there is nothing more to say");
+    assert!(matches!(cloud.recover(epoch), Err(Rejection::RecoveryPaused(_))), "there is nothing more to say");
     cloud.done(Command::Node(NodeCommand::Maintain { node: NODE, maintenance: false }));
     cloud.done(Command::Cloud(CloudCommand::PauseRecovery { paused: true }));
-    assert!(matches!(cloud.recover(epoch), Err(Rejection::Halted(_))));
+    assert!(matches!(cloud.recover(epoch), Err(Rejection::RecoveryPaused(_))));
     cloud.done(Command::Cloud(CloudCommand::PauseRecovery { paused: false }));
     assert_eq!(cloud.recover(epoch), Ok(Reply::Done));
     assert_eq!(cloud.vm().placement, None);

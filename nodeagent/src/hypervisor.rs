@@ -64,7 +64,7 @@ pub struct GuestSpec {
     /// Set when the image is warm (ADR 0064).
     pub warm: Option<WakeAddress>,
     pub disks: DataDisks,
-    /// What the base holds beside the root disk.
+    /// The parts that the base holds beside the root disk.
     pub base_parts: ImageParts,
     /// Part of cloud-init's instance id.
     pub seed_revision: u32,

@@ -123,7 +123,7 @@ impl Core {
         drop(tokio::time::timeout(PAUSE, changed).await);
     }
 
-    /// For the leader: tells whether a majority answered lately. True for a leader that has just begun. Proposers
+    /// Tells whether a majority answered this leader lately. True for a leader that has just begun. Proposers
     /// wait out a shorter silence: openraft refuses proposals for as long, and then accepts them again by itself.
     pub fn has_quorum(&self) -> bool {
         let lately = Duration::from_millis(2 * self.timing.election_max_millis) + BUSY;

@@ -22,7 +22,7 @@ const KEPT: usize = 65_536;
 /// The wanted changes after an index, up to and including `upto`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// In the order of their log indexes. Changes of one entry are never split.
+    /// The changes, in the order of their log indexes. Changes of one entry are never split.
     pub changes: Vec<(u64, Change)>,
     pub upto: u64,
 }

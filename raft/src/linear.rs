@@ -81,7 +81,7 @@ impl Core {
         }
     }
 
-    /// For the leader: returns the read index, after a quorum has confirmed that this replica still leads.
+    /// Returns the read index, after a quorum has confirmed that this replica still leads.
     pub async fn confirm(&self) -> Option<u64> {
         let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
         let (id, _) = tokio::time::timeout(ATTEMPT_DEADLINE, confirmed).await.ok()?.ok()?;

@@ -242,7 +242,8 @@ impl Core {
         membership.voter_ids().filter(in_all).collect()
     }
 
-    /// For the leader: completes a change whose second entry is missing. The controller that began the change writes
+    /// Completes a change whose second entry is missing. Only the leader can.
+    /// The controller that began the change writes
     /// both entries. If it died or was deposed in between, openraft does not complete the change by itself.
     ///
     /// # Errors
@@ -268,7 +269,7 @@ impl Core {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
-    /// For the leader: returns the index up to which each member's log is known to agree with this one.
+    /// Returns the index up to which each member's log is known to agree with this leader's.
     pub fn matched(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -276,7 +277,7 @@ impl Core {
         replication.filter_map(|(id, at)| at.as_ref().map(|at| (*id, at.index))).collect()
     }
 
-    /// For the leader: tells whether a member answered within two election timeouts. Always true for this replica.
+    /// Tells whether a member answered this leader within two election timeouts. Always true for this replica.
     pub fn reachable(&self, id: u64) -> bool {
         if id == self.id {
             return true;

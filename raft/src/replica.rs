@@ -81,9 +81,9 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For dedicated machines, whose disks sync within 15 ms at 99.9 %.
+    /// Suits dedicated machines, whose disks sync within 15 ms at 99.9 %.
     pub const LAN: Self = Self { heartbeat_millis: 50, election_min_millis: 150, election_max_millis: 300 };
-    /// For shared machines and slow disks.
+    /// Suits shared machines and slow disks.
     pub const NOISY: Self = Self { heartbeat_millis: 150, election_min_millis: 500, election_max_millis: 1000 };
 }
 
@@ -393,7 +393,7 @@ impl Replica {
         self.core.membership_is_settled()
     }
 
-    /// For the leader: completes a change of members that was left half made. Returns at once when there is none.
+    /// Completes a change of members that was left half made. Only the leader can. Returns at once when there is none.
     ///
     /// # Errors
     /// See [`MembershipError`].

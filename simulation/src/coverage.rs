@@ -40,7 +40,7 @@ pub const REQUIRED: &[&str] = &[
     ONE_WAY_CUT,
     POWER_CUT,
     QUARANTINED,
-    RECOVERY_HALTED,
+    RECOVERY_REFUSED,
     REPORT_STALE,
     REQUEST_REPEATED,
     SERVER_DRAINED,
@@ -83,7 +83,7 @@ pub const NODE_SILENT: &str = "nodes fallen silent";
 pub const ONE_WAY_CUT: &str = "one-way cuts";
 pub const POWER_CUT: &str = "power cuts";
 pub const QUARANTINED: &str = "stale guests set aside";
-pub const RECOVERY_HALTED: &str = "recoveries refused";
+pub const RECOVERY_REFUSED: &str = "recoveries refused";
 pub const REPORT_STALE: &str = "reports refused as stale";
 pub const REQUEST_REPEATED: &str = "requests repeated";
 pub const SERVER_DRAINED: &str = "servers that left a load balancer";

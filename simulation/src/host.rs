@@ -57,7 +57,7 @@ pub struct Host {
     pub images: BTreeSet<Digest>,
     /// The permit that agent and guard share; lost with the power.
     pub page: Permit,
-    /// When the agent last sent a beat, on the host's own clock. The guard reads it, like `page`.
+    /// The time of the agent's last beat, on the host's own clock. The guard reads it, like `page`.
     pub agent_beat_at: u64,
     pub vigil: Vigil,
     operations: Vec<Operation>,

@@ -39,10 +39,10 @@ pub struct Quorum {
     pub seated: bool,
     /// Controllers that answer others: they run, and are not frozen.
     pub awake: [bool; CONTROLLERS],
-    /// When each controller's process began.
+    /// The time at which each controller's process began.
     pub began: [u64; CONTROLLERS],
     pub ledger: Ledger,
-    /// Since when there has been no leader with a majority; `None` while there is one.
+    /// The time since which no leader has had a majority; `None` while there is one.
     pub headless_since: Option<u64>,
     answers: BTreeMap<RequestId, Applied>,
     /// The first broken rule, in one sentence.
@@ -283,8 +283,8 @@ fn count(entry: &Entry, outcome: &Applied, before: &Before, coverage: &mut Cover
         (Command::Node(NodeCommand::SetState { state: NodeState::AgentAway, .. }), Ok(_)) => {
             coverage.count(coverage::AGENT_AWAY)
         }
-        (Command::Vm(VmCommand::Recover { .. }), Err(Rejection::Halted(_))) => {
-            coverage.count(coverage::RECOVERY_HALTED);
+        (Command::Vm(VmCommand::Recover { .. }), Err(Rejection::RecoveryPaused(_))) => {
+            coverage.count(coverage::RECOVERY_REFUSED);
         }
         (Command::Host(HostCommand::Attach { .. }), Ok(_))
             if before.node.as_ref().is_some_and(|node| node.state == NodeState::Lost) =>

@@ -171,6 +171,7 @@ impl Cloud {
                 wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
+                level: model::level::LATEST,
             }),
         );
         let status = NodeStatus {

@@ -183,5 +183,6 @@ fn attach(node: NodeId, capacity: model::Capacity) -> HostCommand {
         wiring: Default::default(),
         bridges: vec![],
         mtu: 1450,
+        level: model::level::LATEST,
     }
 }

@@ -41,14 +41,14 @@ const PREFIX: &str = "state-";
 /// Changes of one applied batch.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// In the order of the changes: the last change of a row counts.
+    /// The changed rows, in order. The last change of a row counts.
     pub rows: Vec<RowChange>,
     pub applied: Option<Position>,
     /// Set when the batch changed the membership.
     pub membership: Option<Membership>,
     /// The hash of the state after the batch.
     pub hash: [u8; 16],
-    /// How to undo the entries of the batch.
+    /// The records that undo the entries of the batch.
     pub history: Vec<Undo>,
 }
 

@@ -19,7 +19,7 @@ pub(crate) mod shop;
 pub(crate) mod story;
 mod teller;
 
-/// What a demonstration tells.
+/// The story that a demonstration tells.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub enum Story {
     /// A little of everything.

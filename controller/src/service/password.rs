@@ -16,7 +16,7 @@ const ROUNDS: usize = 1000;
 
 pub(super) struct Password {
     text: String,
-    /// As in /etc/shadow.
+    /// The hash in the form of /etc/shadow.
     pub hash: String,
 }
 

@@ -184,11 +184,11 @@ fn create(
         password_hash: password_hash.into(),
         anti_affinity_group: body.anti_affinity_group.clone(),
         count,
-        extras: model::VmExtras {
+        extras: Box::new(model::VmExtras {
             disks: body.data_disks.iter().map(Into::into).collect(),
             affinity_group: body.affinity_group.clone(),
             node_label: body.node_label.clone(),
-        },
+        }),
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
             "" => Recovery::default(),
@@ -385,6 +385,7 @@ mod tests {
                 wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
+                level: model::level::LATEST,
             };
             cloud.done(Actor::Node(node), Command::Host(attach)).await;
         }

@@ -40,7 +40,7 @@ impl State {
         }
         let mut vm = vm.clone();
         if self.hand_over_may_be_unknown(&vm) {
-            return Err(Rejection::Halted(self.rebuilding_is_open().unwrap_or_default()));
+            return Err(Rejection::RecoveryPaused(self.rebuilding_is_open().unwrap_or_default()));
         }
         self.give_up_move(m.now, &mut vm, "an operator cancelled it");
         self.put_vm(vm);

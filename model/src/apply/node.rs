@@ -21,6 +21,7 @@ pub(super) struct Host<'a> {
     pub bridges: &'a [String],
     pub wiring: &'a Wiring,
     pub mtu: u32,
+    pub level: u32,
 }
 
 impl State {
@@ -60,6 +61,7 @@ impl State {
             wiring: Wiring::default(),
             mtu: 0,
             labels: Vec::new(),
+            level: 0,
         });
         Ok(Reply::Node(id))
     }
@@ -69,6 +71,14 @@ impl State {
             return Err(m.actor.forbidden());
         }
         check::line("address", host.address, 300)?;
+        let level = self.quorum().level;
+        if host.level < level {
+            return Err(check::invalid(
+                "level",
+                host.level,
+                format!("{level} or higher: run a newer version on this host"),
+            ));
+        }
         if host.capacity.vcpus > 1 << 16 || host.capacity.memory_bytes > 1 << 50 || host.capacity.disk_bytes > 1 << 60 {
             return Err(check::invalid("capacity", format!("{:?}", host.capacity), "what a host can have"));
         }
@@ -89,6 +99,7 @@ impl State {
             bridges,
             wiring: Wiring { interfaces, lacks: host.wiring.lacks.clone(), nearby },
             mtu: host.mtu,
+            level: host.level,
             // A lost host starts as silent until it is heard: if only its beats are cut off, it would be lost again at once.
             state: if before.state == NodeState::Lost { NodeState::Silent } else { NodeState::Up },
             changed_at: m.now,

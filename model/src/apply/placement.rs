@@ -12,7 +12,7 @@ impl State {
             return Err(Rejection::Stale(format!("{id} does not wait for a node")));
         }
         if let Some(why) = self.may_be_elsewhere(id) {
-            return Err(Rejection::Halted(why));
+            return Err(Rejection::RecoveryPaused(why));
         }
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
         self.may_hold(host, self.need(vm), &Planned::default())?;

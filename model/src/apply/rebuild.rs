@@ -47,6 +47,13 @@ impl State {
             return Err(check::invalid("level", to, format!("{now} or higher: a level is never lowered")));
         }
         if to > now {
+            // A lost host does not hold the cloud back. Its next session is refused until it runs a newer version.
+            let is_behind =
+                |node: &&Node| node.level < to && !matches!(node.state, NodeState::Joined | NodeState::Lost);
+            if let Some(node) = self.nodes.iter().map(|(_, node)| node).find(is_behind) {
+                let allowed = format!("at most {} until node '{}' runs a newer version", node.level, node.name);
+                return Err(check::invalid("level", to, allowed));
+            }
             let row = Quorum { level: to, ..self.quorum().clone() };
             self.put_quorum(row);
         }

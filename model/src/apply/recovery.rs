@@ -58,12 +58,12 @@ impl State {
         let placement = placement.ok_or_else(|| Rejection::Stale(format!("{id} is not placed by {epoch}")))?;
         let node = self.nodes.get(&placement.node).ok_or_else(|| check::missing(Noun::Node, placement.node))?;
         if let Some(why) = self.cannot_be_judged(node) {
-            return Err(Rejection::Halted(why));
+            return Err(Rejection::RecoveryPaused(why));
         }
         let stays = self.machines_stay(node);
         if !self.is_recoverable(node, vm) {
             let nothing = || Rejection::Stale(format!("{id} has nothing to be recovered from"));
-            return Err(stays.map_or_else(nothing, Rejection::Halted));
+            return Err(stays.map_or_else(nothing, Rejection::RecoveryPaused));
         }
         let mut vm = vm.clone();
         (vm.deadline, vm.retry_at, vm.changed_at) = (None, None, m.now);
@@ -89,7 +89,7 @@ impl State {
     }
 
     /// Returns why the VMs on this host may not be recovered elsewhere; `None` when they may.
-    fn recovery_is_halted(&self, node: &Node) -> Option<String> {
+    fn why_not_recover(&self, node: &Node) -> Option<String> {
         self.cannot_be_judged(node).or_else(|| self.machines_stay(node))
     }
 
@@ -156,8 +156,8 @@ impl State {
         }
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         let lost = host.filter(|node| node.state == NodeState::Lost);
-        if let Some(why) = lost.and_then(|node| self.recovery_is_halted(node)).or_else(|| self.may_be_elsewhere(id)) {
-            return Err(Rejection::Halted(why));
+        if let Some(why) = lost.and_then(|node| self.why_not_recover(node)).or_else(|| self.may_be_elsewhere(id)) {
+            return Err(Rejection::RecoveryPaused(why));
         }
         if lost.is_none() && !matches!(vm.status(), Status::Stopped | Status::Failed) {
             return stale(&format!("is {}; its disk can be replaced while it is stopped, failed or lost", vm.status()));

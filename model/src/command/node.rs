@@ -75,6 +75,8 @@ pub enum HostCommand {
         /// The largest IP packet, in bytes, that the host's tunnels carry.
         mtu: u32,
         wiring: crate::Wiring,
+        /// The highest feature level that the agent knows. It must not be below the cloud's.
+        level: u32,
     },
     /// Report what became of the assignment. An old incarnation is refused as stale; a report at an old epoch is ignored.
     Report { node: NodeId, incarnation: u64, reports: Vec<Report> },

@@ -87,8 +87,8 @@ pub struct VmReport {
     pub rebooted: u32,
     /// The reason for a failure or a stop.
     pub reason: String,
-    /// With `Phase::Failed`: trying again on this or another host could help. With `Phase::Stopped`: the guest
-    /// did not switch itself off, so it should be started again if it is wanted on.
+    /// The machine should be tried again. For `Phase::Failed`, another attempt could help, here or on another host.
+    /// For `Phase::Stopped`, the guest did not switch itself off.
     pub retry: bool,
 }
 

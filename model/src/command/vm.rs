@@ -28,7 +28,7 @@ pub enum VmCommand {
         anti_affinity_group: String,
         /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
         count: Option<u32>,
-        extras: crate::VmExtras,
+        extras: Box<crate::VmExtras>,
     },
     /// Give a stopped VM another size, or a running one a larger one. Its disk stays as it is.
     Resize { vm: VmId, flavor: String },

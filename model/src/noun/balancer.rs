@@ -30,7 +30,7 @@ pub struct Balancer {
 impl Balancer {
     /// Priority of directors.
     pub(crate) const PRIORITY: u8 = u8::MAX;
-    /// After so many failed servers no more are created, because each one is paid for.
+    /// Limits failed servers in a row. No more are created after that, because each one is paid for.
     pub const MOST_FAILED: usize = 3;
 
     pub fn directors(&self) -> impl Iterator<Item = VmId> + use<> {
@@ -48,7 +48,7 @@ impl Balancer {
     }
 }
 
-/// What a load balancer does with connections. Its owner may change all of it.
+/// The settings by which a load balancer handles connections. Its owner may change all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Listener {
     /// TCP ports of the load balancer, each with that of its servers.
@@ -63,7 +63,7 @@ pub struct Listener {
     pub rise: u32,
     /// Failures in a row that take a server out.
     pub fall: u32,
-    /// With fewer healthy servers all are used.
+    /// The least number of healthy servers. Below it, all servers get connections.
     pub min_healthy: u32,
     /// Time for which a server that leaves keeps its open connections.
     pub drain_millis: u64,
@@ -86,7 +86,7 @@ impl Default for Listener {
     }
 }
 
-/// How a connection to the VIP gets to its server (ADR 0061).
+/// The way in which a connection to the VIP gets to its server (ADR 0061).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Forwarding {
     /// Direct routing; the server's host translates between the VIP and the server's own address.
@@ -157,7 +157,7 @@ pub struct Server {
     pub made: bool,
 }
 
-/// How a director finds out whether a server works.
+/// The health check by which a director finds out whether a server works.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Check {
     /// It accepts a connection.

@@ -78,7 +78,7 @@ impl ImageParts {
     }
 }
 
-/// How much of a VM is copied.
+/// The parts of a VM that a copy holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Extent {
     #[default]

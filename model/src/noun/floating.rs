@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FloatingIpId, NetworkId, TenantId, Timestamp, VmId};
 
-/// What it lets in is for its VM's security groups to say.
+/// An outside address that leads to a VM. The VM's security groups decide what comes in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FloatingIp {
     pub id: FloatingIpId,

@@ -18,7 +18,7 @@ pub struct Seller {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credit {
     pub at: Timestamp,
-    /// In 10^-9 units of the currency.
+    /// The amount, in 10^-9 units of the currency.
     pub nano: u64,
     pub reason: String,
 }

@@ -29,9 +29,9 @@ pub struct Rehearsal {
 pub struct Rehearsed {
     pub at: Timestamp,
     pub verdict: Verdict,
-    /// From power-on to the verdict.
+    /// The time from power-on to the verdict.
     pub took_millis: u64,
-    /// One sentence: the evidence, or what went wrong.
+    /// The evidence, or what went wrong, in one sentence.
     pub reason: String,
 }
 

@@ -40,7 +40,7 @@ pub struct Rule {
     pub from: Sender,
 }
 
-/// Those who may send.
+/// The senders that a rule lets in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Sender {
     Anyone,

@@ -76,7 +76,7 @@ pub struct User {
     pub created_at: Timestamp,
     /// No token of the user lasts beyond this time.
     pub expires_at: Option<Timestamp>,
-    /// For a user of single sign-on: the digest of issuer and subject.
+    /// The digest of issuer and subject, for a user of single sign-on.
     pub identity: Option<Digest>,
 }
 
@@ -97,7 +97,7 @@ pub struct Token {
     pub scope: Scope,
     pub created_at: Timestamp,
     pub expires_at: Option<Timestamp>,
-    /// For a session of the web console: the name of the token that signed in. Deleting that token ends the session.
+    /// The name of the token that signed in, for a session of the web console. Deleting that token ends the session.
     pub session_of: Option<String>,
 }
 

@@ -47,7 +47,7 @@ pub struct Loss {
     /// The host that had the disk; `None` when that was removed before.
     pub node: Option<NodeId>,
     pub at: Timestamp,
-    /// When the backup was taken that the next disk is made from; `None`: made from another image, so all that the VM wrote is lost.
+    /// The time of the backup that the next disk is made from. `None` means another image: all that the VM wrote is lost.
     pub data_from: Option<Timestamp>,
 }
 
@@ -78,7 +78,7 @@ pub struct Vm {
     pub user_data: String,
     pub wanted: Wanted,
     pub recovery: Recovery,
-    /// Nothing on the VM's disk counts: it is made anew from its image wherever there is room.
+    /// The VM's disk may be thrown away. The VM is then re-created from its image on any host with room.
     pub disposable: bool,
     /// Higher priorities of the same tenant are placed first when room is short.
     pub priority: u8,
@@ -107,9 +107,9 @@ pub struct Vm {
     pub attempts: u32,
     /// Rises each time the host should try again what failed; never falls.
     pub tries: u32,
-    /// When a failed or unplaced machine is tried again.
+    /// The time at which a failed or unplaced machine is tried again.
     pub retry_at: Option<Timestamp>,
-    /// When the present transition is given up; `None` at rest.
+    /// The time at which the present transition is given up; `None` when there is no transition.
     pub deadline: Option<Timestamp>,
     /// The owner's last request; the host's log names it with every step for the VM.
     pub request: RequestId,

@@ -7,7 +7,7 @@ use model::{
 
 const GIB: u64 = 1 << 30;
 
-/// Its name; a command without a line here does not compile.
+/// Returns a command's name. A command without a line here does not compile.
 pub fn name(command: &Command) -> &'static str {
     use {
         BalancerCommand as B, CloudCommand as C, FlavorCommand as L, FloatingIpCommand as F, HostCommand as H,
@@ -125,7 +125,7 @@ pub fn name(command: &Command) -> &'static str {
     }
 }
 
-/// What has become of a cloud in which all of them were asked; some are refused, as they would be.
+/// Returns the state after all example commands. Some of them are refused.
 pub fn state() -> State {
     let mut state = State::default();
     for (i, entry) in entries().iter().enumerate() {
@@ -222,6 +222,7 @@ fn start() -> Vec<Command> {
             wiring: Default::default(),
             bridges: vec!["vmbr0".into()],
             mtu: 1450,
+            level: level::LATEST,
         }),
     ]
 }

@@ -139,6 +139,7 @@ impl Source {
                 wiring: Default::default(),
                 bridges: vec![],
                 mtu: 1450,
+                level: model::level::LATEST,
             },
         )
     }
@@ -205,7 +206,7 @@ impl Source {
             password_hash: String::new(),
             anti_affinity_group: if r.one_in(3) { "apart".into() } else { String::new() },
             count: (priority == 2).then_some(2),
-            extras: super::orders::extras(priority),
+            extras: super::orders::extras(priority).into(),
         });
         self.asked(actor, command)
     }

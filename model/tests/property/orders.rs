@@ -38,7 +38,7 @@ pub fn import(tenant: TenantId, name: &str, size_bytes: u64, digest: u8, replica
     })
 }
 
-/// One of the things that a tenant does with security groups.
+/// Returns a tenant's command for security groups.
 pub fn security_group(which: usize, tenant: TenantId, name: String, group: SecurityGroupId, vm: VmId) -> Command {
     let rule = Rule { traffic: Traffic::Icmp, from: Sender::Group(group) };
     match which {
@@ -55,7 +55,7 @@ fn scaling() -> Scaling {
     Scaling { min: 1, max: 3, target: Load::CpuPercent(50), image, flavor, ssh_keys: vec![], user_data, groups: vec![] }
 }
 
-/// One of the things that are done with load balancers.
+/// Returns a command for load balancers.
 pub fn balancer(which: usize, tenant: TenantId, name: String, balancer: BalancerId, vm: VmId) -> Command {
     let (listener, pair) = (Listener { drain_millis: 1000, ..Listener::default() }, vm.0.is_multiple_of(2));
     Command::Balancer(match which {
@@ -74,7 +74,7 @@ pub fn balancer(which: usize, tenant: TenantId, name: String, balancer: Balancer
     })
 }
 
-/// One of the things that a tenant does with floating IPs.
+/// Returns a tenant's command for floating IPs.
 pub fn floating_ip(which: usize, tenant: TenantId, floating_ip: FloatingIpId, vm: Option<VmId>) -> Command {
     match which {
         0 => Command::FloatingIp(FloatingIpCommand::Create { tenant, vm }),

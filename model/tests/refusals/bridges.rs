@@ -32,6 +32,7 @@ impl Cloud {
     fn wire(&mut self, wiring: Wiring) {
         let Node { id: node, address, underlay, hypervisor, capacity, bridges, mtu, .. } =
             self.state.nodes().get(&NODE).unwrap().clone();
+        let level = model::level::LATEST;
         self.done(Command::Host(HostCommand::Attach {
             node,
             address,
@@ -41,6 +42,7 @@ impl Cloud {
             bridges,
             mtu,
             wiring,
+            level,
         }));
     }
 

@@ -217,6 +217,7 @@ impl Story {
             wiring: Default::default(),
             bridges: vec![],
             mtu: 1450,
+            level: model::level::LATEST,
         };
         Ok(self.said(Actor::Node(node), None, Command::Host(command)))
     }

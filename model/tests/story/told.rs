@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::{bill::EXACT_PER_NANO, *};
 
-/// By thing, the line that tells it.
+/// Maps each object to the line that describes it.
 pub type Picture = BTreeMap<String, String>;
 
 pub fn picture(state: &State) -> Picture {
@@ -90,7 +90,7 @@ fn machine(state: &State, vm: &Vm) -> String {
     line
 }
 
-/// What stands in the picture now and did not before, and what is gone.
+/// Returns the lines that are new in the picture, and those that are gone.
 pub fn news(before: &Picture, after: &Picture) -> Vec<String> {
     let new = after.iter().filter(|(thing, line)| before.get(*thing) != Some(line)).map(|(_, line)| line.clone());
     let gone = before.keys().filter(|thing| !after.contains_key(*thing));

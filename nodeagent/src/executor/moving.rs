@@ -29,7 +29,7 @@ const CLOSING_AFTER: Duration = Duration::from_secs(10);
 /// it can be set aside only when this step no longer holds it.
 const ABANDONED_AFTER: Duration = Duration::from_secs(20);
 
-/// On the destination: makes what the guest needs, and lets it in.
+/// Prepares the destination: makes what the guest needs, and lets it in.
 pub async fn prepare(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> Result<(), Fault> {
     let wish = assignment.vms.iter().find(|wish| wish.vm == vm);
     let source = wish.and_then(|wish| wish.moves.as_ref()).map(|end| end.node);
@@ -44,7 +44,7 @@ pub async fn prepare(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> 
     prepared.await.map_err(|_| cut_short())?
 }
 
-/// On the source: moves a running guest, or sends the disk of one that is off. Fails with `NotNow`, and with nothing
+/// Sends a running guest from the source, or the disk of one that is off. Fails with `NotNow`, and with nothing
 /// begun, until the destination is ready.
 pub async fn depart(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> Result<(), Fault> {
     let worker = host.clone();

@@ -15,20 +15,20 @@ pub struct ConsoleOutput {
     pub next: u64,
 }
 
-/// What a guest's agent says. Nothing of it is checked.
+/// The facts that a guest's agent reports. None of them is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestFacts {
     pub hostname: String,
     /// Name and version of the operating system.
     pub system: String,
     pub kernel: String,
-    /// Without loopback and link-local ones.
+    /// The guest's addresses, without loopback and link-local ones.
     pub addresses: Vec<IpAddr>,
     /// cloud-init has ended its last stage.
     pub boot_finished: bool,
 }
 
-/// What the host knows of a running guest.
+/// The facts that the host knows of a running guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestProcess {
     pub vcpus: u64,
@@ -38,7 +38,7 @@ pub struct GuestProcess {
     pub started: Option<Started>,
 }
 
-/// How the first start from a warm image went.
+/// The outcome of the first start from a warm image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Started {
     Warm { millis: u64 },

@@ -12,6 +12,8 @@
 //! The agent writes the slot that is not in force, then counts up: a writer that is killed in the middle leaves the old
 //! permit whole, and a reader whose count has not moved has read one permit. A permit of another boot of the machine
 //! counts as none: its clock was another. The guard reads what it has locked in memory, so reading never waits.
+//!
+//! An agent and a guard of two versions share the page. So no word ever moves: new ones come at the end (ADR 0040).
 
 use std::{
     fs::OpenOptions,
@@ -44,6 +46,7 @@ const GUARD_HEADER: usize = 4;
 const WATCHDOG: usize = GUARD + GUARD_HEADER + 2 * MOST_MACHINES;
 const VIGIL: usize = WATCHDOG + 1;
 const WORDS: usize = VIGIL + 3;
+const _: () = assert!(GUARD == 12_297 && VIGIL == 16_398, "a guard of the version before reads these places");
 /// The smallest that a page of memory is.
 const WORDS_OF_A_PAGE: usize = 4096 / size_of::<AtomicU64>();
 /// The writer comes by twice a second, so a reader is interrupted once at most, unless the file is nonsense.

@@ -158,7 +158,7 @@ impl Host {
         assert!(killed.unwrap().success(), "libvirtd is killed");
     }
 
-    /// As `kill -SIGNAL` does: STOP makes it hang, CONT lets it go on.
+    /// Sends libvirtd a signal: STOP makes it hang, CONT lets it go on.
     pub fn signal_libvirtd(&self, signal: &str) {
         let signalled = self.inside(&format!("kill -{signal} $(cat /run/libvirtd.pid)")).status();
         assert!(signalled.unwrap().success(), "libvirtd takes {signal}");

@@ -39,7 +39,7 @@ pub struct Member {
 }
 
 impl Quorum {
-    /// One founder with the id 1, which leads.
+    /// Starts a quorum of one member, which has the id 1 and leads.
     pub async fn found() -> Self {
         Self::found_with(Timing::NOISY).await
     }
@@ -164,7 +164,7 @@ impl Quorum {
         Box::pin(async move { running.await.unwrap() })
     }
 
-    /// Who leads, as soon as a living member does.
+    /// Waits until a living member leads, and returns its id.
     pub async fn leader(&self) -> u64 {
         let leads = || self.members.iter().find(|(_, m)| m.replica.is_leader()).map(|(id, _)| *id);
         eventually("a living member leads", || leads().is_some()).await;

@@ -11,7 +11,7 @@ use super::{
 };
 
 impl Simulated {
-    /// From now on the guest does not hear its power button.
+    /// Makes the guest ignore its power button from now on.
     ///
     /// # Errors
     /// When there is no such guest.

@@ -82,7 +82,7 @@ struct Piece {
     text: String,
 }
 
-/// What stands in the tables: family and name of each chain and set of ours.
+/// The chains and sets of ours that the kernel has, by family and name.
 pub struct Standing {
     table: String,
     pieces: BTreeSet<(String, String)>,

@@ -162,7 +162,7 @@ impl Host {
         entries.contains(mac.trim())
     }
 
-    /// Nothing of Trefoil is left, in the kernel or in files. A guest's tap goes with it, a moment later.
+    /// Asserts that nothing of Trefoil is left, in the kernel or in files. A guest's tap goes with it, a moment later.
     pub fn is_as_new(&self) {
         let left = self.shell(
             "ip -br link | grep -E '^tf[bxwge]' || true; ip netns list | grep tf- || true
