@@ -9,7 +9,7 @@ fn is_printed(message: &MessageDescriptor) -> bool {
     })
 }
 
-/// Lists the routes of HTTP/JSON, from the comments behind the calls of the public service. Fails for a call without one.
+/// Lists the HTTP/JSON routes, from the trailing comments of the public service's calls. Fails if a call has no route.
 fn routes(proto: &str) -> Result<String, String> {
     let service =
         proto.lines().skip_while(|line| !line.starts_with("service Trefoil ")).take_while(|line| *line != "}");

@@ -26,14 +26,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 /// Largest datagram: it fits into one Ethernet frame after IPv6, UDP and a tunnel or two, so a beat is never fragmented.
 pub const MAX_DATAGRAM_BYTES: usize = 1200;
 
-/// The longest name of a step that a beat carries; longer ones are cut so that one machine always fits.
+/// Longest step name in a heartbeat. Longer names are truncated, so that one machine always fits.
 const MAX_STEP_BYTES: usize = 48;
 
 const MAGIC: [u8; 3] = *b"TB1";
 const HEADER_BYTES: usize = 12;
 const MAC_BYTES: usize = 32;
-/// Longest encoding of a beat without its machines: the flag of the guard, five integers of 10 bytes, the option, part
-/// and parts of 5 bytes, the node status of 56 and the length of the list of 3.
+/// Longest encoding of a heartbeat without its machines, in bytes. The terms are: the guard flag (1), five integers (10 each), the
+/// option tag (1), `part` and `parts` (5 each), the node status (56) and the list length (3).
 const FIXED_BODY_BYTES: usize = 1 + 50 + 1 + 10 + 56 + 3;
 /// Bytes of a datagram that are left for machines.
 const VM_BUDGET_BYTES: usize = MAX_DATAGRAM_BYTES - HEADER_BYTES - MAC_BYTES - FIXED_BODY_BYTES;
@@ -43,7 +43,7 @@ const VM_BUDGET_BYTES: usize = MAX_DATAGRAM_BYTES - HEADER_BYTES - MAC_BYTES - F
 pub struct BeatKey(pub [u8; 32]);
 
 impl BeatKey {
-    /// Takes the bytes of `JoinAgentReply.beat_key`; `None` unless they are 32.
+    /// Converts the bytes of `JoinAgentReply.beat_key`. Returns `None` unless there are exactly 32.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
@@ -64,8 +64,8 @@ pub struct Beat {
     pub boottime_nanos: u64,
     /// Nonce from the controller's last ack; 0 when none came yet.
     pub nonce: u64,
-    /// Time for which this controller has not answered, on the host's clock. A beat that arrives does not prove that
-    /// answers do.
+    /// Time for which this controller has not answered, on the host's clock. The controller needs it because an arriving heartbeat
+    /// does not prove that its acks arrive.
     pub unanswered_millis: u64,
     pub status: Option<StatusPart>,
 }
@@ -74,7 +74,7 @@ pub struct Beat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusPart {
     pub node: NodeStatus,
-    /// Number of this part, from 0. Machines that are in none of `parts` consecutive parts are not on the host.
+    /// Number of this part, from 0. A machine that appears in none of `parts` consecutive parts is not on the host.
     pub part: u32,
     pub parts: u32,
     pub vms: Vec<VmStatus>,
@@ -92,7 +92,7 @@ pub struct Ack {
     pub boottime_nanos: u64,
     /// True if the controller that answers was leader.
     pub leader: bool,
-    /// Set by a leader that is sure of its leadership: the host may go on running machines that must not run twice.
+    /// The lease, set by a leader whose leadership is confirmed. It lets the host keep running machines that must not run twice.
     pub grant: Option<Grant>,
 }
 
@@ -182,26 +182,27 @@ pub fn split_status(node: &NodeStatus, vms: &[VmStatus]) -> Vec<StatusPart> {
     (0..).zip(chunks).map(part).collect()
 }
 
-/// Result of checking an authentic beat.
+/// Result of the replay check of an authenticated heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Trust the beat and answer.
     Fresh,
-    /// The beat does not echo this process's nonce: answer, so that the agent learns the nonce. Trust nothing in the
-    /// beat, not even that the host is alive.
+    /// The heartbeat does not echo this process's nonce. Answer it, so that the agent learns the nonce. Trust nothing in it, not
+    /// even that the host is alive.
     Unproven,
-    /// Seen before, or older than what is remembered: drop it.
+    /// The heartbeat was seen before, or is older than the replay window. Drop it.
     Replayed,
 }
 
-/// Remembers which beats were accepted. Each controller process has one guard, with a window for each agent or host's
-/// guard that proved itself.
+/// Detects replayed heartbeats. Each controller process has one `ReplayGuard`. It keeps a window for each agent or host guard that
+/// has echoed the nonce.
 pub struct ReplayGuard {
     nonce: u64,
     windows: HashMap<(NodeId, bool), Window>,
 }
 
-/// The highest sequence number, and which of the 64 below it were seen: UDP may reorder the parts of a status.
+/// A replay window: the highest sequence number, and which of the 64 numbers below it were seen. UDP may reorder the parts of a
+/// status.
 #[derive(Default)]
 struct Window {
     incarnation: u64,
@@ -210,7 +211,7 @@ struct Window {
 }
 
 impl ReplayGuard {
-    /// `nonce`: random, drawn when the process starts, never 0.
+    /// Creates a replay guard. `nonce` must be random, drawn when the process starts, and never 0.
     pub fn new(nonce: u64) -> Self {
         Self { nonce, windows: HashMap::new() }
     }
@@ -219,8 +220,8 @@ impl ReplayGuard {
         self.nonce
     }
 
-    /// Call it once for each beat whose MAC was right. An agent that restarts under the same incarnation counts on
-    /// from its last number or learns a new incarnation first; an older incarnation is refused.
+    /// Checks a heartbeat for replay. Call it once for each heartbeat with a valid MAC. A restarted agent must continue from its
+    /// last sequence number, or get a new incarnation first. An older incarnation is refused.
     pub fn check(&mut self, beat: &Beat) -> Verdict {
         if beat.nonce != self.nonce || beat.seq == 0 {
             return Verdict::Unproven;

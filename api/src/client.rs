@@ -45,11 +45,11 @@ pub const AT_KEY: &str = "trefoil-at";
 /// The metadata key of the user's token, after `Bearer `.
 pub const TOKEN_KEY: &str = "authorization";
 
-/// Time for which a call is retried by default: several elections.
+/// Default time for which a call is retried. It covers several elections.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
-/// Time after which a controller is given up that accepted a call but does not answer. Elections take less.
+/// Timeout for a controller that accepted a call but does not answer. An election takes less time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pauses between rounds over all controllers. A failover takes about a second: longer pauses would be felt.
+/// First back-off between rounds over all controllers. A failover takes about a second, so long pauses would be noticed.
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_millis(250);
 /// Largest reply. A page of 1000 machines is about 1 MB.
@@ -60,7 +60,7 @@ pub fn new_request_id() -> RequestId {
     RequestId(uuid::Uuid::now_v7().as_u128())
 }
 
-/// Cheap to clone; clones share their connections.
+/// A client of the public API. Cheap to clone; clones share their connections.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -72,7 +72,7 @@ struct Shared {
     endpoints: Vec<Endpoint>,
     /// The controller that answered last. The next read starts there, so that readers spread over the controllers.
     preferred: AtomicUsize,
-    /// The last known leader. The next change starts there, and need not be passed on.
+    /// The last known leader. The next write goes there first, so that it need not be forwarded.
     leader: AtomicUsize,
     authorization: MetadataValue<Ascii>,
 }
@@ -154,7 +154,7 @@ impl Client {
         stub(endpoints[endpoint % endpoints.len()].channel.clone())
     }
 
-    /// Builds a request with the token, the request id if there is one, and the time that the server has for it.
+    /// Builds a request with the token, the request id if there is one, and the server-side timeout `limit`.
     pub fn request<Q>(&self, id: Option<RequestId>, body: Q, limit: Duration) -> Request<Q> {
         let mut request = Request::new(body);
         request.set_timeout(limit);
@@ -190,8 +190,8 @@ impl Client {
         Ok(reply.into_inner())
     }
 
-    /// Returns the endpoint that a reply names as the leader. Returns `None` when it names none, or one that this
-    /// client knows by another name.
+    /// Returns the endpoint that a reply names as the leader. Returns `None` when the reply names no leader, or uses an address
+    /// that this client does not have.
     fn leader_named<A>(&self, reply: &Response<A>) -> Option<usize> {
         let leader = reply.metadata().get(LEADER_KEY)?.to_str().ok()?;
         self.shared.endpoints.iter().position(|endpoint| endpoint.name == leader)
@@ -216,8 +216,8 @@ pub enum Joined {
     Agent(proto::JoinAgentReply),
 }
 
-/// Sends the one-time token to the controllers that it names, until one answers. `address` is where others will reach
-/// the new part; `csr_der` comes from [`tls::make_key_and_csr`].
+/// Sends the one-time token to the controllers that it names, until one answers. `address` is where others will reach the new
+/// controller or host. `csr_der` comes from [`tls::make_key_and_csr`].
 ///
 /// # Errors
 /// When the text is not a token of `role`, when it is refused, or when no controller answered within `deadline`.
@@ -239,9 +239,9 @@ pub async fn join(
     ask_to_join(role, body, deadline).await
 }
 
-/// Gets a new certificate for a host that is a member already, and the certificate of the controllers named in
-/// `text`. `csr_der`: for a key by which the quorum knows the host ([`tls::KeyAndRequest::of`]). The token serves any
-/// number of hosts.
+/// Gets a new certificate for a host that is a member already, and the certificate of the controllers named in the token `text`.
+/// `csr_der` must be for a key by which the quorum knows the host ([`tls::KeyAndRequest::of`]). Any number of hosts can use the
+/// same token.
 ///
 /// # Errors
 /// `not-found` when no host is known by that key; else as [`join`].
@@ -252,7 +252,7 @@ pub async fn rejoin(text: &str, csr_der: Vec<u8>, deadline: Duration) -> Result<
 
 async fn ask_to_join(role: JoinRole, body: proto::JoinRequest, deadline: Duration) -> Result<Joined, ApiError> {
     let token = JoinToken::decode(&body.token).map_err(|e| ApiError::new("bad-join-token", e.to_string()))?;
-    // Check the role before the token is sent: the join would use it up, and the answer to a controller's token has
+    // Check the role before the token is sent. The join would use the token up, and the response to a controller's token contains
     // the authority's key.
     if token.role != role {
         let (is, wanted) = (token.role, role);
@@ -297,8 +297,8 @@ fn stub(channel: Channel) -> TrefoilClient<Channel> {
     TrefoilClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES)
 }
 
-/// Tries one controller after the other, and waits after each whole round, until one gives an answer that is not
-/// worth a retry. Returns the answer with the number of the attempt.
+/// Tries the controllers in turn, with a back-off after each round, until one gives a response that is not retryable. Returns the
+/// response with the number of the attempt.
 async fn rounds<A, Fut>(
     endpoints: usize,
     deadline: Duration,
@@ -310,9 +310,9 @@ where
 {
     let give_up = Instant::now() + deadline;
     let mut backoff = FIRST_BACKOFF;
-    // Once the outcome of one attempt is unknown, a later "not done" says nothing about that one.
+    // Once an attempt has an unknown outcome, a later "not done" does not prove that the request was not carried out.
     let mut perhaps_done = false;
-    // An error about the cloud says more than the silence of another controller.
+    // Prefer an error that a controller returned to a timeout or connection error of another controller.
     let mut said = None;
     for index in 0.. {
         let left = give_up.saturating_duration_since(Instant::now());
@@ -344,7 +344,7 @@ where
 enum Asked {
     Read,
     Change(RequestId),
-    /// With the same key a repeated join would be the same request, but the caller loses the key when this one fails.
+    /// A join. A retry with the same key would be the same request, but the caller discards the key when the join fails.
     Join,
 }
 
@@ -362,9 +362,9 @@ fn given_up(error: ApiError, perhaps_done: bool, asked: Asked) -> ApiError {
     }
 }
 
-/// A refusal by the quorum holds for all earlier attempts too. These three codes are different: the quorum has not
-/// looked for the request, or the id belongs to another request. They say nothing about earlier attempts, which may
-/// have been carried out.
+/// Builds the final error for a refusal. A refusal by the quorum holds for all earlier attempts too. Three codes are exceptions:
+/// with them the quorum has not looked the request up, or the id belongs to another request. Earlier attempts may then have been
+/// carried out.
 fn refused(error: ApiError, perhaps_done: bool, asked: Asked) -> ApiError {
     match error.code.as_str() {
         "unauthenticated" | "forbidden" | "request-reused" => given_up(error, perhaps_done, asked),

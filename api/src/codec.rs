@@ -80,7 +80,8 @@ mod tests {
     fn what_is_understood_is_taken_and_anything_more_is_refused() {
         let bytes = parameter().encode_to_vec();
         assert_eq!(understand::<SetParameterRequest>(&*bytes).unwrap(), parameter());
-        // Field 99, a varint; then the same inside a nested message; then a field that is there already.
+        // Append an unknown varint field 99, first at the top level and then inside a nested message. Then repeat a field that is
+        // present already.
         let more = [&bytes[..], &[0x98, 0x06, 0x01]].concat();
         let inside = [0x22, 0x03, 0x98, 0x06, 0x01];
         let twice = [&bytes[..], &[0x0a, 0x01, b'x']].concat();

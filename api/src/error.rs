@@ -11,7 +11,8 @@ use tonic::{Code, Status, metadata::AsciiMetadataValue};
 /// The metadata key of the code.
 pub const CODE_KEY: &str = "trefoil-code";
 
-/// Longest message, in characters. Over the wire each may take twelve bytes, and the metadata of an answer has 16 kB.
+/// Longest message, in characters. A character may take twelve bytes on the wire, and the metadata of a response is limited to 16
+/// kB.
 const MOST_CHARS: usize = 1000;
 
 /// Tells the caller what can be done about the error. Decides the gRPC code and the exit status of the CLI.
@@ -22,13 +23,13 @@ pub enum ErrorKind {
     /// The request itself is wrong.
     Usage,
     NotFound,
-    /// Clashes with something that exists: the name, the version, a thing in use.
+    /// The request conflicts with existing state: a name is taken, a version differs, or a resource is in use.
     Conflict,
-    /// Not done; asking again later can help.
+    /// The request was not carried out. A later retry can succeed.
     Unavailable,
-    /// Perhaps done: asking again with the same request id is safe and gives the answer.
+    /// The request may have been carried out. A retry with the same request id is safe and returns the outcome.
     Unknown,
-    /// No valid token, or one that may not do this.
+    /// The token is missing or invalid, or lacks the permission.
     Denied,
 }
 
@@ -66,15 +67,15 @@ impl ErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
     pub kind: ErrorKind,
-    /// Stable across versions; programs match on it.
+    /// The error code. It is stable across versions, and programs match on it.
     pub code: String,
     /// The reason, in one sentence for a person.
     pub message: String,
 }
 
 impl ApiError {
-    /// Makes an error. `code` is one of this API's; an unknown one counts as refused. The message may repeat what
-    /// anybody typed, so it becomes one line that is not too long for a log.
+    /// Makes an error. `code` is one of this API's codes; an unknown code counts as `Refused`. The message may contain user input,
+    /// so it is made into one line that is short enough for a log.
     pub fn new(code: &str, message: impl Into<String>) -> Self {
         let kind = ErrorKind::of_code(code).unwrap_or(ErrorKind::Refused);
         Self { kind, code: code.into(), message: on_one_line(&message.into()) }
@@ -147,7 +148,7 @@ impl From<Rejection> for ApiError {
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
         let mut status = Self::new(error.grpc_code(), &error.message);
-        // A code is plain ASCII. Another one would be a mistake of ours, and the gRPC code still tells the kind.
+        // A code is plain ASCII. Any other code would be a bug here, and the gRPC code would still give the kind.
         if let Ok(code) = AsciiMetadataValue::try_from(&error.code) {
             status.metadata_mut().insert(CODE_KEY, code);
         }
@@ -166,7 +167,7 @@ impl From<Status> for ApiError {
     }
 }
 
-/// Converts a status that no controller made, but the connection, HTTP/2 or tonic itself.
+/// Converts a status that came from the connection, HTTP/2 or tonic itself, not from a controller.
 fn from_transport(status: &Status) -> ApiError {
     let (message, never_connected) = with_causes(status);
     if never_connected {
@@ -181,7 +182,7 @@ fn from_transport(status: &Status) -> ApiError {
         | Code::Cancelled
         | Code::DeadlineExceeded
         | Code::DataLoss
-        // A connection that asks for too much is closed. Requests under way on it may have been carried out.
+        // A server closes a connection that sends too much. Requests in flight on it may have been carried out.
         | Code::ResourceExhausted
         | Code::Aborted => ApiError::timeout(message),
         Code::OutOfRange => ApiError::new("too-large", message),
@@ -194,7 +195,7 @@ fn from_transport(status: &Status) -> ApiError {
     }
 }
 
-/// Makes the text one line. A long text loses its middle, because the allowed values stand at the end.
+/// Makes the text one line. A long text is shortened in the middle, because error messages list the allowed values at the end.
 fn on_one_line(text: &str) -> String {
     let breaks = |c: &char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let piece = |from: usize, most: usize| -> String {
@@ -229,7 +230,7 @@ fn with_causes(status: &Status) -> (String, bool) {
     let mut message = status.message().to_owned();
     let mut never_connected = false;
     let mut source = std::error::Error::source(status);
-    // Chains are four or five long; the bound protects against a cycle.
+    // Error chains have four or five links. The bound protects against a cycle.
     for _ in 0..8 {
         let Some(cause) = source else { break };
         never_connected |= cause.is::<tonic::ConnectError>();

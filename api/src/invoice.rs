@@ -9,10 +9,10 @@ use crate::proto::{BillLine, Invoice};
 
 /// Decimals of amounts and quantities in a file.
 const DECIMALS: u32 = 15;
-/// One 10^-9 unit in 10^-15 units.
+/// One nano-unit (10^-9), expressed in the 10^-15 units that files use.
 const NANO: i128 = 1_000_000;
 
-/// Writes `value` × 10^-`scale` with as many decimals as it takes, and `at_least` so many.
+/// Formats `value` × 10^-`scale` with as many decimals as needed, but no fewer than `at_least`.
 pub fn decimal(value: i128, scale: u32, at_least: u32) -> String {
     let digits = format!("{:01$}", value.unsigned_abs(), scale as usize + 1);
     let (whole, fraction) = digits.split_at(digits.len() - scale as usize);
@@ -104,7 +104,7 @@ struct Charge<'a> {
 }
 
 impl Charge<'_> {
-    /// Returns a value that only rows of use have.
+    /// Returns a value of the row's bill line, or an empty string if the row is not about usage.
     fn of_use(&self, value: impl Fn(&BillLine) -> String) -> String {
         self.line.map(value).unwrap_or_default()
     }
@@ -156,7 +156,7 @@ fn hours(line: &BillLine) -> String {
     number(i128::from(line.millis) * 10_i128.pow(DECIMALS) / 3_600_000)
 }
 
-/// Returns the price of an hour, the weight included.
+/// Returns the line's hourly price, multiplied by its weight.
 fn price(line: &BillLine) -> String {
     decimal(exact(line) / i128::from(line.millis.max(1)), 12, 1)
 }

@@ -1,6 +1,6 @@
 //! Protocols between controllers, agents and users, and a client that survives failovers.
 
-/// Generated from `proto/trefoil.proto`: messages and servers, then the clients, which read answers another way.
+/// Generated from `proto/trefoil.proto`: first the messages and servers, then the clients, which decode with another codec.
 #[allow(clippy::all)]
 pub mod proto {
     tonic::include_proto!("trefoil.v1");
@@ -44,7 +44,7 @@ pub mod proto {
     pub const ROUTES: &str = include_str!(concat!(env!("OUT_DIR"), "/routes.txt"));
 }
 
-/// Limits one input to a serial console: what the line carries in a tenth of a second.
+/// Limits one input to a serial console. A serial line carries this much in a tenth of a second.
 pub const MAX_CONSOLE_INPUT_BYTES: usize = 1024;
 
 pub mod beat;

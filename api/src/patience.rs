@@ -18,10 +18,11 @@ use tonic::Status;
 
 use crate::error::ApiError;
 
-/// Least rate, in bytes a second: 128 kbit/s. Over a slower line the smallest cloud image (some 30 MB) takes more
-/// than half an hour and a usual one a day, so nobody uses one for this.
+/// Lowest accepted transfer rate, in bytes a second (128 kbit/s). On a slower link the smallest cloud image (about 30 MB) takes
+/// over half an hour, and a usual image takes a day. Nobody transfers images over such a link.
 const LEAST_RATE: u64 = 16 << 10;
-/// Largest budget. HTTP/2 confirms what was read by the megabyte, which is a minute at the least rate: half of this.
+/// Largest time budget. HTTP/2 acknowledges data by the megabyte, which takes a minute at the lowest rate. The budget is twice
+/// that.
 const MOST: Duration = Duration::from_secs(120);
 
 /// Time budget of the other end of one transfer.
@@ -60,7 +61,7 @@ impl Patience {
         answer
     }
 
-    /// Earns time for bytes that have moved.
+    /// Adds time to the budget for bytes that were transferred.
     pub fn moved(&mut self, bytes: usize) {
         let earned = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / LEAST_RATE);
         self.left = self.most.min(self.left + earned);
@@ -73,24 +74,24 @@ impl From<TooSlow> for ApiError {
     }
 }
 
-/// Sending end of a stream of bytes whose reader may not read them.
+/// Sending end of a byte stream whose reader may stall.
 pub struct Outflow<T> {
     items: mpsc::Sender<Result<T, Status>>,
     end: oneshot::Sender<Status>,
     patience: Patience,
 }
 
-/// Makes a stream. `ahead`: items that wait for the reader.
+/// Makes a stream. `ahead` is the number of items that are buffered for the reader.
 pub fn outflow<T>(ahead: usize) -> (Outflow<T>, impl Stream<Item = Result<T, Status>>) {
     let (items, read) = mpsc::channel(ahead);
     let (end, ended) = oneshot::channel();
-    // Send the final error apart from the items, for which there is no room when nobody reads them.
+    // Send the final error through its own channel, because the item queue is full when the reader has stalled.
     let why = stream::once(ended).filter_map(|why| ready(why.ok().map(Err)));
     (Outflow { items, end, patience: Patience::default() }, ReceiverStream::new(read).chain(why))
 }
 
 impl<T> Outflow<T> {
-    /// Sends an item. Returns `None` when nothing more is wanted: the reader is gone, or was too slow and is told so.
+    /// Sends an item. Returns `None` when the stream has ended: the reader is gone, or it was too slow and gets an error.
     pub async fn send(mut self, item: T, bytes: usize) -> Option<Self> {
         match self.patience.wait(self.items.send(Ok(item))).await {
             Ok(sent) => sent.ok()?,
@@ -116,7 +117,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns how long a peer is waited for that moves `bytes` after each `pause`; an hour means to the end.
+    /// Returns how long the budget lasts for a peer that moves `bytes` after each `pause`. An hour means that the budget never runs
+    /// out.
     fn lasts(bytes: usize, pause: Duration) -> Duration {
         let (mut patience, mut waited) = (Patience::default(), Duration::ZERO);
         while waited < Duration::from_secs(3600) && patience.left >= pause {

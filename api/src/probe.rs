@@ -5,7 +5,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use tokio::{net::TcpStream, time::timeout};
 
-/// Timeout: a lost SYN is sent again after a second, and a later answer counts as none.
+/// Timeout of the probe. It allows for one retransmission of a lost SYN, which happens after a second.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Checks that `address` accepts a TCP connection.

@@ -17,7 +17,7 @@ use model::{State, Timestamp, format, invariant, level, table::RowChange};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8] = b"trefoil quorum backup 1\n";
-/// Approximate size of a frame of rows. A frame is one message of the call, a few of which are under way.
+/// Approximate size of a frame of rows. Each frame is one message of the stream, and a few are in flight at a time.
 const FRAME_BYTES: usize = 256 << 10;
 /// Largest accepted frame: no row comes near it.
 const MOST_FRAME_BYTES: usize = 16 << 20;
@@ -94,8 +94,8 @@ pub fn pieces(header: &Header, state: &State, archive: Vec<RowChange>) -> impl I
     })
 }
 
-/// Reads a backup and checks everything in it: its digest, its rows, the hash of the state that they come to, and
-/// that state's own rules. `progress` gets the number of bytes read.
+/// Reads a backup and verifies its digest, its rows, the hash of the resulting state, and that state's invariants. `progress` gets
+/// the number of bytes read.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -146,7 +146,7 @@ struct Source<R> {
 impl<R: Read> Source<R> {
     fn take(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
-        // Memory grows with the bytes that are there, not with a damaged length.
+        // Allocate only for the bytes that are really there, because the length may be corrupt.
         self.inner.by_ref().take(length as u64).read_to_end(&mut bytes)?;
         if bytes.len() < length {
             return Err(if self.bytes == 0 { BackupError::Foreign } else { BackupError::Incomplete });

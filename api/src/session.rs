@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 /// Encoding that both sides use.
 pub use model::format::encode;
 
-/// The largest frame that a controller accepts: any host of the cloud may send it one.
+/// The largest frame that a controller accepts. It is limited because any host of the cloud may send frames.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
-/// The largest frame that an agent accepts; only the leader sends it any. The first news of a session are the whole
-/// assignment: some two thousand machines, each with keys and user data. A host whose assignment did not fit could
-/// not be told anything any more, not even to give machines away.
+/// The largest frame that an agent accepts; only the leader sends it frames. A session's first `News` holds the whole assignment,
+/// up to about two thousand machines with keys and user data. If an assignment did not fit, its host would get no more updates, not
+/// even to move machines away.
 pub const MAX_ASSIGNMENT_FRAME_BYTES: usize = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,9 +30,10 @@ pub enum FromAgent {
         capacity: Capacity,
         /// Bridges that operators have set up on the host.
         bridges: Vec<String>,
-        /// The highest feature level that this agent knows. The cloud does not rise above it, and refuses a lower one than its own.
+        /// The highest feature level that this agent knows. The cloud's level is not raised above it. An agent below the cloud's
+        /// level is refused.
         level: u32,
-        /// The largest IP packet, in bytes, that the host's tunnels carry.
+        /// The MTU of the host's tunnels, in bytes.
         mtu: u32,
         wiring: model::Wiring,
     },
@@ -42,10 +43,10 @@ pub enum FromAgent {
         reports: Vec<Report>,
     },
     Summary(NodeSummary),
-    /// Every guest of the cloud that the host holds. Answers a welcome that asks for it.
+    /// Every guest of the cloud that the host holds. Sent in response to a `Welcome` with `take_stock`.
     Stock(Vec<(VmId, Held)>),
-    /// The guests of the host that its assignment does not name, each with the epoch of its placement. Sent whenever
-    /// they change. The next news tells which of them have left.
+    /// The guests of the host that its assignment does not name, each with the epoch of its placement. Sent whenever they change.
+    /// The next `News` says which of them must be removed.
     Strays(BTreeMap<VmId, u64>),
     /// A signing request, DER, for a new key.
     CertificateRequest(Vec<u8>),
@@ -60,17 +61,18 @@ pub enum FromAgent {
 pub struct Roster {
     /// `host:port` of every controller: heartbeats go to all of them (UDP).
     pub controllers: Vec<String>,
-    /// Removed nodes, as ranges of ids, first and last: their certificates are not valid any more.
+    /// Removed nodes, as inclusive id ranges `(first, last)`. Their certificates are no longer valid.
     pub gone: Vec<(NodeId, NodeId)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToAgent {
-    /// `beat_key`: key for heartbeats from now on. `take_stock`: the host must report its guests before it gets an assignment.
+    /// Accepts the session. `beat_key` authenticates heartbeats from now on. With `take_stock`, the host must report its guests
+    /// before it gets an assignment.
     Welcome { incarnation: u64, roster: Roster, beat_key: [u8; 32], take_stock: bool },
     /// Sent whenever the roster has changed.
     Roster(Roster),
-    /// The host's key is old, or its certificate is by an authority that was replaced: it should ask for a new certificate.
+    /// Tells the host to request a new certificate, because its key is old or its authority was replaced.
     Renew,
     /// Answers a `CertificateRequest`: the new certificate and that of its authority, PEM. The host shows it in its
     /// next session.

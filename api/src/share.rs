@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// After a pause, a user may take at once what it may take in this time.
+/// Burst allowance. After a pause, a user may use this much time's worth of its rate at once.
 const AT_ONCE: Duration = Duration::from_secs(10);
-/// Number of known users from which on idle ones are forgotten.
+/// Number of tracked users at which idle users are evicted.
 const MOST_KNOWN: usize = 1024;
 
 /// Limits how often each user may do something.
@@ -19,14 +19,15 @@ pub struct Rate<K> {
 
 #[derive(Debug)]
 struct Pace {
-    /// Time at which everything that was taken is paid for.
+    /// Time at which the user's burst allowance is fully restored.
     even_at: Instant,
     /// Refusals since the last success.
     refused: u64,
 }
 
 impl<K: Ord> Rate<K> {
-    /// Takes one turn for `who`, who may have `per_second`. Returns how many were refused since the last success.
+    /// Counts one request of `who` against the rate limit `per_second`. Returns the number of refusals since the last success, or
+    /// the time to wait if this request is refused.
     ///
     /// # Errors
     /// The time after which the next turn is free.
@@ -55,10 +56,10 @@ impl<K: Ord> Rate<K> {
     }
 }
 
-/// Makes users wait who go on with something costly. Costs are times, and `AT_ONCE` of them is free after a pause.
+/// Throttles users who keep doing something costly. Costs are durations. After a pause, costs up to `AT_ONCE` cause no wait.
 #[derive(Debug, Default)]
 pub struct Backoff<K> {
-    /// Time at which all costs of a user are paid for.
+    /// Time at which each user's accumulated cost has run down to zero.
     even_at: Mutex<BTreeMap<K, Instant>>,
 }
 
@@ -66,7 +67,7 @@ impl<K: Ord> Backoff<K> {
     /// Longest wait: far below the time limit of any client.
     pub const LONGEST: Duration = Duration::from_secs(1);
 
-    /// Adds to what `who` owes.
+    /// Adds `cost` to the accumulated cost of `who`.
     pub fn charge(&self, now: Instant, who: K, cost: Duration) {
         let mut known = locked(&self.even_at);
         if known.len() >= MOST_KNOWN {
@@ -82,8 +83,7 @@ impl<K: Ord> Backoff<K> {
     }
 }
 
-/// Limits how many places are taken at the same time: `all` together, and `each` for one user. The first place of
-/// each user is granted in any case.
+/// Limits concurrency: at most `all` slots in total, and `each` per user. A user's first slot is always granted.
 #[derive(Debug)]
 pub struct Places<K> {
     all: usize,
@@ -91,7 +91,7 @@ pub struct Places<K> {
     taken: Arc<Mutex<BTreeMap<K, usize>>>,
 }
 
-/// A place that is given back when it is dropped.
+/// A slot that is released when it is dropped.
 #[derive(Debug)]
 pub struct Place<K: Ord> {
     who: K,
@@ -113,7 +113,7 @@ impl<K: Ord + Clone> Places<K> {
         Some(Place { who, taken: self.taken.clone() })
     }
 
-    /// Counts the places that are taken.
+    /// Counts the slots in use.
     pub fn taken(&self) -> usize {
         locked(&self.taken).values().sum()
     }
@@ -131,7 +131,7 @@ impl<K: Ord> Drop for Place<K> {
     }
 }
 
-/// Locks the counts, which are sound after a panic: every change is one call.
+/// Locks the counts, ignoring poisoning. They stay consistent after a panic, because every change is one call.
 fn locked<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -30,7 +30,7 @@ mod dial;
 
 /// The DNS name of every controller, for users, joiners and hosts.
 pub const SERVER_NAME: &str = "trefoil";
-/// Another DNS name of every controller, for other controllers. It leads to the connections that are reserved for the quorum.
+/// A second DNS name of every controller, used by other controllers. It selects the connections that are reserved for the quorum.
 pub const PEER_NAME: &str = "quorum.trefoil";
 /// The DNS name of every host.
 pub const HOST_NAME: &str = "host.trefoil";
@@ -41,7 +41,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a server gives a handshake, so that silent connections do not pile up. Its clients do not wait longer.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Identity of a controller or an agent, with the proof.
+/// Identity of a controller or an agent: its certificates and private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Root certificate, which everybody of the cloud trusts.
@@ -148,14 +148,14 @@ pub fn requested_key(csr_der: &[u8]) -> Result<Digest, TlsError> {
 pub struct Holder {
     /// Name of the holder, such as `controller-1` or `node-3`.
     pub name: String,
-    /// Authority that signed the certificate.
+    /// Number of the authority that signed the certificate.
     pub authority: AuthorityNumber,
-    /// Digest of the public key: the same however often the certificate is made anew.
+    /// Digest of the public key. It stays the same when the certificate is reissued.
     pub key: Digest,
 }
 
 impl Holder {
-    /// Reads a verified certificate (DER). Returns `None` when no authority of a cloud signs such a certificate.
+    /// Reads a verified certificate (DER). Returns `None` if it does not have the form that a cloud's authority issues.
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let issuer = only_common_name(certificate.issuer())?;
@@ -173,7 +173,7 @@ pub fn peer<T>(request: &tonic::Request<T>) -> Option<Holder> {
     Holder::of(tcp().or_else(unix)?.first()?)
 }
 
-/// Returns `None` when the certificate has no name, or more than one: a reader could not tell which one counts.
+/// Returns the certificate's common name. Returns `None` when it has none, or several, which would be ambiguous.
 fn common_name(der: &[u8]) -> Option<String> {
     let (rest, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     rest.is_empty().then(|| only_common_name(certificate.subject()))?

@@ -9,7 +9,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Tell what a token is, and let a scanner of leaked secrets find it.
+/// Prefixes of tokens. They identify a token's kind for people and for scanners of leaked secrets.
 const JOIN_PREFIX: &str = "trefoil-join-";
 const USER_PREFIX: &str = "trefoil-user-";
 
@@ -56,8 +56,8 @@ impl JoinToken {
     }
 }
 
-/// Makes a user's token from 32 random bytes and the log index at which it is issued; 0 for the one that is made with
-/// the cloud.
+/// Makes a user's token from 32 random bytes and the log index at which it is issued. The index is 0 for the token that is created
+/// with the cloud.
 pub fn user_token(random: [u8; 32], index: u64) -> String {
     format!("{USER_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode([&random[..], &index.to_le_bytes()].concat()))
 }

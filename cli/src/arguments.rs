@@ -29,7 +29,7 @@ pub struct Global {
     /// Tables for people or JSON for programs [TREFOIL_OUTPUT; default: table]
     #[arg(long, short, global = true, value_enum, value_name = "FORMAT")]
     pub output: Option<Format>,
-    /// Id of the request; repeat a request under its id and it is carried out once
+    /// Id of the request; a request that is repeated with the same id is carried out only once
     #[arg(long, global = true, value_name = "UUID", value_parser = request_id)]
     pub request_id: Option<RequestId>,
     /// Time limit of a request, retries included, such as 10s or 2m
@@ -38,7 +38,7 @@ pub struct Global {
     /// Read from any controller; its answer may be out of date
     #[arg(long, global = true)]
     pub stale: bool,
-    /// Show or list things as they were: at a time (UTC), 2h or 7d ago, or at a log index
+    /// Show or list the state at an earlier point: a time (UTC), 2h or 7d ago, or a log index
     #[arg(long, global = true, value_name = "TIME", value_parser = at)]
     pub at: Option<At>,
 }

@@ -47,7 +47,7 @@ pub enum Command {
     /// Backups of machines, and restores from them
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Named copies of a machine's disk, with a way back
+    /// Named copies of a machine's disk, to which the machine can be reverted
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Disk images
@@ -65,7 +65,7 @@ pub enum Command {
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
     FloatingIp(floating_ip::FloatingIpCommand),
-    /// Hosts that lead whole networks out
+    /// Hosts that route the outbound traffic of whole networks
     #[command(subcommand)]
     Gateway(gateway::GatewayCommand),
     /// Hosts that run machines
@@ -80,16 +80,16 @@ pub enum Command {
     /// Users and their roles
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Tokens with fewer rights or an end
+    /// Tokens with fewer rights or an expiry time
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Signs in through the web console, for twelve hours; the session goes into the configuration file
+    /// Signs in through the web console, for twelve hours; the session is saved in the configuration file
     #[command(after_help = "Example:\n  trefoil login https://cloud.example.org:7443")]
     Login(login::LoginArgs),
     /// Who changed what, and when
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// What needs a person now
+    /// Problems that need a person's attention now
     #[command(subcommand)]
     Alert(alert::AlertCommand),
     /// Small key-value pairs of a tenant, with compare-and-set
@@ -98,7 +98,7 @@ pub enum Command {
     /// Bills of tenants
     #[command(subcommand)]
     Bill(bill::BillCommand),
-    /// Closed periods of bills, and credits
+    /// Invoices (closed billing periods) and credits
     #[command(subcommand)]
     Invoice(invoice::InvoiceCommand),
     /// The price book
@@ -110,7 +110,7 @@ pub enum Command {
     /// Lost nodes, waiting machines and automatic recovery
     #[command(subcommand)]
     Recovery(recovery::RecoveryCommand),
-    /// Disks that nodes set aside
+    /// Disks that nodes set aside, because their machines were re-created elsewhere or were unknown
     #[command(subcommand)]
     Quarantine(quarantine::QuarantineCommand),
     /// Prints one line per change until interrupted
@@ -122,7 +122,7 @@ pub enum Command {
     /// The certificate authority of controllers and hosts
     #[command(subcommand)]
     Authority(authority::AuthorityCommand),
-    /// Checks that this machine is fit to be a controller and a host, and says what to mend
+    /// Checks that this machine is fit to be a controller and a host, and says what to fix
     #[cfg(any(feature = "controller", feature = "agent"))]
     #[command(after_help = "Example:\n  trefoil doctor --agent")]
     Doctor(doctor::DoctorArgs),
@@ -227,8 +227,8 @@ pub fn asked_to_end() -> anyhow::Result<impl Future<Output = ()> + Send + 'stati
     })
 }
 
-/// Switches from root to the owner of the data directory, for good: the owner's controller could not open files that root
-/// creates there. A directory that does not exist yet will belong to root; systemd gives it to the user of the unit.
+/// Switches permanently from root to the owner of the data directory. The controller runs as that owner, and could not open files
+/// that root creates there. A directory that does not exist yet will belong to root; systemd gives it to the user of the unit.
 #[cfg(feature = "controller")]
 fn become_owner(data: &std::path::Path) -> anyhow::Result<()> {
     use anyhow::Context;

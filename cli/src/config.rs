@@ -16,7 +16,7 @@ use crate::{arguments::Global, output::Format};
 
 const OF_THE_MACHINE: &str = "/etc/trefoil/client.toml";
 
-/// `client.toml`. A field that this version does not know is refused: a misspelt one would be ignored silently.
+/// Contents of `client.toml`. Unknown fields are refused, so that a misspelt field is not silently ignored.
 #[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
@@ -107,8 +107,8 @@ impl Config {
     }
 }
 
-/// Returns the output format. It is needed before anything else, because errors are printed in it too; an error here comes with
-/// the format to print it in.
+/// Returns the output format. It is needed first, because errors are printed in it too. An error from this function includes the
+/// format to print it in.
 ///
 /// # Errors
 /// When the environment or the file says something else than `table` or `json`.
@@ -125,8 +125,8 @@ pub fn format(global: &Global) -> Result<Format, (ApiError, Format)> {
     }
 }
 
-/// Returns the values of the configuration file alone, and its path: for a program that runs without this process's
-/// environment.
+/// Returns the values from the configuration file alone, and the file's path. They are for a program that runs without this
+/// process's environment.
 ///
 /// # Errors
 /// When it cannot be read or is not valid.
@@ -134,7 +134,8 @@ pub fn file(global: &Global) -> Result<(ConfigFile, PathBuf), ApiError> {
     read_file(global, &variable)
 }
 
-/// Reads the configuration file; returns its path even when it is missing. Only a file that was named must exist.
+/// Reads the configuration file, and returns its path even when it is missing. A missing file is an error only if the user named
+/// it.
 fn read_file(global: &Global, variable: &impl Fn(&str) -> Option<String>) -> Result<(ConfigFile, PathBuf), ApiError> {
     let asked = global.config.clone().or_else(|| variable("TREFOIL_CONFIG").map(PathBuf::from));
     let path = asked.clone().unwrap_or_else(|| default_path(variable, Path::new(OF_THE_MACHINE)));

@@ -77,7 +77,7 @@ impl Context {
     }
 }
 
-/// Reads page after page: `next` gives the rows after a key, and the key to go on from, empty at the end.
+/// Reads all pages. `next` returns the rows after a key, and the key for the next page, which is empty after the last page.
 ///
 /// # Errors
 /// Those of `next`.
@@ -97,15 +97,14 @@ pub async fn all_pages<T>(
     }
 }
 
-/// `read!(context, get_vm, body)`: the reply of a call that changes nothing.
+/// `read!(context, get_vm, body)` makes a read-only call and returns its reply.
 macro_rules! read {
     ($context:expr, $method:ident, $body:expr) => {
         $context.client.read($body, |mut stub, request| async move { stub.$method(request).await }).await
     };
 }
 
-/// `change!(context, create_vm, body)`: the reply of a call that changes something, made once under the command's
-/// request id.
+/// `change!(context, create_vm, body)` makes a mutating call once, under the command's request id, and returns its reply.
 macro_rules! change {
     ($context:expr, $method:ident, $body:expr) => {
         $context
@@ -115,7 +114,8 @@ macro_rules! change {
     };
 }
 
-/// `list!(context, list_networks, networks)`: one reply with the rows of all pages. Labels a stale one; returns on an error.
+/// `list!(context, list_networks, networks)` merges all pages into one reply, and labels a stale reply. On an error it returns from
+/// the calling function.
 macro_rules! list {
     ($context:expr, $method:ident, $rows:ident) => {{
         let mut last = None;
@@ -130,7 +130,7 @@ macro_rules! list {
     }};
 }
 
-/// `delete!(context, delete_network, name)`: deletes the tenant's thing of this name or id, and says so.
+/// `delete!(context, delete_network, name)` deletes the tenant's resource with this name or id, and prints a confirmation.
 macro_rules! delete {
     ($context:expr, $method:ident, $name:ident) => {
         $crate::context::change!($context, $method, $context.named($name.clone()))

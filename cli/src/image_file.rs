@@ -48,13 +48,13 @@ pub struct ImageFile {
 
 /// Bytes read from the beginning, enough to tell the formats apart: an ISO 9660 volume begins after 32 KiB.
 const HEAD_BYTES: usize = 33 << 10;
-/// Bytes read from the end, where a fixed VHD has its mark.
+/// Bytes read from the end of the file, where a fixed-size VHD has its footer.
 const TAIL_BYTES: u64 = 512;
-/// Limits the disk: a larger one is a mistake, or an attack on whoever allocates for it.
+/// Largest accepted disk size. A larger disk is a mistake, or an attack on the program that allocates space for it.
 const MAX_VIRTUAL_BYTES: u64 = 64 << 40;
 const SECTOR: u64 = 512;
 
-/// Inspects an image. `asked` is its format by the caller's word; a raw disk without a boot sector needs it.
+/// Inspects an image. `asked` is the format that the caller specified; it is required for a raw disk without a boot sector.
 ///
 /// # Errors
 /// When the file cannot be read, or is not an image that the cloud can keep.

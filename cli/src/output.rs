@@ -32,7 +32,7 @@ impl Rows {
         Self { header: header.to_vec(), rows: rows.into_iter().collect() }
     }
 
-    /// Adds a column with the tenant of each row, when they are not all of one tenant.
+    /// Adds a column with the tenant of each row, if the rows belong to more than one tenant.
     #[must_use]
     pub fn of_tenants<'a>(mut self, tenants: impl Iterator<Item = &'a str> + Clone) -> Self {
         if tenants.clone().collect::<BTreeSet<_>>().len() > 1 {
@@ -42,8 +42,8 @@ impl Rows {
         self
     }
 
-    /// Renders the table without trailing spaces or a line break at the end. `width` is for tests; else it is the terminal's,
-    /// and unlimited in a pipe.
+    /// Renders the table without trailing spaces or a final line break. Only tests pass `width`. The default is the terminal's
+    /// width, or unlimited in a pipe.
     pub fn render(&self, width: Option<u16>) -> String {
         let mut table = plain(width);
         table.set_header(self.header.iter().map(|name| Cell::new(name.trim_start_matches('>'))));
@@ -68,7 +68,7 @@ pub fn details(pairs: &[(&str, String)], width: Option<u16>) -> String {
     finish(&mut table)
 }
 
-/// Prints the value as JSON, or the text that stands for it.
+/// Prints `value` as JSON, or the result of `text` in table format.
 ///
 /// # Errors
 /// When the output cannot be written.
@@ -94,7 +94,7 @@ pub fn write(bytes: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// Prints on the error stream how old a stale answer is; in JSON it is in the answer.
+/// Prints the age of a stale answer on the error stream. JSON output has the age in the answer itself.
 pub fn label(format: Format, read_at: Option<&ReadAt>) {
     if let (Format::Table, Some(at)) = (format, read_at.filter(|at| at.stale)) {
         eprintln!("stale: as of index {}, {} ago", at.index, duration_text(at.age_millis));

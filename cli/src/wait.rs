@@ -16,7 +16,7 @@ use crate::{
     quantity::{duration, duration_text},
 };
 
-/// Interval between looks: four a second seem live to a person, and are no load for the controllers.
+/// Polling interval. Four polls a second look live to a person, and are no load for the controllers.
 pub const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Args)]
@@ -53,9 +53,9 @@ pub enum Goal {
     Status(&'static str),
     /// The machine does not exist any more.
     Gone,
-    /// The backup of this number is made, or was given up.
+    /// The backup with this number has finished or was given up.
     BackedUp(u32),
-    /// The machine has moved to this placement, and has the status that it had before.
+    /// The machine has moved to the placement with this epoch, and has the status that it had before.
     Moved(u64),
     /// The machine runs, is suspended, or is stopped: whichever its owner wants.
     AtRest,

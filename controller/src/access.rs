@@ -28,7 +28,7 @@ impl Caller {
         Actor::User { name: self.name.clone(), role: self.role }
     }
 
-    /// Names the group whose members share one limit: a tenant, or all operators together.
+    /// Names the group that shares one limit with this caller: its tenant, or all operators together.
     pub fn share(&self) -> String {
         self.role.tenant().map_or_else(|| "operators".into(), |tenant| tenant.to_string())
     }
@@ -48,8 +48,8 @@ impl Caller {
         Err(ApiError::forbidden(format!("user '{}' is not an operator", self.name)))
     }
 
-    /// Confines those who only read to the calls that are named here. Some calls change no row and still give much away, such
-    /// as consoles and the bytes of images, so a new call is closed to readers unless its name says that it reads.
+    /// Restricts read-only callers to the calls that are listed here. Some calls change nothing but expose much, such as consoles
+    /// and image downloads. So a new call is closed to readers unless its name says that it reads.
     pub fn must_reach(&self, method: &str) -> Result<(), ApiError> {
         let reads = || {
             ["Get", "List", "Explain"].iter().any(|verb| method.starts_with(verb))
@@ -117,7 +117,7 @@ pub(crate) fn refused() -> ApiError {
     ApiError::unauthenticated("the call carries no valid token")
 }
 
-/// Looks a token up in this replica; the error is for one that has expired.
+/// Looks a token up in this replica. Returns an error if the token has expired.
 fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
     let (caller, expires_at) = core.replica.read(|state| {
         let (user, token) = state.token(digest)?;

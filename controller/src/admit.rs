@@ -58,8 +58,8 @@ impl Join for Admission {
         tracing::debug!(%member, "a controller shares its authority");
         self.core.adopt(&offered)?;
         let answer = to_wire(&self.core.authorities.now());
-        // A newer authority may have come while this call waited. A caller that only the previous one has certified
-        // must not get it.
+        // Checks the caller again, because the authority may have been replaced while this call waited. A caller certified only by
+        // the previous authority must not get the new one.
         self.core.replica.member(&holder).map_err(refused)?;
         Ok(Response::new(answer))
     }
@@ -76,7 +76,7 @@ impl Admission {
         let Reply::Controller(id) = self.admit(&token, &body, command).await? else {
             return Err(ApiError::internal("a controller's join replied with another noun"));
         };
-        // Read the authority before checking whether the controller was removed: a removal exchanges the authority afterwards.
+        // Reads the authority before checking for removal, because removing a controller replaces the authority afterwards.
         let authority = self.core.authorities.now();
         self.core.linearize().await?;
         if self.core.replica.read(|state| state.controllers().get(&id).is_none_or(|row| row.removed)) {
@@ -121,8 +121,8 @@ impl Admission {
         }
     }
 
-    /// Finds the host by the key of its signing request, which proves its identity. The token only proves the quorum
-    /// to the host, so it is not used up.
+    /// Finds the host by the key of its signing request, which proves its identity. The token only authenticates the quorum to the
+    /// host, so it is not used up.
     async fn known_host(&self, token: &JoinToken, csr: &[u8]) -> Result<NodeId, ApiError> {
         self.core.linearize().await?;
         let key = tls::requested_key(csr).map_err(|e| ApiError::invalid(e.to_string()))?;
@@ -157,7 +157,8 @@ impl Admission {
         Ok(reply)
     }
 
-    /// Records the key of the new part. The quorum identifies parts by key, because each try makes a new certificate.
+    /// Records the key of the new controller or node. The quorum identifies them by key, because each join attempt makes a new
+    /// certificate.
     async fn bind(&self, part: Part, csr: &[u8]) -> Result<(), ApiError> {
         let key = tls::requested_key(csr).map_err(|e| ApiError::invalid(e.to_string()))?;
         let known = self.core.replica.read(|state| match part {

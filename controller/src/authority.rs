@@ -86,7 +86,8 @@ impl Held {
     }
 }
 
-/// Certifies the identity's key again if another authority had signed it: the last exchange was interrupted.
+/// Signs a new certificate for the identity's key if another authority signed the current one. That happens when the last change of
+/// authority was interrupted.
 ///
 /// # Errors
 /// When either is malformed, or the disk fails.
@@ -171,8 +172,8 @@ impl Core {
     }
 }
 
-/// Runs until the process ends. Asks the others at the start too: a controller that was removed meanwhile still has
-/// the authority that this one signs with.
+/// Fetches newer authorities until the process ends. Also asks the other controllers at startup, because a controller that was
+/// removed meanwhile still has the authority that this controller signs with.
 pub(crate) async fn follow(core: Arc<Core>) {
     let mut noted = u64::MAX;
     loop {

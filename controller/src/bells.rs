@@ -68,7 +68,7 @@ pub(crate) async fn ring(core: Arc<Core>) {
                 told = read.upto;
                 let nodes = read.changes.iter().filter_map(|(_, change)| change.id.parse().ok());
                 nodes.for_each(|node| core.bells.ring(node));
-                // A node was removed: the other hosts serve it until they are told.
+                // Checks for a removed node. The other hosts keep serving such a node until they are told.
                 read.changes.iter().any(|(_, change)| !change.present)
             }
             // A snapshot was installed, or this task did not run for a minute.

@@ -31,7 +31,7 @@ pub(crate) struct Call<T> {
 }
 
 impl<T> Call<T> {
-    /// Takes a gRPC call that passed the gate. Checks the token again, because the message may come long after the headers.
+    /// Wraps a gRPC call that passed the gate. Checks the token again, because the message may come long after the headers.
     pub fn of(mut request: tonic::Request<T>) -> Result<Self, ApiError> {
         let refused = access::refused;
         let Admitted { core, caller, token } = request.extensions_mut().remove().ok_or_else(refused)?;
@@ -66,16 +66,15 @@ impl<T> Call<T> {
         if access::still(core, &self.token()?, &self.caller) { Ok(()) } else { Err(access::refused()) }
     }
 
-    /// Passes the parts on while the caller's token stays valid: images take long to transfer.
+    /// Forwards the stream's parts only while the caller's token stays valid, because image transfers take long.
     pub fn guard<U: 'static>(&self, core: &Arc<Core>, parts: Flow<U>) -> Result<Flow<U>, ApiError> {
         let (core, token, caller) = (core.clone(), self.token()?, self.caller.clone());
         let guarded = move |part| if access::still(&core, &token, &caller) { part } else { Err(access::refused()) };
         Ok(Box::pin(parts.map(guarded)))
     }
 
-    /// Derives a secret for a thing that this call creates. A repeated call gets the same secret, and nobody without
-    /// the caller's token can derive it. No key of the cloud goes into it: such keys stay valid after their holders
-    /// have left.
+    /// Derives a secret for a resource that this call creates. A repeated call gets the same secret, and nobody without the
+    /// caller's token can derive it. No key of the cloud is used, because such keys stay valid after their holders have left.
     pub fn secret(&self, purpose: &str) -> Result<[u8; 32], ApiError> {
         let material = [&self.token[..], &self.id()?.0.to_le_bytes()].concat();
         Ok(blake3::derive_key(purpose, &material))

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Timing {
-    /// Heartbeat 50 ms, election 150 to 300 ms: own disks, own cores.
+    /// Heartbeat 50 ms, election 150 to 300 ms. For dedicated disks and cores.
     Lan,
     /// Heartbeat 150 ms, election 500 to 1000 ms: shared or busy machines.
     Noisy,
@@ -58,7 +58,7 @@ impl Config {
         toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))
     }
 
-    /// Writes the file, after all others: a data directory without it was never finished and may be set up again.
+    /// Writes the file, which must come after all others. A data directory without it is incomplete, and may be set up again.
     pub fn save(&self, data: &Path) -> Result<()> {
         let path = data.join(FILE);
         let mut file = std::fs::File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;

@@ -73,7 +73,8 @@ pub(crate) async fn answer(api: &Api, head: &Parts, body: Result<Bytes, ApiError
         ("/login/done", Some(sign_on)) => session::from_provider(visit, sign_on, head).await,
         _ => signed_in(visit, is_post).await,
     };
-    // The terminal emulator writes styles, noVNC decodes pictures, and the digest of an upload is WebAssembly.
+    // These pages need a looser policy: the terminal emulator writes styles, noVNC decodes pictures, and uploads are hashed in
+    // WebAssembly.
     let more = match path.rsplit('/').next() {
         Some("console") => "; style-src 'self' 'unsafe-inline'",
         Some("screen") => "; img-src 'self' data:",
@@ -146,7 +147,7 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
     Ok(frame::respond(visit.refusals.first().map_or(StatusCode::OK, http::status_of), frame::around(visit, &page)))
 }
 
-/// Sends the browser on, to a place on this server only.
+/// Redirects the browser, but only to a path on this server.
 fn see_other(place: &str) -> Response<Body> {
     let is_own =
         place.starts_with('/') && !place.starts_with("//") && place.bytes().all(|b| b.is_ascii_graphic() && b != b'\\');

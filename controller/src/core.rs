@@ -40,7 +40,7 @@ pub(crate) struct Core {
     pub turns: Semaphore,
     /// Limits log lines about refused requests, by user: a refusal costs the caller nothing.
     pub refusals: Rate<String>,
-    /// Slows down users of tenants who go on against a limit.
+    /// Slows down tenant users who keep exceeding a limit.
     pub backoff: Backoff<String>,
     /// Limits image transfers through this controller at a time, by tenant (all operators count as one).
     pub transfers: Places<String>,
@@ -58,15 +58,16 @@ pub(crate) struct Core {
     pub past_reads: Rate<TenantId>,
     /// Limits changes per second, by tenant. Not replicated, because its purpose is to spare the log.
     pub changes: Rate<TenantId>,
-    /// Limits the changes of users who only read, so that they use up nothing of their tenant's rate.
+    /// Limits changes by read-only users separately, so that they use none of their tenant's rate limit.
     pub sign_ins: Rate<String>,
-    /// Caches the last other leader and its address. An id never moves to another address, so the entry stays right.
+    /// Caches the id and address of the last leader other than this controller. An id never changes its address, so the entry stays
+    /// valid.
     pub leader: Mutex<Option<(ControllerId, MetadataValue<Ascii>)>>,
 }
 
 /// Limits transfers: each holds up to 4 MB of chunks, even while nobody reads them.
 const MOST_TRANSFERS: usize = 128;
-/// Equals a host's own limit for a tenant: more transfers would only wait there.
+/// Limits one tenant's concurrent transfers. It equals a host's own limit per tenant, so more transfers would only wait there.
 const TRANSFERS_OF_A_TENANT: usize = 8;
 /// Limits reads of the archive to a small part of the threads that may block.
 const MOST_READERS: usize = 32;
@@ -120,7 +121,8 @@ impl Core {
         }
     }
 
-    /// Reads the state with the required freshness, or the earlier one that the call asks for. `ReadAt` tells how current it was.
+    /// Reads the state with the required freshness, or the historical state that the call asks for. `ReadAt` says how current the
+    /// state was.
     pub async fn read<T>(&self, freshness: Freshness, look: impl FnOnce(&State) -> T) -> Result<(T, ReadAt), ApiError> {
         if let Some(past) = past::current() {
             return Ok((
@@ -279,7 +281,7 @@ pub(crate) fn boottime() -> u64 {
     seconds * 1_000_000_000 + u64::try_from(now.tv_nsec()).unwrap_or(0)
 }
 
-/// Adapts the error of a call whose first step, `done`, has succeeded: "nothing was changed" would be false.
+/// Adapts the error of a call whose first step, `done`, has succeeded. The usual "nothing was changed" would be false.
 pub(crate) fn half_done(done: &str, error: ApiError) -> ApiError {
     if !error.is_retryable() {
         return error;

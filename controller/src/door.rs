@@ -27,22 +27,22 @@ mod guest;
 
 use guest::Guest;
 
-/// Limits handshakes at a time: as many as a core does in a tenth of a second.
+/// Limits concurrent TLS handshakes to what one core does in a tenth of a second.
 const HANDSHAKES: usize = 256;
 /// Limits connections that have not sent their first message yet.
 const CALLERS: usize = 1024;
 /// Limits connections from other controllers: far more than they ever open.
 const PEERS: usize = 1024;
-/// Limits connections to the port and to the local socket, in percent of the files that the process may have open.
-/// The rest is for the quorum and the disk.
+/// Limits connections to the TCP port, in percent of the open-file limit. The next constant does so for the local socket. The
+/// remaining files are for the quorum and the disk.
 const PERCENT_OF_PORT: u64 = 75;
 const PERCENT_OF_SOCKET: u64 = 10;
 /// Finished handshakes that may wait for the server.
 const AHEAD: usize = 16;
 /// Pause after the system refused a connection (too many open files): it would refuse the next one too.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-/// Largest first message of a handshake, and the pause before the rest of it is read. It has some hundred bytes and
-/// nearly always arrives whole.
+/// Maximum size of a TLS ClientHello. It normally has a few hundred bytes and arrives whole; otherwise the rest is read after
+/// `REST_OF_HELLO`.
 const HELLO_BYTES: usize = 16 << 10;
 const REST_OF_HELLO: Duration = Duration::from_millis(5);
 
@@ -69,7 +69,7 @@ pub(crate) fn open(
     (peers_in, others_in)
 }
 
-/// Does the same for the local socket, which other controllers never use.
+/// Listens like `open`, on the local socket. Other controllers never use that socket.
 pub(crate) fn open_unix(
     listener: UnixListener,
     tls: &TlsAcceptor,
@@ -133,8 +133,8 @@ pub(crate) async fn refused(error: &io::Error) {
     sleep(REFUSED_PAUSE).await;
 }
 
-/// Reads the server name from the first message of the handshake, which stays in the socket. Returns an empty string
-/// without a name, and `None` when the message is no handshake.
+/// Peeks at the server name (SNI) in the TLS ClientHello, without consuming the message. Returns an empty string if there is no
+/// name, and `None` if the message is not a handshake.
 async fn asked_name(stream: &TcpStream) -> Option<String> {
     stream.set_nodelay(true).ok()?;
     let mut hello = vec![0; HELLO_BYTES];
@@ -250,7 +250,7 @@ mod tests {
             shown(&self.authority, name)
         }
 
-        /// Keeps trying to come in.
+        /// Keeps trying to connect.
         fn knock(&self, tls: ClientTls) -> tokio::task::JoinHandle<bool> {
             let address = self.address.to_string();
             tokio::spawn(async move { reach(&address, &tls).await.is_ok() })

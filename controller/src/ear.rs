@@ -17,7 +17,7 @@ use tokio::{io::Interest, net::UdpSocket};
 
 pub(crate) struct Ear(UdpSocket);
 
-/// Sender of a heartbeat, and the address of this machine that it came to.
+/// The sender of a heartbeat, and the local address at which the heartbeat arrived.
 pub(crate) struct Asker {
     from: SockaddrStorage,
     at: Option<Place>,
@@ -90,7 +90,8 @@ impl std::fmt::Display for Asker {
 }
 
 impl Place {
-    /// Takes the address without the network device: the reply follows the machine's routes, which may use another device.
+    /// Takes the local address but not the interface, because the reply follows the routing table, which may choose another
+    /// interface.
     fn told(message: ControlMessageOwned) -> Option<Self> {
         match message {
             ControlMessageOwned::Ipv4PacketInfo(info) => Some(Self::V4(libc::in_pktinfo { ipi_ifindex: 0, ..info })),

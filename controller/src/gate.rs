@@ -22,14 +22,15 @@ use tonic::{
 
 use crate::{access, core::Core, past};
 
-/// The method that takes images.
+/// The image upload method, which accepts larger messages.
 const LARGE: &str = "/ImportImage";
-/// Back-off for a message that is too large: the connection has taken up to a window of it, some megabytes.
+/// Back-off after a message that is too large. The connection has already received up to one flow-control window of it, some
+/// megabytes.
 const TOO_LARGE: Duration = Duration::from_millis(500);
 /// Back-off for a call beyond a rate or a quota. A client that pauses between its tries stays below twenty a second.
 const OVER_LIMIT: Duration = Duration::from_millis(50);
 
-/// What the gate has found out about a call that it lets in.
+/// The result of the gate's checks on a call that it lets in.
 #[derive(Clone)]
 pub(crate) struct Admitted {
     pub core: Arc<Core>,
@@ -99,7 +100,7 @@ where
             let asked = past::asked(&core, &caller, method, request.headers()).await;
             let response = match asked {
                 Ok(past) => past::within(past, inner.call(request)).await?,
-                // The method may be any text, so this refusal is not counted under it.
+                // The caller chooses the method name freely, so this refusal is not counted in the metrics under that name.
                 Err(error) => return Ok(Status::from(error).into_http()),
             };
             let refusal = Status::from_header_map(response.headers()).map(ApiError::from);
@@ -113,7 +114,7 @@ where
     }
 }
 
-/// Returns the back-off that a refusal earns.
+/// Returns the back-off for a refusal with this error code.
 fn cost_of(code: &str) -> Option<Duration> {
     match code {
         "too-large" => Some(TOO_LARGE),

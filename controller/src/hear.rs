@@ -14,9 +14,8 @@ use tokio::time::sleep;
 
 use crate::{authority::BeatKeysOf, core::Core, ear::Ear};
 
-/// Pause between two reads of the socket; datagrams that came meanwhile are read together. With thousands of hosts, a
-/// wake-up for each heartbeat costs more than the heartbeat. A lease is counted from the sending, so the later reply
-/// costs nothing.
+/// Pause between two reads of the socket, so that datagrams are read in batches. With thousands of hosts, a wake-up per heartbeat
+/// costs more than handling it. A lease counts from when the heartbeat was sent, so the delayed reply does not shorten it.
 const BREATH: Duration = Duration::from_millis(1);
 /// Limits datagrams read in one turn: as many as the socket's buffer holds, and few enough to let other tasks run.
 const TURN: usize = 256;
@@ -64,7 +63,7 @@ struct Ears {
     keys: HashMap<NodeId, Vec<BeatKey>>,
     /// Authorities that `keys` are derived from.
     derived_from: BeatKeysOf,
-    /// Sweeps of status parts that are not complete yet.
+    /// Each node's status report whose parts have not all arrived yet.
     partial: HashMap<NodeId, Sweep>,
 }
 
@@ -142,8 +141,8 @@ impl Ears {
 }
 
 impl Sweep {
-    /// Adds a part. Returns the machines of the sweep once its last part is there. A lost part discards the sweep;
-    /// the next one comes soon.
+    /// Adds a part of a status report. Returns the report's machines once its last part has arrived. A lost part discards the
+    /// report, and the next report comes soon.
     ///
     /// # Errors
     /// When the part is one that no agent sends. The host then loses its status, not its lease.
@@ -165,7 +164,7 @@ impl Sweep {
         Ok((self.next >= parts).then(|| std::mem::take(&mut self.vms)))
     }
 
-    /// Ignores the rest of this sweep: only the first part of another one is accepted next.
+    /// Returns a state that ignores the rest of this status report. Only the first part of another report is accepted next.
     fn lost() -> Self {
         Self { next: u32::MAX, ..Self::default() }
     }

@@ -62,7 +62,7 @@ use seat::Seat;
 const IDLE: Duration = Duration::from_secs(30);
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
-/// Fields of a message, and their texts.
+/// The fields of a message, as pairs of name and text value.
 pub(crate) type Fields = Vec<(String, String)>;
 
 pub(crate) struct Api {
@@ -76,7 +76,7 @@ pub(crate) struct Api {
 
 struct Route {
     verb: Method,
-    /// `{field}` stands for any part, and is a field of the message.
+    /// The segments of the path. `{field}` matches any segment, and sets that field of the message.
     path: Vec<String>,
     method: MethodDescriptor,
 }
@@ -148,7 +148,8 @@ impl Api {
             }
             _ => {}
         }
-        // A change needs an id, under which a retry is the same request. The answer names the one that was made up here.
+        // A change needs a request id, so that a retry is recognised. If the client sent none, one is generated and returned in
+        // the response.
         let id = head.headers.get(REQUEST_KEY).cloned();
         let id = id.or_else(|| HeaderValue::from_str(&new_request_id().to_string()).ok());
         let answer = match (&head.method, &path.split('/').skip(2).collect::<Vec<_>>()[..]) {
@@ -172,7 +173,7 @@ impl Api {
         DOCUMENT.get_or_init(|| openapi::document(&self.routes))
     }
 
-    /// Finds a call that has a path and one reply.
+    /// Finds a method that has an HTTP path and a single, non-streaming reply.
     pub fn method(&self, name: &str) -> Option<&MethodDescriptor> {
         self.routes
             .iter()
@@ -191,7 +192,7 @@ impl Api {
         self.send_all(method, [token, id, None], stream::iter([message.into()])).await
     }
 
-    /// Does the same with any number of messages. `headers`: the token, the request id and the time to read at.
+    /// Works like `send`, with any number of messages. `headers` holds the token, the request id and the time to read at.
     async fn send_all(
         &self,
         method: &str,
@@ -221,7 +222,7 @@ impl Api {
     ) -> Result<Response<Body>, ApiError> {
         let (method, mut fields) = self.find(verb, uri.path())?;
         fields.extend(pairs(uri.query().unwrap_or_default()));
-        // A browser that lost its events says so where it goes on.
+        // A browser that reconnects to an event stream sends the position to resume from in this header.
         let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok());
         if let Some(seen) = seen.filter(|_| method.is_server_streaming()) {
             fields.push(("after".into(), seen.into()));
@@ -299,7 +300,7 @@ fn routes() -> Result<Vec<Route>> {
     api::proto::ROUTES.lines().map(route).collect()
 }
 
-/// Makes the call's message of the body and of single fields, which count more.
+/// Builds the call's message from the body and from `fields`. The fields override the body.
 fn message(method: &MethodDescriptor, body: &[u8], fields: Fields) -> Result<DynamicMessage, ApiError> {
     let shape = method.input();
     let mut message = match body {
@@ -335,7 +336,7 @@ pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
         .map(|(name, text)| (decoded(name), decoded(&text.replace('+', " "))))
 }
 
-/// Returns the values of these fields of the query, which must have no others.
+/// Returns the values of these query parameters. Fails if the query has any others.
 fn query<const N: usize>(uri: &hyper::Uri, names: [&str; N]) -> Result<[String; N], ApiError> {
     let mut values = [const { String::new() }; N];
     for (name, value) in pairs(uri.query().unwrap_or_default()) {
@@ -408,7 +409,7 @@ pub(crate) fn status_of(error: &ApiError) -> StatusCode {
     }
 }
 
-/// Messages that are bytes already.
+/// A codec for messages that are already encoded.
 #[derive(Clone, Copy, Default)]
 struct Plain;
 

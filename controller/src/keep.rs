@@ -43,7 +43,7 @@ pub(crate) async fn keep(core: &Core) {
     }
 }
 
-/// Returns once the state marks the controller as removed, so that nobody waits for it any longer.
+/// Waits until the state marks the controller as removed, so that the caller can stop waiting for that controller.
 async fn removed_again(core: &Core, id: ControllerId) {
     let mut applied = core.replica.watch_applied();
     while !core.replica.read(|state| state.controllers().get(&id).is_none_or(|row| row.removed)) {
@@ -67,7 +67,7 @@ async fn take_in(core: &Core, id: ControllerId, address: &str, learner: bool) {
     }
 }
 
-/// Tells whether the controller runs: a learner that does not would only block this loop.
+/// Returns whether the controller is running. A learner that is down would only block this loop.
 async fn answers(core: &Core, address: &str) -> bool {
     tls::reach(address, &tls::client_tls(&core.credentials).judged(core.replica.judge())).await.is_ok()
 }

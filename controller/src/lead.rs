@@ -12,27 +12,27 @@ use crate::{
     keep,
 };
 
-/// Longest pause between two plans: silent hosts and deadlines cause no log entry.
+/// Longest pause between two plans. A timer is needed because silent hosts and deadlines cause no log entry.
 const TICK: Duration = Duration::from_millis(500);
-/// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A lease is
-/// shorter by the age of the last one.
+/// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A host's lease is shortened
+/// by the age of the last confirmation.
 const CONFIRM: Duration = Duration::from_millis(200);
 /// Shortest pause between two plans: a busy log wakes the loops with every batch.
 const BREATH: Duration = Duration::from_millis(10);
-/// Pause after a plan without commands, as a multiple of the time it took. Where machines wait for room that no host
-/// has, such plans cost more with every host.
+/// Pause after a plan without commands, as a multiple of the planning time. When machines wait for capacity that no host has, such
+/// plans get more expensive with every host.
 const IN_VAIN: u32 = 10;
 /// Commands of a long plan that are proposed together. Other requests wait for at most this many.
 const AT_ONCE: usize = 1024;
 
-/// Shortest pause between two looks at the nodes, even when a busy log wakes the loop more often: their timeouts take seconds.
+/// Shortest pause between two checks of the nodes, even if a busy log wakes the loop more often. Node timeouts take seconds anyway.
 const WATCH: Duration = Duration::from_millis(100);
 
-/// Pause between two surveys of how long the voters have run: one that did not answer may have come back.
+/// Pause between two surveys of the voters' uptime. A voter that did not answer may have come back since.
 const AGES: Duration = Duration::from_secs(5);
 
-/// Shortest time between two hand-overs because of a drifting clock. If this clock is right after all, every other
-/// controller finds the same drift.
+/// Shortest time between two leadership transfers because of clock drift. If this controller's clock is in fact right, every other
+/// controller sees the same drift.
 const NOT_AGAIN: Duration = Duration::from_mins(10);
 
 /// Runs until the process ends; works only while this controller leads.
@@ -74,7 +74,7 @@ async fn confirm(core: &Core) {
     }
 }
 
-/// Asks since when each voter runs: after a power cut hosts need longer to start than controllers.
+/// Polls each voter's uptime, because after a power cut hosts need longer to start than controllers.
 async fn ask_ages(core: &Core) {
     loop {
         let members = core.replica.survey().await.members;
@@ -105,7 +105,7 @@ async fn step_aside(core: &Core, last: &mut Option<Instant>) {
     }
 }
 
-/// Plans for hosts, and everything that must not wait behind a burst of placements.
+/// Runs the planner for hosts, and for everything else that must not wait behind a burst of placements.
 async fn watch(core: &Core, term: u64) {
     let mut watched = Instant::now() - WATCH;
     let look = |state: &State, ears: &Telemetry, now| {

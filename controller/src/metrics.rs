@@ -35,7 +35,7 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Counts a call. One of an unknown method is left out, because its caller chose the name.
+    /// Records a call's duration. Skips unknown methods, because the caller chooses their names.
     pub fn note(&self, method: &str, code: &str, took: Duration) {
         if code != "unimplemented" {
             self.0.get_or_create(&[("method", method.into()), ("code", code.into())]).observe(took.as_secs_f64());
@@ -158,7 +158,7 @@ impl Gauges {
         }
     }
 
-    /// Adds whole numbers. `u64::MAX` stands for no limit, and is left out.
+    /// Adds a metric with integer values. `u64::MAX` means no limit, and is left out.
     fn counts(
         &mut self,
         name: &str,

@@ -9,7 +9,7 @@ pub(crate) fn missing(noun: Noun, name: &str) -> ApiError {
     Rejection::NotFound { noun, name: name.into() }.into()
 }
 
-/// A member may leave the tenant out; an operator may when there is only one.
+/// Resolves a tenant's name. A tenant's user may leave it empty. An operator may do so only if there is exactly one tenant.
 pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Result<&'a Tenant, ApiError> {
     let named = || match name.parse() {
         Ok(id) => state.tenants().get(&id),
@@ -54,7 +54,7 @@ pub(crate) fn owned<'a, T: Owned>(
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
 }
 
-/// Finds an image to read or to boot: an own one, or a shared one by its id or as `OWNER/NAME`. A bare name never means
+/// Finds an image to read or to boot: the tenant's own, or a shared one by its id or as `OWNER/NAME`. A bare name never means
 /// another tenant's image.
 pub(crate) fn usable_image<'a>(
     state: &'a State,

@@ -45,7 +45,7 @@ struct Discovery {
     found: Result<Arc<(https::Client, Provider)>, String>,
 }
 
-/// The operator's file; `docs/operating.md` explains it.
+/// The operator's OIDC configuration file, explained in `docs/operating.md`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Config {
@@ -67,7 +67,7 @@ struct Rule {
     tenant: Option<String>,
 }
 
-/// What the provider says of itself (OpenID Connect Discovery 1.0, section 3).
+/// The provider's metadata (OpenID Connect Discovery 1.0, section 3).
 #[derive(Deserialize)]
 struct Provider {
     issuer: String,
@@ -197,7 +197,7 @@ impl Config {
         self.claim.as_deref().unwrap_or("groups")
     }
 
-    /// Exchanges the code for what the provider says of the person. `now`: seconds since the Unix epoch.
+    /// Exchanges the authorization code for the person's claims. `now` is in seconds since the Unix epoch.
     async fn claims(
         &self,
         client: &https::Client,

@@ -139,7 +139,7 @@ async fn state_at(core: &Arc<Core>, caller: &Caller, at: At) -> Result<Arc<Past>
             "at is '{at}', but must not be in the future: the log has come to {index}"
         )));
     }
-    // More entries may still come in that second, so it is no key for the cache.
+    // More entries may still be added in the requested second, so the cache is keyed by the log index instead.
     let at = if at.includes(index, time) { At::Index(index) } else { at };
     core.applied(index).await?;
     let _place = core.readers.take(caller.share()).ok_or_else(busy)?;
@@ -149,7 +149,7 @@ async fn state_at(core: &Arc<Core>, caller: &Caller, at: At) -> Result<Arc<Past>
     }
     pace(core, caller)?;
     let core = core.clone();
-    // This goes on when the caller gives up, so that its next try finds the state.
+    // The build continues if the caller gives up, so that a retry finds the state in the cache.
     let built = spawn_blocking(move || {
         // A running call has a strong reference, a running stream a weak one. Those that began first may finish.
         cache.retain(|past| Arc::strong_count(past) > 1 || Arc::weak_count(past) > 0);
@@ -177,7 +177,7 @@ async fn forget(cache: Cache, at: At) {
     }
 }
 
-/// Lets a tenant go through the history once a second.
+/// Limits each tenant to one read of the history per second.
 pub(crate) fn pace(core: &Core, caller: &Caller) -> Result<(), ApiError> {
     caller.role.tenant().map_or(Ok(()), |tenant| core.past_reads.take(tenant, 1).map(drop).map_err(|_| busy()))
 }

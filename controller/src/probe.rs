@@ -22,7 +22,7 @@ use crate::{
 
 /// Pause between two probes; the first comes soon after three heartbeats were missed.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Limits nodes probed at once. When more are silent, the fault is not theirs, and this many tell as much as all.
+/// Limits the nodes probed at once. If more nodes are silent, the fault is elsewhere, and this many are a sufficient sample.
 const MOST_AT_ONCE: usize = 8;
 /// Number of other nodes that probe each silent node.
 const WITNESSES: usize = 2;

@@ -41,8 +41,9 @@ const CLOCK_TOLERANCE_SECONDS: u64 = 60;
 const READY: &str = "rebuilt";
 const BUILDING: &str = "rebuilding";
 
-/// Makes this machine the only controller of the cloud in the backup; the operator gets a new token. Hosts obey it
-/// because `recovery` has signed its authority. Without `recovery` a new key is made, and each host must be told.
+/// Makes this machine the only controller of the cloud in the backup, and gives the operator a new token. Hosts trust the
+/// controller because `recovery` has signed its authority. Without `recovery`, a new key is made, and each host must be told to
+/// trust it.
 ///
 /// # Errors
 /// When the directory is in use, the backup is not whole, the recovery key is another cloud's, the clock is behind the backup, or the
@@ -113,7 +114,7 @@ pub struct Survivor {
     /// Index of the last log entry. A recovery keeps the whole log.
     pub last: u64,
     pub term: u64,
-    /// Last applied index: up to here the controller knew its log to be committed.
+    /// Last applied index. The controller knew its log to be committed up to this index.
     pub applied: u64,
     /// The cloud's time at the last entry.
     pub at_millis: u64,
@@ -201,8 +202,8 @@ pub(crate) fn must_be_whole(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the new epoch: the current Unix second, above every earlier epoch. Log indices that follow from it are
-/// also above all earlier ones.
+/// Returns the new cluster epoch: the current Unix second, which is above every earlier epoch. Log indices derived from it are also
+/// above all earlier indices.
 fn next_epoch(state: &State, last: u64) -> Result<u64> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let known = (state.now().0 / 1000).max(last / INDICES_PER_SECOND).max(state.quorum().epoch);
@@ -212,7 +213,7 @@ fn next_epoch(state: &State, last: u64) -> Result<u64> {
     Ok(now.max(known + 1))
 }
 
-/// Plants the state as a new quorum of one, starts that, and makes `Rebuild` its first entry.
+/// Writes the state as a new single-member quorum, starts that quorum, and makes `Rebuild` its first entry.
 async fn begin(
     data: &Path,
     (state, archive): (State, Vec<model::table::RowChange>),
@@ -251,7 +252,7 @@ fn exchange(data: &Path) -> Result<()> {
     let before = data.join(format!("before-epoch-{epoch}"));
     fs::create_dir_all(&before)?;
     let is_state = |name: &str| name.starts_with("state-");
-    // `CURRENT` names the tables in use. While the new `CURRENT` is still to come, all tables in `data` are old.
+    // `CURRENT` names the tables in use. Until the new `CURRENT` has been moved, all tables in `data` are old.
     if ready.join("CURRENT").exists() {
         for name in names(data)?.into_iter().filter(|name| is_state(name)) {
             fs::rename(data.join(&name), before.join(&name))?;
@@ -266,7 +267,7 @@ fn exchange(data: &Path) -> Result<()> {
         }
         fs::rename(ready.join(&name), data.join(&name))?;
     }
-    // The quorum that fenced this controller is the one that was replaced.
+    // The fence no longer applies, because the quorum that set it has been replaced.
     if data.join(FENCED).exists() {
         fs::rename(data.join(FENCED), before.join(FENCED))?;
     }

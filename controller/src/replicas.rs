@@ -48,7 +48,7 @@ const SYNC: Duration = Duration::from_secs(300);
 /// Time for a node to tell the length of a file.
 const OFFSET: Duration = Duration::from_secs(5);
 const CONSOLE: Duration = Duration::from_secs(10);
-/// A load balancer is shown without its director's report after this time.
+/// Timeout for a director's report. After it, the load balancer is shown without the report.
 const DIRECTOR: Duration = Duration::from_secs(1);
 /// Timeout for a reboot request. The agent replies when the quorum has noted that its host goes down, or after three seconds.
 const REBOOT: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ pub(crate) fn node(core: &Core, target: &Target) -> Result<NodeDataClient<Channe
     Ok(NodeDataClient::new(channel))
 }
 
-/// Takes one of the tenant's places for transfers through this controller. Call it before any work for the transfer.
+/// Takes one of the tenant's transfer slots on this controller. Call it before any work for the transfer.
 ///
 /// # Errors
 /// `overloaded`: none is free, or the tenant begins too many a second.
@@ -187,7 +187,7 @@ pub(crate) async fn upload(
     Ok(())
 }
 
-/// Returns the bytes that the node has of a resumable upload.
+/// Returns how many bytes of a resumable upload the node has.
 pub(crate) async fn upload_offset(core: &Core, target: &Target, key: Digest) -> Result<u64, ApiError> {
     match timeout(OFFSET, node(core, target)?.get_upload_offset(proto::UploadKey { key: key.to_string() })).await {
         Ok(reply) => Ok(reply.map_err(|status| on_node(target.node, status))?.into_inner().offset),
@@ -222,7 +222,7 @@ pub(crate) async fn download(
             Ok(Ok(stream)) => {
                 let (out, chunks) = outflow(CHUNKS_TO_READ);
                 tokio::spawn(hand_on(stream.into_inner(), out));
-                // The stream keeps its place until it is dropped, even if the client does not read.
+                // The stream holds its transfer slot until it is dropped, even if the client does not read.
                 return Ok(Box::pin(chunks.map(move |chunk| {
                     let _place = &place;
                     chunk.map_err(ApiError::from)
@@ -235,7 +235,7 @@ pub(crate) async fn download(
     Err(last)
 }
 
-/// Passes chunks on until the image or the client's time to read ends. Then the node has its place back.
+/// Forwards chunks until the image ends or the client's read times out. That frees the transfer slot on the node.
 async fn hand_on(mut stream: Streaming<proto::Chunk>, mut out: Outflow<proto::Chunk>) {
     loop {
         let chunk = match timeout(STALL, stream.message()).await {

@@ -11,7 +11,7 @@ use crate::core::Core;
 /// Pause between two renewals. The quorum gives up an upload after ten minutes without one.
 const TELL_AGAIN: Duration = Duration::from_secs(120);
 
-/// Releases the room when it is dropped. A resumable upload keeps it, unless its bytes were wrong.
+/// A quota reservation that is released when dropped. A resumable upload keeps its reservation, unless its bytes were wrong.
 pub(crate) struct Reservation {
     core: Arc<Core>,
     actor: Actor,

@@ -53,15 +53,16 @@ pub struct RunArgs {
 
 /// Time for open calls to end when the controller stops.
 const DRAIN: Duration = Duration::from_secs(2);
-/// An image upload at 10 Gbit/s and 1 ms has about 1.25 MB in flight.
+/// Flow-control window per stream. An image upload at 10 Gbit/s and 1 ms has about 1.25 MB in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Threads for consensus: while one applies a batch, the other replies. A third cost a sixth of the writes of 64
+/// Threads for consensus: while one applies a batch, the other replies. A third thread reduced write throughput by a sixth, with 64
 /// clients on two cores.
 const QUORUM_THREADS: usize = 2;
 /// Time for the quorum's threads to end. A thread that hangs on a disk is left behind.
 const LAST_THREADS: Duration = Duration::from_secs(5);
-/// A client that vanished keeps its resources for the sum of these. Nothing else waits for that.
+/// A client that vanished keeps its resources for the keepalive interval plus the keepalive timeout. Nothing else depends on this
+/// time.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Calls that one connection may have open; more wait in the client.

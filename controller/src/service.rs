@@ -48,8 +48,8 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 128 << 10;
 /// The largest piece of an image.
 pub(crate) const MAX_LARGE_BYTES: usize = 1 << 20;
 
-/// Refusals logged a second, for each user. The journal drops lines of a process that writes too many, and an alert
-/// could be among them.
+/// Refusals logged per second and user. The system journal drops lines of a process that logs too much, and an alert could be among
+/// them.
 const LOGGED_REFUSALS: u64 = 1;
 
 /// A reply or a request body that comes in parts.
@@ -92,7 +92,8 @@ impl Service {
         self.page_for(call, |row: &T, tenant| row.tenant() == tenant, |state, row, _| view(state, row)).await
     }
 
-    /// Does the same for the rows that `is_for` a tenant. `view` gets the tenant, unless the page is of all.
+    /// Works like `page_of`, and selects a tenant's rows by `is_for`. `view` gets the tenant, or `None` if the page covers all
+    /// tenants.
     async fn page_for<T: Owned, S>(
         &self,
         call: Call<proto::ListRequest>,

@@ -56,7 +56,7 @@ const FRAMES_AHEAD: usize = 16;
 const KEY_GLANCE: Duration = Duration::from_secs(60);
 /// A session whose report cannot be proposed ends after this.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Pauses between two attempts to propose.
+/// The first and the longest pause between two attempts to propose.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -130,7 +130,7 @@ struct Session {
     /// Name, key and authority in the host's certificate.
     holder: Holder,
     incarnation: u64,
-    /// Guests that the host has asked about since the last news.
+    /// Guests that the host has asked about since the last assignment update, each with its epoch.
     strays: Mutex<Option<BTreeMap<VmId, u64>>>,
 }
 
@@ -202,8 +202,8 @@ impl Session {
         }
     }
 
-    /// Notes guests that the assignment does not name. The next news tells which of them have left the host; the
-    /// others stay as they are.
+    /// Notes guests that are not in the assignment. The next update says which of them have left the host. The others stay as they
+    /// are.
     fn asked_about(&self, strays: BTreeMap<VmId, u64>) {
         let leaving = self.core.replica.read(|state| state.leaving(self.node, &strays));
         let unknown: Vec<String> =
@@ -249,8 +249,8 @@ impl Session {
         }
     }
 
-    /// Alerts about machines that this host says it was given since the backup, and that the backup has on another host. The
-    /// rebuilt quorum has to believe it, and only a person can tell whether the host lies.
+    /// Raises alerts for machines that this host claims to have received since the backup, although the backup has them on another
+    /// host. The rebuilt quorum has to trust the claim, and only a person can tell whether it is true.
     fn alert_of_claims(&self, guests: &[(VmId, Held)]) {
         let claimed = self.core.replica.read(|state| {
             let elsewhere = |(vm, held): &&(VmId, Held)| {
@@ -297,7 +297,7 @@ impl Session {
             let current = self.core.replica.read(|state| {
                 let node = state.nodes().get(&self.node)?;
                 let current = if node.state == NodeState::Lost { 0 } else { node.incarnation };
-                // After a rebuild the host speaks first: its guests may be newer than this state.
+                // After a rebuild, waits for the host's report first, because its guests may be newer than this state.
                 if state.awaits(self.node) {
                     return Some((current, None));
                 }
@@ -339,7 +339,8 @@ impl Session {
         }
     }
 
-    /// Returns what the roster is built from, so that a comparison need not build the roster.
+    /// Returns the inputs of the roster, so that a change is detected without building it: the members, the last node id and the
+    /// number of nodes.
     fn known_parts(&self) -> (BTreeMap<ControllerId, String>, u64, usize) {
         let (last, nodes) = self.core.replica.read(|state| (state.cluster().last_node, state.nodes().len()));
         (self.core.replica.members(), last, nodes)
@@ -351,8 +352,8 @@ impl Session {
     }
 }
 
-/// Retries for a while when a proposal certainly did not enter the log (no room, or no quorum). If the session ended
-/// instead, all hosts would come back at the same moment and ask for more.
+/// Retries for a while if a proposal certainly did not enter the log (no room, or no quorum). Ending the session instead would make
+/// all hosts reconnect at once, which adds load.
 async fn patiently<T, Fut>(attempt: impl Fn() -> Fut) -> Result<T, ApiError>
 where
     Fut: Future<Output = Result<T, ApiError>>,

@@ -14,10 +14,10 @@ use tonic_reflection::server::Builder;
 use crate::{core::Core, gate::Gate};
 
 const SERVICE: &str = "trefoil.v1.Trefoil";
-/// A request to these services holds one name.
+/// Maximum request size. A request to these services holds only one name.
 const MOST_BYTES: usize = 1024;
 
-/// Returns the services. Reflection needs a token; health, like `/readyz`, says one word to anybody.
+/// Returns the services. Reflection needs a token. Health needs none and, like `/readyz`, returns only a one-word status.
 pub(crate) fn services(core: &Arc<Core>) -> Result<Routes> {
     let described = || {
         Builder::configure().register_encoded_file_descriptor_set(api::proto::DESCRIPTORS).with_service_name(SERVICE)
@@ -30,7 +30,7 @@ pub(crate) fn services(core: &Arc<Core>) -> Result<Routes> {
         .add_service(Gate::new(core.clone(), earlier.clone(), earlier)))
 }
 
-/// Serving means that a majority answers.
+/// The health service. It reports `SERVING` when a majority of the controllers answers.
 struct Readiness(Arc<Core>);
 
 #[tonic::async_trait]
@@ -45,7 +45,7 @@ impl Health for Readiness {
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 
-    /// Refuses, as the protocol allows: strangers must not hold streams.
+    /// Refuses the call, as the protocol allows, because unauthenticated clients must not hold streams open.
     async fn watch(&self, _: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         Err(Status::unimplemented("call Check"))
     }

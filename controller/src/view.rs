@@ -214,7 +214,7 @@ fn open_to_outside(state: &State, vm: &Vm) -> Vec<String> {
     rules.map(|rule| state.rule_text(rule)).collect()
 }
 
-/// Returns the command that lets in SSH; nothing for a load balancer, which has none.
+/// Returns the command that opens the SSH port. It is empty for a load balancer, which has no SSH.
 fn opens_ssh(state: &State, vm: &Vm) -> String {
     if state.directed_by(vm.id).is_some() {
         return String::new();

@@ -33,7 +33,7 @@ enum State {
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     state: State,
-    /// Results in a row that speak against the state.
+    /// Number of consecutive check results that contradict the current state.
     against: u8,
     /// The reason of the last failure.
     reason: String,
@@ -62,7 +62,7 @@ impl Health {
 pub type Servers = BTreeMap<Ipv4Addr, Health>;
 type Checked = Mutex<(Check, Health)>;
 
-/// A thread for each server, so that a silent one delays no other.
+/// Runs health checks on one thread per server, so that a silent server delays no other.
 pub struct Checks {
     servers: BTreeMap<Ipv4Addr, Arc<Checked>>,
     wake: SyncSender<()>,
@@ -73,7 +73,8 @@ impl Checks {
         Self { servers: BTreeMap::new(), wake }
     }
 
-    /// Checks the wish's servers from now on, and returns their health. A server keeps its state when the check changes.
+    /// Checks the servers in `wish` from now on, and returns their health. A server keeps its state when the check's settings
+    /// change.
     pub fn follow(&mut self, wish: &Wish) -> Servers {
         self.servers.retain(|ip, _| wish.servers.contains_key(ip));
         let health = |&ip: &Ipv4Addr| {
@@ -106,7 +107,7 @@ fn keep_checking(ip: Ipv4Addr, server: &Weak<Checked>, wake: &SyncSender<()>) {
     }
 }
 
-/// Counts the servers in this state that do not leave.
+/// Counts the servers in this state, except those that are draining.
 fn count(wish: &Wish, servers: &Servers, state: State) -> usize {
     servers.iter().filter(|(ip, health)| wish.servers[ip] > 0 && health.state == state).count()
 }

@@ -13,7 +13,7 @@ use crate::wish::Wish;
 
 const PAUSE: Duration = Duration::from_millis(400);
 const PATIENCE: Duration = Duration::from_secs(2);
-/// A wish with 250 servers has 7 KiB.
+/// Maximum size of the host's response. The desired state for 250 servers has 7 KiB.
 const MOST_BYTES: u64 = 64 << 10;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Asks again and again on a thread of its own, so that a silent host delays no verdict.
+    /// Polls the host on a separate thread, so that a silent host delays no health verdict.
     pub fn ask(wake: SyncSender<()>) -> Arc<Self> {
         let host = Arc::new(Self::default());
         let shared = host.clone();
@@ -41,7 +41,7 @@ impl Host {
         shared
     }
 
-    /// Returns the wish that was heard last.
+    /// Returns the desired state that was received last.
     pub fn wish(&self) -> Option<Wish> {
         self.wish.lock().expect("a panic ends the program").clone()
     }

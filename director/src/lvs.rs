@@ -15,7 +15,7 @@ use std::{
 
 use crate::wish::Wish;
 
-/// Time after which keepalived is told again, when the kernel's table is still not right.
+/// Time after which keepalived is reloaded again if the kernel's table is still wrong.
 const AGAIN: Duration = Duration::from_secs(3);
 /// Time after which a wrong table is reported, and keepalived is started anew.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -44,7 +44,7 @@ pub struct Lvs {
 }
 
 impl Lvs {
-    /// Takes the next step towards forwarding by these weights. Returns the open connections once the kernel does so.
+    /// Takes the next step towards forwarding with these weights. Returns the open connections once the kernel's table matches.
     ///
     /// # Errors
     /// When a program fails, or the kernel's table stays wrong. The next call tries again.
@@ -59,7 +59,7 @@ impl Lvs {
         }
         if is_right {
             self.wrong_since = None;
-            // The address comes last: without a table, callers would be refused.
+            // Adds the VIP last, because without the table clients would be refused.
             self.hold_address(wish)?;
         } else if self.wrong_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
             self.wrong_since = None;
@@ -99,14 +99,14 @@ impl Lvs {
             Some(peer) if !runs(&mut self.vrrp) => {
                 fs::write("/run/vrrp.conf", vrrp(wish, peer))?;
                 self.vrrp = Some(keepalived("vrrp", ["--vrrp", "--vrrp_pid"])?);
-                // Each director learns the other's connections. A daemon that runs already refuses.
+                // Starts connection sync between the two directors. The command fails harmlessly if the sync daemon already runs.
                 for role in ["master", "backup"] {
                     let _ = run("ipvsadm", ["--start-daemon", role]);
                 }
             }
             None if !self.has_address => {
                 run("ip", format!("address replace {vip}/32 dev lo").split(' '))?;
-                // Neighbours may know the address as that of a deleted machine.
+                // Sends gratuitous ARP, because neighbours may have cached the address for a deleted machine.
                 run("sh", ["-c", &format!("arping -qU -c 2 -I eth0 -s {vip} {vip} &")])?;
                 self.has_address = true;
             }
@@ -120,7 +120,7 @@ fn runs(child: &mut Option<Child>) -> bool {
     child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
 }
 
-/// Starts one part of keepalived. `part`: the option that selects it, and the one for the file with its process id.
+/// Starts one subsystem of keepalived. `part` holds the option that selects the subsystem, and the option for its pid file.
 fn keepalived(name: &str, part: [&str; 2]) -> io::Result<Child> {
     let [child, parent, file] = ["-child.pid", ".pid", ".conf"].map(|end| format!("/run/{name}{end}"));
     let _ = (fs::remove_file(&child), fs::remove_file(&parent));
@@ -182,7 +182,8 @@ fn configuration(table: &Table) -> String {
     text
 }
 
-/// A director that comes back leaves the VIP where it is. The other takes over after 1.8 s of silence.
+/// Returns the VRRP configuration. A director that comes back does not take the VIP back. The standby takes over after 1.8 s of
+/// silence.
 fn vrrp(Wish { vip, own, .. }: &Wish, peer: Ipv4Addr) -> String {
     format!(
         "global_defs {{\n router_id trefoil\n vrrp_version 3\n}}\n\
@@ -191,8 +192,9 @@ fn vrrp(Wish { vip, own, .. }: &Wish, peer: Ipv4Addr) -> String {
     )
 }
 
-/// With NAT the director sends under its own address, so that replies come back. With direct routing it sees no replies, and
-/// tracks nothing. It is no router: a neighbour would reach the servers under its address.
+/// Returns the packet filter's rules. With NAT the director sends from its own address, so that replies come back to it. With
+/// direct routing it sees no replies, and tracks no connections. It must not act as a router, or a neighbour could reach the
+/// servers from the director's address.
 fn filter(wish: &Wish) -> String {
     let untracked = if wish.nat { String::new() } else { format!("ip daddr {} notrack;", wish.vip) };
     format!(

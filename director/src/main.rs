@@ -14,7 +14,7 @@ mod wish;
 
 use std::{sync::mpsc, time::Duration};
 
-/// Longest pause between two looks at the kernel's table. A new wish or verdict ends it.
+/// Longest pause between two checks of the kernel's table. A new desired state or health verdict ends the pause early.
 const PAUSE: Duration = Duration::from_millis(500);
 
 fn main() {
@@ -27,7 +27,7 @@ fn main() {
         let servers = checks.follow(&wish);
         match lvs.forward(&wish, &health::weights(&wish, &servers)) {
             Ok(Some(connections)) => host.tell(health::report(&wish, &servers, &connections)),
-            // The report waits until the kernel does what it says.
+            // The report is delayed until the kernel's table matches it.
             Ok(None) => {}
             Err(error) => host.tell(format!("failed {error}\n")),
         }

@@ -11,30 +11,31 @@ pub struct Wish {
     pub nat: bool,
     /// The other director of a pair.
     pub peer: Option<Ipv4Addr>,
-    /// Own ports, each with that of the servers.
+    /// Maps each port of the load balancer to the servers' port.
     pub ports: BTreeMap<u16, u16>,
     pub check: Check,
     /// The least number of healthy servers. Below it, all servers get connections.
     pub min_healthy: usize,
-    /// Weight by address; 0: the server leaves.
+    /// The weight of each server, by address. Weight 0 means that the server is draining.
     pub servers: BTreeMap<Ipv4Addr, u16>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Check {
     pub ports: Vec<u16>,
-    /// The path for HTTP; `None`: a connection is enough.
+    /// The path for an HTTP check. `None`: a successful TCP connection passes the check.
     pub path: Option<String>,
     pub interval: Duration,
     pub timeout: Duration,
-    /// Passes in a row that take a server in again.
+    /// Consecutive passed checks after which a server is healthy again.
     pub rise: u8,
-    /// Failures in a row that take a server out.
+    /// Consecutive failed checks after which a server is unhealthy.
     pub fall: u8,
 }
 
 impl Wish {
-    /// Reads a wish; `None` unless it is whole, because half of one would take servers away. Skips lines of later versions.
+    /// Parses the desired state. Returns `None` if it is incomplete, because a partial one would remove servers. Skips lines that
+    /// later versions add.
     pub fn read(text: &str) -> Option<Self> {
         let (mut addresses, mut nat, mut peer, mut min_healthy) = (None, false, None, 0);
         let (mut ports, mut servers, mut check) = (BTreeMap::new(), BTreeMap::new(), Check::default());

@@ -24,7 +24,7 @@ pub enum Finding {
     Holds,
     /// The promise was broken; one sentence says how.
     Broken(String),
-    /// The checker gave up within its budget. Never green.
+    /// The checker used up its budget without a result. This never counts as a pass.
     Undecided(String),
 }
 

@@ -18,9 +18,9 @@ use crate::cluster::Access;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer<T> {
     Ok(T),
-    /// Proved not to have happened: a controller refused it.
+    /// The attempt is proved not to have taken effect: a controller refused it.
     Fail(String),
-    /// Anything else: it may have happened, may happen later, or never.
+    /// The outcome is unknown: the attempt may have taken effect, may do so later, or never.
     Info(String),
 }
 
@@ -65,7 +65,7 @@ impl Client {
         self.tenant.clone()
     }
 
-    /// Sends any call; under a request id when it changes something, else under an empty one.
+    /// Sends any call. `request_id` is set for a mutating call, and empty otherwise.
     pub async fn ask<Q, A, F>(&self, request_id: &str, message: Q, call: impl FnOnce(Api, Request<Q>) -> F) -> Answer<A>
     where
         F: Future<Output = Result<tonic::Response<A>, Status>>,

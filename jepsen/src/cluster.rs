@@ -42,14 +42,14 @@ mod theft;
 
 pub use launch::{binary, free_port};
 
-/// Time limit of one question to one controller, while looking for the state of the cluster.
+/// Timeout of one request to one controller, while polling the state of the cluster.
 const ASK: Duration = Duration::from_millis(700);
-/// Interval at which a condition is looked at again.
+/// Interval for polling a condition.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// Time limit for a cluster to start: seconds on a busy machine, so a minute means that it will not.
+/// Time limit for a cluster to start. A start takes seconds even on a busy machine, so after a minute it has failed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Access of a client to the cluster.
+/// The credentials that a client needs to call the cluster.
 #[derive(Clone, Debug)]
 pub struct Access {
     pub ca_pem: String,
@@ -60,21 +60,21 @@ pub struct Access {
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub controllers: usize,
-    /// Agents with the simulated hypervisor.
+    /// Number of agents. They use the simulated hypervisor.
     pub agents: usize,
     /// CPUs and bytes of memory that each agent offers; `None` is a mid-sized server.
     pub offer: Option<(u64, u64)>,
     /// Puts each member on a network host of its own, so that links can be cut.
     pub isolated: bool,
-    /// Log entries between snapshots; `None` is the product's own choice.
+    /// Log entries between snapshots; `None` uses the product's default.
     pub snapshot_every: Option<u64>,
 }
 
-/// Few log entries, so that snapshots are made, sent and installed in a run of a minute.
+/// A short snapshot interval in log entries, so that snapshots are made, sent and installed within a one-minute run.
 pub const OFTEN: Option<u64> = Some(500);
 
 struct Member {
-    /// Number of its host at the switch.
+    /// Number of the member's host on the switch.
     host: usize,
     id: u64,
     name: String,
@@ -94,9 +94,9 @@ pub struct Cluster {
     guards: BTreeMap<usize, Process>,
     access: Access,
     switch: Option<Switch>,
-    /// Relay on the way of heartbeats, if there is one.
+    /// Relay that heartbeats pass through, if there is one.
     relay: Option<Arc<Relay>>,
-    /// Binary of another release, to exchange this one for.
+    /// Binary of another release, which can be swapped for the present one.
     other_binary: Option<PathBuf>,
     snapshot_every: Option<u64>,
     offer: Option<(u64, u64)>,
@@ -197,13 +197,13 @@ impl Cluster {
         self.controllers[controller].process.as_ref().and_then(Process::cpu_time).unwrap_or_default()
     }
 
-    /// Resident memory of a controller, the mean of all.
+    /// Mean resident memory of the running controllers, in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let sizes: Vec<u64> = self.controllers.iter().filter_map(|m| m.process.as_ref()?.resident_bytes()).collect();
         sizes.iter().sum::<u64>() / sizes.len().max(1) as u64
     }
 
-    /// Ends a controller by `kill -9`; true when it ended by that.
+    /// Kills a controller with `kill -9`; returns true if it died of that signal.
     ///
     /// # Errors
     /// When it does not run.
@@ -212,7 +212,7 @@ impl Cluster {
         Ok(process.kill()?)
     }
 
-    /// Ends a controller by SIGTERM; true when it left by itself in time.
+    /// Stops a controller with SIGTERM; returns true if it exited by itself in time.
     ///
     /// # Errors
     /// When it does not run.
@@ -229,7 +229,7 @@ impl Cluster {
         self.run_controller(controller)
     }
 
-    /// Returns how a controller ended by itself, if it did; it can be started again then.
+    /// Returns the exit status of a controller that has exited by itself. The controller can then be started again.
     pub fn ended(&mut self, controller: usize) -> Option<ExitStatus> {
         let member = &mut self.controllers[controller];
         let status = member.process.as_mut()?.ended()?;
@@ -237,7 +237,7 @@ impl Cluster {
         Some(status)
     }
 
-    /// Returns what a controller has printed so far, in all its lives.
+    /// Returns a controller's output so far, across all its restarts.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -269,7 +269,7 @@ impl Cluster {
         self.link(from, to)?.cut()
     }
 
-    /// Returns the link between controllers by which `to` hears `from`.
+    /// Returns the one-way link from controller `from` to controller `to`.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own.
@@ -278,7 +278,7 @@ impl Cluster {
         Ok(self.switch.as_ref().context("links can be cut only between hosts")?.link(hosts.0, hosts.1))
     }
 
-    /// Turns the delay of what a controller sends on or off.
+    /// Turns the delay of a controller's outgoing packets on or off.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own, or the kernel cannot.
@@ -331,7 +331,7 @@ impl Cluster {
         Some(tokio::time::timeout(ASK, stub.quorum_status(request)).await.ok()?.ok()?.into_inner())
     }
 
-    /// Returns the leader, by the word of the running controller that answers with the highest term.
+    /// Returns the leader, as reported by the running controller with the highest term.
     pub async fn leader(&self) -> Option<usize> {
         let running = (0..self.size()).filter(|controller| self.controllers[*controller].process.is_some());
         let replies = futures::future::join_all(running.map(|controller| self.status(controller))).await;
@@ -438,7 +438,7 @@ impl Cluster {
 
 /// Requests to the cluster as its operator.
 impl Cluster {
-    /// A client that knows every controller and retries.
+    /// Returns a client that knows every controller and retries.
     ///
     /// # Errors
     /// When an endpoint is malformed.
@@ -461,7 +461,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A one-time token; role is `controller` or `agent`.
+    /// Issues a one-time join token; `role` is `controller` or `agent`.
     ///
     /// # Errors
     /// When the cloud refuses.
@@ -471,7 +471,7 @@ impl Cluster {
         Ok(self.client()?.mutate(new_request_id(), asked, call).await?.token)
     }
 
-    /// Returns the command line program as this cloud's operator, whatever the machine's own configuration says.
+    /// Returns a `trefoil` command that acts as this cloud's operator and ignores the machine's own configuration.
     pub fn trefoil(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command

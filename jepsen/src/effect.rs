@@ -24,7 +24,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Effect {
-    /// Nanoseconds: in the file by CLOCK_MONOTONIC, in a run since it began.
+    /// Time in nanoseconds. The file has CLOCK_MONOTONIC values; within a run they count from the run's start.
     #[serde(rename = "time_ns")]
     pub time: u64,
     pub host: String,
@@ -48,7 +48,7 @@ impl Effect {
     }
 }
 
-/// Reads effects in the order of their times; what ends at a moment comes before what begins at it. Times count from `began`.
+/// Reads the effects, sorted by time. At equal times, an end comes before a start. Times count from `began`.
 ///
 /// # Errors
 /// When the file cannot be read, or a line in it is not an effect.
@@ -65,7 +65,7 @@ pub fn read(path: &Path, began: u64) -> io::Result<Vec<Effect>> {
     Ok(effects)
 }
 
-/// A span in which a guest ran on a host, from a start to its end; `u64::MAX` when it goes on.
+/// A period in which a guest ran on a host. Its end is `u64::MAX` while the guest still runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     pub vm: String,

@@ -26,7 +26,7 @@ pub enum Kind {
     Ok,
     /// The operation is proved not to have happened.
     Fail,
-    /// Unknown: a timeout, a broken connection, an answer that promises nothing. The process ends here.
+    /// The outcome is unknown, as after a timeout, a broken connection or an inconclusive answer. The client's process ends here.
     Info,
 }
 
@@ -35,23 +35,23 @@ pub enum Kind {
 pub enum Function {
     Read,
     Write,
-    /// The value is `[old, new]`.
+    /// Compare-and-set. The value is `[old, new]`.
     Cas,
     Add,
     /// The value is the list of all elements that were seen.
     List,
-    /// A machine; the answer is its id.
+    /// Creates a machine. The answer is its id.
     Create,
-    /// The value is what a machine should be: running or stopped.
+    /// Starts or stops a machine. The value is the desired state: running or stopped.
     Power,
     /// Moves a machine to another host, while it runs.
     Migrate,
     Delete,
     /// The answer is every machine at one log index.
     Machines,
-    /// The answer is every host, with what it has and what of it is promised.
+    /// Lists every host, with its capacity and its reserved resources.
     Nodes,
-    /// The answer is what the tenant may have and what it has.
+    /// Reads the tenant's quota and usage.
     Quota,
     /// The answer is the network's id and VNI.
     CreateNetwork,
@@ -60,9 +60,9 @@ pub enum Function {
     Networks,
     /// The answer is every floating IP, with its owner and epoch, at one log index.
     FloatingIps,
-    /// An image; the value is the digest of its bytes.
+    /// Imports an image. The value is the digest of its bytes.
     Import,
-    /// The answer is the digest of the bytes that came.
+    /// Exports an image. The answer is the digest of the received bytes.
     Export,
     /// Adds a server to a load balancer. The value is `[machine, weight]`; without a weight the server is removed.
     Weigh,
@@ -70,7 +70,8 @@ pub enum Function {
     Grow,
     /// The answer is the servers of a load balancer.
     Servers,
-    /// A message of a watch: the value is the index after which it goes on, then `[index, kind, id, present]` of each change.
+    /// A message of a watch. The value is the index that the watch continues after, then `[index, kind, id, present]` for each
+    /// change.
     Watch,
     /// An operation of a hostile member of another tenant.
     Harm,
@@ -114,7 +115,7 @@ pub struct Event {
     /// The request id of a mutating call.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub req: String,
-    /// The log index that the answer is about.
+    /// The log index that the answer refers to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rev: Option<u64>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -129,11 +130,11 @@ pub struct Operation {
     pub key: String,
     /// Value that was asked for.
     pub asked: Value,
-    /// Value that was answered; the same as `asked` when nothing was.
+    /// Value in the answer; equals `asked` when the answer had none.
     pub answered: Value,
     pub outcome: Kind,
     pub start: u64,
-    /// `u64::MAX` when it never ended.
+    /// End time; `u64::MAX` when the operation never ended.
     pub end: u64,
     pub node: String,
     pub req: String,
@@ -148,9 +149,9 @@ impl Operation {
     }
 }
 
-/// Orders and keeps events; clones of the reference may record from any task.
+/// Orders and stores events. Any task may record through a shared reference.
 pub struct Recorder {
-    /// CLOCK_MONOTONIC, the one clock of all processes of a machine, in nanoseconds.
+    /// Start of the run in nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share.
     began: u64,
     inner: Mutex<Inner>,
 }
@@ -180,7 +181,7 @@ impl Recorder {
         self.began
     }
 
-    /// Returns when the run began, in milliseconds since the Unix epoch, by the present time of the wall clock.
+    /// Returns when the run began, in milliseconds since the Unix epoch. The result is derived from the present wall clock.
     pub fn began_unix_millis(&self) -> u64 {
         let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let since = Duration::from_nanos(self.now());
@@ -221,7 +222,7 @@ impl Recorder {
     }
 }
 
-/// Returns the time of the one clock of all processes of a machine.
+/// Returns CLOCK_MONOTONIC in nanoseconds. All processes of a machine share this clock.
 pub fn monotonic_nanos() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default();
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)

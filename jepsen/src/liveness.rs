@@ -32,9 +32,9 @@ pub mod state;
 
 /// Time limit of a client's attempt; the client then tries again.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// Pause between two attempts at a controller: seldom enough that the set of a whole matrix can be listed at its end.
+/// Pause between two attempts at a controller. It keeps the set small enough to be listed after a whole matrix of states.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Time for which a state is held after its first write, because writes must go on: several elections.
+/// Time for which a state is held after its first write, to check that writes continue. It is long enough for several elections.
 const GOES_ON: Duration = Duration::from_secs(4);
 /// Time without a write after which a state counts as dead, not as late.
 const DEAD: Duration = Duration::from_secs(30);
@@ -48,21 +48,21 @@ const NO_QUORUM: [&str; 2] = ["no-quorum", "unavailable"];
 pub struct Plan {
     pub states: Vec<State>,
     pub controllers: usize,
-    /// Controllers that lead, in turn.
+    /// The controllers that take turns as the leader.
     pub leaders: Vec<usize>,
     pub seed: u64,
     pub folder: PathBuf,
 }
 
 impl Plan {
-    /// Plans all states with each controller as the leader; if `short`, some of them with one leader.
+    /// Plans every link state with each controller as the leader. With `short`, plans only some states, with one leader.
     pub fn new(controllers: usize, short: bool, seed: u64, folder: &Path) -> Self {
         let states = match (controllers, short) {
             (5, _) => state::of_five(),
             (_, true) => state::selection(),
             (_, false) => state::of_three(),
         };
-        // The states of five say themselves where the leader is.
+        // The states for five controllers already specify where the leader is.
         let leaders = if short || controllers == 5 { 1 } else { controllers };
         Self { states, controllers, leaders: (0..leaders).collect(), seed, folder: folder.to_owned() }
     }
@@ -71,7 +71,7 @@ impl Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verified {
-    /// There is a connected majority, and a write was done within the bound, and again and again.
+    /// There is a connected majority, and writes kept succeeding, each within the time bound.
     Live,
     /// There is a connected majority and writes were done, but with a gap beyond the bound.
     Late,
@@ -79,7 +79,7 @@ pub enum Verified {
     Dead,
     /// There is no connected majority; nothing was promised.
     Open,
-    /// The state could not be brought about.
+    /// The state could not be set up.
     Void,
 }
 
@@ -94,7 +94,7 @@ pub struct Row {
     /// The longest time without an acknowledged write while the fault was there.
     pub gap_millis: u64,
     pub writes: usize,
-    /// Growth of the term, until all agreed again.
+    /// Increase of the Raft term, until all controllers agreed again.
     pub terms: u64,
     pub dropped: u64,
     pub doubt: String,
@@ -111,7 +111,7 @@ pub struct Report {
     pub findings: Vec<(String, String)>,
 }
 
-/// Acknowledged writes, with their beginnings and ends.
+/// Start and end time of each acknowledged write, in nanoseconds since the run began.
 type Writes = Arc<Mutex<Vec<(u64, u64)>>>;
 
 /// Starts a cluster, holds it in each of the plan's fault states under write load, and reports on its liveness.
@@ -158,8 +158,8 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-/// Starts a writer at each controller, so that a controller that never answers delays no other: together they are a client that
-/// may talk to all.
+/// Starts one writer per controller, so that a controller that never answers delays no other writer. Together the writers act as a
+/// client that may use any controller.
 fn start_writers(
     cluster: &Cluster,
     shared: &Arc<Shared>,
@@ -188,7 +188,7 @@ fn start_writers(
     (0..cluster.size()).map(start).collect()
 }
 
-/// Brings the state about, holds it, and heals it.
+/// Sets up the link state, holds it, and heals it.
 async fn hold(
     cluster: &mut Cluster,
     state: &State,
@@ -223,7 +223,7 @@ async fn hold(
     }
     cluster.heal_links()?;
     cluster.settled(SETTLE).await.with_context(|| format!("after '{}'", state.name))?;
-    // Ask for the term only now: a controller that is cut off from some others asks those too, and answers late.
+    // Read the term only after healing: a controller that is cut off from some peers queries them too, and answers late.
     let terms = term(cluster).await.saturating_sub(term_before);
 
     if dropped == 0 && !(state.cuts.is_empty() && state.flapping.is_none()) {
@@ -314,7 +314,7 @@ async fn term(cluster: &Cluster) -> u64 {
     futures::future::join_all(asked).await.into_iter().flatten().map(|reply| reply.term).max().unwrap_or(0)
 }
 
-/// Checks that everything that was refused without a connected majority was refused for that reason.
+/// Checks that, without a connected majority, every refusal gave the missing quorum as its reason.
 fn refusals(rows: &[Row], operations: &[history::Operation]) -> Finding {
     for row in rows.iter().filter(|row| !row.majority) {
         let within = operations.iter().filter(|o| o.start >= row.window.0 && o.start < row.window.1);

@@ -23,7 +23,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Checks that writes go on where they must, in every state of the links between three controllers and some of five
+    /// Checks that writes continue when they must, in every link state of three controllers and in some of five
     Liveness(Liveness),
 }
 
@@ -35,7 +35,7 @@ struct Run {
     /// Families of faults; by default all, in turn.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Family::value_variants().to_vec())]
     nemesis: Vec<Family>,
-    /// Workloads; by default all but lb, which runs apart with register.
+    /// Workloads; by default all but lb, which runs separately, together with register.
     #[arg(long, value_delimiter = ',', value_parser = workload_names())]
     workload: Vec<String>,
     #[command(flatten)]
@@ -47,7 +47,7 @@ struct Liveness {
     /// Run only some states of three controllers, with one leader: a minute
     #[arg(long)]
     short: bool,
-    /// Number of controllers that lead, in turn; by default all three
+    /// Number of controllers that take turns as the leader; by default all three
     #[arg(long)]
     leaders: Option<usize>,
     #[command(flatten)]

@@ -34,7 +34,7 @@ pub mod processes;
 pub mod round;
 pub mod theft;
 
-/// Duration of a fault: several elections, and longer than a client's patience.
+/// Duration of a fault. It covers several elections, and is longer than a client's timeout.
 pub const HOLD: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Fault {
     Kill(Whom),
     /// SIGSTOP, and SIGCONT at the end.
     Pause(Whom),
-    /// SIGSTOP most of the time, again and again.
+    /// Repeated SIGSTOP and SIGCONT, so that the process is stopped most of the time.
     Slow(Whom),
     Links(Shape),
     Disk(Damage),
@@ -52,34 +52,34 @@ pub enum Fault {
     Host(Harm),
     Beats(Twist),
     Theft(Theft),
-    /// At the end of a run, see [`core`].
+    /// The fault at the end of a run; see [`core`].
     AllButMajority,
 }
 
 /// A family of faults, as the command line names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Family {
-    /// kill -9 of the leader, a follower, all but one, all.
+    /// kill -9 of the leader, of a follower, of all controllers but one, or of all.
     Kill,
-    /// SIGSTOP of the same, and slow processes.
+    /// SIGSTOP of the same targets as for kill, and slowed processes.
     Pause,
-    /// Links that carry nothing in either direction.
+    /// Links that drop all packets in both directions.
     Partition,
-    /// Links that carry something: one way only, with loss, on and off, late.
+    /// Degraded links: one-way, lossy, flapping or delayed.
     Link,
     /// Disks that are full, fail, are slow, lose their power, or have a flipped byte.
     Disk,
-    /// Clocks that jump or go wrong on one controller.
+    /// Clocks that jump or drift on one controller.
     Clock,
     /// Leadership handed over, controllers added and removed.
     Membership,
-    /// All controllers exchanged for another binary, one by one.
+    /// A rolling upgrade of all controllers to another binary.
     Upgrade,
     /// Faults of hosts rather than controllers.
     Host,
     /// Heartbeats that are lost, doubled, out of order, late, or replayed.
     Beats,
-    /// Directories of removed controllers and hosts, and identities of hosts that live, played against the cloud.
+    /// Attacks with the stolen directories of removed controllers and hosts, and with the identities of active hosts.
     Theft,
     /// Several random faults of any family at once.
     Mix,
@@ -140,7 +140,7 @@ impl Family {
 }
 
 impl Fault {
-    /// Returns why this machine cannot do the fault, where it can do others of the family.
+    /// Returns why this machine cannot inject this particular fault, even if it can inject others of the family.
     pub fn obstacle(self) -> Option<String> {
         match self {
             Self::Links(Shape::Late) => Switch::delay_obstacle(),
@@ -179,26 +179,26 @@ pub struct Outcome {
     pub fault: Fault,
     /// Names of the controllers that were hit.
     pub hit: Vec<String>,
-    /// Nanoseconds since the run began.
+    /// Start of the fault, in nanoseconds since the run began.
     pub began: u64,
     pub healed: u64,
     /// Time at which all controllers agreed on a leader again.
     pub settled: u64,
-    /// Proof by the kernel that it happened: an exit by SIGKILL, the state `T`, packets dropped.
+    /// Evidence from the kernel that the fault happened: an exit by SIGKILL, the process state `T`, or dropped packets.
     pub evidence: String,
     /// Empty, or why this fault does not count.
     pub doubt: String,
     /// True when a connected majority of running controllers was left, so that writes must have gone on.
     pub must_write: bool,
-    /// Empty, or the promise about the fault itself that was broken: damage that was not refused.
+    /// Empty, or the promise about this fault that was broken, such as damage that was not refused.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub broken: String,
-    /// Longest time from its beginning to its healing without an acknowledged write anywhere, in milliseconds.
+    /// Longest time without an acknowledged write anywhere, between the fault's start and its healing, in milliseconds.
     pub write_gap: f64,
 }
 
-/// An error after everything was healed: the controllers do not agree, one has ended by itself, or one does not answer as it
-/// should. This is a broken promise, and no failure of the harness.
+/// An error after all faults were healed: the controllers disagree, a controller has exited by itself, or a controller answers
+/// wrongly. This is a broken promise, not a failure of the harness.
 #[derive(Debug)]
 pub struct Unsettled(pub String);
 
@@ -222,7 +222,7 @@ async fn settled(cluster: &mut Cluster, members: Option<&[usize]>, after: &str) 
     settled.map_err(|error| Unsettled(format!("after {after}: {error:#}")).into())
 }
 
-/// Evidence of a fault, known in part when it begins and in whole when it ends.
+/// Evidence of a fault. It is partly filled in when the fault begins, and completed when it ends.
 #[derive(Clone, Debug, Default)]
 pub struct Proof {
     pub targets: BTreeSet<usize>,
@@ -246,9 +246,9 @@ impl Proof {
 pub struct Scene {
     pub size: usize,
     pub leader: usize,
-    /// False when nobody led, and `leader` was chosen by chance.
+    /// False if there was no leader, and `leader` was chosen at random.
     pub led: bool,
-    /// Controllers that no other fault has taken, in random order, the leader first if it is among them.
+    /// Controllers that no other fault is using, in random order. The leader comes first if it is among them.
     pub free: Vec<usize>,
 }
 
@@ -268,7 +268,7 @@ impl Scene {
         self.free.iter().copied().find(|controller| *controller != self.leader)
     }
 
-    /// Returns the leader, or another free controller when another fault has the leader.
+    /// Returns the leader, or another free controller if another fault is using the leader.
     pub fn leader_or_free(&self) -> Option<usize> {
         self.free.first().copied()
     }
@@ -297,7 +297,7 @@ pub struct InForce {
     held: Held,
 }
 
-/// Begins a fault at controllers that are not taken; `None` when none is left for it.
+/// Injects a fault into controllers that no other fault is using; `None` when there is no such target.
 ///
 /// # Errors
 /// When the harness itself fails.
@@ -332,7 +332,7 @@ pub async fn begin(
 }
 
 impl InForce {
-    /// Returns the controllers whose processes the fault has taken; other faults leave them alone.
+    /// Returns the controllers whose processes this fault is using. Other faults leave them alone.
     pub fn taken(&self) -> BTreeSet<usize> {
         match self.held {
             Held::Links(_) | Held::Host(_) | Held::Beats(_) => BTreeSet::new(),

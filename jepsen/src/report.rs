@@ -22,7 +22,7 @@ mod page;
 
 pub use page::render;
 
-/// Writes that must have been acknowledged in calm for a run to count; a slow machine does them in seconds.
+/// Minimum number of writes acknowledged outside of faults for a run to count. Even a slow machine does them in seconds.
 const ENOUGH: usize = 50;
 
 /// The report that a run leaves beside its history.
@@ -42,7 +42,7 @@ pub struct Report {
     pub refused: usize,
     /// Number of operations with unknown outcome.
     pub unknown: usize,
-    /// Unknown operations that happened, and that did not, by what the controllers' disks say.
+    /// Numbers of unknown operations that did happen and that did not, according to the controllers' disks.
     pub resolved: (usize, usize),
     pub latency: Vec<Latency>,
 }
@@ -79,7 +79,7 @@ pub struct Latency {
 /// Observations of a run.
 pub struct Seen<'a> {
     pub seconds: f64,
-    /// Operations as clients saw them: what they could not know is unknown here.
+    /// Operations as clients saw them. An outcome that a client could not know stays unknown here.
     pub operations: &'a [Operation],
     pub faults: Vec<Outcome>,
     pub skipped: Vec<String>,
@@ -171,7 +171,8 @@ fn gaps(plan: &Plan, operations: &[Operation], faults: &[Outcome]) -> Vec<String
             gaps.push(format!("no fault of the family {family:?} really happened"));
         }
     }
-    // When several faults are in force, hardly any must let clients through, but most do: all count if one of them must.
+    // With overlapping faults, writes are rarely required to continue, but mostly do. So all faults count if at least one requires
+    // writes.
     let some_must = faults.iter().any(|fault| fault.must_write);
     let spans: Vec<_> = faults.iter().filter(|_| some_must).map(|fault| (fault.began, fault.healed)).collect();
     let quiet = (faults.first().map_or(u64::MAX, |f| f.began), faults.last().map_or(0, |f| f.settled));
@@ -179,14 +180,14 @@ fn gaps(plan: &Plan, operations: &[Operation], faults: &[Outcome]) -> Vec<String
     gaps
 }
 
-/// Returns true if the operation's time tells something about the cloud. A watcher's depends on the changes that it waits for,
-/// and a hostile member's does not matter.
+/// Returns true if the operation's latency says something about the cloud. A watch's latency depends on the changes that it waits
+/// for, and the hostile member's latency does not matter.
 fn is_timed(operation: &Operation) -> bool {
     !matches!(operation.f, Function::Watch | Function::Harm | Function::Final)
 }
 
 fn latency(phase: &str, operations: &[Operation], windows: &[(u64, u64)]) -> Latency {
-    // Latencies up to a minute in microseconds, three digits: enough for anything that a client waits for.
+    // Records microseconds up to a minute, with three significant digits. That is enough for anything that a client waits for.
     let mut histogram: Histogram<u64> = Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are constant");
     let ended = |o: &&Operation| {
         o.outcome == Kind::Ok && is_timed(o) && windows.iter().any(|(from, to)| o.end >= *from && o.end < *to)

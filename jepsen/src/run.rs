@@ -21,15 +21,15 @@ use crate::{
     workload::{Evidence, SETTLE, Shared, Site, TENANT, Workload},
 };
 
-/// Number of hosts: a machine has three to live on, and one can be lost; four machines of the smallest flavor fit on each.
+/// Number of hosts. Machines have three to run on, and one host can be lost. Four machines of the smallest flavor fit on each host.
 const HOSTS: usize = 3;
 const OFFER: (u64, u64) = (4, 400 << 20);
-/// Largest difference between readings of two clocks, one after the other.
+/// Tolerance for deciding that the wall clock was not changed. It allows for reading two clocks one after the other.
 const STEADY_MILLIS: u64 = 1;
 /// Time without faults, before the first, between two, and after the last.
 const CALM: Duration = Duration::from_secs(2);
-/// Tries for the first fault of each family, when it did not count: a moment in which a busy machine, or chance, left nothing
-/// to be hurt costs no run its verdict.
+/// Number of attempts to make the first fault of each family count. A busy machine or bad luck may leave a fault without a target,
+/// which should not cost the run its verdict.
 const TRIES: usize = 3;
 
 pub struct Plan {
@@ -107,8 +107,8 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Report> {
     if recovered {
         cluster.stop().await?;
     } else {
-        // A cluster that did not recover is not asked to end, and its members may have ended already. Their disks may tell why,
-        // if they can be read.
+        // Kill a cluster that did not recover; some members may have exited already. Their disks may show why, if they can be
+        // read.
         for controller in 0..cluster.size() {
             drop(cluster.kill(controller));
         }
@@ -127,17 +127,17 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Report> {
         skipped
             .push("the bill beside the effect log: the wall clock of this machine was set during the run".to_owned());
     }
-    // The cloud's time is not that of this machine either, when a controller's clock was wrong.
+    // After a clock fault on a controller, the cloud's time no longer matches this machine's wall clock.
     let stepped = outcomes.iter().any(|fault| matches!(fault.fault, Fault::Clock(_)));
     let began_unix_millis = (steady && !stepped).then_some(began_unix_millis);
     let ended = Ended { seconds, began_unix_millis, events, effects, outcomes, skipped, last, recovered, dumps };
     write_report(plan, about, ended)
 }
 
-/// The remains of a run when all processes have ended.
+/// The data that a run leaves after all processes have ended.
 struct Ended {
     seconds: f64,
-    /// Beginning of the history's clock; `None` when the wall clock was set meanwhile.
+    /// Start of the history's clock, in milliseconds since the Unix epoch; `None` when the wall clock was changed during the run.
     began_unix_millis: Option<u64>,
     events: Vec<Event>,
     effects: Vec<Effect>,
@@ -148,12 +148,13 @@ struct Ended {
     dumps: Vec<Dump>,
 }
 
-/// Judges the run, and writes everything into the folder: what clients could not know in `resolved.jsonl`, the history for
-/// other checkers in `edn`, the report as JSON and as a page.
+/// Judges the run, and writes the results into the folder. `resolved.jsonl` has the outcomes that clients could not know, and `edn`
+/// the history for other checkers. The report is written as JSON and as a page.
 fn write_report(plan: &Plan, about: About, ended: Ended) -> anyhow::Result<Report> {
     let Ended { seconds, began_unix_millis, events, effects, outcomes, skipped, last, recovered, dumps } = ended;
     let operations = history::operations(&events).map_err(anyhow::Error::msg)?;
-    // Only when the controllers agree again is it certain that what is on none of their disks never happened.
+    // Use the disks only if the controllers agree again. Only then is it certain that a request on none of their disks never
+    // happened.
     let resolved = log::resolve(&events, if recovered { &dumps } else { &[] });
     let known = log::with_resolved(&operations, &resolved);
     let evidence = Evidence { operations: &known, effects: &effects, began_unix_millis };
@@ -213,7 +214,7 @@ fn about(plan: &Plan, cluster: &Cluster, isolated: bool, began_unix_millis: u64)
     })
 }
 
-/// Lets every workload ask the cluster at the end; returns who does not answer, if anybody does not.
+/// Lets every workload run its final queries. Returns an `Unsettled` if a member does not answer.
 async fn finish(cluster: &Cluster, plan: &Plan, shared: &Arc<Shared>) -> anyhow::Result<Option<Unsettled>> {
     for workload in &plan.workloads {
         if let Err(error) = workload.finish(&Site { cluster, shared }).await {
@@ -255,7 +256,7 @@ fn turns(plan: &Plan) -> (Vec<Turn>, Vec<String>) {
     (turns, skipped)
 }
 
-/// Plays faults in turn until the time is over, then the end of [`nemesis::core`].
+/// Injects faults in turn until the time is over, then runs the final fault of [`nemesis::core`].
 async fn strike(
     cluster: &mut Cluster,
     plan: &Plan,

@@ -45,7 +45,7 @@ pub struct Loot {
 }
 
 impl Loot {
-    /// Steals the identity from a data directory, and the authority if it is there.
+    /// Steals the identity from a data directory, and the certificate authority if it is there.
     ///
     /// # Errors
     /// When there is no identity in the directory.
@@ -54,7 +54,7 @@ impl Loot {
         Ok(Self { own, authority: CertificateAuthority::load(data)? })
     }
 
-    /// Returns the directory's own identity; with an authority's key also a forged one for each of these names.
+    /// Returns the directory's own identity. If the directory has an authority's key, also forges an identity for each of `names`.
     ///
     /// # Errors
     /// When the key is malformed.
@@ -69,9 +69,9 @@ impl Loot {
 #[derive(Debug, Default)]
 pub struct Knocks {
     pub refused: usize,
-    /// Nobody was there, or the connection was closed without a word.
+    /// Number of calls that reached nobody, or whose connection was closed without a response.
     pub unanswered: usize,
-    /// Calls that were let in: by whom, and where.
+    /// Calls that were accepted, each with the caller and the call's name.
     pub open: Vec<String>,
 }
 
@@ -82,7 +82,8 @@ impl Knocks {
             None | Some(Err(Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded)) => {
                 self.unanswered += 1;
             }
-            // An error about the message counts too: the message was read for somebody who should not be listened to.
+            // An error about the message's content counts as accepted too: the server read a message from a caller that it should
+            // have rejected.
             Some(answer) => self.open.push(format!("{who} called {call}: {answer:?}")),
         }
     }
@@ -94,8 +95,8 @@ impl Knocks {
     }
 }
 
-/// Tries the calls that only members of the quorum may make at a controller; when `is_removed`, also those that only hosts of
-/// the cloud may make.
+/// Tries the calls that only quorum members may make at a controller. With `is_removed`, also tries the calls that only the cloud's
+/// hosts may make.
 ///
 /// # Errors
 /// When the identity or the address is malformed.
@@ -148,7 +149,7 @@ async fn answered<T>(call: impl Future<Output = Result<Response<T>, Status>>) ->
     timeout(PATIENCE, call).await.ok().map(|answer| answer.map(drop))
 }
 
-/// Takes the place of a controller: welcomes every host that speaks to it, and says that it should have nothing.
+/// Impersonates a controller: welcomes every host that opens a session, and then sends nothing more.
 pub struct Impostor {
     sessions: Arc<AtomicUsize>,
     serving: JoinHandle<Result<(), tonic::transport::Error>>,
@@ -168,7 +169,7 @@ impl Impostor {
         Ok(Self { sessions, serving })
     }
 
-    /// Frees the address; returns how many hosts have spoken to it.
+    /// Stops listening; returns how many hosts have connected.
     pub async fn leave(self) -> usize {
         self.serving.abort();
         // The server was told to end, so its end is no error.

@@ -17,7 +17,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Returns the verdict. A broken promise counts whatever else happened; gaps in coverage or an undecided checker come next.
+    /// Returns the verdict. A broken promise takes precedence over everything; gaps in coverage or an undecided checker come next.
     pub fn of(findings: &[Finding], gaps: &[String]) -> Self {
         let worst = findings.iter().cloned().fold(Finding::Holds, Finding::and);
         match worst {
@@ -47,13 +47,13 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Says that a test did not run on this machine and why: on the terminal, and in the file that the test command reads.
+/// Reports that a test was skipped on this machine, and why. Writes to the terminal, and to the file that the test command reads.
 pub fn skipped(test: &str, reason: &str) {
     eprintln!("skipped: {test}: {reason}");
     if let Some(path) = std::env::var_os("TREFOIL_SKIPPED")
         && let Ok(mut file) = std::fs::File::options().append(true).create(true).open(path)
     {
-        // Counting one skip less is all that can go wrong.
+        // Ignore errors: at worst, one skipped test is not counted.
         let _ = file.write_all(format!("{test}: {reason}\n").as_bytes());
     }
 }

@@ -39,7 +39,7 @@ pub mod watch;
 
 /// The workloads that run together.
 pub const ALL: &[&dyn Workload] = &[
-    // This one is the first, so that it still holds what it can when the others are asked at the end.
+    // The hostile workload comes first, so that it still holds all that it can when the other workloads run their final queries.
     &hostile::Hostile,
     &register::Registers,
     &set::Elements,
@@ -49,26 +49,29 @@ pub const ALL: &[&dyn Workload] = &[
     &images::Images,
 ];
 
-/// Load balancers run apart, because `machines` accounts for every machine of the cloud. Registers give the disks' checkers work.
+/// Workloads for load balancers. They run separately, because `machines` accounts for every machine of the cloud. Registers are
+/// included so that the disk checkers have writes to check.
 pub const BALANCING: &[&dyn Workload] = &[&register::Registers, &balancers::Balancers];
 
 /// The tenant in which all of them work.
 pub const TENANT: &str = "jepsen";
 /// Time limit after a fault for the controllers to agree again, and answer.
 pub const SETTLE: Duration = Duration::from_secs(30);
-/// Time limit of a client's operation: a failover takes less, so most operations of a fault still end well.
+/// Timeout of a client's operation. A failover takes less, so most operations during a fault still succeed.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(2);
-/// Pause between two operations of one client: some hundred operations a second in all leave the processors to the cluster.
+/// Pause between two operations of one client. It limits all clients to a few hundred operations a second, which leaves the CPUs to
+/// the cluster.
 const PAUSE: Duration = Duration::from_millis(4);
-/// Pause after an attempt that no controller answered: a dead one refuses at once, and would fill the history.
+/// Pause after an attempt that no controller answered. A dead controller refuses connections at once, and these failures would fill
+/// the history.
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_millis(100);
 
-/// A kind of clients, and what must be true of what they saw.
+/// A kind of client, with the checks on what those clients saw.
 pub trait Workload: Sync {
     fn name(&self) -> &'static str;
 
-    /// Operations that must have been acknowledged at least once for a run to count; none for clients that are refused more
-    /// often than not.
+    /// Operations that must be acknowledged at least once for a run to count. The list is empty for clients that are mostly
+    /// refused.
     fn needs(&self) -> &'static [Function];
 
     /// Makes what its clients need, before the first fault.
@@ -82,13 +85,13 @@ pub trait Workload: Sync {
     /// When there can be no client.
     fn start(&self, site: &Site<'_>, chance: &mut Chance) -> anyhow::Result<Vec<JoinHandle<()>>>;
 
-    /// Asks every controller, and others that are concerned, after everything was healed. Their answers go into the history as
-    /// [`Function::Final`].
+    /// Runs the final queries at every controller and any other member concerned, after all faults were healed. The answers go into
+    /// the history as [`Function::Final`].
     fn finish<'a>(&'a self, _site: &'a Site<'a>) -> LocalBoxFuture<'a, anyhow::Result<()>> {
         Box::pin(ready(Ok(())))
     }
 
-    /// Returns what did not happen, and should have for the promises to be worth something.
+    /// Returns the gaps in coverage: events that the checks need to be meaningful, but that did not happen.
     fn gaps(&self, _evidence: &Evidence<'_>) -> Vec<String> {
         Vec::new()
     }
@@ -97,8 +100,8 @@ pub trait Workload: Sync {
     fn judge(&self, evidence: &Evidence<'_>) -> Vec<(&'static str, Finding)>;
 }
 
-/// Returns why a workload did too little to be judged. `quiet`: the beginning of the first fault, and when all was well after
-/// the last; `during`: faults, if some of them must let clients through.
+/// Returns why a workload did too little to be judged. `quiet` has the start of the first fault, and the time when the cluster had
+/// settled after the last. `during` has the time spans of the faults, or is empty if none requires clients to succeed.
 pub fn idle(
     workload: &dyn Workload,
     operations: &[Operation],
@@ -133,7 +136,7 @@ pub struct Evidence<'a> {
     pub operations: &'a [Operation],
     /// Effects on guests by their hosts, on the history's clock.
     pub effects: &'a [Effect],
-    /// Beginning of that clock, in milliseconds since the Unix epoch; `None` when a wall clock was set during the run.
+    /// Start of the history's clock, in milliseconds since the Unix epoch; `None` when a wall clock was changed during the run.
     pub began_unix_millis: Option<u64>,
 }
 
@@ -164,7 +167,7 @@ impl Site<'_> {
         Ok(Worker::new(self.shared, self.clients()?, chance.split()))
     }
 
-    /// Makes a change that must be done, with a request id, at whichever controller does it.
+    /// Makes a change that must succeed. Retries under one request id until some controller carries it out.
     ///
     /// # Errors
     /// When none does in time.
@@ -219,7 +222,7 @@ impl Site<'_> {
     }
 }
 
-/// Returns the answers at the end under this key, each with the name of its controller or host.
+/// Returns the final answers recorded under `key`, each with the name of its controller or host.
 fn finals<'a>(operations: &'a [Operation], key: &str) -> Vec<(&'a str, &'a Value)> {
     let said = operations.iter().filter(|o| o.f == Function::Final && o.key == key && o.outcome == Kind::Ok);
     said.map(|o| (o.node.as_str(), &o.answered)).collect()
@@ -230,7 +233,7 @@ pub struct Shared {
     pub recorder: Recorder,
     processes: AtomicU64,
     over: AtomicBool,
-    /// Access of the hostile member, once it is let in.
+    /// Credentials of the hostile member, once it is admitted.
     hostile: OnceLock<Access>,
 }
 
@@ -259,7 +262,7 @@ impl Shared {
     }
 }
 
-/// A client: a process number, a connection to every controller, and its own choices.
+/// A client, with a process number, a connection to every controller, and its own random generator.
 pub struct Worker {
     shared: Arc<Shared>,
     clients: Vec<Client>,
@@ -302,7 +305,7 @@ impl Worker {
         self.record(asked, Kind::Fail, asked.value.clone(), None, why);
     }
 
-    /// Records an unknown outcome. The process ends, and the worker goes on as another.
+    /// Records an unknown outcome. The history's process ends, and the worker continues under a new process number.
     async fn info(&mut self, asked: &Asked, why: String) {
         self.record(asked, Kind::Info, asked.value.clone(), None, why);
         self.process = self.shared.process();

@@ -15,7 +15,7 @@ use super::{
     switch,
 };
 
-/// Ends a controller or the agent of a host, with zero as `kill -9` does; returns the process that ended.
+/// Ends a controller or the agent of a host, and returns the process that ended. With a `polite` time of zero it acts as `kill -9`.
 ///
 /// # Errors
 /// When it does not run, or survives.
@@ -62,7 +62,7 @@ pub async fn start(cloud: &mut Cloud, name: &str) -> Result<()> {
     cloud.save()
 }
 
-/// Starts a controller through `wrapper`, a program that executes the command that it is given.
+/// Starts a controller through `wrapper`, a program that executes the command in its arguments.
 ///
 /// # Errors
 /// When it runs already, or does not start.

@@ -55,19 +55,19 @@ pub struct Cloud {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Controller {
-    /// `c1`: names its directory and, with libvirt, its port of the switch.
+    /// Name such as `c1`. It also names the controller's directory and, with libvirt, its switch port.
     pub name: String,
     /// `host:port`, for other controllers and agents.
     pub address: String,
     pub underlay: IpAddr,
-    /// Id in the quorum; a new one after a wipe.
+    /// Id in the quorum. It changes after a wipe.
     pub id: u64,
     pub process: Option<ProcessId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Host {
-    /// `h1`: names its directory, the host itself, and its port of the switch.
+    /// Name such as `h1`. It is also the host name, and names the host's directory and switch port.
     pub name: String,
     pub address: String,
     pub underlay: IpAddr,
@@ -76,7 +76,7 @@ pub struct Host {
     pub agent: Option<ProcessId>,
 }
 
-/// The processes of a host that is switched on; all others in it end with `init`.
+/// The processes of a host that is switched on. All other processes of the host end when `init` ends.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Boot {
     pub unshare: ProcessId,
@@ -84,7 +84,7 @@ pub struct Boot {
     pub libvirtd: ProcessId,
 }
 
-/// Limits the path of the directory: unix sockets have paths of up to 47 bytes below it, and the kernel takes 107.
+/// Limits the length of the directory's path. Paths of unix sockets add up to 47 bytes to it, and the kernel allows 107.
 const MAX_DIR_BYTES: usize = 60;
 const RECORD: &str = "cloud.json";
 const CLIENT_CONFIG: &str = "client.toml";
@@ -141,8 +141,8 @@ impl Cloud {
         serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))
     }
 
-    /// Waits until no other command changes this cloud, and reads what the others have written. Hold this lock while changing
-    /// the record or the processes in it.
+    /// Locks the cloud against other commands, then reloads its record. Hold the lock while changing the record or the processes in
+    /// it.
     ///
     /// # Errors
     /// When the cloud is gone.
@@ -162,7 +162,7 @@ impl Cloud {
         Ok(turn)
     }
 
-    /// Writes the record atomically: `down` could not clean up with half of one.
+    /// Writes the record atomically: `down` could not clean up from a partial record.
     ///
     /// # Errors
     /// When the disk refuses.
@@ -176,7 +176,7 @@ impl Cloud {
         dir.join(RECORD).is_file()
     }
 
-    /// Writes the operator's access, readable by this user alone.
+    /// Writes the operator's client configuration, readable by this user alone.
     ///
     /// # Errors
     /// When the disk refuses.
@@ -197,8 +197,8 @@ impl Cloud {
         Ok(Client::new(&access.endpoints, &access.ca.unwrap_or_default(), &access.token.unwrap_or_default())?)
     }
 
-    /// Returns the path of the recovery key. It is beside the controllers, where no operator would keep it: this cloud is for
-    /// trying things out.
+    /// Returns the path of the recovery key. The key is stored beside the controllers, which no operator would do; this cloud is
+    /// only for trying things out.
     pub fn recovery_key(&self) -> PathBuf {
         self.dir.join("recovery.key")
     }
@@ -245,7 +245,7 @@ impl Cloud {
         }
     }
 
-    /// Returns the full name of a namespace, with the prefix that tells it from those of other clouds.
+    /// Returns the full name of a namespace, with a prefix that distinguishes it from the namespaces of other clouds.
     pub fn namespace(&self, name: &str) -> String {
         format!("{}{name}", namespace_prefix(&self.dir))
     }
@@ -262,14 +262,14 @@ impl Cloud {
 const CONTROLLER_PORT: u16 = 7470;
 const AGENT_PORT: u16 = 7480;
 
-/// Addresses on the switch: controllers from .2, hosts from .11.
+/// Returns an address on the switch by its last number. Controllers start at .2, hosts at .11.
 fn underlay(last: u16) -> IpAddr {
     let [high, low] = last.to_be_bytes();
     IpAddr::from([10, 77, high, low])
 }
 
-/// Returns the prefix of this cloud's network namespaces. Their names are the whole machine's, so it has a digest of the
-/// directory.
+/// Returns the prefix of this cloud's network namespaces. It contains a digest of the directory, because namespace names are
+/// machine-wide.
 pub fn namespace_prefix(dir: &Path) -> String {
     format!("tf{}-", &blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex()[..8])
 }
@@ -278,7 +278,7 @@ fn default_dir() -> PathBuf {
     std::env::temp_dir().join(format!("trefoil-{}", nix::unistd::Uid::effective()))
 }
 
-/// Makes a private directory. Where everybody may write, somebody else may have prepared one, which is refused.
+/// Makes a private directory. Refuses a directory that another user has prepared, as can happen in a world-writable place.
 fn make_private(dir: &Path) -> Result<()> {
     let make = || fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     make().with_context(|| format!("cannot make {}", dir.display()))?;

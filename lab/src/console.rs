@@ -17,11 +17,11 @@ use super::{
     process::{Daemon, last_words},
 };
 
-/// The port, unless it is taken.
+/// Default port, used unless it is taken.
 const PORT: u16 = 7080;
-/// Time for which a link can be used.
+/// Time for which a sign-in link is valid.
 const LINK_MILLIS: u64 = 15 * 60_000;
-/// Looks for the forwarder's address, and the pause between two: half a minute in all.
+/// Number of polls for the forwarder's address. With `POLL` between two polls, they take half a minute in all.
 const LOOKS: usize = 1500;
 const POLL: Duration = Duration::from_millis(20);
 
@@ -55,7 +55,7 @@ pub async fn link(cloud: &Cloud) -> Result<String> {
     Ok(format!("{address}/login#{}", made.token))
 }
 
-/// Passes each connection to the first controller that takes it, until the process is ended.
+/// Forwards each connection to the first controller that accepts it, until the process is ended.
 pub(crate) async fn forward(cloud: &Cloud) -> Result<()> {
     let listener = match TcpListener::bind(("127.0.0.1", PORT)).await {
         Ok(listener) => listener,

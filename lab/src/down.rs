@@ -24,7 +24,8 @@ pub struct DownArgs {
     pub placement: Placement,
 }
 
-/// Limits the rounds: a process may start another between the search and its end; a third round finds nothing new.
+/// Limits the rounds of finding and ending processes. A process may start another just before it is ended; a third round finds
+/// nothing new.
 const ROUNDS: usize = 10;
 
 /// Removes the cloud; succeeds when there is none.
@@ -51,7 +52,7 @@ pub async fn down(args: DownArgs) -> Result<()> {
     Ok(())
 }
 
-/// Ends the processes in the record, if they are still the same, and those that carry the cloud's mark.
+/// Ends the processes in the record, unless their ids were reused, and all processes that carry the cloud's mark.
 async fn end_processes(dir: &Path) -> Result<usize> {
     let mut ended = BTreeSet::new();
     for _ in 0..ROUNDS {
@@ -72,7 +73,7 @@ async fn end_processes(dir: &Path) -> Result<usize> {
 }
 
 fn recorded(dir: &Path) -> Vec<ProcessId> {
-    // A record that cannot be read names no process; the mark still finds them.
+    // An unreadable record yields no processes. They are still found by the cloud's mark.
     let Ok(cloud) = Cloud::load(dir) else { return Vec::new() };
     let controllers = cloud.controllers.iter().filter_map(|controller| controller.process);
     let agents = cloud.hosts.iter().filter_map(|host| host.agent);
@@ -92,7 +93,7 @@ async fn remove_namespaces(dir: &Path) -> Result<usize> {
     Ok(ours.len())
 }
 
-/// Removes the directory, the record last: after a failure the directory is still known as a cloud's.
+/// Removes the directory, with the record last, so that after a failure the directory is still recognized as a cloud's.
 fn remove_directory(dir: &Path) -> Result<bool> {
     let remove = || -> io::Result<()> {
         let entries: Vec<PathBuf> = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;

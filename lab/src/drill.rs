@@ -85,7 +85,7 @@ pub struct RunArgs {
     /// Write the report to this file too, as a page for a browser
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Keep the result (JSON) and the page in this directory, named by the time; the newest hundred of each drill stay
+    /// Keep the result (JSON) and the page in this directory, named after the time; the newest hundred of each drill stay
     #[arg(long, value_name = "DIRECTORY")]
     keep: Option<PathBuf>,
     /// Run everything but the fault; the verdict is always unknown
@@ -98,7 +98,7 @@ pub struct RunArgs {
 pub struct How {
     #[command(flatten)]
     placement: Placement,
-    /// Use the cloud of the client's configuration, not that of 'trefoil up'; the tenant's parameter 'drill' must allow it
+    /// Use the cloud in the client's configuration instead of the 'trefoil up' cloud; the tenant's parameter 'drill' must allow it
     #[arg(long)]
     live: bool,
     /// Number of runs, one after the other

@@ -23,7 +23,7 @@ pub enum LabCommand {
     Status(Placement),
     /// Prints a link that signs in to the web console, once
     Console(Placement),
-    /// Leads a port of loopback to the web console
+    /// Forwards a loopback port to the web console
     #[command(hide = true)]
     Forward(Placement),
     /// Kills a controller (c1) or the agent of a host (h1), as kill -9 does
@@ -44,9 +44,9 @@ pub enum LabCommand {
     Part(Side),
     /// Reconnects a controller or host that was cut off or partitioned
     Heal(Target),
-    /// Shows where each machine really runs: by the hosts' processes, not by the cloud
+    /// Shows where each machine really runs, according to the hosts' processes and not the cloud's state
     Homes(HomesArgs),
-    /// Runs a command in the network of a controller or host, on a host also among its processes and files
+    /// Runs a command in the network of a controller or host; on a host it also sees the host's processes and files
     Exec(Exec),
     /// Runs a command inside a tenant network on a host
     TenantExec(TenantExec),

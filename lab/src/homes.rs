@@ -20,9 +20,9 @@ use serde_json::json;
 
 use super::cloud::{Cloud, LabHypervisor, Placement};
 
-/// Age at which a process's command line is final: a process takes it right after it was made.
+/// Age after which a process's command line is taken as final. A process sets its command line right after it is created.
 const SETTLED: Duration = Duration::from_secs(2);
-/// Interval between looks, half of the promised twentieth of a second: a busy machine wakes sleepers late.
+/// Polling interval. It is half of the promised 50 ms, because a busy machine wakes sleeping threads late.
 pub const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -46,7 +46,7 @@ pub struct HomesArgs {
     watch: bool,
 }
 
-/// Prints which hosts the guests are on, or with `--watch` each change of that.
+/// Prints which hosts the guests are on. With `--watch`, prints each change instead.
 ///
 /// # Errors
 /// When there is no such cloud.
@@ -81,7 +81,7 @@ fn describe(homes: &Homes) -> String {
     lines.join("\n")
 }
 
-/// Returns the changes between two looks. Machines that ended come first, so that one that moved is never seen twice.
+/// Returns the changes between two polls. Machines that ended come first, so that a machine that moved never appears on two hosts.
 pub fn changes<'a>(before: &'a Homes, now: &'a Homes) -> Vec<(&'a str, &'a str, Run)> {
     let new = now.iter().filter(|(home, run)| before.get(*home) != Some(*run)).map(|(home, run)| (home, *run));
     let gone = before.keys().filter(|home| !now.contains_key(*home)).map(|home| (home, Run::Off));
@@ -115,7 +115,7 @@ impl Eyes {
 fn simulated(folders: &[(String, PathBuf)]) -> Homes {
     let mut homes = Homes::new();
     for (host, data) in folders {
-        // A folder that cannot be read now is read at the next look; the agent's own trouble shows elsewhere.
+        // Skip an unreadable folder until the next poll. If the agent has a problem, that shows elsewhere.
         for guest in outside::guests(data).unwrap_or_default() {
             let run = if guest.paused { Run::Paused } else { Run::Running };
             homes.insert((guest.vm.to_string(), host.clone()), run);
@@ -160,7 +160,8 @@ impl Qemu {
     }
 }
 
-/// Records the state of a machine on a host. When two processes run it there, as during a takeover, the running one counts.
+/// Records the state of a machine on a host. If the machine has two processes there, as during a takeover, the running process
+/// counts.
 fn note(homes: &mut Homes, home: &(String, String), run: Run) {
     let seen = homes.entry(home.clone()).or_insert(run);
     if run == Run::Running {
@@ -168,16 +169,16 @@ fn note(homes: &mut Homes, home: &(String, String), run: Run) {
     }
 }
 
-/// Returns the state of the whole process: a stopped one has stopped in all threads. `None` when it has ended, or will not run
-/// one more instruction of its own: a stopped process that is killed wakes up to die, which on a busy machine takes a while.
+/// Returns the state of the whole process; it counts as stopped when all its threads are. Returns `None` if it has ended or is
+/// dying. A stopped process that is killed wakes up only to exit, which takes a while on a busy machine.
 fn state(pid: i32) -> Option<Run> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     run_of(&stat, &status)
 }
 
-/// Reads fields of proc(5): in `stat` the state is field 3 and the kernel's flags field 9; `status` has pending signals, as
-/// bits.
+/// Reads the state from proc(5). In `stat`, field 3 is the state and field 9 the kernel's flags. `status` has the pending signals
+/// as a bit mask.
 fn run_of(stat: &str, status: &str) -> Option<Run> {
     const EXITING: u64 = 0x4;
     const KILL: u64 = 1 << (nix::libc::SIGKILL - 1);

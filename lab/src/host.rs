@@ -27,7 +27,7 @@ use super::{
 const BOOT_LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Switches a host on: namespaces, cable, libvirtd.
+/// Switches a host on: creates its namespaces, connects it to the switch, and starts libvirtd.
 ///
 /// # Errors
 /// When one of them fails; the sentence has the last words of its log.
@@ -89,7 +89,7 @@ async fn wait(process: ProcessId, log: &Path, what: &str, done: impl Fn() -> boo
     Ok(())
 }
 
-/// Prepares the directories of a host. What survives a power failure stays; `/run` of a host that boots is empty.
+/// Prepares the directories of a host. Files that would survive a power failure stay; `/run` is empty at each boot.
 fn prepare(cloud: &Cloud, host: &Host, dir: &Path) -> io::Result<()> {
     for part in ["run", "dev"] {
         match fs::remove_dir_all(dir.join(part)) {
@@ -100,7 +100,7 @@ fn prepare(cloud: &Cloud, host: &Host, dir: &Path) -> io::Result<()> {
     for part in ["run", "dev", "var", "cache", "log", "etc/qemu"] {
         fs::create_dir_all(dir.join(part))?;
     }
-    // The DHCP server gives up its rights and still reads below /run.
+    // The DHCP server still reads files below /run after it has dropped its privileges.
     fs::set_permissions(dir.join("run"), Permissions::from_mode(0o755))?;
     let _ = fs::remove_file(dir.join(init::READY));
     let number: u32 = host.name.trim_start_matches('h').parse().unwrap_or_default();
@@ -120,7 +120,7 @@ fn hosts_file(cloud: &Cloud) -> String {
     text
 }
 
-/// Returns libvirtd's configuration. The uuid tells hosts apart that share one machine's firmware.
+/// Returns libvirtd's configuration. Each host gets its own uuid, because all hosts share this machine's firmware.
 fn libvirtd_conf(number: u32) -> String {
     format!(
         r#"unix_sock_group = "root"

@@ -21,7 +21,7 @@ use nix::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// File that marks the host as ready for its cable.
+/// File that signals that the host is ready to be connected to the switch.
 pub const READY: &str = "ready";
 
 #[derive(Args, Debug)]
@@ -79,7 +79,7 @@ fn mount_tree(dir: &Path) -> Result<()> {
     bind(&dir.join("etc/resolv.conf"), Path::new("/etc/resolv.conf"))
 }
 
-/// Mounts a `/dev` with what a host of guests needs. KVM is there only when asked for: the device can exist and not work.
+/// Mounts a `/dev` with the devices that guests need. KVM is included only on request, because the device can exist and not work.
 fn mount_devices(dir: &Path, kvm: bool) -> Result<()> {
     let dev = dir.join("dev");
     mount_new("tmpfs", &dev, Some("mode=755"))?;

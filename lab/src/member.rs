@@ -17,12 +17,12 @@ use super::{
     process::{Daemon, ProcessId, last_words, run},
 };
 
-/// Validity of a join token: it is used within seconds, and a longer life would only help a thief.
+/// Validity of a join token. The token is used within seconds, and a longer validity would only help an attacker.
 const TOKEN_VALID_MILLIS: u64 = 120_000;
 /// Time limit to settle: several elections, and a snapshot on a slow disk.
 const SETTLE_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(100);
-/// Time limit of one question while waiting; the next one is asked anyway.
+/// Timeout of one request while waiting. The next request is sent in any case.
 const QUESTION_LIMIT: Duration = Duration::from_secs(3);
 const OPERATOR: &str = "operator";
 /// Timing for shared machines: all controllers share this machine's disk and cores, with guests.
@@ -34,7 +34,7 @@ pub enum Role {
     Agent,
 }
 
-/// Makes the quorum's first member. Writes the operator's access into the cloud's directory.
+/// Creates the quorum's first member. Writes the operator's client configuration into the cloud's directory.
 ///
 /// # Errors
 /// What the command said.
@@ -60,7 +60,7 @@ pub async fn join_controller(cloud: &Cloud, controller: &Controller) -> Result<u
     joined["id"].as_u64().context("the answer has no id")
 }
 
-/// Starts a controller through `wrapper`, a program that executes the command that it is given.
+/// Starts a controller through `wrapper`, a program that executes the command in its arguments.
 ///
 /// # Errors
 /// When it does not start.
@@ -69,7 +69,7 @@ pub async fn start_controller(cloud: &Cloud, controller: &Controller, wrapper: &
     start(cloud, &place, &controller.name, "controller", wrapper).await
 }
 
-/// Makes a stopped controller the whole quorum; `fenced` has the ids of all others.
+/// Rebuilds the quorum with a stopped controller as its only member. `fenced` has the ids of all other controllers.
 ///
 /// # Errors
 /// What the command said.
@@ -233,7 +233,7 @@ async fn trefoil(cloud: &Cloud, place: &Place, words: Vec<String>) -> Result<Val
     serde_json::from_str(&output).with_context(|| format!("the answer is not JSON: {output}"))
 }
 
-/// Returns the path of this program, which is the controllers and the agents too.
+/// Returns the path of this program. The controllers and agents run the same binary.
 pub(crate) fn program() -> Result<String> {
     let path: PathBuf = std::env::current_exe()?;
     path.into_os_string()

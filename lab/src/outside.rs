@@ -19,14 +19,14 @@ const RANGE: &str = "10.77.0.0/16";
 const FLOATING: &str = "10.77.200.1-10.77.200.254";
 const DEVICE: &str = "tflab";
 const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
-/// Exists while this cloud has made the machine a router, which it was not before.
+/// Marker file. It exists while IP forwarding on this machine is on only because this cloud enabled it.
 const ROUTER: &str = "made-router";
-/// Exists while the cloud is connected.
+/// Marker file. It exists while the cloud is connected to the outside.
 const JOINED: &str = "joined";
-/// File with the name servers that `/etc/resolv.conf` hides behind a server on the machine itself.
+/// File that lists the upstream name servers when `/etc/resolv.conf` names only a local resolver.
 const RESOLVERS: &str = "/run/systemd/resolve/resolv.conf";
 
-/// Returns why a machine with these routes, as `ip route` prints them, cannot be the cloud's way out.
+/// Returns why this machine cannot route the cloud's outbound traffic, if it cannot. `routes` is the output of `ip route`.
 fn obstacle(routes: &str) -> Option<String> {
     let covers = |route: &&str| {
         let to = route.split(' ').next().unwrap_or_default();
@@ -54,7 +54,8 @@ pub async fn join(cloud: &Cloud) -> Result<String> {
     here(&["ip", "address", "add", "10.77.255.254/16", "dev", DEVICE]).await?;
     here(&["ip", "link", "set", DEVICE, "up"]).await?;
     let was_router = fs::read_to_string(FORWARD)?.trim() != "0";
-    // A machine that was no router forwards for the cloud alone. Its neighbours cannot begin connections into the cloud.
+    // If the machine was not a router before, it forwards only the cloud's traffic. Its neighbours cannot open connections into
+    // the cloud.
     let rules = format!(
         "table ip {} {{
            chain out {{ type nat hook postrouting priority srcnat; ip saddr {RANGE} oifname != {DEVICE} masquerade; }}
@@ -103,7 +104,7 @@ pub async fn lead_out(cloud: &Cloud, init: ProcessId) -> Result<()> {
     }
     let place = Place::Host(init);
     run(&cloud.dir, &place, &["ip", "route", "replace", "default", "via", MACHINE]).await?;
-    // The host has a /run of its own.
+    // Copy the name servers into the host, because it has its own /run.
     let resolvers = fs::read_to_string(RESOLVERS).unwrap_or_default();
     let copy = format!("mkdir -p /run/systemd/resolve && cat >{RESOLVERS} <<'END'\n{resolvers}\nEND");
     run(&cloud.dir, &place, &["sh", "-c", &copy]).await.map(|_| ())
@@ -118,7 +119,7 @@ pub async fn leave(dir: &Path) -> Result<()> {
         fs::write(FORWARD, "0")?;
     }
     if fs::remove_file(dir.join(JOINED)).is_ok() {
-        // The device may be gone with the switch.
+        // The device may have been removed together with the switch.
         drop(run(dir, &Place::Here, &["ip", "link", "delete", DEVICE]).await);
     }
     let table = table(dir);

@@ -13,7 +13,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// Returns the command line that runs `command` there.
+    /// Returns the command line that runs `command` in these namespaces.
     pub fn command_line(&self, command: &[&str]) -> Vec<String> {
         let way = match self {
             Self::Here => vec![],

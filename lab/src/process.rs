@@ -30,8 +30,8 @@ pub struct ProcessId {
     pub start: u64,
 }
 
-/// Environment variable that holds the cloud's directory, in every process that a cloud starts: it also finds processes whose
-/// ids were never written down.
+/// Environment variable that marks every process that a cloud starts. It holds the cloud's directory, so even processes whose ids
+/// were never recorded can be found.
 pub const MARK: &str = "TREFOIL_LAB";
 
 const POLL: Duration = Duration::from_millis(10);
@@ -41,10 +41,10 @@ const START_LIMIT: Duration = Duration::from_secs(15);
 const KILL_LIMIT: Duration = Duration::from_secs(20);
 
 impl ProcessId {
-    /// Returns the process of this id; `None` when there is none, or only its exit status.
+    /// Returns the process with this id; `None` when it does not exist or is a zombie.
     pub fn of(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name is in brackets and may hold anything, brackets too; the state is field 3, the start is field 22.
+        // The name is in parentheses and may contain anything, even parentheses. The state is field 3, the start time field 22.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let alive = !matches!(*fields.first()?, "Z" | "X");
         let start = fields.get(19)?.parse().ok()?;
@@ -71,7 +71,8 @@ impl ProcessId {
         }
     }
 
-    /// Asks the process to end, and kills it when it has not within `polite`; with zero at once. Returns when it is gone.
+    /// Asks the process to end, and kills it if it is still there after `polite`; a zero `polite` kills it at once. Returns when it
+    /// is gone.
     ///
     /// # Errors
     /// When it survives that.
@@ -97,7 +98,7 @@ impl ProcessId {
     pub fn parent(&self) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?;
         let parent: i32 = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
-        // The first process of the machine adopts orphans; it did not start them.
+        // Process 1 does not count as a parent: it only adopts orphans.
         (parent > 1).then(|| Self::of(parent)).flatten()
     }
 
@@ -124,7 +125,7 @@ impl Daemon<'_> {
         if self.place.forks() { self.only_child(outer, command).await } else { Ok(outer) }
     }
 
-    /// Starts a command that stays and lets a child do the work; returns both.
+    /// Starts a command that forks a child to do the work and keeps running itself. Returns both processes.
     ///
     /// # Errors
     /// When it cannot be started, or ends at once.
@@ -186,7 +187,7 @@ pub fn marked(dir: &Path) -> BTreeSet<ProcessId> {
 ///
 /// A process that is becoming another program shows none, or a part. So this waits until one program was there for a whole read.
 fn environment(pid: i32) -> Vec<u8> {
-    // Fields 23, 26 and 28: the size of the memory, and the addresses of code and stack. The kernel sets the code's last.
+    // Fields 23, 26 and 28 are the memory size, the code address and the stack address. The kernel sets the code address last.
     let program = || {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -204,7 +205,7 @@ fn environment(pid: i32) -> Vec<u8> {
     Vec::new()
 }
 
-/// Runs a program to its end in a place, for the cloud in `dir`; returns its output.
+/// Runs a program to completion in the namespaces of `place`, for the cloud in `dir`; returns its output.
 ///
 /// # Errors
 /// When it fails; the sentence is what it said.

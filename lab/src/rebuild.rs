@@ -13,10 +13,10 @@ use anyhow::{Context, Result};
 
 use super::{act, cloud::Cloud, member};
 
-/// Time limit for a controller to stop: it hands leadership over first, but without a majority there is nobody to take it.
+/// Time limit for a controller to stop. It first tries to hand leadership over, which cannot succeed without a majority.
 const POLITE: Duration = Duration::from_secs(10);
 
-/// Makes a controller the whole quorum, unless it is already, and runs it.
+/// Rebuilds the quorum with this controller as its only member, unless it already is, and starts the controller.
 ///
 /// # Errors
 /// When what it has cannot be used, or it does not start.
@@ -29,7 +29,8 @@ pub async fn rebuild(cloud: &mut Cloud, name: &str) -> Result<()> {
     let others: Vec<u64> = cloud.controllers.iter().map(|other| other.id).filter(|id| *id != controller.id).collect();
     let survivor = match controller::survivor(&data) {
         Ok(survivor) => survivor,
-        // A recovery that was interrupted in its last step can only be completed, which the command reports as an error.
+        // An earlier recovery may have been interrupted in its last step. The command then completes it but reports an error,
+        // which is ignored.
         Err(_) => {
             let _ = member::recover(cloud, &controller, &others).await;
             controller::survivor(&data)?
@@ -54,7 +55,7 @@ pub fn keep(cloud: &Cloud, name: &str) -> Result<()> {
     fs::rename(cloud.data(name), kept(cloud, name)).with_context(|| format!("cannot take the data of {name} away"))
 }
 
-/// Gives a controller its kept data back.
+/// Restores a controller's data from the copy that was kept aside.
 ///
 /// # Errors
 /// When the disk refuses.

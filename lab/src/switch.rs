@@ -14,7 +14,7 @@ use super::{
 };
 
 const NAME: &str = "sw";
-/// Bridges: the main one, and the one for members that are parted from the rest.
+/// Name of the main bridge. `APART` is the bridge for members on the other side of a partition.
 const UNDER: &str = "under";
 const APART: &str = "apart";
 
@@ -73,7 +73,7 @@ pub async fn set_port(cloud: &Cloud, name: &str, connected: bool) -> Result<()> 
     ip(cloud, &["-n", &cloud.namespace(NAME), "link", "set", name, state]).await
 }
 
-/// Moves a port to the other side of a partition, or back: those on one side reach each other.
+/// Moves a port to the other side of a partition, or back. Ports on the same side reach each other.
 ///
 /// # Errors
 /// When there is no such port.
@@ -94,8 +94,9 @@ pub async fn carried(cloud: &Cloud, name: &str) -> Result<u64> {
     Ok(bytes("rx")? + bytes("tx")?)
 }
 
-/// Connects a port to a namespace. The cable is made inside the switch: the machine's own network never sees an end of it. `to`
-/// is the name of a namespace or a process. Like a real card's, the MAC is the same after each boot: neighbours remember it.
+/// Connects a port to a namespace; `to` is a namespace name or a process id. The veth pair is created inside the switch, so neither
+/// end appears in the machine's own network. The MAC address stays the same across boots, as on a real card, because neighbours
+/// cache it.
 async fn plug(cloud: &Cloud, port: &str, to: &str, underlay: IpAddr) -> Result<()> {
     let switch = &cloud.namespace(NAME);
     let octets = match underlay {

@@ -12,7 +12,7 @@ impl Telling {
         Self { began: Instant::now() }
     }
 
-    /// Prints a step on the error stream, so that a program can read the result on the other one.
+    /// Prints a step on the error stream, so that a program can read the result from standard output.
     pub fn step(&self, what: &str) {
         eprintln!("{:7.1} s  {what}", self.began.elapsed().as_secs_f64());
     }

@@ -11,7 +11,7 @@ use crate::{
 /// The role that a command requires of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// Every user. Each of the next four is also held by the roles after it.
+    /// Any user. `Scaler`, `Member`, `Admin` and `Operator` follow in rising order: each includes the rights before it.
     User,
     Scaler,
     Member,

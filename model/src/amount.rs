@@ -18,8 +18,8 @@ fn rounded(bytes: u64, up: bool) -> String {
     }
 }
 
-/// Writes a quota refusal. `what`: "machines", or "bytes of images", which print in larger units. Used and requested amounts
-/// are rounded up, so that they never look as if they would fit.
+/// Formats a quota refusal. `what` names the resource, such as "machines" or "bytes of images"; bytes print in larger units. Used
+/// and requested amounts are rounded up, so that they never look as if they would fit.
 pub(crate) fn over_quota(tenant: &str, what: &str, limit: u64, used: u64, asked: u64) -> String {
     let (limit, used, asked, what) = match what.strip_prefix("bytes ") {
         Some(what) => (size_text(limit), rounded(used, true), rounded(asked, true), what),

@@ -331,8 +331,8 @@ impl State {
     }
 }
 
-/// Returns whether the outcome must be remembered because a later try could end differently: a client that was refused must
-/// not see a stuck earlier try succeed. A missing id stays missing.
+/// Returns whether the outcome must be cached because a retry could end differently. A client that was refused must not see a
+/// delayed earlier attempt succeed. A missing id needs no caching, because it stays missing.
 fn is_final(outcome: &Applied) -> bool {
     match outcome {
         Err(Rejection::NotFound { noun, .. }) => noun.may_come_to_exist(),

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{InvoiceId, State, TenantId, format, table::RowChange};
 
-/// The archive's table number: the last one, so that a reader of the state can stop there.
+/// The archive's table number. It is the highest, so that a reader of the state can stop there.
 pub const TABLE: u8 = u8::MAX;
 
 /// The key of a row of the archive.

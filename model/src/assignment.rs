@@ -35,8 +35,8 @@ pub struct Assignment {
     pub images: Vec<ImageWish>,
     /// Backups that the host boots in isolation, to see whether they come up.
     pub rehearsals: Vec<RehearsalWish>,
-    /// Guests that must leave the host, which had asked about them because they are in no wish. A guest that is neither
-    /// wished nor named here is left as it is.
+    /// Guests that must leave the host. The host asked about them because its assignment did not list them. A guest that is neither
+    /// in `vms` nor here is left as it is.
     pub leaving: BTreeMap<VmId, Leaving>,
     /// Digests and keys of the uploads to the host, which keeps the bytes that have arrived.
     pub awaited: BTreeSet<Digest>,
@@ -69,7 +69,7 @@ pub enum Power {
     Stopped,
     /// The VM is moving to this host, and does not run here before the hand-over.
     Arriving,
-    /// Neither domain nor disk.
+    /// The host should have neither a domain nor a disk of the VM.
     Absent,
 }
 
@@ -81,12 +81,12 @@ pub struct VmWish {
     pub epoch: u64,
     /// The owner's last request, for the host's log.
     pub request: RequestId,
-    /// Counts the tries. The host leaves a failed step alone until this or the epoch changes.
+    /// Counts the attempts. The host does not retry a failed step until this number or the epoch changes.
     pub attempt: u32,
     pub power: Power,
     /// A backup that should be made.
     pub backup: Option<BackupWish>,
-    /// The other end of the VM's move, while it goes from here or comes to here.
+    /// The other host of the VM's migration, while the VM moves from or to this host.
     pub moves: Option<MoveEnd>,
     /// Decides what the host does with the VM when its lease ends, and after the guest went down.
     pub recovery: Recovery,
@@ -102,13 +102,13 @@ pub struct VmWish {
     pub nics: Vec<NicRef>,
     pub ssh_keys: Vec<String>,
     pub user_data: String,
-    /// True when the owner deleted the VM: its disks that were set aside go, too.
+    /// True when the owner deleted the VM. The host then also deletes the VM's disks that it had set aside.
     pub deleted: bool,
     /// The load balancer that the VM directs.
     pub directs: Option<DirectorWish>,
     /// Hash of root's password at the first boot; empty: none.
     pub password_hash: String,
-    /// `size` does not count these.
+    /// The VM's data disks. `size` does not include them.
     pub disks: crate::DataDisks,
     pub seed_revision: u32,
 }
@@ -117,7 +117,8 @@ pub struct VmWish {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BackupWish {
     pub number: u32,
-    /// The backup that an increment may stand on, if the host knows what was written since. A full copy is always right.
+    /// Digest of the parent for an incremental backup, if the host knows what was written since. The host may always make a full
+    /// backup instead.
     pub parent: Option<Digest>,
     pub extent: crate::Extent,
 }
@@ -134,7 +135,8 @@ pub struct RehearsalWish {
     pub size: Capacity,
     /// Limits the time that the guest may take to come up.
     pub limit_millis: u64,
-    /// The console text that shows that the guest is up; empty: its guest agent or a login prompt does.
+    /// Console text that proves that the guest has booted. If empty, a reply from its guest agent or a login prompt counts as
+    /// proof.
     pub expect: String,
     pub base: ImageWish,
 }
@@ -149,14 +151,14 @@ pub struct MoveEnd {
     pub epoch: u64,
 }
 
-/// Names a network card. The card itself is in the wish for its network.
+/// Refers to a network card. The card's settings are in the `NetworkWish` of its network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NicRef {
     pub network: NetworkId,
     pub mac: Mac,
 }
 
-/// Bytes that the host should hold.
+/// An image that the host should hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ImageWish {
     pub digest: Digest,
@@ -168,12 +170,12 @@ pub struct ImageWish {
     /// Parents of an increment, the nearest first; the last is a full copy. The increment cannot be opened without them.
     pub parents: Vec<ParentWish>,
     pub firmware: Firmware,
-    /// New machines may start from a frozen one.
+    /// True if new VMs may warm-start from a frozen machine of this image.
     pub warm: bool,
     pub parts: crate::ImageParts,
 }
 
-/// An image that another stands on. Its disk has the same length.
+/// A parent of an incremental image. Both have the same virtual disk size.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ParentWish {
     pub digest: Digest,
@@ -187,7 +189,7 @@ impl ImageWish {
         iter::once(self.digest).chain(self.parents.iter().map(|parent| parent.digest))
     }
 
-    /// Returns the next file to fetch: a parent comes before the images that stand on it. `None` when all are `held`.
+    /// Returns the next file to fetch, parents before their increments. Returns `None` when `held` is true for all files.
     pub fn first_missing(&self, held: impl Fn(Digest) -> bool) -> Option<Self> {
         let parents = (0..self.parents.len()).rev().find(|at| !held(self.parents[*at].digest));
         let missing = parents.map(|at| {
@@ -218,7 +220,7 @@ pub struct NetworkWish {
     pub names: Vec<Named>,
     /// Addresses of the security groups that the cards' rules name.
     pub groups: BTreeMap<SecurityGroupId, Vec<Ipv4Addr>>,
-    /// The largest IP packet, in bytes; 0: what the host carries.
+    /// The MTU, in bytes; 0 means that the host uses its own tunnel MTU.
     pub mtu: u32,
     pub range6: Option<Range6>,
 }
@@ -246,15 +248,15 @@ pub struct NicWish {
     /// The addresses that the guest may send from. The host drops packets from any other.
     pub allowed_ips: Vec<Ipv4Addr>,
     pub hostname: String,
-    /// The VM's floating IP, for its metadata. The router's wish says which host answers for it.
+    /// The VM's floating IP, for its metadata. `RouterWish` says which host answers for that address.
     pub floating: Option<Ipv4Addr>,
     /// The traffic that the VM lets in.
     pub lets_in: Vec<Rule>,
-    /// The addresses of load balancers whose packets pass the card.
+    /// The load balancer VIPs whose traffic passes through this card.
     pub vips: Vec<VipWish>,
-    /// The VM runs on another host, and may come at any moment.
+    /// True if the VM still runs on another host and may migrate here at any moment.
     pub arriving: bool,
-    /// The card is not the VM's first: it gets no router and no name server.
+    /// True if the card is not the VM's first. Such a card gets no default route and no name server.
     pub secondary: bool,
     pub rates: Rates,
 }
@@ -295,7 +297,7 @@ impl State {
         self.rehearsing_on(node.id).filter_map(|image| self.rehearsal_wish(node, image)).collect()
     }
 
-    /// Selects from the guests that a host holds, each with its epoch, those that must leave. Uncertain cases are left out.
+    /// Selects the guests that must leave the host. `held` maps each guest on the host to its epoch. Uncertain cases are left out.
     pub fn leaving(&self, node: NodeId, held: &BTreeMap<VmId, u64>) -> BTreeMap<VmId, Leaving> {
         let leaves = |(vm, epoch): (&VmId, &u64)| {
             let why = self.why_it_leaves(node, *vm, *epoch)?;
@@ -427,7 +429,7 @@ impl State {
         // Include VMs that are being deleted: they run, and keep their addresses, until they are gone.
         for vm in vms {
             let own = vm.placement.is_some_and(|placement| placement.node == node.id);
-            // A VM that may arrive needs its network beforehand, so that it waits for nothing and no rule is missing. Its old host
+            // Set up the network of an incoming VM in advance, so that the VM does not wait and no rule is missing. Its old host
             // still answers for its floating IP.
             for (number, nic) in vm.nics.iter().enumerate().filter(|_| own || vm.is_moving()) {
                 let floating = self.floating_ip_of(vm.id).filter(|_| own && number == 0).map(|row| row.ip);

@@ -16,11 +16,11 @@ mod subject;
 
 use subject::Subject;
 
-/// The trail of every record.
+/// Id of the trail that holds all records.
 pub const EVERYTHING: TenantId = TenantId(0);
 /// The trail of things that no tenant owns: hosts, settings, prices, operators.
 pub const CLOUD: TenantId = TenantId(u64::MAX);
-/// Records that a trail keeps: some tens of megabytes on disk, and a year at 270 changes a day.
+/// Number of records that a trail keeps. They take some tens of megabytes on disk, and cover a year at 270 changes a day.
 const KEPT: u64 = 100_000;
 /// Limits a value in a record, in characters: enough for fifty rules of a security group.
 const LONGEST: usize = 2000;
@@ -37,7 +37,7 @@ pub struct Record {
     pub request: RequestId,
     /// The command as people type it: `vm delete`.
     pub action: String,
-    /// Name of the tenant, and id and name of the thing; each is empty when there is none.
+    /// The tenant's name. The next two fields are the resource's id and name. Each is empty when there is none.
     pub tenant: String,
     pub id: String,
     pub name: String,
@@ -45,11 +45,11 @@ pub struct Record {
     pub changes: Vec<(String, String, String)>,
     /// The sentence of the refusal; empty when the change was made.
     pub refusal: String,
-    /// Name of the token that asked; of a session also that of the token that signed in.
+    /// Name of the token that made the request. For a session it includes the name of the token that signed in.
     pub token: String,
 }
 
-/// Returns where a record is kept. A later record may have taken the place: compare `Record::number`.
+/// Returns the archive key of a record. A later record may have overwritten that slot, so compare `Record::number`.
 pub fn key(trail: TenantId, number: u64) -> Key {
     Key::Audit { trail, slot: number % KEPT }
 }
@@ -80,7 +80,7 @@ impl State {
         Some(token.session_of.as_ref().map_or_else(|| token.name.clone(), |of| format!("{} of {of}", token.name)))
     }
 
-    /// Compares two versions of a machine, as `Record::changes` does. Other things are named as they are named now.
+    /// Compares two versions of a VM, in the format of `Record::changes`. Other resources appear under their current names.
     pub fn vm_changes(&self, before: Option<&Vm>, after: Option<&Vm>) -> Vec<(String, String, String)> {
         let version = |vm: Option<&Vm>| vm.filter(|vm| !vm.ghost).map(|vm| subject::of_version(self, vm));
         changes(&version(before).unwrap_or_default(), &version(after).unwrap_or_default())
@@ -116,7 +116,7 @@ impl State {
     }
 }
 
-/// Lists the facts that differ. Of a list, only the items that went and came are told.
+/// Lists the fields that differ. For a list, only the removed and added items are shown.
 fn changes(before: &Subject, after: &Subject) -> Vec<(String, String, String)> {
     let only = |field: &str, of: &Subject, other: &Subject| {
         let own = of.facts.iter().filter(|fact| fact.0 == field && !other.facts.contains(fact));

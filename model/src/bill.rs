@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Line, Resource, State, TenantId, Timestamp};
 
-/// Divisor that turns an exact amount into nano-units: thousandths of a weight times milliseconds of an hour.
+/// Divisor that turns an exact amount into nano-units: 1000 for the weight's thousandths, times the milliseconds in an hour.
 pub const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
 
 /// A line of a bill: a resource in one state over one span of time.
@@ -23,7 +23,7 @@ pub struct BillLine {
     pub to: Timestamp,
     /// True while the use goes on.
     pub open: bool,
-    /// Nano-units an hour × thousandths × milliseconds.
+    /// The unrounded amount: price in nano-units an hour × weight in thousandths × milliseconds.
     pub exact: u128,
     /// Time in use between `from` and `to`: less than the whole span when the line holds several uses.
     pub millis: u64,
@@ -45,17 +45,16 @@ pub struct Bill {
     pub total_nano: u128,
 }
 
-/// Bills a tenant for the part of `from..to` that no invoice has.
-/// Use that goes on is counted up to `now`, the reader's time, because the log may have been
-/// quiet for long. A `now` before the last entry counts as that entry's time.
+/// Bills a tenant for the part of `from..to` that is not invoiced yet. Ongoing usage is counted up to `now`, the reader's time,
+/// because the last log entry may be old. A `now` before the last entry counts as that entry's time.
 pub fn bill(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp, now: Timestamp) -> Bill {
     let mut account = Account::open(state, tenant, from, to, now);
     while account.read_on(state) {}
     account.close()
 }
 
-/// A bill that is being put together. The state may change meanwhile: use that ended before the start changes only
-/// when an invoice is closed, which the reader must look out for.
+/// A bill that is being computed in steps. The state may change between steps. Usage that ended before the first step changes only
+/// when an invoice is closed, and the caller must check for that.
 pub struct Account {
     tenant: TenantId,
     from: Timestamp,
@@ -107,7 +106,7 @@ impl Account {
         read == AT_ONCE && next <= last
     }
 
-    /// Cuts each single use where the price changed, so that a line has one price.
+    /// Splits each unmerged line at price changes, so that a line has one price.
     pub(crate) fn cut_at_prices(&mut self) {
         let mut later = Vec::new();
         for line in self.lines.iter_mut().filter(|line| line.millis == 0) {
@@ -163,19 +162,19 @@ pub(crate) fn cut(mut line: BillLine, from: Timestamp, to: Timestamp) -> Option<
         return None;
     }
     if line.millis > 0 {
-        // Several uses are taken to be spread evenly over the span. Adjacent parts add up to the whole.
+        // For a merged line, assume that the usage is spread evenly over the span. Adjacent parts add up to the whole.
         let until = |at: Timestamp, of: u128| {
             of * u128::from(at.millis_since(whole.0)) / u128::from(whole.1.millis_since(whole.0))
         };
         let part = |of: u128| until(line.to, of) - until(line.from, of);
         let millis = u64::try_from(part(line.millis.into())).unwrap_or(u64::MAX);
-        // 0 would mean that the amount is still to be computed.
+        // Keep `millis` at 1 or more: 0 would mean that the amount is not computed yet.
         (line.exact, line.millis) = (part(line.exact), millis.max(1));
     }
     Some(line)
 }
 
-/// Computes the exact amount of a use: nano-units an hour × thousandths × milliseconds.
+/// Computes the unrounded amount of a usage: price in nano-units an hour × weight in thousandths × milliseconds.
 pub(crate) fn amount(state: &State, weight_milli: u64, from: Timestamp, to: Timestamp) -> u128 {
     let prices = state.prices().iter().map(|(since, price)| (*since, *price)).collect();
     exact(&prices, weight_milli, from, to)
@@ -193,7 +192,7 @@ fn exact(prices: &BTreeMap<Timestamp, u64>, weight_milli: u64, from: Timestamp, 
     let mut end = to;
     for (since, nano_per_hour) in prices.range(..to).rev() {
         let start = from.max(*since);
-        // A product of the largest price and weight overflows after centuries: then the amount stays at its largest.
+        // The largest price times the largest weight overflows after centuries. The amount then saturates.
         let rate = u128::from(*nano_per_hour) * u128::from(weight_milli);
         sum = rate.saturating_mul(u128::from(end.millis_since(start))).saturating_add(sum);
         end = start;

@@ -46,7 +46,8 @@ pub struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     pub id: RequestId,
-    /// First half of the BLAKE3 digest of the method's name and the encoded message: the same id with another body is refused.
+    /// First half of the BLAKE3 digest of the method's name and the encoded message. A request that reuses an id with another
+    /// digest is refused.
     pub body: [u8; 16],
     /// The `Token::fingerprint` of the token that asked, for the audit trail; 0: none.
     pub token: u64,
@@ -134,7 +135,7 @@ pub enum Reply {
     Incarnation(u64),
     /// The parameter's new version.
     Version(u64),
-    /// The log index that the new user's token is bound to.
+    /// The log index at which a new token was issued. It is part of the token.
     Token(u64),
     Invoice(TenantId, InvoiceId),
 }
@@ -160,7 +161,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// A refusal: nothing changed. Each prints as one sentence; `code` is stable across versions.
+/// A refusal: nothing changed. Each variant prints as one sentence. `code` is stable across versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("{noun} '{name}' does not exist")]
@@ -197,7 +198,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Stable across versions; programs match on it.
+    /// Returns the error code. It is stable across versions, and programs match on it.
     pub fn code(&self) -> &'static str {
         match self {
             Self::NotFound { .. } => "not-found",

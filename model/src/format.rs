@@ -41,7 +41,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     encode_after(Vec::with_capacity(64), value)
 }
 
-/// Appends the value to what is there.
+/// Serializes `value` and appends it to `begun`.
 ///
 /// # Panics
 /// See [`encode`].

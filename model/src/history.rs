@@ -17,8 +17,8 @@ use crate::{
 /// The number of the machines' table.
 pub const VMS: u8 = 9;
 
-/// Returns whether a table has a history. Those without are join tokens, parameters, meters and what is not billed yet, remembered
-/// requests, uploads, carriers of VNIs, and the archive with its counters.
+/// Returns whether a table has a history. These have none: join tokens, parameters, meters and unbilled usage, cached replies,
+/// uploads, carriers of VNIs, and the archive with its counters.
 pub fn is_kept(table: u8) -> bool {
     !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | crate::archive::TABLE)
 }
@@ -33,7 +33,7 @@ pub enum At {
 }
 
 impl At {
-    /// Returns whether the entry of this index and time had been applied then.
+    /// Returns whether the entry with this index and time had been applied at this point in the history.
     pub fn includes(self, index: u64, time: Timestamp) -> bool {
         match self {
             Self::Index(last) => index <= last,
@@ -76,7 +76,7 @@ pub struct Undo {
 }
 
 impl State {
-    /// Notes from now on how each entry is undone. The caller must call `take_history` regularly.
+    /// Starts to record an undo record for each entry. The caller must call `take_history` regularly.
     pub fn keep_history(&mut self) {
         self.keep_tables();
         self.cluster.keep(|cluster| encode(&without_counters(cluster)));
@@ -93,7 +93,7 @@ impl State {
         });
     }
 
-    /// Returns how to undo the entries since the last call, oldest first.
+    /// Returns the undo records of the entries since the last call, oldest first.
     pub fn take_history(&mut self) -> Vec<Undo> {
         std::mem::take(&mut self.history)
     }
@@ -125,7 +125,7 @@ fn without_load(node: &Node) -> Node {
     Node { generation: 0, summary: Default::default(), ..node.clone() }
 }
 
-/// Does the same for the cloud's row, whose time and counters change with most entries.
+/// Clears the time and the counters of the cloud's row for the history, because they change with most entries.
 fn without_counters(cluster: &Cluster) -> Cluster {
     Cluster {
         id: cluster.id.clone(),

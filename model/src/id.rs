@@ -87,11 +87,11 @@ id!(
     ControllerId, "controller"
 );
 
-/// Names one request for ever, chosen by the client (a UUIDv7): a retry under the same id is the same request.
+/// Identifies one request permanently. The client chooses it (a UUIDv7). A retry with the same id is the same request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u128);
 
-/// Written as text where people read it: JSON has no numbers of 128 bits.
+/// Serializes as text in human-readable formats, because JSON has no 128-bit numbers.
 impl Serialize for RequestId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() { serializer.collect_str(self) } else { self.0.serialize(serializer) }

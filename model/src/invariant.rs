@@ -27,12 +27,12 @@ pub const INVARIANTS: &[Invariant] = &[
     ("the charged spans of a resource do not overlap", lines_do_not_overlap),
 ];
 
-/// The rules that do not hold, each by its name and what breaks it.
+/// Iterates over the violated invariants, each as its name and a description of the violation.
 pub fn broken(state: &State) -> impl Iterator<Item = (&'static str, String)> {
     INVARIANTS.iter().filter_map(|(name, rule)| rule(state).err().map(|what| (*name, what)))
 }
 
-/// The first rule that does not hold.
+/// Fails with the first violated invariant.
 ///
 /// # Errors
 /// The rule's name and what breaks it.
@@ -245,7 +245,7 @@ fn lines_do_not_overlap(state: &State) -> Result<(), String> {
     let mut ends: BTreeMap<_, crate::Timestamp> = BTreeMap::new();
     for line in state.lines().values() {
         let end = ends.entry((line.tenant, line.resource)).or_default();
-        // Lines that sum up several uses reach over each other, because their uses took turns.
+        // Merged lines may overlap in time, because the usages in them alternated.
         let is_single = line.millis == 0;
         if (is_single && line.from < *end) || line.from >= line.to {
             return Err(format!(

@@ -21,20 +21,21 @@ mod pulse;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Time that a host may go on after it sent a beat that was answered.
+/// Duration of a lease, counted from when the host sent the heartbeat that was answered.
 pub const LEASE_NANOS: u64 = 5 * SECOND;
 /// Largest difference in rate between a host's clock and another one: a thousandth, ten times what crystals do.
 pub const DRIFT_PPM: u64 = 1_000;
 /// Time from the end of the lease to the last instruction of a guest: the guard's timer, its signal, and the host's scheduler.
 pub const MARGIN_NANOS: u64 = SECOND / 2;
-/// Silence after which controllers probe a host: up to three missed beats are chance.
+/// Silence after which controllers probe a host. Up to three heartbeats may be missed by chance.
 pub const SUSPICION_NANOS: u64 = 3 * BEAT_NANOS;
 /// Interval between beats.
 pub const BEAT_NANOS: u64 = SECOND / 2;
-/// Silence of an agent, two beats, after which its guard speaks for the host. The last lease lasts for eight more.
+/// Silence of an agent after which its guard sends the host's heartbeats: two heartbeat intervals. The last lease lasts for eight
+/// more.
 pub const VIGIL_NANOS: u64 = 2 * BEAT_NANOS;
 
-/// The part of the leader's answer to a beat that lets the host go on.
+/// The part of the leader's heartbeat ack that renews the host's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// Time since the leader last asked a majority whether it still leads, and was told that it does.
@@ -42,19 +43,21 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Makes the leader's grant for a beat that it answers at `now`; `None` when the confirmation is too old to be worth anything.
+    /// Makes the leader's grant for a heartbeat that it answers at `now`. Returns `None` when the confirmation of its leadership is
+    /// too old to give a lease.
     pub fn given(now: u64, confirmed: u64) -> Option<Self> {
         let age_nanos = now.checked_sub(confirmed)?;
         (age_nanos < LEASE_NANOS).then_some(Self { age_nanos })
     }
 
-    /// Returns until when the host may go on, for a beat that it sent at `sent`.
+    /// Returns the end of the lease, for a heartbeat that the host sent at `sent`.
     pub fn until(self, sent: u64) -> u64 {
         sent.saturating_add(LEASE_NANOS.saturating_sub(self.age_nanos))
     }
 }
 
-/// Returns when the leader may give away the VMs of a host. `answered`: when it heard the host's last answered beat, if ever.
+/// Returns when the leader may reassign the VMs of a host. `answered` is when the leader received the last heartbeat that it
+/// answered, if any.
 ///
 /// `leader_since`: when this controller became leader. An earlier leader's grants have ended by then too, because its last
 /// confirmation came before this one's election.
@@ -69,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// Nanoseconds that pass on a clock that runs `ppm` parts in a million too fast while `real` pass in truth.
+    /// Returns the nanoseconds that a clock counts in `real` true nanoseconds, if it runs `ppm` parts per million too fast.
     fn on_clock(real: u64, ppm: i64) -> u64 {
         let passed = i128::from(real) * (1_000_000 + i128::from(ppm)) / 1_000_000;
         u64::try_from(passed).unwrap()
@@ -80,11 +83,11 @@ mod tests {
     }
 
     proptest! {
-        /// Events in true time; each clock has its own start and its own rate, together within the bound.
+        /// Event times are true time. Each clock has its own offset and rate, and their relative drift is within the bound.
         #[test]
         fn a_host_has_stopped_before_its_machines_may_be_given_away(
             confirmed in 0..SECOND * 100,
-            // Often the worst: confirmed, sent and heard at the same moment.
+            // Favor the worst case, in which the confirmation, the send and the receipt coincide.
             sent_after in prop_oneof![Just(10 * SECOND), 0..SECOND * 20],
             travelled in prop_oneof![Just(0), 0..SECOND * 20],
             elected_after in prop_oneof![Just(0), 0..SECOND * 60],

@@ -12,7 +12,7 @@
 //! A new optional field at the end of a row, command or message needs no level to be read (see [`crate::format`]). It needs one
 //! to be *set*, where a version that does not know it would do something else.
 
-/// The lowest level that this version can work at: its predecessor's.
+/// The lowest feature level that this version can work at, which is the level of the previous version.
 pub const OLDEST: u32 = 1;
 /// The highest level that this version knows.
 pub const LATEST: u32 = 1;

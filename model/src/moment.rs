@@ -3,7 +3,7 @@
 //! algorithms").
 
 const DAY_MILLIS: u64 = 86_400_000;
-/// The first day of the year 10000, from which on a year has five digits.
+/// Days from the Unix epoch to the year 10000, the first year with five digits.
 const END_DAYS: u64 = 2_932_897;
 
 /// Parses a date (its first moment), a date with a time, or a bare number of milliseconds; returns milliseconds since the Unix
@@ -15,7 +15,7 @@ pub fn moment(text: &str) -> Result<u64, String> {
     parse(text).ok_or_else(|| format!("'{text}' is not a time: write 2026-11-22 or 2026-11-22T14:05:00Z (UTC)"))
 }
 
-/// `2026-11-22 14:05:00`; `-` for 0, which stands for never.
+/// Formats a time as `2026-11-22 14:05:00`. Prints `-` for 0, which means never.
 pub fn moment_text(millis: u64) -> String {
     let days = millis / DAY_MILLIS;
     if millis == 0 || days >= END_DAYS {

@@ -26,7 +26,7 @@ pub struct News {
     pub vms: Pieces<VmId, VmWish>,
     pub networks: Pieces<NetworkId, NetworkWish>,
     pub images: Pieces<Digest, ImageWish>,
-    /// Sent whole each time, because they are few and soon over; so are `leaving` and `awaited`.
+    /// Always sent in full, because rehearsals are few and short-lived. The same holds for `leaving` and `awaited`.
     pub rehearsals: Vec<RehearsalWish>,
     pub leaving: BTreeMap<VmId, Leaving>,
     pub awaited: BTreeSet<Digest>,
@@ -40,19 +40,19 @@ pub struct Pieces<K, W> {
     pub new: Vec<W>,
 }
 
-/// Hashes of the pieces that one session has sent. Two pieces of the same hash pass for the same: one in 2⁶⁴ changes would
-/// wait for the next.
+/// Hashes of the assignment pieces that one session has sent. Equal hashes count as unchanged, so one in 2⁶⁴ changes is not sent
+/// until the next change.
 #[derive(Debug, Default)]
 pub struct Known {
     vms: Hashes<VmId>,
     networks: Hashes<NetworkId>,
     images: Hashes<Digest>,
-    /// Guests in no wish that the host reported last, each with its epoch.
+    /// Guests that the host last reported but that are not in its assignment, each with its epoch.
     strays: BTreeMap<VmId, u64>,
 }
 
 impl Known {
-    /// Records the guests in no wish that the host asks about.
+    /// Records the guests that the host asks about because they are not in its assignment.
     pub fn found(&mut self, strays: BTreeMap<VmId, u64>) {
         self.strays = strays;
     }
@@ -127,13 +127,13 @@ impl State {
 }
 
 impl News {
-    /// Returns whether no piece has changed. If the generation is the same, too, there is nothing to send: all else changes
-    /// only with it.
+    /// Returns whether no piece has changed. If the generation is also unchanged, there is nothing to send, because all other
+    /// fields change only with the generation.
     pub fn is_empty(&self) -> bool {
         self.vms.is_empty() && self.networks.is_empty() && self.images.is_empty() && self.leaving.is_empty()
     }
 
-    /// Applies the changes to the session's assignment before them, or to nothing at the beginning of the session.
+    /// Applies the changes to the session's previous assignment. `before` is `None` at the start of a session.
     pub fn onto(self, before: Option<&Assignment>) -> Assignment {
         Assignment {
             cluster: self.cluster,

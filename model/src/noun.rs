@@ -52,7 +52,7 @@ pub struct Cluster {
     /// Random, chosen at `controller init`; part of the names of domains and devices on the hosts.
     pub id: String,
     pub created_at: Timestamp,
-    /// The latest time that any entry carried; time as `apply` knows it.
+    /// The latest time that any entry carried. `apply` uses it as the current time.
     pub now: Timestamp,
     /// The last id given out of each kind; ids are never given twice.
     pub last_tenant: u64,
@@ -62,26 +62,26 @@ pub struct Cluster {
     pub last_image: u64,
     pub last_controller: u64,
     pub last_mac: u32,
-    /// The last VNI given; VNIs are given round and round.
+    /// The last VNI that was allocated. Allocation wraps around at the end of the range.
     pub last_vni: u32,
     pub last_line: u64,
-    /// The tenant of the VM that was placed last: the next free place is another tenant's.
+    /// The tenant of the VM that was placed last. Tenants are served round-robin, so another tenant is next.
     pub last_served: TenantId,
     pub auto_recovery: AutoRecovery,
-    /// Addresses of the outside that floating IPs are given from, as ranges, first and last.
+    /// The pool of external addresses for floating IPs, as inclusive ranges `(first, last)`.
     pub floating_pool: Vec<(Ipv4Addr, Ipv4Addr)>,
-    /// Number of things ever made, of each kind that has no counter of its own here.
+    /// Number of resources ever created, for each kind that has no counter field of its own here.
     pub made: BTreeMap<Noun, u64>,
-    /// Ids of each such kind that rebuildings have skipped.
+    /// Number of ids that rebuildings have skipped, for each kind in `made`.
     pub ids_left_out: u64,
     /// The image that directors of load balancers are made from.
     pub director_image: Option<ImageId>,
     pub last_invoice: u64,
-    /// The issuer of invoices; none is closed without.
+    /// The issuer of invoices. No invoice is closed until it is set.
     pub seller: Option<Seller>,
 }
 
-/// A member of the quorum, or one that was.
+/// A current or former member of the quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Controller {
     pub id: ControllerId,
@@ -93,13 +93,13 @@ pub struct Controller {
     pub keys: Keys,
 }
 
-/// Keys by which a controller or a host is known, as digests of their public parts. Certificates may be made anew; whoever
-/// shows another key is somebody else.
+/// The keys that identify a controller or a host, as digests of the public keys. Certificates may be reissued, but a caller with
+/// any other key is not this holder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
     /// All zeros before it is known.
     pub current: Digest,
-    /// A newer certified key that its holder has not shown yet. Once it is shown, it replaces the current one.
+    /// A newer certified key that its holder has not used yet. It replaces `current` when the holder first authenticates with it.
     pub next: Option<Digest>,
     /// The time at which the current key came into use.
     pub since: Timestamp,
@@ -116,7 +116,7 @@ impl Keys {
     }
 }
 
-/// A holder of keys.
+/// A controller or a host, as the holder of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     Controller(ControllerId),
@@ -163,7 +163,7 @@ pub enum HypervisorKind {
     Kvm,
     /// QEMU with software emulation.
     Qemu,
-    /// No guests at all: delays and failures as a real one has, for tests and scale runs.
+    /// Runs no real guests, but simulates a hypervisor's delays and failures. Used for tests and scale runs.
     Simulated,
 }
 
@@ -176,7 +176,7 @@ pub enum NodeState {
     AgentAway,
     /// Not heard for longer than `node-silence-millis`: takes no new machines, keeps what it has.
     Silent,
-    /// The lease has ended without a word from the host: its VMs may be given away. It comes back by a new session.
+    /// The host's lease expired without a heartbeat, so its VMs may be reassigned. The host returns by opening a new session.
     Lost,
 }
 
@@ -199,7 +199,7 @@ pub enum AutoRecovery {
     Active,
     /// An operator paused it.
     Paused,
-    /// More hosts were lost at once than is believable: it is more likely that the quorum is cut off from them.
+    /// Paused because implausibly many hosts were lost at once. More likely, the quorum is partitioned from them.
     PausedByLosses { at: Timestamp, lost: u64 },
 }
 
@@ -235,12 +235,12 @@ pub struct Node {
     pub joined_at: Timestamp,
     pub changed_at: Timestamp,
     pub summary: Option<NodeSummary>,
-    /// The host does not reach the outside: its VMs go out by the gateways of their networks.
+    /// True if the host has no external connectivity. Its VMs reach the outside through the gateways of their networks.
     pub no_uplink: bool,
     pub wiring: Wiring,
-    /// The largest IP packet, in bytes, that the host's tunnels carry; 0: not known.
+    /// The MTU of the host's tunnels, in bytes; 0 if unknown.
     pub mtu: u32,
-    /// Words by which VMs may ask for this host, sorted.
+    /// Labels by which VMs may select this host, sorted.
     pub labels: Vec<String>,
     /// The highest feature level that the agent knows; 0 before its first session.
     pub level: u32,
@@ -299,11 +299,11 @@ pub struct Network {
     pub tenant: TenantId,
     pub name: String,
     pub range: Cidr,
-    /// VXLAN network identifier. Unique, even among deleted networks as long as a host still has something of them.
+    /// VXLAN network identifier. It is unique, and is not reused while a host still has devices of a deleted network that had it.
     pub vni: u32,
     pub created_at: Timestamp,
     pub outside: Outside,
-    /// The largest IP packet, in bytes, that every host carried when the network was made. 0: each host decides by itself.
+    /// The MTU, in bytes, that every host supported when the network was created. With 0, each host uses its own.
     pub mtu: u32,
     pub range6: Option<Range6>,
 }
@@ -321,19 +321,19 @@ impl Network {
     }
 }
 
-/// The way from a network's VMs to the outside.
+/// How a network's VMs reach the outside.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outside {
-    /// None: the VMs reach nothing but each other.
+    /// The VMs reach only each other.
     Isolated,
-    /// Each host leads its own VMs out, under its own address.
+    /// Each host translates the traffic of its own VMs to its own address (source NAT).
     Nat,
     /// The VMs are on a network of the hosts, under their own addresses.
     Bridge(HostBridge),
 }
 
 impl Outside {
-    /// Returns whether somebody else gives the VMs their addresses, so that the cloud does not know them.
+    /// Returns whether an external DHCP server assigns the VMs' addresses, so that the cloud does not know them.
     pub fn has_external_dhcp(&self) -> bool {
         self.bridge().is_some_and(|bridge| bridge.external_dhcp)
     }
@@ -346,7 +346,7 @@ impl Outside {
     }
 }
 
-/// A provider network: the device of the hosts that leads to it, and the part of it that VMs may use.
+/// A provider network: the host device that connects to it, and the addresses that VMs may use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HostBridge {
     /// Name of the device on each host, such as `vmbr0`.
@@ -356,7 +356,8 @@ pub struct HostBridge {
     /// First and last address for VMs. The first is not given to a VM: each host answers its own VMs' DHCP requests from it.
     pub pool: (Ipv4Addr, Ipv4Addr),
     pub attachment: Attachment,
-    /// A DHCP server of that network gives the addresses. Those of `pool` only number the cards then, and no guest has them.
+    /// True if a DHCP server on the provider network assigns the addresses. The addresses of `pool` then only identify the cards,
+    /// and no guest uses them.
     pub external_dhcp: bool,
 }
 
@@ -398,7 +399,7 @@ pub enum ReplicaState {
     Wanted,
     /// The node has it, synced and verified.
     Good,
-    /// The node lost the image, or could not get it, at this time. Another node is asked first for a new copy.
+    /// The node lost the image, or could not fetch it, at this time. Other nodes are preferred for a new replica.
     Lost(Timestamp),
 }
 
@@ -429,7 +430,7 @@ pub struct Remembered {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
     pub value: String,
-    /// The log index that wrote it.
+    /// The log index of the entry that wrote the value.
     pub version: u64,
 }
 
@@ -451,7 +452,7 @@ impl fmt::Display for Resource {
     }
 }
 
-/// Use that is going on: a constant weight since a time.
+/// Ongoing usage of a resource, at a constant weight since a start time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meter {
     pub tenant: TenantId,
@@ -463,12 +464,12 @@ pub struct Meter {
     pub since: Timestamp,
     /// Counts the resource's bill lines since the day began.
     pub lines_today: u32,
-    /// Numbers of the lines that sum up the resource's further uses of the day.
+    /// Numbers of the merged bill lines, which hold the resource's usage beyond the daily limit of lines.
     pub together: Vec<u64>,
 }
 
-/// Use that ended: a constant weight over `from..to`. The amount follows from the price book, and is stored only where
-/// several uses share one line.
+/// Finished usage, at a constant weight over `from..to`. The amount follows from the price book. It is stored only in a line that
+/// merges several usages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
     pub tenant: TenantId,
@@ -478,7 +479,8 @@ pub struct Line {
     pub weight_milli: u64,
     pub from: Timestamp,
     pub to: Timestamp,
-    /// Time in use, and the exact amount as `bill` has it, where several uses share the line. For a single use: 0.
+    /// Time in use, if the line merges several usages. The next field then holds the exact amount, as `bill` computes it. Both are
+    /// 0 for a single usage.
     pub millis: u64,
     pub exact: u128,
 }

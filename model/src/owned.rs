@@ -11,7 +11,7 @@ use crate::{
 
 pub trait Owned: Sized + 'static {
     type Id: Copy + Ord + Default + From<u64> + Into<u64> + fmt::Display + FromStr<Err = ()>;
-    /// The word for it in refusals, and the kind within which its name is unique.
+    /// The kind of resource. Refusals use it as the noun, and names are unique within it.
     const NOUN: Noun;
 
     fn table(state: &State) -> &Table<Self::Id, Self>;
@@ -20,7 +20,7 @@ pub trait Owned: Sized + 'static {
     fn name(&self) -> String;
     /// Returns the id of the thing that a command made or changed, if it is of this kind.
     fn replied(reply: &Reply) -> Option<Self::Id>;
-    /// False when it is gone for its owner, and its name is free again.
+    /// Returns false when the resource is deleted from its owner's view, so that its name is free again.
     fn is_there(&self) -> bool {
         true
     }
@@ -50,7 +50,7 @@ impl Owned for Vm {
     }
 }
 
-/// The table of a kind, to be changed.
+/// Gives write access to the table of a kind of resource.
 pub(crate) trait Stored: Owned<Id: Serialize + DeserializeOwned> + Clone + Serialize + DeserializeOwned {
     fn table_mut(state: &mut State) -> &mut Table<Self::Id, Self>;
 }

@@ -15,9 +15,9 @@
 
 use crate::{Assignment, Recovery, VmId, VmWish};
 
-/// Limits the placements that are remembered as denied; the newest stay. Each is remembered even without a guest here,
-/// because a slow start may end after the VM was given away. Several times more than a host can be about at once, and no
-/// more than fits beside its VMs where the guard reads them.
+/// Limits the placements that are remembered as denied; the newest stay. A placement is remembered even without a guest on this
+/// host, because a slow start may finish after the VM was reassigned. The limit is several times what a host can work on at once.
+/// It also fits, together with the host's VMs, where the guard reads them.
 const MOST_DENIED: usize = 512;
 
 /// The permit in force on a host.
@@ -30,7 +30,7 @@ pub struct Permit {
     pub machines: Vec<Machine>,
 }
 
-/// A machine of this host at one placement.
+/// A VM on this host, at one placement epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Machine {
     pub vm: VmId,
@@ -60,21 +60,22 @@ pub enum Verdict {
 
 impl Permit {
     /// Extends the permit by a lease that the guard was granted while the agent was away. Only a lease of the permit's own
-    /// incarnation counts: while that has leases, none of its VMs is given away unless this host has said so.
+    /// incarnation counts. While that incarnation holds leases, none of its VMs is reassigned unless this host has agreed.
     pub fn prolong(&mut self, incarnation: u64, until: u64) {
         if incarnation == self.incarnation {
             self.until = self.until.max(until);
         }
     }
 
-    /// Decides about a guest. `epoch`: from the guest's record on the host; `None` when that cannot be read.
+    /// Decides whether a guest may run. `epoch` comes from the guest's record on the host, and is `None` when that record cannot be
+    /// read.
     pub fn verdict(&self, vm: VmId, epoch: Option<u64>, now: u64) -> Verdict {
         let named = || self.machines.iter().filter(|machine| machine.vm == vm);
         let of = |standing| named().any(|machine| machine.standing == standing);
         let exact = named().find(|machine| Some(machine.epoch) == epoch).map(|machine| machine.standing);
         let standing = match exact {
             Some(standing) => standing,
-            // The guest's placement is unknown: take it for the current one, if there is one.
+            // The guest's epoch is unknown. Assume that it is the current placement, if the VM has one.
             None if epoch.is_none() && of(Standing::Leased) => Standing::Leased,
             // A copy of an exclusive machine at another placement.
             None if of(Standing::Leased) || of(Standing::Denied) => Standing::Denied,
@@ -87,7 +88,7 @@ impl Permit {
         }
     }
 
-    /// Checks that the guest may be started, or made to go on.
+    /// Checks that the guest may be started or resumed.
     ///
     /// # Errors
     /// One sentence that says why not.
@@ -108,7 +109,7 @@ impl Permit {
     }
 }
 
-/// Joins leases and assignments to the permit that is in force.
+/// Combines leases and assignments into the permit that is in force.
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
     lease: Option<Lease>,
@@ -128,9 +129,9 @@ struct Wished {
     machines: Vec<Machine>,
 }
 
-/// Each change returns whether the permit in force has changed.
+/// Each method that changes the keeper returns whether the permit in force has changed.
 impl Keeper {
-    /// Takes up the permit that an earlier agent of this boot left in force, so that the end of an agent pauses no guest.
+    /// Resumes with the permit that an earlier agent process left since the host booted, so that an agent restart pauses no guest.
     pub fn resume(force: Permit) -> Self {
         Self { force, ..Self::default() }
     }
@@ -139,7 +140,7 @@ impl Keeper {
         &self.force
     }
 
-    /// Records the answer to a beat of this incarnation: the host may go on until `until`.
+    /// Records the ack to a heartbeat of this incarnation, which extends the lease to `until`.
     pub fn granted(&mut self, incarnation: u64, until: u64) -> bool {
         let until = match self.lease {
             Some(lease) if lease.incarnation > incarnation => return false,
@@ -150,7 +151,7 @@ impl Keeper {
         self.settle()
     }
 
-    /// Records an assignment that was accepted, and is about to be obeyed.
+    /// Records an assignment that was accepted and is about to be applied.
     pub fn assigned(&mut self, assignment: &Assignment) -> bool {
         let machine = |wish: &VmWish| Machine {
             vm: wish.vm,
@@ -193,7 +194,7 @@ mod tests {
         Machine { vm: VmId(vm), epoch, standing }
     }
 
-    /// An assignment of this incarnation, as it is kept.
+    /// Gives the keeper an assignment of this incarnation, in the form in which it stores one.
     fn wished(keeper: &mut Keeper, incarnation: u64, machines: &[Machine]) {
         keeper.wished = Some(Wished { incarnation, machines: machines.to_vec() });
         keeper.settle();
@@ -223,13 +224,13 @@ mod tests {
         let mut k = Keeper::default();
         wished(&mut k, 1, &[machine(1, 10, Standing::Leased)]);
         k.granted(1, 100);
-        // The host was lost, and has attached again: the lease comes first.
+        // The host was lost and has attached again. The lease arrives before the assignment.
         k.granted(2, 300);
         assert_eq!(verdict(&k, 1, 10, 150), Verdict::Stop, "the old permit has ended in its time");
         wished(&mut k, 2, &[machine(2, 20, Standing::Leased)]);
         assert_eq!(verdict(&k, 1, 10, 150), Verdict::Stop);
         assert_eq!(verdict(&k, 2, 20, 150), Verdict::Run);
-        // Or the assignment comes first.
+        // This time the assignment arrives before the lease.
         wished(&mut k, 3, &[machine(2, 30, Standing::Leased)]);
         assert_eq!(verdict(&k, 2, 20, 299), Verdict::Run, "until both are there the old permit stays");
         k.granted(2, 400);
@@ -262,7 +263,7 @@ mod tests {
         wished(&mut k, 1, &[machine(2, 11, Standing::Free)]);
         assert_eq!(verdict(&k, 1, 10, 50), Verdict::Stop, "it is no longer wished here");
         assert_eq!(verdict(&k, 2, 11, 500), Verdict::Run, "its owner no longer wants it exclusive");
-        // The VM's start is under way all the time. The host is lost and comes back, and has other things to do.
+        // The VM's start is still in progress throughout. The host is lost, comes back, and gets other VMs.
         k.granted(2, 300);
         wished(&mut k, 2, &[machine(7, 70, Standing::Leased)]);
         wished(&mut k, 2, &[]);

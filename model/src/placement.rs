@@ -18,7 +18,7 @@ pub(crate) struct Need<'a> {
     pub exclusive: bool,
     /// The bridges of the hosts that the VM's networks are on.
     pub bridges: [Option<&'a HostBridge>; Nic::MOST],
-    /// The largest packet of the VM's networks, in bytes.
+    /// The largest MTU of the VM's networks, in bytes.
     pub mtu: u32,
     /// The node that the VM would move from.
     pub source: Option<(NodeId, HypervisorKind)>,
@@ -47,7 +47,7 @@ fn digest_of(name: &str) -> Option<Digest> {
     (!name.is_empty()).then(|| Digest::of(name.as_bytes()))
 }
 
-/// Promises of a plan to one node, which the state does not know yet.
+/// What a plan has reserved on one node but the state does not show yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Planned {
     pub size: Capacity,
@@ -55,12 +55,12 @@ pub(crate) struct Planned {
 }
 
 impl Need<'_> {
-    /// Returns the need of a guest that asks for nothing but room.
+    /// Returns the requirements of a guest that needs only capacity.
     pub fn room(size: Capacity) -> Self {
         Self { size, ..Self::default() }
     }
 
-    /// Returns the part of a VM's need that its own row says.
+    /// Returns the requirements that follow from the VM's own row alone.
     pub fn of(vm: &Vm) -> Self {
         Self {
             size: vm.size,
@@ -88,7 +88,7 @@ struct Question<'a> {
     need: Need<'a>,
     /// The capacity that may still be promised on the node.
     free: Capacity,
-    /// The node has a VM of the need's group, or is about to get one.
+    /// True if the node has a VM of the same anti-affinity group, or is about to get one.
     has_group: bool,
 }
 
@@ -101,12 +101,13 @@ impl Question<'_> {
 struct Check {
     name: &'static str,
     passes: fn(&Question) -> bool,
-    /// Names no node and no amount: equal reasons are counted together, and a reason that changes costs a log entry.
+    /// Builds the reason for a refusal. The reason names no node and no amount, because equal reasons are counted together and each
+    /// changed reason costs a log entry.
     reason: fn(&Need) -> String,
     remedy: fn(&Question) -> String,
 }
 
-/// A refusal has the reason of the first check that fails.
+/// The checks, in order. A refusal gives the reason of the first check that fails.
 const CHECKS: &[Check] = &[
     Check {
         name: "other-node",
@@ -218,14 +219,14 @@ const CHECKS: &[Check] = &[
     },
 ];
 
-/// Returns whether a node may be given any VM: it passes all checks for one that needs nothing.
+/// Returns whether a node accepts VMs at all, that is, passes all checks for a VM without requirements.
 pub(crate) fn takes_machines(node: &Node) -> bool {
     let question = Question { node, need: Need::default(), free: Capacity::default(), has_group: false };
     CHECKS.iter().all(|check| (check.passes)(&question))
 }
 
 impl State {
-    /// Returns what the VM needs of its first node or, when it has one, of the next.
+    /// Returns the VM's requirements for its first node or, if it is placed already, for a node to move to.
     pub(crate) fn need(&self, vm: &Vm) -> Need<'_> {
         let networks = || vm.nics.iter().filter_map(|nic| self.networks.get(&nic.network));
         let mut bridged = networks().filter_map(|network| network.outside.bridge());
@@ -236,11 +237,11 @@ impl State {
         let Some(group) = need.affinity else { return need };
         need.home = self.home(group);
         if let Some(home) = need.home.take_if(|home| source.is_some_and(|node| node.id == *home)) {
-            // A VM that leaves its group's node needs room for those that will follow it.
+            // A VM that leaves its affinity group's node also needs room for the group's other VMs, which will follow it.
             let others = self.index.affinity.members(group).filter(|(node, id)| *node == home && *id != vm.id);
             need.size = others.filter_map(|(_, id)| self.vms.get(&id)).fold(vm.size, |sum, other| sum.plus(other.size));
         }
-        // Neither a recovery nor a drain waits for a node that refuses the VM: the group gets another one.
+        // A recovery or a drain does not wait if the group's node refuses the VM. The group gets another node instead.
         let must_go = source.map_or(vm.loss.is_some(), |node| node.draining);
         let home = need.home.filter(|_| must_go).and_then(|home| self.nodes.get(&home));
         if home.is_some_and(|home| self.may_hold(home, need, &Planned::default()).is_err()) {
@@ -254,7 +255,7 @@ impl State {
         self.promisable(node).minus(self.reserved(node.id))
     }
 
-    /// Checks that the node meets the need. `extra`: what else is about to be promised there.
+    /// Checks that the node meets the requirements. `extra` is what the current plan is about to reserve there.
     pub(crate) fn may_hold(&self, node: &Node, need: Need, extra: &Planned) -> Result<(), Rejection> {
         let question = self.question(node, need, extra);
         let failed = CHECKS.iter().find(|check| !(check.passes)(&question));

@@ -26,23 +26,24 @@ use idlest::Idlest;
 /// Limits what one planner proposes at once: enough to keep the log busy, few enough to re-plan on fresh facts soon.
 const BATCH: usize = 256;
 
-/// Limits the VMs that one plan places. So many that they cost more than ranking ten thousand nodes, which is done once a plan.
+/// Limits the VMs that one plan places. The limit is high, so that placing them costs more than ranking ten thousand nodes, which
+/// each plan does once.
 const PLACED: usize = 8192;
 /// Limits the waiting VMs that one plan looks at.
 const LOOKED_AT: usize = 2 * PLACED;
 
-/// The golden ratio of 2^64: multiples of it, taken modulo anything, fall everywhere.
+/// 2^64 divided by the golden ratio. Its multiples spread evenly under any modulus.
 const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A node that lost its copy of an image, or could not get it, is asked again after this time when no other can hold
-/// it: whatever ailed it (a full disk, a bad one) has had time to be seen to.
+/// Back-off for a node that lost its replica of an image or could not fetch it. After this time it is asked again if no other node
+/// can hold the replica. The cause, such as a full or bad disk, may be fixed by then.
 const REPLICA_PAUSE_MILLIS: u64 = 10 * 60_000;
 
-/// Time for which a node's clock must be wrong before it is blamed. Within twenty seconds it is known whether the clocks of
-/// other nodes seem wrong as well, which means that the leader's own is.
+/// Time for which a node's clock must drift before the node is marked as drifting. Within twenty seconds it is known whether other
+/// nodes seem to drift too, which would mean that the leader's own clock drifts.
 const BLAMED_AFTER_NANOS: u64 = 30 * 1_000_000_000;
-/// The same time, when the leader's own clock seems to drift. Such a leader has handed over by then. When this one has not,
-/// or leads again, other controllers saw the same.
+/// Replaces `BLAMED_AFTER_NANOS` when the leader's own clock seems to drift. Such a leader has handed over by then. If it has not,
+/// or leads again, other controllers measured the same drift.
 const ALL_BLAMED_AFTER_NANOS: u64 = 10 * BLAMED_AFTER_NANOS;
 
 /// Returns everything that should be proposed at `now` (the leader's wall clock).
@@ -53,7 +54,7 @@ pub fn plan(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     commands
 }
 
-/// Plans by which nodes were heard and which were not. Looks at every node.
+/// Plans the commands that follow from heartbeats and their absence. Looks at every node.
 pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let mut commands = silence(state, telemetry);
     commands.extend(clocks(state, telemetry));
@@ -63,7 +64,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     commands.into_iter().collect()
 }
 
-/// Plans what must not wait for other work: VMs on lost nodes, and deadlines. Looks at those only.
+/// Plans the urgent work: VMs on lost nodes, and deadlines. Looks at nothing else.
 pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
     let mut commands = recover(state);
     commands.extend(release(state, now));
@@ -72,18 +73,20 @@ pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
     commands.into_iter().collect()
 }
 
-/// Plans all other work: placements, moves, rehearsals and replicas. Looks only at what waits.
+/// Plans all other work: placements, moves, rehearsals and replicas. Looks only at pending items.
 pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut idlest = Idlest::new(state, telemetry);
     let mut commands = place(state, &mut idlest);
     commands.extend(moves::due(state, now, &mut idlest));
-    // VMs come before rehearsals, and the state does not know yet what room this plan gives to them.
+    // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
+    // show that yet.
     commands.extend(rehearsal::rehearse(state, telemetry, now, !idlest.has_promised()));
     commands.extend(replicate(state, telemetry, now));
     commands.into_iter().collect()
 }
 
-/// Finds nodes that are silent, that only their guard speaks for, that are heard again, or whose lease has ended without a word.
+/// Finds nodes whose state should change: they are silent, only their guard sends heartbeats, they are back, or their lease has
+/// expired.
 fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let limit = state.setting(setting::NODE_SILENCE).saturating_mul(1_000_000);
     let rose_lately = telemetry.rose_lately(state.setting(setting::NODE_RETURN).saturating_mul(1_000_000));
@@ -96,9 +99,9 @@ fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
         let (agent, guard) = heard.map_or((0, 0), |heard| (heard.at, heard.guarded_at));
         let last = agent.max(guard);
         let is_heard = |at: u64| telemetry.clock.saturating_sub(at) <= limit;
-        // A new leader gives everybody the whole time before it judges.
+        // A new leader counts every node's silence only from the start of its own term.
         let silent = |last: u64| !is_heard(last.max(telemetry.leader_since));
-        // A condemned node has no lease until the quorum's answer is known.
+        // A node that is about to be declared lost gets no lease until the quorum has decided.
         let condemned = heard.is_some_and(|heard| heard.condemned == Some(incarnation));
         // A node that lost its power together with the controllers is still booting.
         let booting = rose_lately && last == 0;
@@ -116,7 +119,7 @@ fn silence(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     state.nodes().values().filter_map(judge).take(BATCH).collect()
 }
 
-/// Finds nodes whose clock can count a lease no more, or can again.
+/// Finds nodes whose clock now drifts too much to time a lease, or no longer does.
 fn clocks(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let patience = if telemetry.own_clock_drifts() { ALL_BLAMED_AFTER_NANOS } else { BLAMED_AFTER_NANOS };
     let judge = |node: &Node| {
@@ -128,7 +131,7 @@ fn clocks(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     state.nodes().values().filter_map(judge).take(BATCH).collect()
 }
 
-/// Finds nodes that have let go of deleted networks.
+/// Finds nodes that have cleaned up deleted networks.
 fn sweep(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let judge = |(node, left): (&NodeId, &BTreeSet<(u64, u32)>)| {
         let generation = telemetry.nodes.get(node)?.status.swept;
@@ -147,7 +150,7 @@ fn recover(state: &State) -> Vec<Command> {
     taken.filter_map(take).take(BATCH).collect()
 }
 
-/// Finds servers of load balancers whose time to finish their connections is over.
+/// Finds servers of load balancers whose drain time is over.
 fn release(state: &State, now: Timestamp) -> Vec<Command> {
     let over = state.index.leaving_servers.iter().take_while(|(at, ..)| *at <= now).take(BATCH);
     over.map(|(_, balancer, vm)| Command::Balancer(BalancerCommand::Release { balancer: *balancer, vm: *vm })).collect()
@@ -169,13 +172,13 @@ fn due(state: &State, now: Timestamp) -> Vec<Command> {
     passed.filter_map(judge).collect()
 }
 
-/// Places each waiting VM on the idlest node with room, the tenants in turns; or records why there is none.
+/// Places each waiting VM on the least loaded node with room, or records why there is no such node. Tenants are served round-robin.
 fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
-    // A VM that found no room in this plan shows that its like find none later in it: room only shrinks.
+    // Cache refusals: free capacity only shrinks during a plan, so later VMs with the same requirements would be refused too.
     let mut refused: BTreeMap<Need, String> = BTreeMap::new();
     let mut commands = Vec::new();
     let mut served = state.index.unplaced.served(state.cluster().last_served);
-    // Directors of load balancers come before all turns: many machines are of no use without one.
+    // Place directors of load balancers before all other VMs, because many VMs are useless without their director.
     let directs = |id: &VmId| state.directed_by(*id).is_some();
     let mut directors = state.index.unplaced.foremost.iter().copied().filter(directs).take(PLACED);
     for _ in 0..LOOKED_AT {
@@ -212,15 +215,15 @@ fn place(state: &State, idlest: &mut Idlest) -> Vec<Command> {
 /// Returns `part` of `whole`, in thousandths.
 fn share(part: u64, whole: u64) -> u64 {
     let whole = whole.max(1);
-    // Dividing 128 bits takes several times as long, and each plan does nine of these for each host.
+    // Avoid 128-bit division where possible. It is several times slower, and each plan does nine of these divisions per host.
     match part.checked_mul(1000) {
         Some(part) => part / whole,
         None => u64::try_from(u128::from(part) * 1000 / u128::from(whole)).unwrap_or(u64::MAX),
     }
 }
 
-/// Adds a copy of each image that has too few: on a node that has its parent, then on that with the most free disk. A node
-/// that lost its copy comes after all others, and not before its pause is over.
+/// Adds a replica of each image that has too few. Prefers a node that has the image's parent, then the node with the most free
+/// disk. A node that lost its replica comes last, and only after its back-off.
 fn replicate(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let judge = |id: &ImageId| {
         let image = state.images().get(id)?;
@@ -242,8 +245,8 @@ fn replicate(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Comman
         let (.., std::cmp::Reverse(node)) = state.nodes().values().filter_map(rank).max()?;
         Some(Command::Image(ImageCommand::AddReplica { image: *id, node }))
     };
-    // Some images cannot be helped: there are fewer hosts than copies wanted, or the only copy is gone. Each search begins
-    // elsewhere, so that these do not stand before the others for ever.
+    // Some images cannot be replicated: there are fewer hosts than wanted replicas, or the only replica is gone. Each search
+    // starts at another position, so that those images do not starve the others.
     let thin = &state.index.thin_images;
     let first = if thin.len() > BATCH {
         ImageId(now.0.wrapping_mul(SCATTER) % (state.cluster().last_image + 1))

@@ -7,7 +7,7 @@ pub use crate::amount::size_text;
 
 const UNITS: [(&str, u32); 6] = [("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
-/// `512MiB`, `10G`, `1.5TiB`: powers of 1024, as bytes; a bare number is bytes.
+/// Parses a size such as `512MiB`, `10G` or `1.5TiB` into bytes. Units are powers of 1024; a bare number is bytes.
 ///
 /// # Errors
 /// With a sentence that says what is allowed.
@@ -25,13 +25,13 @@ pub fn size(text: &str) -> Result<u64, String> {
     let (digits, thousandths) = decimal_parts(number, 3).ok_or_else(refused)?;
     let exact = (u128::from(digits) * 1000 + u128::from(thousandths)) << shift;
     if exact % 1000 != 0 {
-        // 0.1 GiB is not a whole number of bytes.
+        // Round down to 512 bytes, because a fraction such as 0.1 GiB is not a whole number of bytes.
         return u64::try_from(exact / 1000 / 512 * 512).map_err(|_| refused());
     }
     u64::try_from(exact / 1000).map_err(|_| refused())
 }
 
-/// `250ms`, `30s`, `10m`, `2h`, `7d`; a bare number is seconds.
+/// Parses a duration such as `250ms`, `30s`, `10m`, `2h` or `7d`. A bare number is seconds.
 ///
 /// # Errors
 /// With a sentence that says what is allowed.
@@ -48,7 +48,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     };
     let (whole, thousandths) = decimal_parts(number, 3).ok_or_else(refused)?;
     let total = (u128::from(whole) * 1000 + u128::from(thousandths)) * millis / 1000;
-    // A century: more is a mistake, and would overflow a clock.
+    // Refuse more than a century: that is a mistake, and would overflow a clock.
     match u64::try_from(total) {
         Ok(total) if total <= 3_155_760_000_000 => Ok(Duration::from_millis(total)),
         _ => Err(refused()),
@@ -63,7 +63,7 @@ pub fn exact_duration_text(millis: u64) -> String {
     format!("{}{unit}", millis / size)
 }
 
-/// Two units at most, for tables: `2d 3h`, `1m 5s`, `250ms`.
+/// Formats a duration for tables, with at most two units: `2d 3h`, `1m 5s`, `250ms`.
 pub fn duration_text(millis: u64) -> String {
     let seconds = millis / 1000;
     match seconds {
@@ -75,7 +75,7 @@ pub fn duration_text(millis: u64) -> String {
     }
 }
 
-/// A weight: `1`, `1.5`, `0.125`, as thousandths.
+/// Parses a weight such as `1`, `1.5` or `0.125` into thousandths.
 ///
 /// # Errors
 /// With a sentence that says what is allowed.
@@ -83,7 +83,7 @@ pub fn milli(text: &str) -> Result<u64, String> {
     scaled(text, 3).ok_or_else(|| format!("'{text}' is not a number with at most three decimals"))
 }
 
-/// An amount of currency: `0.05`, as nano-units.
+/// Parses an amount of currency such as `0.05` into nano-units.
 ///
 /// # Errors
 /// With a sentence that says what is allowed.
@@ -91,12 +91,12 @@ pub fn nano(text: &str) -> Result<u64, String> {
     scaled(text, 9).ok_or_else(|| format!("'{text}' is not an amount with at most nine decimals"))
 }
 
-/// Thousandths, without zeros that say nothing: `1.5`.
+/// Formats thousandths as a decimal number without trailing zeros: `1.5`.
 pub fn milli_text(milli: u64) -> String {
     decimal_text(milli, 3, 0)
 }
 
-/// Nano-units, with two decimals or as many as it takes to be exact: `0.05`, `1.000000001`.
+/// Formats nano-units with two decimals, or as many as it takes to be exact: `0.05`, `1.000000001`.
 pub fn nano_text(nano: u64) -> String {
     decimal_text(nano, 9, 2)
 }
@@ -106,7 +106,7 @@ fn scaled(text: &str, decimals: u32) -> Option<u64> {
     whole.checked_mul(10u64.pow(decimals))?.checked_add(fraction)
 }
 
-/// The whole part, and the fraction in units of `10^-decimals`.
+/// Splits a decimal number into its whole part and its fraction. The fraction is in units of `10^-decimals`.
 fn decimal_parts(text: &str, decimals: u32) -> Option<(u64, u64)> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());

@@ -23,17 +23,18 @@ use crate::{
 pub struct RouterWish {
     /// The host itself. The addresses by which routers reach each other follow from the ids of their hosts.
     pub node: NodeId,
-    /// The host that leads this host's VMs out, but for those whose floating IP is here.
+    /// The host that routes this host's VMs to the outside. VMs whose floating IP is on this host do not use it.
     pub gateway: Option<NodeId>,
-    /// The address under which this host leads the network out; `None`: its own.
+    /// The source address of the network's outbound traffic on this host. With `None` the host uses its own address.
     pub egress: Option<Ipv4Addr>,
-    /// The floating IPs that this host owns, each with its epoch. Of two hosts that claim one, the lower epoch yields.
+    /// The floating IPs that this host owns, each with its epoch. If two hosts claim the same address, the higher epoch wins.
     pub claims: BTreeMap<Ipv4Addr, u64>,
     /// The floating IPs that this host translates: those that it owns, and those of VMs that may arrive.
     pub floating: Vec<FloatingWish>,
-    /// Hosts of the VMs elsewhere that this host leads out.
+    /// Maps the address of each remote VM that this host routes to the outside to that VM's host.
     pub remote: BTreeMap<Ipv4Addr, NodeId>,
-    /// Maps each VM that has moved to another host. That host gets the packets of TCP connections that this one does not know.
+    /// Maps the address of each VM that has moved to another host. This host forwards packets of unknown TCP connections to the
+    /// mapped host.
     pub detours: BTreeMap<Ipv4Addr, NodeId>,
 }
 
@@ -51,7 +52,7 @@ pub struct FloatingWish {
     /// The VM's own address.
     pub ip: Ipv4Addr,
     pub lets_in: Vec<Rule>,
-    /// The VM moves or has moved lately: it has open connections that this host has not seen yet.
+    /// True if the VM is moving or has moved recently. It then has open connections that this host has not seen yet.
     pub moved: bool,
 }
 
@@ -81,7 +82,8 @@ impl State {
         self.goes_out(network) && (self.egress_of(network).is_some() || is_cut_off())
     }
 
-    /// Returns whether a needed gateway has no host, or one that it must leave. A silent host keeps it until its lease is over.
+    /// Returns whether a needed gateway has no host, or must leave its host. A silent host keeps the gateway until its lease
+    /// expires.
     pub(crate) fn gateway_wants_host(&self, network: NetworkId) -> bool {
         let host = self.gateways.get(&network).and_then(|row| self.nodes.get(&row.node));
         host.is_none_or(|node| node.state == NodeState::Lost || node.cordoned || node.may_be_away())
@@ -96,7 +98,7 @@ impl State {
         }
     }
 
-    /// Returns whether the host's tunnels carry the network's largest packet.
+    /// Returns whether the MTU of the host's tunnels is large enough for the network.
     pub(crate) fn carries(&self, node: NodeId, network: NetworkId) -> bool {
         self.nodes.get(&node).zip(self.networks.get(&network)).is_some_and(|(node, network)| node.mtu >= network.mtu)
     }
@@ -109,7 +111,7 @@ impl State {
         self.nodes.get(&node).is_some_and(|node| !node.no_uplink)
     }
 
-    /// `nics`: the cards in the network on this host.
+    /// Computes the desired state of the network's router on this host. `nics` are the host's cards in that network.
     pub(crate) fn router_wish(&self, node: NodeId, network: NetworkId, nics: &[NicWish]) -> RouterWish {
         let gateway = self.exit_of(network, node).filter(|exit| *exit != node);
         let mut wish = RouterWish { node, gateway, ..RouterWish::default() };
@@ -124,7 +126,7 @@ impl State {
             let to = vm.migration.filter(|_| vm.is_moving()).map(|migration| migration.other.node);
             let is_first = vm.nics.first().is_some_and(|nic| nic.network == network);
             if let Some(row) = self.floating_ip_of(vm.id).filter(|_| is_first) {
-                // The guest may send before its next host has heard of the hand-over.
+                // The guest may send packets before its destination host has learned of the hand-over.
                 let next = to.and_then(|to| if self.has_uplink(to) { Some(to) } else { self.exit_of(network, to) });
                 if claim(row).is_none() && next != Some(node) {
                     continue;
@@ -139,7 +141,7 @@ impl State {
                 else {
                     continue;
                 };
-                // The ring ends before the host where packets enter it. During a move they may enter at two.
+                // Do not forward back to the host where packets enter the ring. During a move they may enter at two hosts.
                 if *next != node && (to.is_some() || Some(*next) != self.exit_of(network, host)) {
                     wish.detours.insert(ip, *next);
                 }
@@ -161,9 +163,9 @@ impl State {
         left.filter_map(|(_, vm)| *vm).chain(here).collect()
     }
 
-    /// Returns the hosts that may know a connection of a VM on one of these `hosts`.
+    /// Returns the hosts that may track a connection of the VM, if the VM runs on one of `hosts`.
     fn exits(&self, network: NetworkId, vm: &Vm, hosts: [Option<NodeId>; 2]) -> BTreeSet<NodeId> {
-        // Under a fixed address any gateway carries on what another one has begun.
+        // With a fixed egress address, any gateway can continue another gateway's connections, so no host needs to linger.
         let lingers = |node: &NodeId| {
             self.egress_of(network).is_none()
                 && self.lingerings.get(&(vm.id, *node)).is_some_and(|row| row.network == network)

@@ -8,7 +8,7 @@ pub use crate::Load;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub name: String,
-    /// The load balancer created it, and may delete it.
+    /// True if the load balancer created the server, and so may delete it.
     pub made: bool,
     /// `in`, `out`, `joining`, `leaving` or `unknown`.
     pub state: String,
@@ -38,20 +38,20 @@ pub enum Ask {
     GiveUp(String),
 }
 
-/// Decides by what it has seen over some time, so that a short peak changes nothing.
+/// Makes scaling decisions from samples over a time window, so that a short peak changes nothing.
 #[derive(Debug)]
 pub struct Judge {
-    /// Load has to be high for this long. It has to be low for five times as long.
+    /// Load must be high for this long before scaling up, and low for five times as long before scaling down.
     window_millis: u64,
-    /// How many servers were needed, and when.
+    /// Samples as `(time in milliseconds, number of servers needed)`.
     needed: VecDeque<(u64, u64)>,
-    /// Time that a new server has to pass its check, and one that is out to come back.
+    /// Time allowed for a new server to pass its health check, and for a server that is `out` to recover.
     grace_millis: u64,
     /// Since when each server has been `joining` or `out`.
     failing_since: BTreeMap<String, u64>,
-    /// Servers that have passed a check. A new director calls them `joining` again.
+    /// Servers that have passed a health check. They are remembered because a new director reports them as `joining` again.
     passed: BTreeSet<String>,
-    /// The number of servers that `needed` is about.
+    /// The number of servers while the samples in `needed` were taken.
     count: u64,
 }
 
@@ -71,7 +71,7 @@ impl Judge {
         }
     }
 
-    /// Returns what to ask for now. After that it waits for a whole window again.
+    /// Returns the request to send now, if any. After a request, the judge waits for a whole window again.
     pub fn judge(&mut self, now_millis: u64, seen: &Picture) -> Option<Ask> {
         let asked = self.decide(now_millis, seen);
         if asked.is_some() {
@@ -83,7 +83,7 @@ impl Judge {
     fn decide(&mut self, now: u64, seen: &Picture) -> Option<Ask> {
         let stay: Vec<&Seen> = seen.servers.iter().filter(|server| server.state != "leaving").collect();
         let count = stay.len() as u64;
-        // A change by somebody else begins a new window too, so that two judges do what one does.
+        // Also restart the window when somebody else changed the number of servers, so that two scalers act like one.
         if std::mem::replace(&mut self.count, count) != count {
             self.needed.clear();
         }
@@ -98,7 +98,7 @@ impl Judge {
             Load::CpuPercent(percent) => (u64::from(percent) * 10, serving.iter().map(|it| it.cpu_permille).collect()),
             Load::Connections(count) => (count.into(), Some(serving.iter().map(|it| it.connections).collect())),
         };
-        // While a server is on its way, or nothing is known, the load says nothing of the number that is needed.
+        // While a server is joining or its state is unknown, the load does not show how many servers are needed.
         let settled = stay.iter().all(|it| matches!(it.state.as_str(), "in" | "out") || self.is_overdue(now, it));
         let Some(loads) = loads.filter(|loads| settled && !loads.is_empty()) else {
             self.needed.clear();
@@ -110,7 +110,7 @@ impl Judge {
         self.needed.push_back((now, needed.max(seen.min).min(seen.max)));
         self.needed.retain(|(at, _)| at + LOW_WINDOWS * self.window_millis >= now);
 
-        // Looks come at intervals, so nearly a whole window is one.
+        // Samples come at intervals, so 90% of a window counts as a whole window.
         let covers = |windows: u64| {
             self.needed.front().is_some_and(|(at, _)| (now - at) * 10 >= windows * self.window_millis * 9)
         };
@@ -125,7 +125,8 @@ impl Judge {
             .then(|| Ask::Remove(newest.name.clone()))
     }
 
-    /// Finds a created server that has failed for too long. None that has served is replaced while all fail: the check may be wrong.
+    /// Finds a server that the load balancer created and that has failed for too long. While all servers fail, a server that once
+    /// worked is not replaced, because the health check may be wrong.
     fn broken(&mut self, now: u64, stay: &[&Seen]) -> Option<Ask> {
         let failing = stay.iter().filter(|server| matches!(server.state.as_str(), "joining" | "out"));
         let since = |server: &&Seen| (server.name.clone(), *self.failing_since.get(&server.name).unwrap_or(&now));
@@ -169,7 +170,7 @@ mod tests {
         }
     }
 
-    /// The first ask while this is seen each second, and after how many.
+    /// Shows `seen` to the judge once a second. Returns the seconds until its first request, and that request.
     fn asked(judge: &mut Judge, seen: &Picture, seconds: u64) -> Option<(u64, Ask)> {
         (0..seconds).find_map(|at| Some((at, judge.judge(at * SECOND, seen)?)))
     }

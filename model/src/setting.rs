@@ -62,7 +62,8 @@ pub const HISTORY_BYTES: &str = "history-bytes";
 pub const REQUEST_COUNT: &str = "request-memory-count";
 pub const KEY_AGE: &str = "key-age-millis";
 
-/// Limits a chain of backups: a guest's QEMU holds each file of it open, and looks through all of them for what was never written.
+/// Limits the length of a backup chain. A guest's QEMU keeps every file of the chain open, and searches all of them for a block
+/// that was never written.
 pub const MOST_FULL_EVERY: u64 = 32;
 
 pub const SETTINGS: &[Setting] = &[
@@ -158,7 +159,7 @@ pub const SETTINGS: &[Setting] = &[
         7 * 86_400_000,
         "time for which a host carries on the connections of a machine that has moved away",
     ),
-    // Tools that change a cloud by plan make some tens of changes a second; three controllers on slow disks take some thousands.
+    // Infrastructure-as-code tools make some tens of changes a second. Three controllers on slow disks handle some thousands.
     setting(
         TENANT_CHANGES,
         500,
@@ -173,7 +174,7 @@ pub const SETTINGS: &[Setting] = &[
         10_000_000,
         "how many parameters a tenant may have; every controller keeps all in memory",
     ),
-    // In memory they take twice as much.
+    // Parameters take twice this size in memory.
     setting(
         TENANT_PARAMETER_BYTES,
         32 << 20,
@@ -197,11 +198,11 @@ pub const SETTINGS: &[Setting] = &[
     ),
 ];
 
-/// The first and the last port that a cloud's tunnels may have; IANA gave the first to VXLAN. They are few because hosts let no
-/// guest send to any of them.
+/// The first and the last UDP port that a cloud's tunnels may use. IANA assigned the first to VXLAN. The range is small because
+/// hosts block guests from sending to any port in it.
 pub const TUNNEL_PORTS: (u64, u64) = (4789, 4799);
 
-/// Settings that decide the weights of present use.
+/// The settings that determine the billing weights of ongoing usage.
 pub const BILLED_BY: &[&str] = &[
     BILL_RUNNING,
     BILL_SUSPENDED,

@@ -54,9 +54,10 @@ tables! {
     15 requests: RequestId, Remembered => requests;
     16 quorum: u8, Quorum;
     17 uploads: RequestId, Upload => uploads;
-    /// Hosts that may have something of a VNI. Once its network is gone: the first generation of the host's wish without it.
+    /// Hosts that may still have devices of a VNI, keyed by VNI and host. The value is set once the network is deleted: it is the
+    /// first generation of the host's assignment without that network.
     18 carriers: (u32, NodeId), Option<u64>;
-    /// Names of tenants that were deleted: their last bill can still be had.
+    /// Names of deleted tenants, kept so that their last bill can still be read.
     19 former_tenants: TenantId, String;
     20 floating_ips: FloatingIpId, FloatingIp => floating_ips told as FloatingIp: owner;
     21 security_groups: SecurityGroupId, SecurityGroup => security_groups told as SecurityGroup: owner;
@@ -70,7 +71,7 @@ tables! {
     27 lingerings: (VmId, NodeId), crate::Lingering;
 }
 
-/// Reading.
+/// Read access to the state.
 impl State {
     pub fn cluster(&self) -> &Cluster {
         self.cluster.get(&0).expect("the cluster's row is there from the start and never removed")
@@ -82,7 +83,7 @@ impl State {
     pub fn now(&self) -> Timestamp {
         self.cluster().now
     }
-    /// Returns the ids that no node has any more, as ranges, first and last. None is ever given again.
+    /// Returns the ids of removed nodes, as inclusive ranges `(first, last)`. These ids are never reused.
     pub fn gone_nodes(&self) -> Vec<(NodeId, NodeId)> {
         let (mut gone, mut next) = (Vec::new(), 1);
         let last = NodeId(self.cluster().last_node + 1);
@@ -158,7 +159,7 @@ impl State {
     pub fn vms_on_node(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
         self.index.vms_by_node.get(&node).into_iter().flatten().filter_map(|id| self.vms.get(id))
     }
-    /// Iterates over VMs that have this node as the other host of a move: they go there, or may have something left there.
+    /// Iterates over the VMs for which this node is the second host of a move. They are moving here, or may have left data here.
     pub fn others_on_node(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
         self.index.others_by_node.get(&node).into_iter().flatten().filter_map(|id| self.vms.get(id))
     }
@@ -171,7 +172,7 @@ impl State {
     pub fn vm_count_on_node(&self, node: NodeId) -> usize {
         self.index.vms_by_node.get(&node).map_or(0, BTreeSet::len)
     }
-    /// Iterates over VMs that wait: for a host, for another try, or on a lost host. In the order in which they are served.
+    /// Iterates over the VMs that wait for a host, for a retry, or for their lost host, in the order in which they are served.
     pub fn waiting(&self) -> impl Iterator<Item = &Vm> {
         let mut served = self.index.unplaced.served(self.cluster().last_served);
         let unplaced = std::iter::from_fn(move || served.next()).map(|(id, _)| id);
@@ -197,7 +198,7 @@ impl State {
     pub fn addresses_used(&self, network: NetworkId) -> usize {
         self.index.addresses.get(&network).map_or(0, BTreeMap::len)
     }
-    /// Returns the capacity that is promised on a node.
+    /// Returns the capacity that is reserved on a node.
     pub fn reserved(&self, node: NodeId) -> Capacity {
         self.index.reserved.get(&node).copied().unwrap_or_default()
     }
@@ -205,7 +206,7 @@ impl State {
         let held = self.index.usage.get(&tenant).copied().unwrap_or_default();
         Usage { image_bytes: held.image_bytes + self.uploading_bytes(tenant), ..held }
     }
-    /// Returns the capacity that may be promised on a node.
+    /// Returns the capacity that may be reserved on a node, including overcommit.
     pub fn promisable(&self, node: &Node) -> Capacity {
         self.overcommit().of(node.capacity)
     }
@@ -226,13 +227,13 @@ fn wished(vm: &Vm) -> impl PartialEq {
 }
 
 impl State {
-    /// A hash of all rows as of the last `drain_changes`, however they came to be.
+    /// Returns a hash of all rows as of the last `drain_changes`. It does not depend on the order in which the rows were written.
     pub fn hash(&self) -> [u8; 16] {
         self.hash.to_le_bytes()
     }
 }
 
-/// Writing: the only places where rows and indexes change together.
+/// Write access to the state. Only these methods change rows and indexes together.
 impl State {
     pub(crate) fn cluster_mut<T>(&mut self, change: impl FnOnce(&mut Cluster) -> T) -> T {
         self.cluster.update(&0, change).expect("the cluster's row is there from the start and never removed")
@@ -367,7 +368,7 @@ impl State {
         }
         self.index.add_balancer(&row);
         let network = row.network;
-        // A late assignment must not bring back an older list of servers.
+        // Raise the generation, so that a delayed assignment cannot restore an older list of servers.
         self.renumber_hosts(row.directors());
         self.balancers.put(row.id, row);
         self.wake_members(&[network]);
@@ -379,13 +380,13 @@ impl State {
         }
     }
 
-    /// Wakes all hosts in the tenant's networks, because what its VMs let in may have changed.
+    /// Wakes all hosts in the tenant's networks, because the firewall rules of its VMs may have changed.
     fn wake_hosts_of(&mut self, tenant: TenantId) {
         let networks: Vec<NetworkId> = self.owned::<Network>(tenant).map(|network| network.id).collect();
         self.wake_members(&networks);
     }
 
-    /// Stores a floating IP. The hosts of the VM that it led to, and of the one that it leads to, get a new generation.
+    /// Stores a floating IP. The hosts of its previous VM and of its new VM get a new generation.
     pub(crate) fn put_floating_ip(&mut self, row: FloatingIp) {
         let old = self.unindex_floating_ip(row.id);
         self.index.add_floating_ip(&row);

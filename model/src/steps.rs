@@ -53,10 +53,11 @@ mod unconfirmed;
 pub const IMAGE_IDLE_MILLIS: u64 = 600_000;
 /// A guest that is still booting ignores the power button, so it is pressed again after this time.
 pub const PRESS_AGAIN_MILLIS: u64 = 10_000;
-/// Failures in a row before the quorum is told: a daemon's restart or a lost source cures itself within a few seconds.
+/// Consecutive failures before the agent reports to the quorum. A daemon's restart or a lost image source resolves itself within a
+/// few seconds.
 pub const FAILURES_BEFORE_REPORT: u32 = 3;
 
-/// The host as the agent found it, and the little that the agent remembers.
+/// The host's actual state as the agent observed it, and the agent's own records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// The present time on the host's clock, which all times here are in.
@@ -65,27 +66,27 @@ pub struct Observed {
     pub guests: BTreeMap<VmId, FoundGuest>,
     /// Every network of this cloud by id, and whether it is as the assignment wants it.
     pub networks: BTreeMap<NetworkId, bool>,
-    /// Verified blobs, and for how long nobody has used or written them.
+    /// Verified blobs, each with the milliseconds since it was last used or written.
     pub images: BTreeMap<Digest, u64>,
-    /// Blobs that must stay whatever the assignment says: disks that were kept aside stand on them.
+    /// Blobs that must stay whatever the assignment says, because they are the bases of disks that were set aside.
     pub pinned_images: BTreeSet<Digest>,
     /// Replicas in the host's bucket. They need no file on the host.
     pub in_bucket: BTreeSet<Digest>,
-    /// VMs that a step under way sets going: their observed state may be from before it.
+    /// VMs that a step in progress starts or resumes. Their observed state may be older than that step.
     pub set_going: BTreeSet<VmId>,
     pub memories: BTreeMap<VmId, Memory>,
     pub failures: BTreeMap<Subject, Failure>,
     /// The last report to the quorum on each topic.
     pub told: BTreeMap<Topic, Report>,
-    /// The power that was wished of each VM at its last report.
+    /// The desired power state of each VM at the time of its last report.
     pub answered: BTreeMap<VmId, Power>,
     /// The result of each VM's last backup, as long as this process remembers it.
     pub backups: BTreeMap<VmId, BackupReport>,
     /// The results of rehearsals.
     pub rehearsals: BTreeMap<ImageId, RehearsalReport>,
-    /// Guests that may come, each with the epoch that it will have here: their hosts are let in.
+    /// Guests that may migrate here, each with the epoch that it will have here. Their source hosts may connect.
     pub expected: BTreeMap<VmId, u64>,
-    /// Guests that are being sent away now.
+    /// Guests that are migrating away now.
     pub leaving: BTreeSet<VmId>,
     /// Moves that failed, with their epoch and the reason, as long as this process remembers them.
     pub moves_failed: BTreeMap<VmId, (u64, String)>,
@@ -105,7 +106,7 @@ pub enum FoundPower {
     Suspended,
     /// The guest put itself to sleep, and has to be woken.
     Asleep,
-    /// The guest stands still: it wrote to its disk, and its host has no room.
+    /// The guest is paused because a disk write failed: its host is out of space.
     Stalled,
     /// Memory and disk of the guest are on their way to this host.
     Arriving,
@@ -117,30 +118,30 @@ pub enum FoundPower {
     OffByGuest,
     /// Off because the agent did it.
     OffByAgent,
-    /// Off for any other reason: a crash, a killed process, the host's own end.
+    /// Off for any other reason: a crash, a killed process, or the host going down.
     Crashed,
 }
 
-/// The agent's memory of a VM at one placement.
+/// The agent's records about a VM at one placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     pub epoch: u64,
-    /// The last requested reboot that was carried out; a start carries out all that were asked for before it.
+    /// Number of the last requested reboot that was carried out. A start counts as all reboots that were requested before it.
     pub rebooted: u32,
-    /// The VM was wished stopped since its last start: that it is off is then no news from the guest.
+    /// True if a stop was requested since the VM's last start. If the VM is off, the guest then did not switch itself off unasked.
     pub wished_off: bool,
-    /// Something may have been made at this placement, and not been removed since.
+    /// True if resources may have been created for this placement and not removed since.
     pub begun: bool,
     /// The disk was made, or seen to be there, since the agent started.
     pub disk_made: bool,
-    /// The guest was seen at this placement: its disk holds what the guest wrote, so a missing disk is never made anew.
+    /// True if the guest was seen at this placement. Its disk then holds data, so a missing disk is never re-created.
     pub ran: bool,
     /// The VM was removed, and nothing is left.
     pub removed: bool,
-    /// The quorum was told, or is about to be, that the VM came to be: from then on its disk may hold something.
+    /// True if the VM's creation was reported to the quorum, or is about to be. From then on its disk may hold data.
     pub existed: bool,
-    /// Epoch of the move in which the VM was sent away. Set before it is sent, and kept until the move is settled: a move is
-    /// tried once.
+    /// Epoch of the move in which the VM was sent away. It is set before the transfer and kept until the move is settled, so that a
+    /// move is tried only once.
     pub leaving: Option<u64>,
     /// The revision of the data disks that their files are known to have.
     pub disks_revision: u64,
@@ -148,7 +149,7 @@ pub struct Memory {
     pub pressed_last_millis: Option<u64>,
 }
 
-/// Failures in a row of one subject.
+/// The consecutive failures of the steps of one `Subject`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub count: u32,
@@ -156,13 +157,13 @@ pub struct Failure {
     pub not_before_millis: u64,
     /// True when the step will fail the same way until the assignment changes.
     pub permanent: bool,
-    /// The assignment under which it failed last.
+    /// Generation of the assignment under which the step last failed.
     pub generation: u64,
     /// The reason, in one sentence.
     pub reason: String,
 }
 
-/// The highest numbers that this host has ever obeyed. Kept across restarts.
+/// The highest assignment generation and VM epochs that this host has ever accepted. Kept across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub generation: u64,
@@ -178,7 +179,7 @@ pub enum Stale {
     Epoch { generation: u64, vm: VmId, seen: u64, new: u64 },
 }
 
-/// Checks that an assignment may be obeyed. The same generation is accepted again: a new session repeats it.
+/// Checks that an assignment is not stale. The same generation is accepted again, because a new session repeats it.
 ///
 /// # Errors
 /// When it, or one placement in it, is older than one that this host has obeyed.
@@ -223,7 +224,7 @@ enum Next {
     Do(Step),
     /// Something else has to happen first.
     Wait,
-    /// The VM is as wished, or only the quorum can say what now.
+    /// The VM is in its desired state, or only the quorum can decide the next step.
     Rest {
         phase: Phase,
         reason: &'static str,
@@ -250,13 +251,13 @@ impl Observed {
         self.told.get(&Topic::Vm(vm))?.of_vm()
     }
 
-    /// Returns the last report about a VM, if it answers this very wish.
+    /// Returns the last report about a VM, if it answers exactly this desired state.
     fn answer(&self, wish: &VmWish) -> Option<&VmReport> {
         let told = self.told_of(wish.vm).filter(|told| (told.epoch, told.attempt) == (wish.epoch, wish.attempt));
         told.filter(|_| self.answered.get(&wish.vm) == Some(&wish.power))
     }
 
-    /// Returns the step that reports this; `None` when it was the last report on its topic.
+    /// Returns the step that sends `report`. Returns `None` when it equals the last report on its topic.
     fn news(&self, report: Report) -> Option<Step> {
         (self.told.get(&report.topic()) != Some(&report)).then_some(Step::Report(report))
     }
@@ -272,14 +273,14 @@ impl Observed {
         told.is_some_and(|told| told.phase == known && told.attempt < wish.attempt)
     }
 
-    /// Returns whether nothing of this placement has to be cleared away: nothing was made, or the VM came to be and is kept.
+    /// Returns whether this placement needs no cleanup: nothing was created, or the VM was fully created and is kept.
     fn free_of(&self, wish: &VmWish) -> bool {
         let memory = self.memory(wish);
         let made = self.guest(wish).is_some_and(|guest| guest.epoch == wish.epoch);
         memory.existed || !(memory.begun || made)
     }
 
-    /// Returns whether the image is here, with everything that it stands on.
+    /// Returns whether the host has the image and all its parents.
     pub fn holds(&self, image: &ImageWish) -> bool {
         image.digests().all(|digest| self.images.contains_key(&digest))
     }
@@ -292,8 +293,8 @@ impl Observed {
         self.guests.get(&wish.vm).copied()
     }
 
-    /// Returns the memory of this placement; that of an earlier one does not count. A guest that nobody remembers was
-    /// started before the memory was lost: it is taken as it is, rather than booted again.
+    /// Returns the agent's records for this placement, ignoring those of an earlier placement. A guest without records was started
+    /// before they were lost. It is accepted as it is, not rebooted.
     pub fn memory(&self, wish: &VmWish) -> Memory {
         let kept = self.memories.get(&wish.vm).filter(|kept| kept.epoch == wish.epoch);
         let existed = self.guest(wish).is_some_and(|guest| guest.epoch == wish.epoch);
@@ -301,7 +302,8 @@ impl Observed {
         kept.copied().unwrap_or(Memory { epoch: wish.epoch, rebooted, existed, ran: existed, ..Memory::default() })
     }
 
-    /// Returns the failure that keeps a VM from its wish and is worth reporting: its own, or that of what it waits for.
+    /// Returns the failure that keeps a VM from its desired state, if it is worth reporting. It may be the VM's own failure or that
+    /// of a dependency.
     fn failure(&self, wish: &VmWish) -> Option<&Failure> {
         let up = self.guest(wish).is_some_and(|guest| guest.power.is_on());
         let starts = !up && matches!(wish.power, Power::Running | Power::Suspended | Power::Arriving);
@@ -316,7 +318,7 @@ impl Observed {
 }
 
 impl FoundPower {
-    /// Returns whether the guest's process is here, and is this host's.
+    /// Returns whether the guest's process runs here and the guest belongs to this host.
     pub fn is_on(self) -> bool {
         matches!(self, Self::Running | Self::Suspended | Self::Asleep | Self::Stalled)
     }
@@ -361,9 +363,9 @@ fn machine(generation: u64, wish: &VmWish, found: &Observed, out: &mut Vec<Step>
     out.extend(report(wish, found, phase, reason, retry).map(Step::Report));
 }
 
-/// Makes a report; `None` when the quorum was told the same already. Reasons may carry numbers that change with each try;
-/// that alone is not worth a log entry. A new request for the VM is: the quorum waits for an answer, even when there was
-/// nothing to do.
+/// Makes a report, or returns `None` when the same report was sent already. A changed reason alone is not worth a log entry,
+/// because reasons may contain numbers that change with each try. A new request for the VM always gets a report: the quorum waits
+/// for an answer, even when there was nothing to do.
 fn report(wish: &VmWish, found: &Observed, phase: Phase, reason: String, retry: bool) -> Option<Report> {
     let rebooted = found.memory(wish).rebooted;
     let report = VmReport { vm: wish.vm, epoch: wish.epoch, attempt: wish.attempt, phase, rebooted, reason, retry };
@@ -374,7 +376,7 @@ fn report(wish: &VmWish, found: &Observed, phase: Phase, reason: String, retry: 
 fn next(wish: &VmWish, found: &Observed) -> Next {
     let memory = found.memory(wish);
     match (wish.power, found.guest(wish)) {
-        // The wish is older than the guest: another assignment made it, and a newer one will come.
+        // The guest has a newer epoch than this assignment, so wait for the newer assignment.
         (_, Some(guest)) if guest.epoch > wish.epoch => Next::Wait,
         (Power::Absent, None) if memory.removed => rest(Phase::Absent),
         (Power::Absent, _) => Next::Do(Step::Remove(wish.vm)),
@@ -404,8 +406,8 @@ fn start(wish: &VmWish, found: &Observed, memory: Memory, after_crash: bool) -> 
     Next::Do(Step::Start { vm: wish.vm, reboots: wish.reboots, after_crash })
 }
 
-/// Returns the guests here that are in no wish, each with its epoch. The quorum is asked about them: a VM that is missing
-/// from an assignment has not necessarily left.
+/// Returns the guests on this host that are not in the assignment, each with its epoch. The agent asks the quorum about them,
+/// because a VM that is missing from an assignment has not necessarily left.
 pub fn strays(wish: &Assignment, found: &Observed) -> BTreeMap<VmId, u64> {
     let wished: BTreeSet<VmId> = wish.vms.iter().map(|vm| vm.vm).collect();
     found.guests.iter().filter(|(vm, _)| !wished.contains(vm)).map(|(vm, guest)| (*vm, guest.epoch)).collect()
@@ -416,13 +418,14 @@ fn wished_networks(wish: &Assignment) -> BTreeSet<NetworkId> {
     wish.networks.iter().map(|network| network.network).chain(plugged).collect()
 }
 
-/// Returns whether nothing is left of any unwished network. Holds only while no network is being made.
+/// Returns whether all networks outside the assignment are cleaned up. The result is valid only while no network is being created.
 pub fn is_swept(wish: &Assignment, found: &Observed) -> bool {
     let networks = wished_networks(wish);
     found.networks.keys().all(|id| networks.contains(id))
 }
 
-/// Removes what is here and in no wish. Networks go last: a guest that is still here may be plugged into one of them.
+/// Removes what is on the host but not in the assignment. Networks are removed last, because a remaining guest may be plugged into
+/// one.
 fn leftovers(wish: &Assignment, found: &Observed, out: &mut Vec<Step>) {
     let wished: BTreeMap<VmId, &VmWish> = wish.vms.iter().map(|vm| (vm.vm, vm)).collect();
     for (vm, epoch) in strays(wish, found) {

@@ -31,7 +31,7 @@ pub struct Table<K, V> {
     changed: BTreeSet<K>,
     /// Encodes a row for the history; `None`: the table has no history.
     kept: Option<fn(&V) -> Vec<u8>>,
-    /// Rows as they were before the entry that is being applied.
+    /// The encoded rows as they were before the entry that is being applied.
     before: BTreeMap<K, Option<Vec<u8>>>,
 }
 
@@ -98,7 +98,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         }
     }
 
-    /// Adds the rows that differ since the last call, as they were then.
+    /// Appends to `rows` the previous contents of the rows that changed since the last call.
     #[inline]
     pub(crate) fn take_before(&mut self, rows: &mut Vec<Before>) {
         let Some(kept) = self.kept.filter(|_| !self.before.is_empty()) else { return };
@@ -127,14 +127,14 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         self.update_unkept(key, change)
     }
 
-    /// Does the same for fields that the history leaves out, and spares encoding the row for it.
+    /// Like `update`, but for fields that the history leaves out. It skips encoding the row for the history.
     pub(crate) fn update_unkept<T>(&mut self, key: &K, change: impl FnOnce(&mut V) -> T) -> Option<T> {
         let held = self.rows.get_mut(key)?;
         self.fresh.push(key.clone());
         Some(change(&mut held.row))
     }
 
-    /// The hash of the removed row leaves the state's hash at once: there is no place left to keep it.
+    /// Removes a row. Its hash is subtracted from `state_hash` at once, because the table cannot keep it for later.
     pub(crate) fn remove(&mut self, key: &K, state_hash: &mut u128) -> Option<V> {
         self.note_before(key);
         let held = self.rows.remove(key)?;
@@ -143,7 +143,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         Some(held.row)
     }
 
-    /// Shows each row that changed since the last call, once, in the order of keys; `None` when it is gone.
+    /// Calls `show` once for each row that changed since the last call, in key order. A deleted row is passed as `None`.
     pub(crate) fn note(&mut self, mut show: impl FnMut(&K, Option<&V>)) {
         if self.fresh.is_empty() {
             return;
@@ -186,7 +186,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         self.rows.iter().map(row)
     }
 
-    /// Forgets changes after a load: the rows that the default state had put are none.
+    /// Clears the recorded changes after a load. The rows that the default state had inserted are not real changes.
     pub(crate) fn settle(&mut self) {
         self.fresh.clear();
         self.changed.clear();
@@ -203,7 +203,8 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     }
 }
 
-/// The state's hash is the sum of these, so it does not depend on the order or the batches in which rows changed.
+/// Returns the hash of one row. The state's hash is the sum of all row hashes, so it does not depend on the order or batching of
+/// changes.
 fn row_hash(table: u8, key: &[u8], row: &[u8]) -> u128 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&[table]).update(&(key.len() as u64).to_le_bytes()).update(key).update(row);

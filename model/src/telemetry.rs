@@ -21,11 +21,11 @@ pub struct Telemetry {
     pub clock: u64,
     /// The time at which this controller became leader. A host's silence before that time does not count.
     pub leader_since: u64,
-    /// The start of the last round in which a majority confirmed this controller as leader; `None` when it does not lead.
-    /// A round counts once the controller has applied all that was in the log then.
+    /// The start of the last round in which a majority confirmed this controller as leader; `None` when it does not lead. A round
+    /// counts once the controller has applied all entries that were in the log at its start.
     pub confirmed: Option<u64>,
-    /// Start time of each voter's process; `None` for one that has not told it. Only a leader knows them, some moments after
-    /// its term began.
+    /// Start time of each voter's process; `None` for a voter that has not reported it. Only a leader knows these times, from
+    /// shortly after its term began.
     pub voters: Vec<Option<u64>>,
 }
 
@@ -36,8 +36,8 @@ impl Telemetry {
         self.clock >= lease::may_be_given_away_at(answered, self.leader_since)
     }
 
-    /// Returns whether a majority of the controllers has started within this time, as after a power cut: then hosts are only
-    /// booting. A controller that does not tell its start time may have started just now.
+    /// Returns whether a majority of the controllers started within this time, as after a power cut. Silent hosts are then probably
+    /// still booting. A controller that does not report its start time counts as just started.
     pub fn rose_lately(&self, within_nanos: u64) -> bool {
         let lately = |since: &&Option<u64>| since.is_none_or(|since| self.clock.saturating_sub(since) < within_nanos);
         2 * self.voters.iter().filter(lately).count() > self.voters.len() || self.voters.is_empty()
@@ -60,15 +60,14 @@ impl Telemetry {
         }
     }
 
-    /// Records a beat of `node` that was believed and is being answered. Returns the lease for the answer, if this
-    /// controller leads. `standing`: what [`crate::State::has_standing`] says of the sender, looked up before the telemetry
-    /// is locked, because a host is condemned under that lock first. `unanswered_millis`: for how long the host has heard no
-    /// answer.
+    /// Records an accepted heartbeat of `node` that is being answered. Returns the lease grant for the ack, if this controller
+    /// leads. `standing` is the result of [`crate::State::has_standing`] for the sender. It is looked up before the telemetry is
+    /// locked, because a host is first condemned under that lock. `unanswered_millis` is how long the host has received no ack.
     pub fn believe(&mut self, node: NodeId, incarnation: u64, unanswered_millis: u64, standing: bool) -> Option<Grant> {
         let clock = self.clock;
         let heard = self.nodes.entry(node).or_default();
         heard.incarnation = incarnation;
-        // A host that no answer reaches is as good as silent: it has no lease, and nothing can be asked of it.
+        // A host that receives no acks counts as silent: it has no lease, and no request reaches it.
         if unanswered_millis.saturating_mul(1_000_000) >= lease::LEASE_NANOS {
             return None;
         }
@@ -76,9 +75,9 @@ impl Telemetry {
         self.grant(node, incarnation, standing)
     }
 
-    /// Records a beat of the node's guard, which speaks for an agent that is away. The beat counts only while the quorum
-    /// knows the node by the incarnation whose VMs the guard watches: otherwise those VMs have no lease, and nobody may hold
-    /// up their recovery. `leads`: this controller may grant.
+    /// Records a heartbeat that the node's guard sent for an absent agent. It counts only if the guard watches the VMs of the
+    /// node's current incarnation. Otherwise those VMs have no lease, and nothing may delay their recovery. `leads` is true if this
+    /// controller may grant leases.
     pub fn believe_guard(
         &mut self,
         node: NodeId,
@@ -105,8 +104,8 @@ impl Telemetry {
         Some(grant)
     }
 
-    /// Compares the node's clock with ours, by a beat that was sent at `sent` on the node's CLOCK_BOOTTIME. Beats of an
-    /// earlier incarnation may be of an earlier boot and come late; with a new one the measurement begins anew.
+    /// Compares the node's clock with this controller's, using a heartbeat sent at `sent` on the node's CLOCK_BOOTTIME. A late
+    /// heartbeat of an earlier incarnation may come from an earlier boot. The measurement restarts with each new incarnation.
     pub fn compare_clocks(&mut self, node: NodeId, incarnation: u64, sent: u64) {
         let clock = self.clock;
         let heard = self.nodes.entry(node).or_default();
@@ -118,8 +117,9 @@ impl Telemetry {
         }
     }
 
-    /// Returns whether our own clock seems to drift: by it, more clocks go wrong in one direction than all others together,
-    /// ours included. A single node is never believed against us; two are when no other speaks for us.
+    /// Returns whether this controller's own clock seems to drift. That is the case when the clocks that seem to drift in one
+    /// direction outnumber all others, this controller's included. One node never outvotes this controller. Two nodes do, if no
+    /// other node agrees with it.
     pub fn own_clock_drifts(&self) -> bool {
         let heard = self.nodes.values().filter(|heard| self.clock.saturating_sub(heard.at) < lease::LEASE_NANOS);
         let (unfit, fit): (Vec<_>, Vec<_>) = heard.map(|heard| &heard.drift).partition(|it| it.unfit_since().is_some());
@@ -168,9 +168,9 @@ pub struct NodeStatus {
     pub memory_total_bytes: u64,
     pub disk_used_bytes: u64,
     pub disk_total_bytes: u64,
-    /// True when the guard feeds a watchdog, which resets the host when guard, agent and kernel hang together.
+    /// True when the guard feeds a watchdog, which resets the host if guard, agent and kernel all hang.
     pub watchdog: bool,
-    /// Generation of the newest assignment under which no unwished network was left on the host; 0: not seen yet.
+    /// Generation of the newest assignment under which the host had cleaned up all unwanted networks; 0 if not seen yet.
     pub swept: u64,
 }
 
@@ -194,7 +194,7 @@ pub struct VmStatus {
 pub struct Progress {
     /// `fetch image`, `make disk`, `plug network`, `start`.
     pub step: String,
-    /// 0 to 100, of the whole creation.
+    /// Progress of the whole creation, 0 to 100.
     pub percent: u8,
 }
 
@@ -205,7 +205,7 @@ mod tests {
     const NODE: NodeId = NodeId(1);
     const LONG: u64 = 100 * lease::LEASE_NANOS;
 
-    /// A leader since `LONG` that was confirmed then.
+    /// Returns the telemetry of a controller that became leader, and was confirmed, at time `LONG`.
     fn leader() -> Telemetry {
         let mut ears = Telemetry { clock: LONG, ..Telemetry::default() };
         ears.lead();
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn the_leaders_own_clock_is_suspected_when_it_is_alone_with_what_it_says() {
-        // Each node's drift in parts in a million, beside a leader that is right.
+        // `drifts` holds each node's drift in parts per million. The leader's clock is exact.
         let suspected = |drifts: &[i64]| {
             let mut ears = leader();
             for second in 0..60_u64 {

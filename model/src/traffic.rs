@@ -7,7 +7,7 @@ use crate::{
     Vm, assignment::NicWish, setting,
 };
 
-/// Somebody who calls a VM.
+/// The source of traffic to a VM.
 #[derive(Clone, Copy)]
 pub enum Caller<'a> {
     Vm(&'a Vm),
@@ -21,7 +21,7 @@ pub struct Explanation {
     pub reaches: bool,
     /// The reason, in one sentence.
     pub why: String,
-    /// The command that would let it in; empty when none would.
+    /// The command that would allow the traffic; empty when no command would.
     pub remedy: String,
 }
 
@@ -39,7 +39,7 @@ impl State {
         nic.rates.within(u32::try_from(self.setting(setting::NIC_RATE)).unwrap_or(0))
     }
 
-    /// Returns what the VM lets in by its groups and its load balancers, sorted.
+    /// Returns the VM's inbound rules, from its security groups and its load balancers, sorted.
     pub fn lets_in(&self, vm: &Vm) -> Vec<Rule> {
         let mut rules: Vec<Rule> = self.groups_of(vm).flat_map(|group| &group.rules).copied().collect();
         rules.extend(self.balancers_of(vm.id).flat_map(|balancer| self.let_in_by(balancer, vm)));
@@ -48,8 +48,9 @@ impl State {
         rules
     }
 
-    /// Returns what the VM has to let in at its own address for this load balancer. A server lets in its ports and the check from the
-    /// directors. A director lets in its partner, and its ports from everybody unless its owner has given it security groups.
+    /// Returns the inbound rules that this load balancer needs at the VM's own address. A server accepts its ports and the health
+    /// check from the directors. A director accepts its partner. It also accepts its ports from everybody, unless its owner has
+    /// given it security groups.
     fn let_in_by(&self, balancer: &Balancer, vm: &Vm) -> Vec<Rule> {
         let others = balancer.directors().filter(|id| *id != vm.id).filter_map(|id| self.nic_at(balancer, id));
         let directors = others.map(|nic| Sender::Range { first: nic.ip, prefix: 32 });
@@ -73,7 +74,7 @@ impl State {
         })
     }
 
-    /// Returns the addresses, in this network, of the groups that the leases' rules name.
+    /// Returns the addresses, in this network, of the security groups that the rules of `nics` refer to.
     pub(crate) fn named_groups(
         &self,
         network: NetworkId,
@@ -146,7 +147,7 @@ impl State {
                 None => return self.called_from_outside(to, traffic, Some(ip)),
             },
         };
-        // A neighbour is seen under its own address when its packets pass the router that has the floating IP.
+        // A VM in the same network keeps its own source address if its packets pass the router that has the floating IP.
         let owner = |vm: &Vm| Some(self.owner_of(self.floating_ip_of(vm.id)?)?.node);
         let passes = |nic: &&Nic| {
             let Some(host) = vm.placement.map(|placement| placement.node) else { return false };
@@ -159,10 +160,10 @@ impl State {
         }
     }
 
-    /// Explains a call that leaves the caller's networks.
+    /// Explains traffic that has to leave the caller's networks to reach the VM.
     fn called_by_way_out(&self, caller: &Vm, to: &Vm, traffic: Traffic) -> Explanation {
         let outside = |nic: &Nic| self.networks().get(&nic.network).map(|network| &network.outside);
-        // Only the first card is told of a router.
+        // Only the first card has a default route.
         let from = if let Some(nic) = caller.nics.first().filter(|nic| outside(nic) == Some(&Outside::Nat)) {
             self.floating_ip_of(caller.id).or_else(|| self.egress_of(nic.network)).map(|row| row.ip)
         } else if let Some(nic) = caller.nics.iter().find(|nic| outside(nic).and_then(Outside::bridge).is_some()) {
@@ -180,7 +181,8 @@ impl State {
         held.next().and_then(|vm| self.vms().get(vm))
     }
 
-    /// `from`: `None` when it comes under the address of some host.
+    /// Explains traffic from outside. `from` is the source address, or `None` when the traffic is translated to some host's
+    /// address.
     fn called_from_outside(&self, to: &Vm, traffic: Traffic, from: Option<Ipv4Addr>) -> Explanation {
         let no = |why, remedy| Explanation { reaches: false, why, remedy };
         let network = to.nics.first().and_then(|nic| self.networks().get(&nic.network));
@@ -229,7 +231,8 @@ impl State {
                 return Explanation { reaches: true, why, remedy: String::new() };
             }
         }
-        // All machines without a group have the default one: a rule for it would let in far more than was asked for.
+        // Do not suggest a rule for the default group. All VMs without a group are in it, so the rule would allow far more than
+        // was asked for.
         let own = groups.iter().find(|id| {
             let group = self.security_groups().get(id);
             group.is_some_and(|group| group.name != SecurityGroup::DEFAULT)

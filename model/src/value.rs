@@ -27,7 +27,8 @@ impl Digest {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// Returns the digest of a secret that was given out at this log index. Given out again later, the same secret has another one.
+    /// Binds the digest of a secret to the log index at which the secret was issued. The same secret gets another digest if it is
+    /// issued again later.
     #[must_use]
     pub fn given_at(self, index: u64) -> Self {
         Self::of(&[&self.0[..], &index.to_le_bytes()].concat())
@@ -61,7 +62,7 @@ impl FromStr for Digest {
     }
 }
 
-/// An Ethernet address. The quorum mints them locally administered and unicast, `02:54:..`.
+/// An Ethernet address. The quorum allocates locally administered unicast addresses, `02:54:..`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Mac(pub [u8; 6]);
 
@@ -153,7 +154,7 @@ impl Capacity {
     }
 }
 
-/// Shares of a host's resources that may be promised, in thousandths of what there is.
+/// Overcommit ratios of a host's resources, in per mille of its physical capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overcommit {
     pub vcpus_permille: u64,

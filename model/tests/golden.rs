@@ -23,7 +23,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len() / 2).map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).unwrap()).collect()
 }
 
-/// Compares with the file, or writes it when asked to.
+/// Compares `today` with the golden file, or rewrites that file on request.
 #[allow(clippy::disallowed_methods, reason = "how a person asks for new files")]
 fn check(name: &str, today: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/golden").join(name);
@@ -50,7 +50,7 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-/// Each command, and who may ask for it.
+/// Checks which roles may send each command.
 #[test]
 fn rights_are_as_ever() {
     let (user, name) = (|role| Actor::User { name: "ann".into(), role }, examples::name);
@@ -77,7 +77,7 @@ fn rights_are_as_ever() {
 fn every_command_of_a_user_is_audited() {
     let unaudited = ["parameter.set", "parameter.delete", "image.reserve-upload", "image.end-upload"];
     for entry in examples::entries().into_iter().filter(|entry| matches!(entry.actor, Actor::User { .. })) {
-        // Most of a scaler's commands are refused before anything is looked up, and that is recorded too.
+        // Most of a scaler's commands are refused before any lookup. The audit trail records those refusals too.
         let (mut state, name) = (examples::state(), examples::name(&entry.command));
         let before = state.trail(audit::EVERYTHING);
         let by = |role| Entry { actor: Actor::User { name: "eve".into(), role }, request: None, ..entry.clone() };
@@ -92,7 +92,7 @@ fn every_command_of_a_user_is_audited() {
 fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
-    // `name` fails to compile when one is added.
+    // `examples::name` fails to compile when a command is added.
     assert_eq!(seen.len(), 107, "{seen:?}");
 }
 
@@ -101,7 +101,7 @@ fn rows_are_encoded_as_ever() {
     let mut state = examples::state();
     routers::add(&mut state);
     let mut changes = state.drain_changes();
-    // What came and went before anything was stored.
+    // Skip rows that were created and deleted before anything was stored.
     changes.retain(|change| change.row.is_some());
     let tables: std::collections::BTreeSet<u8> = changes.iter().map(|change| change.table).collect();
     assert_eq!(tables, (0..=27).chain([archive::TABLE]).collect(), "every table has a row");

@@ -21,7 +21,8 @@ use logs::{Dice, Source, dice};
 use model::*;
 use world::{Disk, normalised, rows_besides_memory, rows_besides_time};
 
-/// Logs a property, and entries a log: together a few seconds, and long enough for a machine to live and die in one.
+/// Number of logs per property; `ENTRIES` is the length of each log. The tests take a few seconds, and a log is long enough for a
+/// VM's whole life cycle.
 const CASES: u32 = 160;
 const ENTRIES: usize = 220;
 
@@ -29,7 +30,7 @@ fn config() -> ProptestConfig {
     ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() }
 }
 
-/// Calls `look` with the state before, the index, the entry, what it came to and the state after, entry by entry.
+/// Calls `look` for each entry with the state before, the index, the entry, its outcome and the state after.
 fn run(
     dice: &[Dice],
     mut look: impl FnMut(&State, u64, &Entry, &Applied, &State) -> Result<(), TestCaseError>,
@@ -53,7 +54,7 @@ fn run(
     Ok((state, source))
 }
 
-/// The log alone, with what each entry came to.
+/// Returns only the log: each entry with its outcome.
 fn log_of(dice: &[Dice]) -> Vec<(Entry, Applied)> {
     let mut log = Vec::new();
     run(dice, |_, _, entry, applied, _| {
@@ -106,8 +107,8 @@ proptest! {
         })?;
     }
 
-    /// A host at the same generation is to do the same; where a base image can be had matters only until it is there, and who is
-    /// woken looks whether its tunnels changed.
+    /// An assignment must not change without a new generation. There are two exceptions: the sources of a base image that the host
+    /// has already, and the networks of a host that was woken.
     #[test]
     fn an_assignment_that_changes_gets_a_new_generation(dice in dice(ENTRIES)) {
         run(&dice, |before, _, entry, _, after| {
@@ -126,7 +127,8 @@ proptest! {
         })?;
     }
 
-    /// Or a burst of machines would leave nobody a place in the window of changes: one of them changes the tunnels of hundreds.
+    /// Otherwise a burst of new VMs would overflow the watchers' buffer of changes, because one VM changes the tunnels of hundreds
+    /// of hosts.
     #[test]
     fn a_change_of_tunnels_alone_is_not_told(dice in dice(ENTRIES)) {
         run(&dice, |before, _, entry, _, after| {
@@ -140,7 +142,7 @@ proptest! {
         })?;
     }
 
-    /// As sessions ask for them: whenever a host's generation rises or it is woken.
+    /// Fetches news as a session does: whenever a host's generation rises or the host is woken.
     #[test]
     fn news_make_the_assignment(dice in dice(ENTRIES)) {
         let mut hosts: BTreeMap<NodeId, (Known, Option<Assignment>)> = BTreeMap::new();
@@ -207,7 +209,7 @@ proptest! {
         prop_assert_eq!(&disk, &lazy_disk);
     }
 
-    /// Whatever happens to hosts, to planners and to automatic recovery.
+    /// This must hold whatever happens to hosts, to planners and to automatic recovery.
     #[test]
     fn a_disk_that_holds_something_is_given_up_for_a_backup_or_by_somebodys_word(dice in dice(ENTRIES)) {
         run(&dice, |before, _, entry, _, after| {
@@ -281,12 +283,12 @@ proptest! {
         prop_assert_eq!(all(end, end.plus_millis(1_000)), 0, "the future is not charged");
     }
 
-    /// What decodes may be applied, whoever made it: nothing panics, and nothing that must hold breaks.
+    /// Any entry that decodes can be applied, whoever made it. Nothing panics, and no invariant breaks.
     #[test]
     fn any_entry_that_decodes_may_be_applied(dice in dice(40), strange in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..60), 0..60)) {
         let (mut state, _) = run(&dice, |_, _, _, _, _| Ok(()))?;
         for (i, bytes) in strange.iter().enumerate() {
-            // Headers that decode, so that most of the chance goes into the command.
+            // Start with a valid header, so that most of the random bytes go into the command.
             let mut framed = vec![0, 0, 2];
             framed.extend(bytes.iter().enumerate().map(|(at, byte)| if at == 0 { byte % 4 } else if at == 1 { byte % 12 } else { *byte }));
             for bytes in [bytes.as_slice(), framed.as_slice()] {
@@ -300,7 +302,7 @@ proptest! {
     }
 }
 
-/// A property of logs in which nothing happens proves nothing: together they must get everywhere.
+/// A property proves nothing on logs in which nothing happens, so the logs together must reach every status.
 #[test]
 fn the_logs_reach_every_status() {
     let mut runner = TestRunner::deterministic();
@@ -353,7 +355,7 @@ fn the_logs_reach_every_status() {
     assert!(seen["accepted"] > seen["rejected"], "most of what is asked should be plausible: {seen:?}");
 }
 
-/// The one command whose refusal no log above reaches, because each begins with one that is accepted.
+/// The random logs never test a refused founding, because each log begins with a founding that is accepted.
 #[test]
 fn a_refused_founding_leaves_nothing() {
     let token = Digest([1; 32]);

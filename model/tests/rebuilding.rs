@@ -169,7 +169,7 @@ impl Cloud {
             .collect()
     }
 
-    /// Which of the guests that a host holds it is told to let go.
+    /// Returns the guests in `held` that the host is told to remove.
     fn leaving(&self, node: NodeId, held: &[(u64, u64)]) -> Vec<VmId> {
         let held = held.iter().map(|(vm, epoch)| (VmId(*vm), *epoch)).collect();
         self.state.leaving(node, &held).into_keys().collect()
@@ -225,12 +225,12 @@ fn what_hosts_hold_by_newer_placements_is_believed_and_nothing_moves_before_all_
     assert!(waits.iter().any(|line| line.starts_with("defer vm-2: the quorum was rebuilt")), "{waits:?}");
     let halted = cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(2), node: ALPHA }));
     assert!(matches!(halted, Err(Rejection::RecoveryPaused(_))), "{halted:?}");
-    // No host can have it, so it need not wait.
+    // No host can hold this newer VM, so its placement need not wait.
     cloud.done(Command::Vm(VmCommand::Place { vm: later, node: ALPHA }));
 
     assert_eq!(cloud.says(ALPHA, &[(1, old)]), Ok(Reply::Done));
     assert!(!cloud.state.awaits(ALPHA) && cloud.state.awaits(BETA));
-    // Since the backup it was moved to the other host, which also has one that came to be since.
+    // After the backup, VM 1 was moved to the other host. That host also has a VM that was created after the backup.
     assert_eq!(cloud.says(BETA, &[(1, old + 100), (2, old + 101), (3, old + 102)]), Ok(Reply::Done));
     assert_eq!((cloud.placed(1), cloud.placed(2)), (Some((BETA, old + 100)), Some((BETA, old + 101))));
     assert_eq!(cloud.state.vms().get(&VmId(2)).unwrap().status(), Status::Running);
@@ -244,7 +244,7 @@ fn what_hosts_hold_by_newer_placements_is_believed_and_nothing_moves_before_all_
     cloud.done(Command::Cloud(CloudCommand::EndRebuilding));
     assert_eq!((cloud.leaving(BETA, &[(3, old + 102)]), cloud.is_open()), (vec![VmId(3)], false));
     assert!(cloud.state.nodes().get(&BETA).unwrap().generation > generation, "its host hears of it");
-    // A host that was away while its copy was given up has a later epoch than the machine.
+    // The host was away while its copy was given up, and it holds a later epoch than the VM's placement.
     assert_eq!(cloud.leaving(ALPHA, &[(1, old + 500)]), [VmId(1)]);
 }
 
@@ -333,7 +333,7 @@ fn a_guest_that_is_spared_and_every_image_are_left_alone() {
 fn what_a_host_does_not_hold_any_more_is_not_made_anew_there() {
     let mut cloud = Cloud::rebuilt_with_web();
     let old = cloud.placed(1).unwrap().1;
-    // It was moved to the other host since, or deleted.
+    // The VM was moved to the other host after the backup, or deleted.
     assert_eq!(cloud.says(ALPHA, &[]), Ok(Reply::Done));
     let web = cloud.state.vms().get(&VmId(1)).unwrap();
     assert_eq!((web.placement, web.status()), (None, Status::Failed), "{}", web.reason);

@@ -281,7 +281,7 @@ fn a_machine_that_is_switched_all_day_makes_few_lines_and_costs_the_same() {
     let now = cloud.state.now();
     let bill = model::bill::bill(&cloud.state, TenantId(1), begun, now, now);
     let of = |status: &str| bill.lines.iter().filter(|line| line.status == status).map(|line| line.millis).sum::<u64>();
-    // One entry a second, in turn.
+    // Entries are one second apart, and the two states alternate.
     assert_eq!((of("suspended"), of("running")), (times * 1000, times * 1000));
     let due: u128 = bill.lines.iter().map(|l| u128::from(l.weight_milli) * u128::from(l.millis) * 3_600_000_000).sum();
     assert_eq!(bill.lines.iter().map(|line| line.exact).sum::<u128>(), due);
@@ -381,7 +381,7 @@ fn many_for_whom_there_is_no_room_do_not_hold_up_a_small_one() {
             extras: Default::default(),
         }));
     };
-    // One of them fits on the empty host, and only one.
+    // Exactly one of these large VMs fits on the empty host.
     (0..300).for_each(|number| create(format!("large{number}"), "standard"));
     create("small".into(), "tiny");
     let small = cloud.state.named::<Vm>(tenant, "small").unwrap().id;

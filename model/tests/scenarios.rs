@@ -13,7 +13,7 @@ mod told;
 
 use commands::Story;
 
-/// Tells the story again: the same comments and commands, each with what it comes to today.
+/// Replays a scenario. Returns the same comments and commands, each command with its current result.
 fn retell(text: &str) -> String {
     let mut story = Story::default();
     let mut out = String::new();

@@ -64,34 +64,34 @@ use crate::{
     view::View,
 };
 
-/// Disk that images leave free, so that guests' disks can grow a little and the host can log.
+/// Disk space that images must leave free, so that guests' disks can grow a little and the host can write logs.
 pub const DEFAULT_IMAGE_RESERVE_BYTES: u64 = 1 << 30;
 /// Long enough for a quorum to elect a leader several times over.
 const JOIN_DEADLINE: Duration = Duration::from_secs(30);
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 /// Longest time between two checks of whether simulated guests may run.
 const GLANCE: Duration = Duration::from_millis(100);
-/// The largest message of a transfer: chunks are a fraction of it.
+/// Maximum size of one message of a transfer. A chunk is a fraction of this size.
 const MOST_MESSAGE_BYTES: usize = 4 << 20;
-/// A peer that vanished is noticed within the sum of these.
+/// A peer that vanished is noticed within the keepalive interval plus the keepalive timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
-    /// Filled by `join`; holds identity, journal, images and guests.
+    /// The data directory, which `join` fills. It holds the identity, journal, images and guests.
     pub data: PathBuf,
     /// Address that the data server listens on.
     pub listen: SocketAddr,
     /// `host:port` at which others reach this host. `None`: the address that was given at the join.
     pub advertise: Option<String>,
-    /// The address that VXLAN tunnels end at. With a real hypervisor a device of this host must have it.
+    /// The local address of VXLAN tunnels. With a real hypervisor, a device of this host must have this address.
     pub underlay: IpAddr,
     /// Controllers to try besides those that are known from the join and from the quorum.
     pub controllers: Vec<String>,
     pub hypervisor: HypervisorChoice,
     pub image_reserve_bytes: u64,
-    /// Holds this host's replicas of images. `None`: its disk does.
+    /// S3 bucket for this host's image replicas. `None`: the replicas are on the host's disk.
     pub bucket: Option<S3>,
     /// Shell command that reboots this host. `None`: remote reboots are refused.
     pub reboot: Option<String>,
@@ -99,14 +99,15 @@ pub struct AgentConfig {
 
 #[derive(Clone, Debug)]
 pub enum HypervisorChoice {
-    /// Guests by libvirt at `uri`, networks in the kernel. `limit`: offer at most this much.
+    /// Runs guests through libvirt at `uri`, with networks in the kernel. `limit` caps the capacity that the host offers.
     Libvirt { uri: String, limit: Option<Capacity>, guard: GuardProgram },
-    /// Guests and networks on paper only. Thousandths: see `SimulatedConfig`.
+    /// Simulates guests and networks. `SimulatedConfig` explains the two per-mille values.
     Simulated { capacity: Capacity, delay_permille: u64, failure_permille: u64, seed: u64, effects: Option<PathBuf> },
 }
 
 impl HypervisorChoice {
-    /// Returns where guests arrive. libvirt's sockets are where all hosts have them, below `/run`; simulated guests need none.
+    /// Returns the receiver of incoming migrations. With libvirt, its sockets are below `/run`, at the same path on all hosts.
+    /// Simulated guests need no sockets.
     fn arrivals(&self, data: &std::path::Path, cluster: &str) -> Arrivals {
         match self {
             Self::Libvirt { uri, .. } => Arrivals::new(relay::socket_dir(cluster), relay::control_socket(uri)),
@@ -311,7 +312,7 @@ pub async fn run_in(
     }
 }
 
-/// Returns why a part of the agent ended: none should while the agent runs.
+/// Returns the reason why a task of the agent ended. No task should end while the agent runs.
 fn why_ended(part: Option<Result<Result<()>, JoinError>>) -> anyhow::Error {
     match part {
         Some(Ok(Err(error))) => error,
@@ -395,7 +396,7 @@ async fn remember(
     }
 }
 
-/// Enforces leases on simulated guests inside the agent: they are no processes that a separate guard could stop.
+/// Enforces leases on simulated guests inside the agent. These guests are not processes, so a separate guard could not stop them.
 async fn guard_within(host: Arc<Host>) -> Result<()> {
     loop {
         let (permit, now) = (host.leases.permit(), clock::boottime_nanos());
@@ -427,7 +428,7 @@ async fn sample_node(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
     }
 }
 
-/// Runs apart from `sample_node`: a guest that is stuck may hold this for half a minute.
+/// Runs separately from `sample_node`, because a stuck guest may block this task for half a minute.
 async fn sample_guests(host: Arc<Host>) -> Result<()> {
     let mut tick = ticks();
     loop {
@@ -440,7 +441,7 @@ async fn sample_guests(host: Arc<Host>) -> Result<()> {
     }
 }
 
-/// Runs apart from `sample_guests`: while that waits for a stuck guest, the others go on writing to their consoles.
+/// Runs separately from `sample_guests`. While that task waits for a stuck guest, the other guests keep writing to their consoles.
 async fn bound_consoles(host: Arc<Host>) -> Result<()> {
     let mut tick = ticks();
     loop {

@@ -30,7 +30,7 @@ mod voice;
 
 const PERIOD: Duration = Duration::from_nanos(BEAT_NANOS);
 const NANOS_PER_MILLI: u64 = 1_000_000;
-/// Addresses are usually numbers; a name server that hangs must not hold the beats.
+/// Timeout for a DNS lookup, so that a hung name server does not delay heartbeats. Most addresses are numeric and need no lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Quorums have at most seven members; more targets than this are a mistake, and would be a flood.
 const MOST_TARGETS: usize = 16;
@@ -57,7 +57,7 @@ struct Sockets {
 }
 
 impl Beats {
-    /// Beats for as long as it is polled.
+    /// Sends heartbeats for as long as it is polled.
     ///
     /// # Errors
     /// When no socket can be had.
@@ -66,7 +66,7 @@ impl Beats {
         let (mut targets, mut names) = (Vec::new(), Vec::new());
         let mut tick = interval(PERIOD);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        // A guard may start again within an incarnation: counting from the clock keeps its sequence numbers rising.
+        // A guard may restart within an incarnation. Starting from the clock keeps its sequence numbers increasing.
         let mut seq = if self.voice.by_guard() { clock::boottime_nanos() } else { 0 };
         let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
         let mut attached = self.voice.attached();
@@ -148,7 +148,7 @@ impl Sockets {
         }
     }
 
-    /// Returns the next datagram from any sender. An error of an earlier send (nobody listens there) does not stop it.
+    /// Returns the next datagram from any sender. Ignores errors caused by an earlier send to a port without a listener.
     async fn receive(&self, buffer: &mut [u8]) -> (usize, SocketAddr) {
         loop {
             let v6_readable = async {
@@ -168,8 +168,8 @@ impl Sockets {
     }
 }
 
-/// Resolves names to addresses. A controller that stays keeps its pulse. A name that cannot be resolved just now keeps
-/// its last address: a name server that is down must not end the lease.
+/// Resolves names to addresses. A controller that is still listed keeps its heartbeat state (`Pulse`). A name that cannot be
+/// resolved now keeps its last address, because a DNS outage must not end the lease.
 async fn resolve(names: &[String], mut known: Vec<Target>) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     for name in names.iter().filter(|name| !name.starts_with("unix:")).take(MOST_TARGETS) {

@@ -45,16 +45,15 @@ mod access;
 mod salvage;
 mod screen;
 
-/// Limits transfers for people at once: each holds 2 MB of chunks, and a disk serves few readers better than many.
+/// Limits concurrent transfers for users. Each holds 2 MB of chunks, and a disk serves few readers better than many.
 const MOST_FOR_PEOPLE: usize = 32;
-/// Limits the transfers of one tenant to a quarter of those: enough for what its tools do at once.
+/// Limits one tenant's concurrent transfers to a quarter of `MOST_FOR_PEOPLE`. That is enough for the tenant's tools.
 const MOST_FOR_A_TENANT: usize = 8;
 /// Limits transfers to other hosts, which fetch images for new machines. They never wait for people's transfers.
 const MOST_FOR_HOSTS: usize = 16;
-/// Limits probes at once: one for each controller that a quorum may have. More would let a host be misused to scan
-/// others.
+/// Limits concurrent probes to one per controller of the largest quorum. With more, a host could be misused to scan other hosts.
 const MOST_PROBES: usize = 8;
-/// Limits how much of a console log one call returns: what a person reads, and less than one gRPC message may be.
+/// Limits how much of a console log one call returns. It is enough for a person to read, and fits in one gRPC message.
 const MOST_CONSOLE_BYTES: u32 = 1 << 20;
 /// Limits `host:port`: a DNS name has at most 253 bytes.
 const MOST_ADDRESS_BYTES: usize = 260;
@@ -171,7 +170,8 @@ impl NodeData for DataService {
             Err(()) => (None, Some(self.place_for_a_host()?)),
         };
         let digest = parse_digest(&digest)?;
-        // Look for a fetch first: one that ends meanwhile leaves a blob. People get no bytes of it.
+        // Checks for a running fetch before opening the store: if the fetch ends in between, the store has the image. Only hosts
+        // are served from a running fetch, not users.
         let fetch = self.host.pipelines.offered(digest).filter(|_| for_a_host.is_some());
         let in_bucket = self.host.bucket.as_ref().and_then(|bucket| Some((bucket, bucket.size_of(digest)?)));
         let (store, places) = (self.host.images.clone(), (for_people, for_a_host));

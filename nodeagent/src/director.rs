@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use model::{Check, Forwarding, assignment::DirectorWish};
 
-/// Writes the wish, one fact a line. `own`: the director's address.
+/// Formats the director's desired state, one fact per line. `own` is the director's address.
 pub fn configuration(own: Ipv4Addr, wish: &DirectorWish) -> String {
     let it = &wish.listener;
     let method = if it.forwarding == Forwarding::Nat { "NAT" } else { "DR" };

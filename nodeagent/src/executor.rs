@@ -46,13 +46,15 @@ mod moving;
 mod observe;
 mod silence;
 
-/// Longest pause between two looks: changes that nobody reported are found after it at the latest.
+/// Longest pause between two scans of the host. Unreported changes are found within this time.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
-/// Pause between looks while the host is busy, or waits for a guest or a retry.
+/// Pause between scans while the host is busy, or waits for a guest or a retry.
 const BUSY_LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// Limits a backup and a move. A copy of a large disk over a slow one takes hours; one that takes a day will never be done.
+/// Timeout for a backup or a migration. Copying a large disk on slow storage takes hours, but a copy that takes a day will never
+/// finish.
 const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
-/// Added to the time that a rehearsed guest is given, for making its disk and switching it on and off. Ends a call that hangs.
+/// Extra time, on top of a rehearsal's boot timeout, to create the disk and to switch the guest on and off. It bounds a call that
+/// hangs.
 const AROUND_REHEARSAL: Duration = Duration::from_secs(120);
 
 pub struct Executor {
@@ -91,7 +93,7 @@ impl Executor {
         }
     }
 
-    /// Works for as long as it is polled.
+    /// Runs the reconciliation loop for as long as it is polled.
     ///
     /// # Errors
     /// When the journal cannot be written: a host that cannot keep what it promised must not act.
@@ -157,7 +159,7 @@ impl Executor {
         subjects.iter().filter_map(|subject| self.jobs.get(subject)).for_each(|job| job.cancel());
     }
 
-    /// Starts the steps that the look calls for. Returns true when nothing is left to do or to wait for.
+    /// Starts the steps that the result of the scan requires. Returns true when nothing is left to do or to wait for.
     fn reconcile(&mut self, look: Result<Looked, HypervisorError>) -> io::Result<bool> {
         let Looked { look, under, all_networks } = match look {
             Ok(look) => look,
@@ -181,7 +183,7 @@ impl Executor {
         let Some(assignment) = assignment else { return Ok(true) };
         self.host.images.settle_uploads(assignment.generation, &images::kept(&assignment), &assignment.awaited);
         settled.iter().for_each(|backup| images::settle_backup(&self.host.images, &assignment, backup));
-        // No network was being made during the look, and later ones belong to this assignment or a newer one.
+        // No network was being created during the scan. Networks created later belong to this assignment or a newer one.
         if all_networks && is_swept(&assignment, found) {
             self.host.view.set_swept(assignment.generation);
         }
@@ -221,8 +223,8 @@ impl Executor {
         });
     }
 
-    /// Ends a guest that is to be removed or set aside if the guard has stopped its process. The step under way may
-    /// wait for an answer of that process, and the next step would wait with it.
+    /// Kills a guest that is to be removed or quarantined, if the guard has stopped its process. The running step may be waiting
+    /// for that process to answer, which would block the next step too.
     fn free(&self, step: &Step) {
         if let Step::Quarantine { vm, .. } | Step::Remove(vm) = *step {
             let hypervisor = self.host.hypervisor.clone();

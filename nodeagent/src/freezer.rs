@@ -7,10 +7,10 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use crate::host::Host;
 
-/// A machine that boots to be frozen gives way to a tenant's within this time.
+/// Pause between two steps of the freezer. A machine that boots to be frozen yields to a tenant's machine within this time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Works for as long as it is polled.
+/// Runs the freezer for as long as it is polled.
 pub async fn run(host: Arc<Host>, assignments: watch::Receiver<Option<Arc<Assignment>>>) -> anyhow::Result<()> {
     loop {
         sleep(PAUSE).await;

@@ -54,15 +54,16 @@ pub mod supervisor;
 mod vigil;
 mod watchdog;
 
-/// Longest time until the deadline thread reads the page again: a permit that is taken away, or given again, takes
-/// effect within it.
+/// Longest interval at which the deadline thread reads the lease page. Revoking or restoring a permit takes effect within this
+/// time.
 const GLANCE_NANOS: u64 = 100_000_000;
-/// Above everything that is not itself real-time; the look-out below it, so that it never holds the deadline up.
+/// Real-time priority of the deadline thread, above all normal threads. The look-out thread has a lower one, so it never delays the
+/// deadline.
 const DEADLINE_PRIORITY: i32 = 50;
 const LOOK_OUT_PRIORITY: i32 = 40;
 /// Small, because the part of a stack that was touched is locked in memory.
 const STACK_BYTES: usize = 256 << 10;
-/// Limits events that wait for the log. They come one at a time; nobody reads more than this at once.
+/// Limits the queue of events to be logged. Events come one at a time, and nobody reads more than this many at once.
 const MOST_UNTOLD: usize = 64;
 const LOCK: &str = "guard.lock";
 
@@ -80,7 +81,7 @@ pub enum GuardError {
 pub struct GuardConfig {
     /// The agent's data directory.
     pub data: PathBuf,
-    /// Fed while all is well; it resets the machine when guard and agent are both gone.
+    /// Watchdog device, fed while all is well. It resets the host when both guard and agent are gone.
     pub watchdog: Option<PathBuf>,
 }
 
@@ -88,13 +89,13 @@ pub struct GuardConfig {
 struct Shared {
     page: Page,
     roster: Roster,
-    /// Time at which the look-out last saw that nothing runs that may not, on CLOCK_BOOTTIME in nanoseconds.
+    /// Time at which the look-out last saw no guest running without permission, on CLOCK_BOOTTIME in nanoseconds.
     settled_at: AtomicU64,
-    /// Set by the deadline thread when it has stopped a guest or let one go on: the look-out then looks at once.
+    /// Set by the deadline thread after it has stopped or resumed a guest. The look-out then scans at once.
     acted: AtomicBool,
 }
 
-/// Guards until the data directory is removed or the process is ended. Waits first while another guard works.
+/// Runs the guard until the data directory is removed or the process is killed. First waits for any other guard to exit.
 ///
 /// # Errors
 /// When the directory is no member's, the page cannot be mapped, or the watchdog cannot be had.
@@ -151,7 +152,7 @@ pub fn run(config: &GuardConfig) -> Result<(), GuardError> {
     Ok(())
 }
 
-/// Returns whether a guard works for this directory.
+/// Returns whether a guard is running for this data directory.
 ///
 /// # Errors
 /// When the lock cannot be asked.
@@ -164,7 +165,7 @@ pub fn is_held(data: &Path) -> io::Result<bool> {
     }
 }
 
-/// File of the running program, even when another file has its name by now.
+/// Path of the running executable, valid even after its file was replaced.
 pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Identifies a build of a program, so that a new agent replaces the guard of the old build. 0 when there is no such
@@ -187,7 +188,7 @@ struct Deadline {
 }
 
 impl Deadline {
-    /// Runs once through all that the end of a lease takes, so that its code and memory are loaded.
+    /// Runs the code for an expired lease once as a dry run, so that this code and its memory are loaded.
     fn exercise(&mut self) -> io::Result<()> {
         touch_stack();
         self.shared.page.touch();
@@ -226,12 +227,12 @@ impl Deadline {
     }
 }
 
-/// Returns a permit with room for the largest one, so that reading it allocates nothing.
+/// Returns a permit with capacity for the most machines, so that reading into it never allocates.
 fn roomy() -> Permit {
     Permit { machines: Vec::with_capacity(MOST_MACHINES), ..Permit::default() }
 }
 
-/// Writes events to the log in a thread of its own: a log that nobody reads may block its writer.
+/// Logs events from a separate thread, because writing to a log that nobody reads may block.
 fn tell_all(told: &Receiver<Event>) {
     for event in told {
         event.tell();

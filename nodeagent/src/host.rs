@@ -22,17 +22,17 @@ pub struct Host {
     pub trust: Arc<Trust>,
     /// The data directory.
     pub data: PathBuf,
-    /// Address at which this host's tunnels end.
+    /// The local address of this host's tunnels.
     pub underlay: IpAddr,
     pub hypervisor: Arc<dyn Hypervisor>,
     pub network: Arc<dyn Network>,
     pub images: ImageStore,
     pub pipelines: Pipelines,
-    /// Holds this host's replicas instead of its disk.
+    /// S3 bucket that holds this host's image replicas instead of its disk.
     pub bucket: Option<Arc<Bucket>>,
     pub view: Arc<View>,
     pub leases: Arc<Leases>,
-    /// Guests that may come from other hosts.
+    /// The incoming migrations that this host expects.
     pub arrivals: Arrivals,
     pub shutdown: Shutdown,
 }

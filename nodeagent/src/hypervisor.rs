@@ -49,10 +49,10 @@ pub struct GuestSpec {
     pub tenant: String,
     pub hostname: String,
     pub size: Capacity,
-    /// The verified base image in this host's store, and what it is.
+    /// Path of the verified base image in this host's store.
     pub base: PathBuf,
     pub base_format: ImageFormat,
-    /// Parents of a base that is an increment, the nearest first; verified, and beside it.
+    /// Parents of the base if it is an increment, the nearest first. They are verified, and in the same folder as the base.
     pub base_parents: Vec<Digest>,
     pub base_virtual_bytes: u64,
     pub firmware: Firmware,
@@ -92,7 +92,7 @@ pub enum GuestPower {
     Suspended,
     /// The guest put itself to sleep (ACPI S3); `resume` wakes it.
     Asleep,
-    /// The guest stands still: the file system had no room for a write to its disk. Once there is room, it counts as
+    /// The guest is paused because the host's file system was full when it wrote to its disk. Once there is space, it counts as
     /// suspended.
     Stalled,
     /// Memory and disk are on their way to this host. The guest runs elsewhere.
@@ -133,7 +133,7 @@ pub struct Guest {
     pub power: GuestPower,
 }
 
-/// Use of one running guest; 0 where the hypervisor does not say.
+/// Resource usage of one running guest. A value that the hypervisor does not report is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestUsage {
     pub cpu_time_millis: u64,
@@ -143,13 +143,14 @@ pub struct GuestUsage {
     pub tx_bytes: u64,
 }
 
-/// A backup that an increment may be made of: in this host's store or bucket, with all that it stands on.
+/// A backup that can be the parent of an increment. It is in this host's store or bucket, with its whole chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parent {
     pub digest: Digest,
 }
 
-/// A guest's disk as it was at one moment: a qcow2 file that stands alone, or on its parent's, which it names by digest.
+/// A point-in-time copy of a guest's disk. It is a qcow2 file that is standalone, or names its parent by digest as its backing
+/// file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
     /// File in the guest's folder, for the caller to move away. The next backup replaces it.
@@ -165,7 +166,7 @@ pub struct Backup {
 
 #[derive(Debug, thiserror::Error)]
 pub enum HypervisorError {
-    /// The hypervisor's daemon cannot be reached just now; it says nothing about the guests.
+    /// The hypervisor's daemon is unreachable at the moment. The state of the guests is unknown.
     #[error("the hypervisor cannot be reached: {0}")]
     Unreachable(String),
     /// Trying again, here or elsewhere, may help.
@@ -179,52 +180,55 @@ pub enum HypervisorError {
 pub type Result<T> = std::result::Result<T, HypervisorError>;
 
 pub trait Hypervisor: GuestAccess + Send + Sync {
-    /// Returns what runs the guests, found by trying.
+    /// Returns the kind of hypervisor, detected by a trial boot.
     fn kind(&self) -> HypervisorKind;
     /// CPUs, memory and disk that machines may have on this host.
     fn capacity(&self) -> Result<Capacity>;
-    /// Use of the host now.
+    /// Returns the host's current resource usage.
     fn node_status(&self) -> Result<NodeStatus>;
-    /// Every guest of this cloud on this host, whatever agent made it: those that were started and not removed since.
-    /// A disk that was made and never started is no guest; if it is still there when the agent starts again, it is
-    /// removed, since nothing was ever written to it. Quick, and never waits for a guest.
+    /// Lists this cloud's guests on this host that were started, by any agent, and not removed since. A disk that was never started
+    /// is not a guest. Such a disk is removed when the agent restarts, since nothing was written to it. The call is quick, and
+    /// never waits for a guest.
     fn guests(&self) -> Result<Vec<Guest>>;
-    /// Use of the running guests, without those that the guard has stopped. May wait for a guest that is stuck (30 s), or as
-    /// long as one stands still that is stopped just then, so keep it apart from the heartbeat.
+    /// Returns the resource usage of the running guests, except those that the guard has stopped. May block for 30 s on a stuck
+    /// guest. If the guard stops a guest during the call, it blocks for as long as that guest is stopped. So do not call it on the
+    /// heartbeat's task.
     fn usage(&self) -> Result<Vec<(VmId, GuestUsage)>>;
     /// Cut the console logs to the size that is kept. Waits for no guest. Only for hypervisors that log to a file.
     fn bound_consoles(&self) -> Result<()> {
         Ok(())
     }
-    /// Base images that disks here stand on, those set aside included: they must stay.
+    /// Returns the base images of all disks here, including quarantined disks. These images must not be deleted.
     fn bases(&self) -> Result<BTreeSet<PathBuf>>;
-    /// Make the disk (an overlay on the base) and the seed, if they are not there. Refused while a disk of another
-    /// placement is there, unless that is older and was never started: it gives way.
+    /// Creates the disk (an overlay on the base) and the seed if they are missing. Refused if a disk of another placement exists,
+    /// unless that disk is older and was never started. Such a disk is replaced.
     fn make_disk(&self, spec: &GuestSpec) -> Result<()>;
-    /// The disk of a machine that has run must be there. `Permanent` when it is not: what it held is lost, or must be
-    /// brought back by a person.
+    /// Checks that the disk of a machine that has run still exists. Returns `Permanent` if not: the data is lost, or a person must
+    /// restore it.
     fn check_disk(&self, vm: VmId) -> Result<()>;
-    /// Make, grow and delete the data disks of a guest that is off. `Permanent` when one that was made is gone.
+    /// Creates, grows and deletes the data disks of a guest that is off. Returns `Permanent` if a disk that was created earlier is
+    /// missing.
     fn fit_disks(&self, vm: VmId, disks: &DataDisks) -> Result<()>;
-    /// Define the guest and switch it on. Its disk must be there. A guest that is on stays as it is, and an earlier
-    /// request to go off no longer counts. Refused while a guest of another placement is there, or this one was not
-    /// handed over. A first start that fails leaves no guest.
+    /// Defines the guest and switches it on. Its disk must exist. A guest that is on stays on, and an earlier shutdown request no
+    /// longer counts. Refused if a guest of another placement exists, or if this guest was not handed over yet. A failed first
+    /// start leaves no guest.
     fn start(&self, spec: &GuestSpec) -> Result<()>;
     /// The size that each guest was last started with or asked to grow to. Never waits for a guest.
     fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>>;
-    /// Give a running guest as much of these vCPUs and this memory as it can take. Succeeds too when that is nothing.
+    /// Hot-plugs as many of these vCPUs and as much of this memory as a running guest can take. Succeeds even if it can take none.
     fn grow(&self, vm: VmId, size: Capacity) -> Result<()>;
-    /// Take the next step in freezing a machine, and drop frozen ones that are of no use. Guests have `reserved` memory, in bytes.
+    /// Takes the next step in freezing a machine, and deletes unneeded frozen machines. `reserved` is the memory of the guests, in
+    /// bytes.
     fn keep_warm(&self, _reserved: u64) -> Result<()> {
         Ok(())
     }
-    /// Pause the guest. Refused when it is off, or not all here.
+    /// Pauses the guest. Refused if it is off or still arriving.
     fn suspend(&self, vm: VmId) -> Result<()>;
-    /// Let a suspended guest go on, or wake one that put itself to sleep. Refused when it is off or not all here.
-    /// Refused too when it has arrived: that takes `finish_migration`.
+    /// Resumes a suspended guest, or wakes a guest that put itself to sleep. Refused if the guest is off or still arriving. Also
+    /// refused if it has arrived: use `finish_migration` then.
     fn resume(&self, vm: VmId) -> Result<()>;
-    /// Press the power button. Returns at once; the guest may take its time, or ignore it (while it boots, for one).
-    /// A guest that is suspended or asleep is resumed first, because it could not hear it.
+    /// Presses the power button and returns at once. The guest may react late, or not at all (for example while it boots). A
+    /// suspended or sleeping guest is resumed first, so that it notices the button.
     fn press_power(&self, vm: VmId) -> Result<()>;
     /// Switch it off at once; its disk stays.
     fn power_off(&self, vm: VmId) -> Result<()>;
@@ -232,52 +236,54 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     fn reset(&self, vm: VmId) -> Result<()>;
     /// Switch it off, undefine it, and remove disk and seed.
     fn remove(&self, vm: VmId) -> Result<()>;
-    /// Copy a guest's disks as they are at one moment, while it goes on. Its file systems are frozen for that moment when its
-    /// guest agent answers. Off, it is copied as it lies there. Whatever an earlier backup left that was cut short is
-    /// cleared away first. Refused while it arrives. Only what was written since `parent`, when the hypervisor knows that:
-    /// it often does not, and copies all.
+    /// Makes a point-in-time copy of a guest's disks while the guest keeps running. Its file systems are frozen for that moment if
+    /// its guest agent answers. A guest that is off is copied as it is. Leftovers of an interrupted backup are removed first.
+    /// Refused while the guest is arriving. Copies only the changes since `parent` if the hypervisor has tracked them; often it has
+    /// not, and copies everything.
     fn copy(&self, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup>;
     /// Copy all disks, without the memory.
     fn back_up(&self, vm: VmId, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
         self.copy(vm, Extent::Disks, parent, job)
     }
-    /// Learn the digest of the last backup, so that the next one may be an increment of it.
+    /// Records the digest of the last backup, so that the next backup can be an increment of it.
     fn backed_up(&self, vm: VmId, digest: Digest) -> Result<()>;
-    /// Boot a copy of a disk apart from everything, watch it until it is known whether it comes up, and leave nothing of
-    /// it, whatever came of it. It is no guest: `guests` does not tell of it. An error says nothing about the disk.
+    /// Boots an isolated copy of a disk, and watches it until it is known whether it comes up. Removes everything afterwards,
+    /// whatever the result. `guests` does not list the copy. An error says nothing about the disk.
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed>;
-    /// On the destination: make what a guest needs that will arrive under `spec`'s placement. Its base must be here.
-    /// Remains of an earlier attempt at the same placement are made anew, unless the guest has arrived.
+    /// On the destination: creates what an incoming guest needs under the placement in `spec`. Its base image must be here.
+    /// Leftovers of an earlier attempt at the same placement are recreated, unless the guest has arrived.
     fn prepare_migration(&self, spec: &GuestSpec) -> Result<Destination>;
-    /// On the source: move a running or suspended guest while it runs, memory and disk. Then it is off here (`Moved`)
-    /// and has arrived there. After an error `guests` tells what became of it: it is on here in nearly every case, and
-    /// off as moved when only the answer was lost. A guest that has moved stays so.
+    /// On the source: live-migrates a running or suspended guest, with memory and disk. Afterwards the guest is off here (`Moved`)
+    /// and has arrived at the destination. After an error, `guests` shows its state: nearly always still on, but `Moved` if only
+    /// the response was lost. A guest that has moved stays `Moved`.
     fn migrate(&self, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Result<()>;
-    /// On the source: the disk of a guest that is off, a file that may be sent whole while nobody starts it; `None` when it
-    /// is on, and can be moved as it runs. Refused when it has moved, or has come and was not handed over.
+    /// On the source: returns the disk file of a guest that is off. The file may be sent whole as long as nobody starts the guest.
+    /// Returns `None` if the guest is on, and so can be live-migrated. Refused if the guest has moved away, or has arrived and was
+    /// not handed over.
     fn disk_at_rest(&self, vm: VmId) -> Result<Option<PathBuf>>;
-    /// On the destination, after `prepare_migration`: `disk` came whole and verified, in the guest's folder. It is the
-    /// guest's from now on, which has then arrived, off. Refused under another placement. What is taken in stays so.
+    /// On the destination, after `prepare_migration`: makes `disk` the guest's disk. The file must be complete, verified and in the
+    /// guest's folder. The guest then counts as arrived, and is off. Refused under another placement. A disk that was accepted
+    /// stays accepted.
     fn take_in(&self, spec: &GuestSpec, disk: &Path) -> Result<()>;
-    /// On the source, when the destination has taken in its disk: it is off here because it moved. Refused when it is on.
+    /// On the source, after the destination has accepted the disk: marks the guest as off because it moved. Refused if the guest is
+    /// on.
     fn let_go(&self, vm: VmId) -> Result<()>;
-    /// On the destination, when the quorum has handed it over: what has arrived is a guest of this host from now on,
-    /// running or suspended, or off when it came so. Refused while it is still arriving, or under another placement.
+    /// On the destination, after the quorum's hand-over: makes the arrived guest a guest of this host. It is then running or
+    /// suspended, or off if it arrived off. Refused while it is still arriving, or under another placement.
     fn finish_migration(&self, spec: &GuestSpec, run: bool) -> Result<()>;
-    /// On the source, when the quorum has given the migration up: it goes on here, or stays off. One that has moved counts as switched
-    /// off by this agent, and `start` boots it from its disk. (On the destination: `remove`.)
+    /// On the source, after the quorum has given the migration up: the guest keeps running here, or stays off. A guest that has
+    /// already moved counts as switched off by this agent, and `start` boots it from its disk. (On the destination, use `remove`.)
     fn cancel_migration(&self, vm: VmId) -> Result<()>;
-    /// Switch off and undefine a guest that nobody wants here, and move its disk aside, kept and listed by the host:
-    /// its data may be the only copy. (`guest_dir::GuestDirs::quarantined` lists them.)
+    /// Switches off and undefines an unwanted guest, and moves its disk aside. The host keeps the disk, because it may be the only
+    /// copy of the data. `guest_dir::GuestDirs::quarantined` lists such disks.
     fn quarantine(&self, vm: VmId) -> Result<()>;
-    /// Copy the disk in the folder of a guest that was set aside into a file that stands alone, beside it. The folder stays as it is
-    /// otherwise.
+    /// Copies the disk in a quarantined guest's folder to a standalone file in the same folder. Changes nothing else there.
     fn save(&self, folder: &Path, job: &Job) -> Result<Backup>;
-    /// End the guest if the guard has stopped its process, so that every call that waits for an answer of it fails. Its disk stays.
-    /// Only for guests that are processes.
+    /// Kills the guest if the guard has stopped its process, so that all calls that wait for the guest fail. Its disk stays.
+    /// Applies only to guests that are processes.
     fn end_if_stopped(&self, _vm: VmId) {}
-    /// Stops what may not run, and lets go on what was stopped so and may. Only for guests that are no processes: a real
-    /// one is stopped by the guard, behind the hypervisor's back, and still counts as running.
+    /// Stops guests that may not run, and resumes those that it stopped and that may run again. Applies only to guests that are not
+    /// processes. A real guest is stopped by the guard without the hypervisor's knowledge, and still counts as running.
     fn enforce(&self, _permit: &Permit, _boottime_nanos: u64) -> Result<()> {
         Ok(())
     }

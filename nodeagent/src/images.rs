@@ -30,11 +30,11 @@ pub mod pipeline;
 pub mod s3;
 pub(crate) mod upkeep;
 
-/// Bytes in one message: large enough to be cheap, small enough that a few are under way in any memory.
+/// Bytes per message. This is large enough for low overhead, and small enough that a few messages fit in any host's memory.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks between network and disk: 2 MB, so that neither waits for the other's short pauses.
+/// Chunks buffered between network and disk (2 MB), so that short pauses of one do not stall the other.
 pub const CHUNKS_UNDER_WAY: usize = 8;
-/// A sender that is silent for this long is given up; disks and hosts under load pause for seconds, not for this long.
+/// Timeout for a silent sender. Disks and hosts under load pause for seconds, but not for this long.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum TransferError {
     NoSource,
     #[error("{0}")]
     Sources(String),
-    /// A host that has the image serves others just now: it can be had later.
+    /// A host that has the image is busy with other transfers. A later retry may succeed.
     #[error("{0}")]
     Overloaded(String),
     #[error("a blocking task was cut short")]
@@ -53,14 +53,14 @@ pub enum TransferError {
 }
 
 impl TransferError {
-    /// Returns whether the image can be had later: the error says nothing about the image itself.
+    /// Returns whether the error is transient, and so says nothing about the image itself.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Store(ImageError::Busy(_)) | Self::Overloaded(_))
     }
 }
 
-/// Gets an image from the first that gives it: this host's bucket, the hosts ahead in a pipeline, the holders, and the
-/// folders of other hosts in the bucket.
+/// Gets an image from the first source that delivers it. Tries this host's bucket, the hosts ahead in a pipeline, the holders, and
+/// other hosts' folders in the bucket.
 ///
 /// # Errors
 /// That of the holders.
@@ -82,7 +82,8 @@ pub async fn obtain(
         let piped = ImageWish { sources: [ahead, wish.sources.clone()].concat(), ..wish.clone() };
         match fetch(store, &host.trust, &piped, progress.clone()).await {
             Ok(file) => return Ok(file),
-            // Wrong bytes from a host ahead show only at the end, so the holders get another try alone.
+            // Corrupt bytes from a host ahead in the pipeline are detected only at the end, so the fetch is retried with only the
+            // holders.
             Err(error) => tracing::warn!(%digest, %error, "an image did not come through its pipeline"),
         }
     }
@@ -99,7 +100,7 @@ pub async fn obtain(
     fetched
 }
 
-/// Makes a file of this host's replica, if that is in its bucket.
+/// Downloads this host's replica to a local file, if the replica is in its bucket.
 async fn restore(host: &Host, digest: Digest, progress: impl Fn(u64) + Send + 'static) -> Option<PathBuf> {
     let bucket = host.bucket.as_ref()?;
     let restored = download(&host.images, bucket, host.node, digest, bucket.size_of(digest)?, progress).await;
@@ -146,7 +147,7 @@ pub async fn fetch(
         };
         match fetch_from(source, trust, wish.digest, incoming, progress.clone()).await {
             Ok(incoming) if incoming.is_complete() => match finish(incoming).await {
-                // The partial may have begun with another source's bytes, so this one may be good yet.
+                // The damage may be in a partial file from another source, so this source may still be good.
                 Err(error @ TransferError::Store(ImageError::Damaged { .. })) => {
                     failed.push(format!("{source}: {error}"))
                 }
@@ -200,7 +201,7 @@ async fn fetch_from(
     Ok(incoming)
 }
 
-/// Writes what comes until the stream ends or breaks; gives back what is there, and why it broke.
+/// Writes chunks until the stream ends or breaks. Returns the data received so far, and the stream's error if it broke.
 ///
 /// # Errors
 /// When the store cannot take the bytes.

@@ -30,7 +30,7 @@ struct Entries {
     vms: BTreeMap<VmId, KeptMemory>,
 }
 
-/// The part of `Memory` that outlives the process. The rest is found out again.
+/// The part of `Memory` that is persisted. The rest is rediscovered after a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KeptMemory {
     epoch: u64,
@@ -130,7 +130,7 @@ mod tests {
         };
         let passing = Memory { disk_made: true, pressed_first_millis: Some(1), ..memory };
         journal.save(&seen, &[(VmId(1), passing)].into()).unwrap();
-        // A crash in the middle of the next save leaves a file beside it, which counts for nothing.
+        // A crash in the middle of the next save leaves a temporary file, which is ignored.
         std::fs::write(dir.path().join("journal.new"), "{\"gen").unwrap();
         let journal = Journal::open(dir.path()).unwrap();
         assert_eq!((journal.seen(), journal.memories()), (seen, [(VmId(1), memory)].into()));

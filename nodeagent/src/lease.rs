@@ -25,14 +25,14 @@ use page::Page;
 
 pub mod page;
 
-/// The agent's side: joins leases and assignments, and tells the guard.
+/// The agent's side of leases. It combines leases and assignments into a permit for the guard.
 pub struct Leases {
     keeper: Mutex<Keeper>,
     page: Page,
 }
 
 impl Leases {
-    /// Takes up what an earlier agent of this boot left in force, so that its end costs no guest a pause.
+    /// Loads the permit that an earlier agent of this boot left, so that an agent restart pauses no guest.
     ///
     /// # Errors
     /// When the page in the data directory cannot be made or mapped.
@@ -48,7 +48,7 @@ impl Leases {
         self.change(|keeper| keeper.granted(incarnation, until));
     }
 
-    /// Takes up an assignment that was accepted, and is about to be obeyed.
+    /// Records an accepted assignment before it is applied.
     pub fn assigned(&self, assignment: &Assignment) {
         self.change(|keeper| keeper.assigned(assignment));
     }
@@ -68,7 +68,7 @@ impl Leases {
         self.keeper().force().may_run(wish, now)
     }
 
-    /// Returns the permit in force, with what the guard was granted while this process stood still.
+    /// Returns the permit in force, including lease extensions that the guard got while this process was stalled.
     pub fn permit(&self) -> Permit {
         let mut permit = Permit::default();
         self.page.read(&mut permit);

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durable;
 
-/// Limits the wait for the directory's lock: a child that the last agent had just forked holds it until it execs.
+/// Timeout for the directory's lock. A child that the previous agent had just forked holds the lock until it execs.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +87,7 @@ pub fn beats_of(data: &Path) -> Result<(NodeId, BeatKey), MembershipError> {
     Ok((record.node, BeatKey(record.beat_key)))
 }
 
-/// Returns the controllers as they were last named; empty when nobody named any.
+/// Returns the last saved controller addresses; empty if none were saved.
 ///
 /// # Errors
 /// When the file cannot be read.
@@ -108,7 +108,7 @@ impl DataDir {
     /// `InUse`, `Disk`.
     pub fn open(path: &Path) -> Result<Self, MembershipError> {
         let disk = |source| MembershipError::Disk { path: path.to_owned(), source };
-        // Others may pass, for guests run as a user of their own; they may not look.
+        // Other users may traverse the directory, because guests run as a separate user. They may not list it.
         DirBuilder::new().recursive(true).mode(0o711).create(path).map_err(disk)?;
         let lock = File::options().create(true).truncate(false).write(true).open(path.join("lock")).map_err(disk)?;
         let begun = Instant::now();

@@ -30,17 +30,17 @@ use tokio::{
 
 use crate::{clock, director, host::Host, view::View};
 
-/// Pause between two looks for networks that have no door yet.
+/// Pause between two checks for networks that have no metadata listener yet.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Ends a connection of a guest that does not read or write.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Limits the connections of a guest at a time, so that none keeps its neighbours waiting.
 const MOST_CONNECTIONS: usize = 4;
-/// A director with 250 servers tells 20 KiB.
+/// Maximum size of a request body. The report of a director with 250 servers has 20 KiB.
 const MOST_BODY_BYTES: usize = 64 << 10;
 const LONGEST_TOKEN_SECONDS: u64 = 21_600;
 
-/// What a guest asks.
+/// A guest's request to the metadata service.
 struct Asked<'a> {
     network: NetworkId,
     from: Ipv4Addr,
@@ -55,7 +55,7 @@ type Answer = (StatusCode, String);
 struct Service {
     view: Arc<View>,
     assignment: watch::Receiver<Option<Arc<Assignment>>>,
-    /// Tokens of an earlier process are void, and clients ask for new ones.
+    /// The key for metadata tokens. It is new in each process, so earlier tokens become invalid and clients request new ones.
     key: [u8; 32],
 }
 
@@ -67,7 +67,7 @@ pub async fn serve(host: Arc<Host>, mut assignments: watch::Receiver<Option<Arc<
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
     let service = Arc::new(Service { view: host.view.clone(), assignment: assignments.clone(), key });
-    // Each door with the namespace that it is in.
+    // The listener task of each network, with the inode of its namespace.
     let mut doors: BTreeMap<NetworkId, (u64, JoinSet<()>)> = BTreeMap::new();
     loop {
         let assignment = assignments.borrow_and_update().clone();
@@ -95,7 +95,7 @@ pub async fn serve(host: Arc<Host>, mut assignments: watch::Receiver<Option<Arc<
 }
 
 async fn attend(listener: TcpListener, network: NetworkId, service: Arc<Service>) {
-    // No more addresses come than the network has guests on this host.
+    // The map is bounded: it gets at most one address per guest of the network on this host.
     let mut places: HashMap<Ipv4Addr, Arc<Semaphore>> = HashMap::new();
     loop {
         match listener.accept().await {
@@ -135,7 +135,7 @@ async fn talk(stream: TcpStream, network: NetworkId, from: Ipv4Addr, service: Ar
             Ok::<_, std::convert::Infallible>(response)
         }
     };
-    // A guest that breaks off harms nobody.
+    // Ignores connection errors, because a guest that disconnects harms nobody.
     let _ = http1::Builder::new()
         .keep_alive(false)
         .half_close(true)
@@ -179,7 +179,7 @@ impl Service {
     }
 
     fn token(&self, asked: &Asked, now: u64) -> Answer {
-        // Somebody outside who has a guest's web server forward a request does not get a token.
+        // Refuses a token to a proxied request, which an outsider may have sent through a guest's web server.
         if asked.headers.contains_key("x-forwarded-for") {
             return (StatusCode::FORBIDDEN, String::new());
         }
@@ -203,12 +203,12 @@ impl Service {
     }
 }
 
-/// Compares in a time that tells nothing of where the texts differ.
+/// Compares in constant time, so that timing does not reveal where the texts differ.
 fn same(a: &str, b: &str) -> bool {
     blake3::hash(a.as_bytes()) == blake3::hash(b.as_bytes())
 }
 
-/// Finds the guest that asks, with its lease.
+/// Finds the machine that sent the request, and its network card.
 fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a VmWish, &'a NicWish)> {
     let network = assignment.networks.iter().find(|network| network.network == asked.network)?;
     let lease = network.nics.iter().find(|lease| lease.ip == asked.from)?;
@@ -216,7 +216,7 @@ fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a VmWish, &
     Some((assignment.vms.iter().find(has_it)?, lease))
 }
 
-/// Returns the text at a path, by the names that EC2 gave them; `None` when there is none.
+/// Returns the metadata at an EC2-style path; `None` if there is none.
 fn metadata(vm: &VmWish, lease: &NicWish, path: &str) -> Option<String> {
     let (version, path) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     let is_version = version == "latest" || version.split('-').all(|part| part.parse::<u16>().is_ok());
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::network::contract;
 
-    /// A guest of network 5 at 10.0.0.11 that directs a load balancer.
+    /// Returns a service with one guest, a load balancer's director at 10.0.0.11 in network 5.
     fn service() -> Service {
         let network = contract::wish(5, &[11, 12], &[]);
         let lease = &network.nics[0];

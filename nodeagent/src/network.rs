@@ -51,13 +51,12 @@ pub trait Network: Send + Sync {
     fn bridges(&self) -> Pending<'_, Vec<String>>;
     /// The host's free interfaces, and what its kernel lacks.
     fn wiring(&self) -> Pending<'_, model::Wiring>;
-    /// The networks of this cloud on this host. `wanted` says what complete means for each.
+    /// Lists this cloud's networks on this host. Each is compared with `wanted` to decide whether it is complete.
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>>;
-    /// Make the network as wished: everything that is missing is made, everything wrong is mended, nothing right is
-    /// touched.
+    /// Reconciles the network with the desired state: creates missing parts, repairs wrong parts, and leaves correct parts alone.
     fn ensure<'a>(&'a self, wish: &'a NetworkWish, local: IpAddr) -> Pending<'a, ()>;
-    /// Opens the port at which the network's guests ask for their metadata, and tells the place that it is in. `None` when there is nothing
-    /// to open: the network is not there, or still at the place `known`.
+    /// Opens the network's metadata listener, and returns it with the id of its namespace. Returns `None` if the network does not
+    /// exist, or is still in the namespace `known`.
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>>;
     /// Remove every trace of the network.
     fn remove(&self, network: NetworkId) -> Pending<'_, ()>;

@@ -12,7 +12,7 @@ use api::session::FromAgent;
 use model::{NodeSummary, Report, VmId, steps::Unconfirmed};
 use tokio::sync::Notify;
 
-/// Summaries that wait for a session: an hour of periods. Older ones are of no use to anybody.
+/// Limits the summaries that wait for a session to one hour's worth. Older summaries are of no use.
 const WAITING_SUMMARIES: usize = 30;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ struct Waiting {
     shutdown: Option<Notice>,
     reports: Unconfirmed,
     summaries: VecDeque<NodeSummary>,
-    /// Guests that the assignment does not name, and whether the quorum is still to be asked about them.
+    /// Guests that are not in the assignment, each with its epoch. The flag is true until the quorum has been asked about them.
     strays: (BTreeMap<VmId, u64>, bool),
 }
 
@@ -34,13 +34,13 @@ struct Waiting {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Notice {
     Waiting,
-    /// The frame with this number carries it.
+    /// The notice was sent in the frame with this number.
     Sent(u64),
     Confirmed,
 }
 
 impl Outbox {
-    /// Reports that the host is about to be shut down. Repeated in each new session, which would otherwise mean that
+    /// Reports that the host is about to shut down. Each new session repeats the notice, because a session without it means that
     /// the host is back.
     pub fn shut_down(&self) {
         self.waiting().shutdown = Some(Notice::Waiting);
@@ -67,7 +67,7 @@ impl Outbox {
         self.news.notify_one();
     }
 
-    /// Asks the quorum about these guests, when they are others than before.
+    /// Asks the quorum about these guests, if the set has changed.
     pub fn strays(&self, strays: BTreeMap<VmId, u64>) {
         let mut waiting = self.waiting();
         if waiting.strays.0 != strays {

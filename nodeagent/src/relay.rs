@@ -61,27 +61,27 @@ pub use departure::{Departure, DepartureError, ask};
 mod departure;
 pub mod disk;
 
-/// Bytes of a socket in one message, and messages between network and socket: as for images, half a megabyte in all,
-/// since a migration measures its speed by how soon bytes are taken.
+/// Bytes per relay message. The queue between network and socket works as for images, but holds only half a megabyte, because a
+/// migration estimates its speed by how fast bytes are accepted.
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS_UNDER_WAY: usize = 8;
-/// Limits the wait for the header of a connection: whoever opens one sends it at once.
+/// Timeout for a connection's header, which the peer sends right after connecting.
 const HEADER_LIMIT: Duration = Duration::from_secs(10);
-/// Time that the source may go on talking after its guest has come or was given up: its libvirtd still asks how that
-/// ended.
+/// Grace period for the source's connections after its guest has arrived or the migration was given up. The source's libvirtd still
+/// queries the result.
 const LAST_WORDS: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Socket that libvirtd listens on where its configuration does not say otherwise.
 const LIBVIRTD: &str = "/run/libvirt/libvirt-sock";
 
-/// The guests that may come to this host.
+/// The incoming migrations that this host expects.
 pub struct Arrivals {
     dir: PathBuf,
     control: Option<PathBuf>,
     expected: Mutex<BTreeMap<VmId, Arrival>>,
 }
 
-/// A guest that may come.
+/// An expected incoming migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrival {
     /// The host that it comes from.
@@ -105,7 +105,7 @@ pub fn control_socket(uri: &str) -> Option<PathBuf> {
 }
 
 impl Arrivals {
-    /// `control` is libvirtd's own socket; without one, no guest comes through sockets.
+    /// `control` is libvirtd's own socket. Without it, no guest can migrate in through sockets.
     pub fn new(dir: PathBuf, control: Option<PathBuf>) -> Self {
         Self { dir, control, expected: Mutex::default() }
     }
@@ -115,8 +115,8 @@ impl Arrivals {
         self.control.is_some()
     }
 
-    /// Makes the folder, closed to other users: who can open these sockets has the guest. Where QEMU runs as a user of
-    /// its own, the folder is made for it beforehand.
+    /// Creates the folder, closed to other users, because access to these sockets gives control of the guest. Where QEMU runs as a
+    /// separate user, the folder is created for it beforehand.
     ///
     /// # Errors
     /// When the folder cannot be made.
@@ -133,8 +133,8 @@ impl Arrivals {
         self.expected().insert(vm, arrival);
     }
 
-    /// Refuses all guests but these from now on: the others have come, or were given up. Open connections end a minute
-    /// later.
+    /// Refuses all incoming guests except these from now on. The others have arrived or were given up, and their open connections
+    /// end a minute later.
     pub fn retain(&self, expected: &BTreeMap<VmId, u64>) {
         self.expected().retain(|vm, arrival| expected.get(vm) == Some(&arrival.destination.epoch));
     }
@@ -156,8 +156,8 @@ impl Arrivals {
         Ok((vm, arrival.clone()))
     }
 
-    /// Returns when a connection of this guest must end: its source was removed from the cloud, or the guest has not been
-    /// expected for `last_words`.
+    /// Waits until a connection of this guest must end: its source was removed from the cloud, or the guest has not been expected
+    /// for `last_words`.
     async fn until_unwelcome(&self, trust: &Trust, vm: VmId, coming: &Arrival, last_words: Duration) {
         let epoch = coming.destination.epoch;
         let mut expected_at = Instant::now();
@@ -250,7 +250,7 @@ pub async fn serve(host: &Arc<Host>, request: Request<Streaming<RelayRequest>>) 
     Ok(Box::pin(ReceiverStream::new(chunks)))
 }
 
-/// Reads the socket to its end, and hands on what comes.
+/// Reads the socket to its end, and passes the data to `hand_on`.
 async fn collect<Handed, E>(mut from: OwnedReadHalf, hand_on: impl Fn(Bytes) -> Handed) -> io::Result<()>
 where
     Handed: Future<Output = Result<(), E>>,
@@ -263,7 +263,7 @@ where
     }
 }
 
-/// Writes to the socket what comes; then its reader sees the end.
+/// Writes the incoming data to the socket, then signals end of file to its reader.
 async fn deliver(
     mut chunks: impl Stream<Item = Result<Bytes, Status>> + Unpin,
     mut to: OwnedWriteHalf,

@@ -54,23 +54,23 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// call a controller, so a short pause hurts nobody.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// Waits this long after a lost session for a beat's answer that names the new leader. Asking each controller instead
-/// costs a handshake each, and every host of the cloud would ask at the same moment.
+/// After a lost session, waits this long for a heartbeat response that names the new leader. Asking each controller instead costs
+/// one handshake each, and all hosts would ask at the same moment.
 const NEWS: Duration = Duration::from_secs(1);
-/// Time after which another leader is believed. An answer of the last leader may come late; by then the present one has
-/// answered another beat.
+/// Time for which another controller must claim leadership before it is believed. A response of the previous leader may arrive
+/// late, but by then the current leader has answered another heartbeat.
 pub(crate) const SURE: Duration = Duration::from_millis(1500);
 /// Shortest session that counts as a success. Each session costs the quorum a log entry, so short ones must not follow
 /// at once.
 const SETTLED_MILLIS: u64 = 3_000;
 /// An alert that is still true is repeated this often.
 const ALERT_AGAIN_MILLIS: u64 = 60_000;
-/// Frames under way to the controller: more would only make an answer later.
+/// Frames queued for the controller. A longer queue would only delay responses.
 const FRAMES_UNDER_WAY: usize = 4;
 /// A frame's own length field and tag.
 const FRAME_OVERHEAD_BYTES: usize = 16;
 
-/// Receives what the session hears. Only the newest value counts; nobody has to see them all.
+/// Publishes what the session receives. Readers need only the newest value of each channel.
 #[derive(Clone)]
 pub struct Heard {
     pub assignment: watch::Sender<Option<Arc<Assignment>>>,
@@ -96,7 +96,7 @@ pub struct Session {
     pub introduction: Introduction,
     pub outbox: Arc<Outbox>,
     pub heard: Heard,
-    /// The controller that said last that it leads, in its answer to a heartbeat.
+    /// The controller that most recently claimed leadership in a heartbeat response.
     pub leader: watch::Receiver<Option<SocketAddr>>,
 }
 
@@ -111,7 +111,7 @@ enum End {
     /// The leader does not know the host by the key that it showed.
     Unknown(String),
     Unreachable(String),
-    /// The session was welcomed before.
+    /// The session was lost after the controller had accepted it.
     Lost(String),
 }
 
@@ -144,14 +144,14 @@ impl Session {
                 let seconds = (now - lost_at) / 1000;
                 tracing::error!(seconds, "no controller accepts a session; guests run on, and nothing can be changed");
             }
-            // The clock's low digits are as good as chance here: they only keep hosts from coming in step.
+            // The clock's low digits are random enough for jitter, which only keeps hosts from retrying in step.
             let jitter = Duration::from_nanos(clock::boottime_nanos() % (pause.as_nanos() as u64 / 2));
             sleep(pause / 2 + jitter).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 
-    /// Tries each controller once, the one that is known to lead first. Returns true when one of them was the leader.
+    /// Tries each controller once, starting with the known leader. Returns true if one of them was the leader.
     async fn round(&self) -> bool {
         let Some(hello) = self.hello().await else { return false };
         let mut candidates: Vec<String> = self.heard.beat_targets.borrow().clone();
@@ -228,7 +228,7 @@ impl Session {
         }
     }
 
-    /// Returns when another controller has said that it leads, and still says so after `SURE`.
+    /// Waits until another controller claims leadership, and still claims it after `SURE`.
     async fn led_elsewhere(&self, endpoint: &str) {
         let here = addresses(endpoint).await;
         let mut named = false;
@@ -237,7 +237,8 @@ impl Session {
             named |= addresses(&target).await.iter().any(|address| here.contains(address));
         }
         if !named {
-            // No heartbeat goes to the address of this session, so this controller answers them from another one.
+            // No heartbeat goes to this session's address, so this controller answers heartbeats from another address and cannot
+            // be recognised.
             return future::pending().await;
         }
         let elsewhere = |leader: &Option<SocketAddr>| leader.is_some_and(|leader| !here.contains(&leader));
@@ -291,7 +292,7 @@ impl Session {
         }
     }
 
-    /// `assigned` is the assignment that the next news of this session build on.
+    /// `assigned` is the assignment to which the session's next incremental update applies.
     fn hear(&self, message: ToAgent, assigned: &mut Option<Arc<Assignment>>) {
         match message {
             ToAgent::Welcome { incarnation, roster, beat_key, .. } => {
@@ -300,7 +301,7 @@ impl Session {
                 self.heard.incarnation.send_replace(incarnation);
             }
             ToAgent::Roster(roster) => self.take(roster),
-            // Answered in `talk`, where they come.
+            // `talk` handles these messages when they arrive.
             ToAgent::Renew | ToAgent::Certificate(_) => {}
             ToAgent::Reported { number } => self.outbox.reported(number),
             ToAgent::News(news) => {

@@ -33,10 +33,10 @@ use tokio::{
 
 use crate::{host::Host, hypervisor::Hypervisor, outbox::Outbox};
 
-/// Time that the quorum has to note that the host goes down, and in the end what became of its machines. Without a
-/// quorum the host goes down all the same.
+/// Time for the quorum to record that the host goes down, and later the final state of its machines. Without a quorum the host goes
+/// down anyway.
 const TELL_LIMIT: Duration = Duration::from_secs(3);
-/// A guest whose plug was pulled is off within a second; libvirt gives up one that hangs after half a minute.
+/// Timeout for a forced power-off. It normally takes under a second, and libvirt gives up on a hung guest after half a minute.
 const PLUG_LIMIT: Duration = Duration::from_secs(60);
 const PRESS_AGAIN: Duration = Duration::from_millis(PRESS_AGAIN_MILLIS);
 const GLANCE: Duration = Duration::from_millis(100);
@@ -57,14 +57,14 @@ impl Shutdown {
         Self { outbox, reboot, ..Self::default() }
     }
 
-    /// Returns whether a shutdown has begun: from then on until its end the agent sets no guest going.
+    /// Returns whether a shutdown has begun. From then on, this agent starts or resumes no guest.
     pub fn has_begun(&self) -> bool {
         self.begun.load(Ordering::SeqCst)
     }
 }
 
-/// Shuts the guests down when somebody on this machine asks by the socket. Ends when the host should have been rebooted and was
-/// not: the next agent starts the machines again.
+/// Shuts the guests down on a request through the local socket. Returns if a requested reboot of the host failed, so that the next
+/// agent starts the machines again.
 ///
 /// # Errors
 /// Why it was not rebooted.
@@ -106,7 +106,7 @@ fn listen(data: &Path) -> std::io::Result<UnixListener> {
     }
 }
 
-/// Reads one line, the grace in milliseconds. Writes lines back, each the number of guests that are on; the last is 0.
+/// Reads one line with the grace period in milliseconds. Replies with lines that give the number of guests still on, ending with 0.
 async fn attend(host: &Arc<Host>, stream: UnixStream) -> Result<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
@@ -188,8 +188,8 @@ async fn until(condition: impl Fn() -> bool) -> bool {
     true
 }
 
-/// Asks every guest to shut down, again while it does not hear, and pulls the plug of those that are on after the grace. `tell`
-/// gets the number of those that are on whenever it has changed. Blocks.
+/// Asks every guest to shut down, repeatedly, and forces off those still on after `grace`. Calls `tell` with the number of guests
+/// still on whenever it changes. Blocks.
 ///
 /// # Errors
 /// When some are still on in the end.

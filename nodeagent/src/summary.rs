@@ -13,8 +13,8 @@ pub struct Period {
 }
 
 impl Period {
-    /// Adds a sample; gives the summary of the period that it ended, if it did. `boottime_millis` decides how long a
-    /// period is, `wall` only dates it.
+    /// Adds a sample. Returns the period's summary if this sample ends the period. `boottime_millis` measures the period's length,
+    /// and `wall` only dates it.
     pub fn add(&mut self, boottime_millis: u64, wall: Timestamp, status: &NodeStatus) -> Option<NodeSummary> {
         let (begun, from) = *self.begun.get_or_insert((boottime_millis, wall));
         let ended = (boottime_millis.saturating_sub(begun) >= PERIOD_MILLIS).then(|| {

@@ -68,8 +68,8 @@ impl Trust {
         &self.credentials
     }
 
-    /// Accepts the holder of a verified certificate, unless its authority is outdated or the node was removed. A higher
-    /// authority is saved before anything is done for the holder.
+    /// Accepts the holder of a verified certificate, unless its authority is outdated or the node was removed. A newer authority's
+    /// number is saved before the holder is served.
     ///
     /// # Errors
     /// Why the holder is not accepted, or that the disk failed, in one sentence.
@@ -123,14 +123,14 @@ impl Trust {
         *self.gone.write().unwrap_or_else(PoisonError::into_inner) = gone;
     }
 
-    /// Shows a new certificate from now on, and keeps it. `certificate_pem`: the answer to the request.
+    /// Saves a new certificate, and presents it from now on. `certificate_pem` is the response to `request`.
     ///
     /// # Errors
     /// When it does not belong to the key or to this cloud, or the disk fails; then the present identity stays.
     pub fn renew(&self, request: KeyAndRequest, certificate_pem: String) -> Result<(), TlsError> {
         let ca_pem = self.credentials.identity().ca_pem;
         let identity = Identity { ca_pem, cert_pem: certificate_pem, key_pem: request.key_pem };
-        // Tried before it is written: a file that cannot be used would shut the host out.
+        // Validates the identity before writing it, because an unusable file would lock the host out.
         Credentials::new(identity.clone())?;
         let authority = identity.authority()?;
         for old in Identity::load(&self.data)?.into_iter().chain([self.credentials.identity()]) {
@@ -143,8 +143,8 @@ impl Trust {
         self.credentials.replace(identity)
     }
 
-    /// Shows the next older identity from now on, because no controller knows this host by its present key. After the
-    /// oldest comes the newest again.
+    /// Switches to the next older identity, because no controller knows this host's current key. Wraps around from the oldest to
+    /// the newest.
     pub fn show_another(&self) {
         let known = identities(&self.data);
         let shown = self.credentials.identity();
@@ -163,7 +163,7 @@ pub fn identities(data: &Path) -> Vec<Identity> {
     Identity::load(data).ok().flatten().into_iter().chain(former::all(data)).collect()
 }
 
-/// Forgets the authority that this host has met, and the identities before the present one.
+/// Forgets the highest authority that this host has seen, and all its former identities.
 ///
 /// # Errors
 /// When the disk fails.
@@ -213,7 +213,7 @@ mod tests {
         let trust = Trust::open(dir.path(), identity.clone()).unwrap();
         let admit = |trust: &Trust, epoch, number| trust.admit(&holder("controller-1", epoch, number));
         assert_eq!((admit(&trust, 0, 1), admit(&trust, 0, 2)), (Ok(()), Ok(())));
-        // The next agent of this host refuses it too.
+        // A restarted agent refuses it too.
         for trust in [trust, Trust::open(dir.path(), identity.clone()).unwrap()] {
             let refused = admit(&trust, 0, 1).unwrap_err();
             assert!(refused.contains("authority 0.1") && refused.contains("met 0.2"), "{refused}");
@@ -243,13 +243,13 @@ mod tests {
             trust.credentials().identity()
         };
         let (second, third) = (renew(&trust), renew(&trust));
-        // The next agent of this host shows them in turn, too.
+        // A restarted agent also presents the identities in turn.
         let trust = Trust::open(dir.path(), third.clone()).unwrap();
         for expected in [&second, &first, &third, &second] {
             trust.show_another();
             assert!(trust.credentials().identity() == *expected);
         }
-        // Renewed while an older one is shown: none of them is forgotten.
+        // A renewal while an older identity is in use forgets none of the identities.
         let fourth = renew(&trust);
         let mut shown = vec![fourth];
         for _ in 0..3 {

@@ -25,13 +25,13 @@ struct Seen {
     /// See [`NodeStatus`].
     swept: u64,
     usage: BTreeMap<VmId, GuestUsage>,
-    /// `None` while the hypervisor does not answer: nothing is said about guests then.
+    /// The machines on this host. `None` while the hypervisor does not answer; heartbeats then report no guests.
     machines: Option<Vec<Machine>>,
-    /// Thousandths that were fetched of images on their way.
+    /// Download progress of each image being fetched, in per mille.
     fetched_permille: BTreeMap<Digest, u64>,
-    /// Bytes that have gone and bytes in all, of guests that go to another host.
+    /// Progress of each outgoing migration, as (bytes sent, total bytes).
     moved: BTreeMap<VmId, (u64, u64)>,
-    /// What the directors of load balancers said last.
+    /// The last report of each load balancer's director, with the time at which it arrived.
     directors: BTreeMap<VmId, (Instant, String)>,
 }
 
@@ -55,7 +55,7 @@ pub enum Stage {
     Move(VmId),
 }
 
-/// The beats' part of the view.
+/// The part of the view that heartbeats carry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub node: NodeStatus,
@@ -63,7 +63,7 @@ pub struct Status {
     pub creating: bool,
 }
 
-/// What a director said longer ago is not told any more.
+/// Age at which a director's report expires.
 const DIRECTOR_SILENCE: Duration = Duration::from_secs(10);
 
 impl View {
@@ -142,8 +142,8 @@ impl Seen {
         }
     }
 
-    /// Returns the progress of the whole creation: fetching the image is most of it when it is not here, and the rest
-    /// is quick. A guest that moves goes on writing, so there may be more to do than a moment before.
+    /// Returns the overall progress of a creation or migration. Fetching a missing image is most of a creation, and the rest is
+    /// quick. A migrating guest keeps writing, so the remaining work may grow.
     fn progress(&self, stage: Stage) -> Progress {
         if let Stage::Move(vm) = stage {
             let (done, total) = self.moved.get(&vm).copied().unwrap_or_default();

@@ -36,13 +36,14 @@ mod parts;
 
 const CLUSTER: &str = "demo";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Short, so that the tests are; renewed ten times in it.
+/// A short lease, to keep the tests fast. It is renewed ten times per duration.
 const LEASE_NANOS: u64 = 2_000_000_000;
 const SECOND: u64 = 1_000_000_000;
-/// Of this program, which is larger than a guard: with all of it locked it was more than a hundred MiB.
+/// Limit on the resident memory of the test's guard program, which is larger than a guard. Fully locked, it took more than a
+/// hundred MiB.
 const MOST_RESIDENT_KIB: u64 = 48 << 10;
 
-/// Machines 1 and 4 must not run twice, 2 may, 3 no longer belongs here; nobody has heard of 5.
+/// Machines 1 and 4 must not run twice, 2 may, and 3 no longer belongs here. Machine 5 is not in the permit.
 const MACHINES: [(u64, Standing); 4] =
     [(1, Standing::Leased), (2, Standing::Free), (3, Standing::Denied), (4, Standing::Leased)];
 
@@ -72,7 +73,7 @@ fn guests_stop_at_the_end_of_the_lease_with_the_agent_stopped_and_go_on_when_it_
     println!("last seen to run {:.1} ms after the end of its lease", (last_run as f64 - until as f64) / 1e6);
     assert!(available.iter().chain(&unknown).all(|seen| !seen.stopped), "the others go on");
 
-    // The guard dies meanwhile: what is stopped stays so, and the next guard knows what the last one stopped.
+    // Kills the guard. Stopped guests stay stopped, and the next guard knows which ones they are.
     guard.kill();
     assert!(is_stopped(&guests[0]) && is_stopped(&late));
     let _guard = Process::guard(&host.data());
@@ -131,7 +132,7 @@ fn one_guard_is_always_at_work_and_outlives_the_agent() {
     runtime.block_on(async { drop(agent.await) });
     assert!(guard::is_held(&host.data()).unwrap(), "it works on without an agent");
     let agent = start();
-    // Several looks of the supervisor.
+    // Waits for several checks of the supervisor.
     let signed = page.sign().unwrap().looked_at;
     wait("it goes on looking", || page.sign().unwrap().looked_at > signed + SECOND);
     assert_eq!(page.sign().unwrap().pid, third, "the next agent adopts it");
@@ -180,7 +181,7 @@ impl Host {
         Process(command.spawn().unwrap())
     }
 
-    /// What the supervisor takes for the program: it is called as `SCRIPT agent guard --data DIR`.
+    /// Returns the script that the supervisor runs as the guard program, as `SCRIPT agent guard --data DIR`.
     fn script(&self) -> PathBuf {
         let path = self.0.path().join("trefoil");
         fs::write(&path, format!("#!/bin/sh\nexec {PARTS} guard \"$4\"\n")).unwrap();
@@ -188,7 +189,7 @@ impl Host {
         path
     }
 
-    /// A shell that waits for ever, with what libvirt gives QEMU behind it.
+    /// Starts a shell that waits for ever, with the arguments that libvirt gives QEMU.
     fn guest(&self, vm: u64) -> Process {
         let dir = self.data().join(format!("vms/vm-{vm}"));
         fs::create_dir_all(&dir).unwrap();
@@ -207,7 +208,7 @@ fn signal(process: &Process, signal: Signal) {
     kill(Pid::from_raw(process.0.id() as i32), signal).unwrap();
 }
 
-/// Of one thread, so far: proc(5), fields 10 and 12 of its stat.
+/// Returns a thread's minor and major page faults so far: fields 10 and 12 of its stat in proc(5).
 fn page_faults(process: &Process, thread: &str) -> u64 {
     let Some(task) = task(process, thread) else { return 0 };
     let stat = fs::read_to_string(task.join("stat")).unwrap();
@@ -235,7 +236,7 @@ fn is_stopped(process: &Process) -> bool {
     state(process.0.id()) == Some('T')
 }
 
-/// A line of a `status` of `/proc`.
+/// Returns the number in the line `name` of a `/proc` status file.
 fn number(status: &Path, name: &str) -> u64 {
     let status = fs::read_to_string(status).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap();
@@ -255,7 +256,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Looks two hundred times a second, as far as the machine lets it.
+    /// Samples the guest's state two hundred times a second, if the machine is fast enough.
     fn begin(guest: &Process) -> Self {
         let (pid, done) = (guest.0.id(), Arc::new(AtomicBool::new(false)));
         let over = done.clone();

@@ -26,7 +26,7 @@ mod host;
 mod parts;
 
 const SECOND: u64 = 1_000_000_000;
-/// As `Host::spec` has it.
+/// The epoch that `Host::spec` uses.
 const EPOCH: u64 = 4242;
 
 #[test]
@@ -85,7 +85,7 @@ fn guests_stop_with_libvirtd_hung_and_one_that_was_given_away_is_set_aside_at_on
     assert_eq!(powers(), [GuestPower::Off(OffReason::ByAgent)]);
 }
 
-/// Gives the end of the lease.
+/// Writes a permit that lasts `lasts` nanoseconds, and returns the end of its lease.
 fn permit(page: &Page, lasts: u64, standings: [Standing; 2]) -> u64 {
     let machine = |(vm, standing)| Machine { vm: VmId(vm), epoch: EPOCH, standing };
     let until = clock::boottime_nanos() + lasts;

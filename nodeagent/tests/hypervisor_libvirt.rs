@@ -38,7 +38,7 @@ fn libvirt_keeps_the_contract() {
     let image = std::env::var_os("TREFOIL_TEST_IMAGE").map(PathBuf::from);
     println!("image: {image:?}");
     let shut_down = |vm: VmId| {
-        // Behind the agent's back, as the guest's own decision comes.
+        // Bypasses the agent, as a shutdown from inside the guest does.
         let name = domain_name(CLUSTER, vm);
         let _ = Command::new("virsh").args(["-q", "-c", &host.uri(), "shutdown", &name, "--mode", "acpi"]).output();
     };
@@ -161,7 +161,7 @@ fn a_backup_whose_agent_and_libvirtd_died_is_in_nobodys_way() {
     let spec = GuestSpec { base, base_format: ImageFormat::Raw, base_virtual_bytes: 600 << 20, ..host.spec(1) };
     h.make_disk(&spec).unwrap();
     h.start(&spec).unwrap();
-    // As an agent leaves it that was killed in the middle: the job runs on in QEMU.
+    // Simulates an agent that was killed during a backup. The job keeps running in QEMU.
     let part = host.agent_dir().join("vms/vm-1/backup.part");
     let xml = host.dir.path().join("backup.xml");
     std::fs::write(&xml, backup_xml(std::slice::from_ref(&part), None)).unwrap();
@@ -241,7 +241,7 @@ fn guests_outlive_libvirtd_and_are_found_after_the_host_was_down() {
     host.kill_libvirtd();
     host.kill_guest(VmId(1));
     host.start_libvirtd();
-    // libvirtd answers before it has tried its guests' monitors: until then it says what it last knew.
+    // libvirtd answers before it has reconnected to its guests' monitors. Until then it reports their last known state.
     wait("libvirtd sees that it died unseen", || powers(&h) == [GuestPower::Off(OffReason::Crashed)]);
     h.start(&spec).unwrap();
     h.power_off(VmId(1)).unwrap();

@@ -27,7 +27,7 @@ fn back_up(h: &Libvirt, parent: Option<&Parent>) -> Backup {
     backup
 }
 
-/// As the agent does with one.
+/// Moves a backup into the store and tells the hypervisor its digest, as the agent does.
 fn keep(h: &Libvirt, store: &ImageStore, backup: &Backup) -> (Held, Parent) {
     let held = store.adopt(&backup.file).unwrap();
     h.backed_up(VM, held.digest).unwrap();
@@ -69,7 +69,7 @@ fn a_machine_is_made_again_on_another_host_from_a_chain_of_increments() {
         assert!(increment.size_bytes * 4 < full.size_bytes, "{increment:?} is not much smaller than {full:?}");
     }
 
-    // A guest that was killed left broken counts.
+    // Killing a guest leaves its dirty bitmaps broken.
     host.kill_guest(VM);
     let crashed = GuestPower::Off(OffReason::Crashed);
     wait("the crash is seen", || h.guests().unwrap().iter().all(|guest| guest.power == crashed));
@@ -102,7 +102,7 @@ fn a_machine_is_made_again_on_another_host_from_a_chain_of_increments() {
     assert!([&full, &second, &third].iter().all(|held| bases.iter().any(|b| b.ends_with(held.digest.to_string()))));
     o.remove(VM).unwrap();
 
-    // A middle that is damaged is found, and one that names another file of the host is not followed.
+    // A damaged image in the middle of the chain is detected. A backing file that names another file of the host is not followed.
     let middle = there.verified(second.digest).unwrap();
     shell(&format!("chmod u+w {0} && printf X | dd of={0} bs=1 seek=70000 conv=notrunc status=none", middle.display()));
     assert!(matches!(there.verified(second.digest), Err(ImageError::Damaged { .. })));

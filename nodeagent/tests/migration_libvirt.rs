@@ -87,7 +87,7 @@ fn a_booted_guest_goes_on_where_it_was_through_the_agents_own_connection() {
     let (before, after) = (ticks(here), ticks(there));
     let (last, first) = (before[before.len() - 1], after[0]);
     println!("the last count here: {last}, the first there: {first}");
-    // One that was being written in that moment is torn.
+    // The console line that the guest was writing during the migration may be cut in two, so its count is missing.
     assert!(last < first && first <= last + 3, "nothing was lost and nothing ran twice: {last}, then {first}");
     here.remove(VM).unwrap();
     assert_eq!(cloud.powers(), [None, Some(GuestPower::Running)]);
@@ -105,14 +105,14 @@ fn a_guest_that_is_off_boots_where_it_went_with_what_it_wrote() {
     here.start(&spec).unwrap();
     let says = |h: &Libvirt, line: &str| {
         let console = String::from_utf8_lossy(&h.console_log(VM, 1 << 20).unwrap()).into_owned();
-        // The prompt of its shell may stand before it.
+        // A shell prompt may precede the text on the line.
         console.lines().any(|said| said.trim().ends_with(line))
     };
     wait("the guest has written", || says(here, "written"));
     here.power_off(VM).unwrap();
 
     let expected = GuestSpec { epoch: 11, user_data: user_data.into(), ..cloud.two.host.spec(VM.0) };
-    // The first time it breaks off: nothing of it is there, and nothing is lost here.
+    // The first attempt is interrupted. The destination keeps nothing of it, and the source loses nothing.
     let client = cloud.expect(&cloud.one, &cloud.two, &expected);
     let disk = here.disk_at_rest(VM).unwrap().expect("it is off");
     let missing = disk.with_file_name("missing");
@@ -134,7 +134,7 @@ fn a_guest_that_is_off_boots_where_it_went_with_what_it_wrote() {
     assert_eq!(cloud.powers(), [None, Some(GuestPower::Running)]);
 }
 
-/// What it is, and how it is done while a guest is on its way.
+/// A fault's description, and a function that injects it during a migration.
 type Fault<'a> = (&'a str, &'a dyn Fn(Departure, &Job));
 
 #[test]
@@ -167,7 +167,7 @@ fn whatever_breaks_in_the_middle_the_guest_stays_where_it_was() {
     for (epoch, (what, fault)) in (11..).zip(faults) {
         let expected = GuestSpec { epoch, ..cloud.two.host.spec(VM.0) };
         let departure = cloud.prepare(&cloud.one, &cloud.two, &expected);
-        // However fast the machine is: it cannot have arrived before the fault.
+        // Blocks the memory transfer, so that the guest cannot arrive before the fault even on a fast machine.
         hold(&departure.route.memory);
         let destination = departure.destination.clone();
         let job = Job::new(PATIENCE);
@@ -188,8 +188,8 @@ fn whatever_breaks_in_the_middle_the_guest_stays_where_it_was() {
     }
 }
 
-/// The connection is cut after so many percent of the bytes, or a moment after the last. Each time the rule of the
-/// hand-over decides: to the destination if the source says that it moved and the destination that it arrived, else not.
+/// Cuts the connection at several percentages of the bytes, and just after the last byte. The hand-over rule decides each case: the
+/// guest goes to the destination only if the source reports that it moved and the destination that it arrived.
 #[test]
 fn wherever_the_connection_is_cut_the_guest_runs_on_one_side() {
     let (Some(one), Some(two)) = (Host::start(1), Host::start(2)) else { return };
@@ -235,7 +235,7 @@ fn wherever_the_connection_is_cut_the_guest_runs_on_one_side() {
     assert!(went > 0 && stayed > 0, "both came about: it went {went} times and stayed {stayed} times");
 }
 
-/// Counts that the guest wrote to its console here, whole lines only.
+/// Returns the counter values that the guest printed on its console on this host, from whole lines only.
 fn ticks(h: &Libvirt) -> Vec<u64> {
     let console = h.console_log(VM, 1 << 20).unwrap();
     let text = String::from_utf8_lossy(&console).into_owned();
@@ -268,7 +268,7 @@ impl Cloud {
         Self { runtime, one, two }
     }
 
-    /// What the quorum would ask of both sides.
+    /// Prepares a migration on both hosts, as the quorum would request.
     fn prepare(&self, from: &Member, to: &Member, spec: &GuestSpec) -> Departure {
         self.expect(from, to, spec);
         let agent = &from.agent;
@@ -277,7 +277,7 @@ impl Cloud {
         self.runtime.block_on(opened).unwrap()
     }
 
-    /// Only the destination's part; gives the way to it.
+    /// Prepares only the destination, and returns a client for it.
     fn expect(&self, from: &Member, to: &Member, spec: &GuestSpec) -> NodeDataClient<Channel> {
         let destination = to.hypervisor.prepare_migration(spec).unwrap();
         to.agent.arrivals.expect(VM, Arrival { source: from.agent.node, spec: spec.clone(), destination });
@@ -286,7 +286,7 @@ impl Cloud {
         self.runtime.block_on(asked).unwrap().0
     }
 
-    /// As libvirt sees it: the agents here see the same sockets from outside the hosts.
+    /// Returns the route with the paths that libvirt sees. The test's agents see the same sockets from outside the hosts.
     fn route(&self) -> Route {
         Route::new(Path::new(SOCKETS), VM)
     }
@@ -333,7 +333,7 @@ impl Member {
     }
 }
 
-/// The sockets of a route, on both sides: what is connected to on `source` is carried to `destination`.
+/// Relays a route's sockets: connections on `source` are forwarded to `destination`.
 fn join(source: &Host, destination: &Host, vm: VmId) {
     let folder = |host: &Host| host.dir.path().join("run/moving");
     for host in [source, destination] {
@@ -358,7 +358,7 @@ fn carry(from: PathBuf, to: PathBuf) {
     });
 }
 
-/// Lets connections to this socket through, but nothing that the guest's host sends on them, until the other end closes.
+/// Accepts connections to this socket, but forwards nothing that the source host sends on them, until the other end closes.
 fn hold(socket: &Path) {
     let behind = socket.with_extension("held");
     fs::rename(socket, &behind).unwrap();

@@ -22,7 +22,7 @@ mod host;
 
 const VM: VmId = VmId(1);
 
-/// A host, and a guest on it that runs this at each boot.
+/// Returns a hypervisor and a guest on it that runs `script` at each boot.
 fn guest(host: &Host, script: &str) -> (Libvirt, GuestSpec) {
     let h = host.open();
     let spec = GuestSpec { user_data: format!("#!/bin/sh\nexec >/dev/ttyS0\n{script}\n"), ..host.spec(1) };
@@ -52,7 +52,7 @@ fn a_guest_that_is_rebooted_has_written_down_what_it_had() {
     h.start(&spec).unwrap();
     wait("it has its order after the reboot", || console(&h).contains("order: customer"));
 
-    // One that did not hear its button while it booted, and was reset: from then on going off is its own decision again.
+    // A guest that missed its power button while booting is reset. From then on a shutdown is attributed to the guest again.
     h.reset(VM).unwrap();
     h.press_power(VM).unwrap();
     h.reset(VM).unwrap();
@@ -84,7 +84,7 @@ fn a_guest_that_was_suspended_knows_the_time() {
     let Some(host) = Host::with_image(1) else { return };
     let (h, _) = guest(&host, "while :; do echo \"now $(date +%s)\"; sleep 0.5; done");
     wait("it knows the time", || knows_the_time(&h));
-    // The guard's pause stops the process, and not the clock of the machine in it.
+    // The guard's pause stops the process, but not the guest's clock.
     let found = qemu_process::find_all(CLUSTER, &host.agent_dir()).unwrap();
     found[0].pause().unwrap();
     thread::sleep(Duration::from_secs(10));
@@ -108,7 +108,7 @@ fn knows_the_time(h: &Libvirt) -> bool {
     said.is_some_and(|said| said.abs_diff(now) <= 3)
 }
 
-/// The folder of the agent on a file system of its own, which is unmounted in the end.
+/// A separate file system for the agent's folder, which is unmounted at the end.
 struct Small(PathBuf);
 
 impl Drop for Small {

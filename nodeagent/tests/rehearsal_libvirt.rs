@@ -60,7 +60,7 @@ fn a_guest_that_comes_up_is_told_from_one_that_does_not() {
     let nothing = h.rehearse(&nothing, &job()).unwrap();
     check(&host, &nothing, Verdict::Failed, "nothing was booted");
 
-    // It boots, and nobody can tell: that is said, and not called well.
+    // The guest boots but gives no proof of it, so the verdict must not be `Booted`.
     let mute = h.rehearse(&rehearsal(&host, Duration::from_secs(2), "never said"), &job()).unwrap();
     assert_ne!(mute.verdict, Verdict::Booted);
 }
@@ -75,8 +75,8 @@ fn a_rehearsal_is_nobodys_guest_and_ends_with_its_agent_or_at_the_next_ones_look
         thread::spawn(move || h.rehearse(&rehearsal, &job))
     };
     let name = rehearsal_name(CLUSTER, ImageId(4));
-    // A domain is listed while it is still being started, and a libvirtd that dies then ends it at its return; a question
-    // about its disk is answered after the start only.
+    // Waits for a disk query, which libvirtd answers only after the start. A domain is listed earlier, and a libvirtd that dies
+    // during the start kills the domain when it restarts.
     let uri = host.uri();
     let started = || Command::new("virsh").args(["-q", "-c", &uri, "domblkstat", &name]).output().unwrap();
     wait("it is on", || domains(&host) == name && started().status.success());
@@ -87,7 +87,7 @@ fn a_rehearsal_is_nobodys_guest_and_ends_with_its_agent_or_at_the_next_ones_look
     assert!(plugged.status.success(), "{plugged:?}");
     assert_eq!(String::from_utf8_lossy(&plugged.stdout).trim(), "", "it is in no network");
 
-    // libvirtd dies, and with it what it knows of whose the domain is; the next agent's first look clears it away.
+    // A restart of libvirtd makes it forget which client owns the domain. The next agent's first scan removes the domain.
     host.kill_libvirtd();
     host.start_libvirtd();
     assert_eq!(domains(&host), name, "it outlives libvirtd");

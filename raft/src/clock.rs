@@ -16,24 +16,24 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::core::SharedCore;
 
-/// Largest correction, one part in this many. A hundredth is twenty times what a time service slews by (500 ppm), so
-/// an unstepped clock is followed exactly. It is less than anybody would find wrong on a bill.
+/// Limits the clock correction to one part in this many. A hundredth is twenty times the slew rate of a time service (500 ppm), so
+/// a wall clock that is not stepped is followed exactly. The error is too small to matter on a bill.
 const FOLLOWS: u64 = 100;
-/// A larger difference from the wall clock is a step, and raises an alert. A smaller one can come from reading the
-/// two clocks a moment apart on a busy machine.
+/// A difference from the wall clock above this counts as a clock step, and raises an alert. A smaller difference can come from
+/// reading the two clocks a moment apart on a busy machine.
 const STEPPED_NANOS: u64 = 1_000_000_000;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Wall clocks that differ by no more than this count as the same time. A larger difference would show on a bill.
 const SAME_MILLIS: u64 = 60_000;
 /// Pause before a controller with an unconfirmed clock asks the others again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Questions without agreement before an alert: voters that start together need some time until they hear each other.
+/// Number of polls without agreement before an alert is raised. Voters that start together need some time to reach each other.
 const QUIET_QUESTIONS: u32 = 30;
 
-/// The cloud's time as one controller carries it on.
+/// The cloud's time, as one controller keeps it.
 pub struct CloudClock(Mutex<Carried>);
 
-/// Nanoseconds.
+/// The state of the clock. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 struct Carried {
     at: u64,
@@ -60,7 +60,7 @@ impl CloudClock {
         }
     }
 
-    /// Moves the time up to the one that the voters agree on. This machine's wall clock says something else.
+    /// Advances the cloud's time to the time that the voters agree on. Used when this machine's wall clock disagrees with them.
     fn reach(&self, agreed_millis: u64) {
         let mut carried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         carried.advance(wall(), boottime(), agreed_millis.saturating_mul(NANOS_PER_MILLI));
@@ -100,7 +100,7 @@ impl Carried {
     }
 }
 
-/// Asks the other voters for their time until a majority has the same as this machine.
+/// Polls the other voters for their time until a majority agrees with this machine's wall clock.
 pub async fn confirm_loop(core: SharedCore) {
     let mut said = false;
     for question in 0_u32.. {
@@ -144,7 +144,7 @@ pub async fn confirm_loop(core: SharedCore) {
     }
 }
 
-/// Returns the middle one of `needed` clocks that have the same time, if there are that many. All in milliseconds.
+/// Finds `needed` clocks that agree with each other, and returns their median. All times are in milliseconds.
 fn agreed(clocks: &[u64], needed: usize) -> Option<u64> {
     let mut sorted = clocks.to_vec();
     sorted.sort_unstable();
@@ -158,7 +158,7 @@ pub fn wall_millis() -> u64 {
 
 fn wall() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    // Fits until the year 2554.
+    // Nanoseconds since 1970 fit into a `u64` until the year 2554.
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX / 2)
 }
 
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn a_wall_clock_that_is_not_stepped_is_followed_exactly() {
         assert_eq!(minute(&mut begun(), 0), 60 * SECOND);
-        // Half a second off is caught up within the minute: a hundredth of it is 0.6 s.
+        // An offset of half a second is corrected within the minute, because the correction may be up to 0.6 s a minute.
         let mut carried = begun();
         assert_eq!(minute(&mut carried, 500_000_000), 60 * SECOND + 500_000_000);
         assert_eq!(minute(&mut carried, 0), 60 * SECOND);

@@ -55,10 +55,11 @@ pub struct Core {
 /// Pause before a caller looks again for a leader that it could not reach: a fraction of an election.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Longest time for which a busy machine may not run a process.
+/// Longest scheduling delay that is expected on a busy machine.
 const BUSY: Duration = Duration::from_millis(500);
 
-/// Time for a deposed leader to answer. One that handed over still answers the calls that it had taken; one that died does not.
+/// Time that a deposed leader gets to answer. A leader that handed over still answers the calls that it had accepted. A leader that
+/// died does not.
 const DEPOSED_GRACE: Duration = Duration::from_millis(250);
 
 impl Core {
@@ -106,7 +107,7 @@ impl Core {
         let mut leadership = self.leadership.subscribe();
         let deposed = async {
             let another = leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await;
-            // An error means that this replica is gone, and the caller with it.
+            // An error means that this replica has stopped, and so has the caller.
             drop(another);
             tokio::time::sleep(DEPOSED_GRACE).await;
         };
@@ -123,8 +124,8 @@ impl Core {
         drop(tokio::time::timeout(PAUSE, changed).await);
     }
 
-    /// Tells whether a majority answered this leader lately. True for a leader that has just begun. Proposers
-    /// wait out a shorter silence: openraft refuses proposals for as long, and then accepts them again by itself.
+    /// Returns whether a majority answered this leader recently. Also true for a newly elected leader. Proposers wait out a shorter
+    /// silence: openraft refuses proposals during it, and then accepts them again by itself.
     pub fn has_quorum(&self) -> bool {
         let lately = Duration::from_millis(2 * self.timing.election_max_millis) + BUSY;
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;

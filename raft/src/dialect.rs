@@ -28,7 +28,7 @@ pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, storage::snapshot::S
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedEntry(pub Bytes);
 
-/// Result of `apply`; `None` for entries that are not the model's.
+/// Result of `apply`; `None` for Raft's own entries, which hold no `model::Entry`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome(pub Option<Applied>);
 

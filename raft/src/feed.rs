@@ -19,7 +19,7 @@ use model::{
 /// Number of changes kept: a minute at a thousand a second, in about ten megabytes.
 const KEPT: usize = 65_536;
 
-/// The wanted changes after an index, up to and including `upto`.
+/// A batch of matching changes after an index, up to and including `upto`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
     /// The changes, in the order of their log indexes. Changes of one entry are never split.
@@ -27,7 +27,7 @@ pub struct Changes {
     pub upto: u64,
 }
 
-/// The window does not reach back to the index that was asked for.
+/// Error: the feed no longer holds the changes after the requested index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
     /// Changes after this index are still kept.
@@ -44,7 +44,7 @@ struct Window {
     after: u64,
     upto: u64,
     changes: VecDeque<(u64, Change)>,
-    /// Owner of each resource, to name it when the resource is gone.
+    /// Owner of each resource. It is kept so that a deletion can still name the owner.
     owners: BTreeMap<(Noun, String), TenantId>,
 }
 
@@ -79,7 +79,7 @@ impl Feed {
         }
     }
 
-    /// Returns about `most` of the `wanted` changes after an index.
+    /// Returns up to about `most` changes after the index `after` that match the filter `wanted`.
     ///
     /// # Errors
     /// When not all of them are kept any more.
@@ -117,8 +117,8 @@ pub struct Gathered {
 }
 
 impl Gathered {
-    /// Call this after each entry. Changes are noted entry by entry, so that they are the same on every replica,
-    /// whose batches differ.
+    /// Records the changes of one entry; call it after each entry. Recording per entry makes the changes equal on all replicas,
+    /// although their batches differ.
     pub fn note(&mut self, index: u64, state: &mut State) {
         self.changes.extend(state.note_changes().into_iter().map(|change| (index, change)));
     }

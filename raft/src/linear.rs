@@ -20,7 +20,7 @@ use crate::{
 
 /// Longest time that a reader waits in all.
 pub const READ_DEADLINE: Duration = Duration::from_secs(5);
-/// Longest time in which a round looks for a leader that has a quorum.
+/// Longest time that a read-index round looks for a leader with a quorum.
 const ROUND_DEADLINE: Duration = Duration::from_secs(3);
 /// Longest time for one attempt within a round; a healthy one takes a round trip.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ mod tail;
 /// Bytes read and sent to a follower at a time: well under a message's limit, and enough to fill a fast link.
 const MAX_READ_BYTES: usize = 2 << 20;
 
-/// Has the state tables too, because they say how far the log may be purged.
+/// Adapts the stored log to openraft. It also holds the state tables, because they determine how far the log may be purged.
 #[derive(Clone)]
 pub struct LogAdapter {
     log: Log,

@@ -32,17 +32,17 @@ use crate::{
     status::HashAt,
 };
 
-/// Entries applied under one hold of the lock: some milliseconds of work, so that readers do not wait longer.
+/// Limits the entries that are applied per hold of the lock. That is some milliseconds of work, and readers wait no longer.
 const CHUNK_ENTRIES: usize = 512;
-/// Bytes applied under one hold of the lock. A host's report of hundreds of machines is one entry with the work of
-/// hundreds, and after a failover or a power cut every host sends one.
+/// Limits the bytes that are applied per hold of the lock. A host's report on hundreds of machines is a single entry with the work
+/// of hundreds. After a failover or a power cut, every host sends such a report.
 const CHUNK_BYTES: usize = 128 << 10;
 /// A hash is kept whenever the index is a multiple of this, so that replicas have hashes of the same indexes.
 const HASH_EVERY: u64 = 256;
 /// Number of hashes kept. At 10,000 entries a second they cover three seconds of difference between two replicas.
 const HASHES_KEPT: usize = 128;
 
-/// Cheap to clone.
+/// The Raft state machine. Cheap to clone.
 #[derive(Clone)]
 pub struct Machine {
     shared: Arc<Shared>,
@@ -56,8 +56,8 @@ struct Shared {
     feed: Feed,
     woken: Mutex<BTreeSet<NodeId>>,
     applied: watch::Sender<u64>,
-    /// The state's time in milliseconds and its feature level, readable without the lock: the few threads that keep
-    /// this replica a member must not wait for it.
+    /// The state's time in milliseconds. Like the feature level, it is readable without the lock, because the few threads that run
+    /// consensus must not wait for the lock.
     now_millis: AtomicU64,
     level: AtomicU32,
     on_failure: OnFailure,
@@ -171,7 +171,7 @@ impl Machine {
         &self.shared.snapshots
     }
 
-    /// Brings the tables to disk, so that the next start replays nothing.
+    /// Flushes the tables to disk, so that the next start replays nothing.
     pub async fn flush(&self) {
         let tables = self.shared.tables.clone();
         match tokio::task::spawn_blocking(move || tables.flush()).await {
@@ -181,7 +181,7 @@ impl Machine {
         }
     }
 
-    /// Applies a chunk: memory under the lock, then disk, then answers.
+    /// Applies a chunk of entries to the state under the lock, then writes the changes to disk, then sends the replies.
     fn apply_chunk(&self, chunk: &mut Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let Some((last, _)) = chunk.last() else { return Ok(()) };
         let applied = dialect::position(&last.log_id);
@@ -257,7 +257,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if chunk.len() >= CHUNK_ENTRIES || bytes >= CHUNK_BYTES {
                 self.apply_chunk(&mut chunk)?;
                 bytes = 0;
-                // Let the heartbeats run that wait for this thread.
+                // Yield, so that heartbeat tasks waiting for this thread can run.
                 tokio::task::yield_now().await;
             }
         }

@@ -27,15 +27,15 @@ use crate::{
     wire::{Answer, Call},
 };
 
-/// Time for a learner to catch up. A slower one goes on catching up, and the operator asks again.
+/// Timeout for a learner to catch up. A slower learner keeps catching up, and the operator repeats the command.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(60);
-/// Time for one change, which is one or two log entries; longer means that the quorum is gone.
+/// Timeout for one membership change, which is one or two log entries. If it takes longer, the quorum is lost.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// Time for a hand-over, which is an election without its timeouts.
+/// Timeout for a leadership transfer, which is an election without the election timeout.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
 /// A learner this close to the end of the log has caught up: replication brings the rest.
 const CAUGHT_UP_ENTRIES: u64 = 100;
-/// Pause between two looks at the progress.
+/// Interval at which the progress is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A requested change of the members or of the leader.
@@ -132,8 +132,7 @@ impl Core {
             return Err(MembershipError::NotFound(id));
         }
         if self.voters().contains(&id.0) {
-            // The member may vote in only one of two memberships, because a change is half made: its own promotion or
-            // its removal.
+            // The member may be a voter in only one half of a joint configuration, because its promotion or removal is unfinished.
             self.settle_membership().await?;
             self.within_elections(|| self.membership_is_settled()).await;
             return match self.certain_voters().contains(&id.0) {
@@ -178,7 +177,7 @@ impl Core {
         let deadline = Instant::now() + TRANSFER_DEADLINE;
         while Instant::now() < deadline {
             self.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
-            // An attempt fails when the receiver has not yet written the last entry. By the next attempt it has.
+            // An attempt fails if the new leader has not yet written the last entry. It will have by the next attempt.
             let attempt = Instant::now() + Duration::from_millis(self.timing.election_max_millis);
             while Instant::now() < attempt {
                 if self.raft.current_leader().await == Some(to.0) {
@@ -190,7 +189,7 @@ impl Core {
         Err(MembershipError::Timeout(format!("{to} did not take over")))
     }
 
-    /// Hands leadership to the voter that has most of the log, among those heard lately.
+    /// Transfers leadership to the voter with the longest log, among the voters that answered recently.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -207,7 +206,8 @@ impl Core {
         self.transfer(ControllerId(best)).await
     }
 
-    /// Waits up to two election timeouts for a condition. A new leader learns such things with its first heartbeats.
+    /// Waits up to two election timeouts for the condition `holds`. A new leader learns the members' status from its first
+    /// heartbeats.
     pub async fn within_elections(&self, holds: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + Duration::from_millis(2 * self.timing.election_max_millis);
         while !holds() {
@@ -223,8 +223,8 @@ impl Core {
         self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
-    /// Tells whether no change of members is under way. A change has two entries. Until the second one is committed,
-    /// a majority of the old voters and one of the new voters are needed.
+    /// Returns whether no membership change is in progress. A change has two entries. Until the second is committed, majorities of
+    /// both the old and the new voters are needed (joint consensus).
     pub fn membership_is_settled(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -232,8 +232,8 @@ impl Core {
         now.membership().get_joint_config().len() <= 1 && now.log_id() == committed.log_id()
     }
 
-    /// Returns the members that have a vote in any case. While a change is half made, a member that votes only before
-    /// or only after it does not count: calling it a voter would promise that another one may fail.
+    /// Returns the members that are voters in every active configuration. During a joint configuration, a member that votes only in
+    /// the old or only in the new one is left out. Counting it would overstate how many members may fail.
     pub fn certain_voters(&self) -> BTreeSet<u64> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -242,9 +242,8 @@ impl Core {
         membership.voter_ids().filter(in_all).collect()
     }
 
-    /// Completes a change whose second entry is missing. Only the leader can.
-    /// The controller that began the change writes
-    /// both entries. If it died or was deposed in between, openraft does not complete the change by itself.
+    /// Completes a membership change whose second entry is missing. Only the leader can do that. The controller that began the
+    /// change normally writes both entries. If it died or was deposed in between, openraft does not complete the change by itself.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -256,7 +255,7 @@ impl Core {
             joint.then(|| metrics.membership_config.log_id().map(|id| id.index()))
         };
         let Some(first) = between() else { return Ok(()) };
-        // The controller that makes the change has this long for its second entry, which is milliseconds of work.
+        // Give the controller that began the change time to write its second entry, which takes only milliseconds.
         tokio::time::sleep(Duration::from_millis(2 * self.timing.election_max_millis)).await;
         if between() != Some(first) || !self.leadership_is_mine() {
             return Ok(());

@@ -37,7 +37,7 @@ use crate::{
 
 /// Timeout for a connection. Controllers are milliseconds apart; a full handshake on a busy machine takes some tens.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A peer that vanished is noticed within the sum of these, even when nothing is sent to it.
+/// A peer that vanished is noticed within the keepalive interval plus its timeout, even when nothing is sent to it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replication over 10 Gbit/s and 1 ms needs 1.25 MB in flight.
@@ -45,10 +45,10 @@ const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Chunks of a snapshot that are read ahead of the network.
 const SNAPSHOT_CHUNKS_AHEAD: usize = 4;
-/// Time for a snapshot: 10 GiB at 10 MB/s take 17 minutes, and a longer transfer is stuck.
+/// Timeout of a snapshot transfer. 10 GiB at 10 MB/s take 17 minutes, so a longer transfer is stuck.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30 * 60);
-/// Pauses between attempts to reach a peer. Short, because most outages are restarts, and a refused connection costs
-/// next to nothing.
+/// First back-off between attempts to reach a peer. It is short, because most outages are restarts and a refused connection costs
+/// almost nothing.
 const BACKOFF_FIRST_MILLIS: u64 = 50;
 const BACKOFF_LAST_MILLIS: u64 = 250;
 
@@ -82,12 +82,12 @@ pub enum CallError {
 }
 
 impl Peers {
-    /// Call it on the runtime that the connections shall live on.
+    /// Creates the connection pool. Call it on the runtime that should run the connections.
     pub fn new(tls: ClientTls) -> Self {
         Self { tls, runtime: Handle::current(), channels: Arc::default() }
     }
 
-    /// Makes the next calls use new connections, on which this member shows its present certificate. Open streams go on.
+    /// Makes later calls use new connections, which present this member's current certificate. Open streams continue.
     pub fn reconnect(&self) {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
@@ -162,9 +162,9 @@ pub struct Connection {
     heartbeats: Option<Heartbeats>,
 }
 
-/// An open stream of append requests that carry no entries. openraft begins a new stream for each heartbeat, and each
-/// linearizable read is a round of heartbeats. Beginning one costs several times what a message does, so this one is
-/// kept.
+/// A reusable stream of append requests that carry no entries. openraft would open a new stream for each heartbeat, and each
+/// linearizable read is a round of heartbeats. Opening a stream costs several times as much as a message, so this stream is kept
+/// open.
 struct Heartbeats {
     requests: mpsc::Sender<Frame>,
     answers: Streaming<Frame>,
@@ -200,9 +200,8 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Wait for the first request before connecting, because openraft pauses between its attempts only where it
-        // makes that request. Without this it would repeat a refused connection at once, tens of thousands of times a
-        // second.
+        // Wait for the first request before connecting, because openraft applies its back-off only while it produces that request.
+        // Otherwise it would retry a refused connection at once, tens of thousands of times a second.
         let mut input = input.map(|request| wire::encode(&request));
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
@@ -211,7 +210,7 @@ impl Connection {
         Ok(Box::pin(answers.map(appended)))
     }
 
-    /// Sends one heartbeat after the other, each when the one before is answered.
+    /// Sends heartbeats one at a time, each after the previous one is answered.
     fn beat<'s, S>(&'s mut self, input: S) -> Appended<'s>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -222,8 +221,8 @@ impl Connection {
         }))
     }
 
-    /// Sends a heartbeat on the kept stream, or on a new one if the peer has restarted since. A caller that stops
-    /// waiting for the answer drops the stream too, so that answers and requests stay pairs.
+    /// Sends a heartbeat on the kept stream, or on a new stream if the peer has restarted since. If the caller stops waiting for
+    /// the response, the stream is dropped too, so that requests and responses stay paired.
     async fn heartbeat(&mut self, request: Frame) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if let Some(kept) = self.heartbeats.take()
             && let Some((answer @ Ok(_), kept)) = kept.exchange(request.clone()).await
@@ -237,7 +236,7 @@ impl Connection {
         self.keep(answer, kept)
     }
 
-    /// Keeps the stream after a success. The peer ends it with every other answer.
+    /// Keeps the stream for reuse after a successful response. After any other response the peer closes the stream.
     fn keep(
         &mut self,
         answer: Result<Frame, Status>,
@@ -349,7 +348,7 @@ impl NetSnapshot<TypeConfig> for Connection {
 }
 
 impl NetBackoff<TypeConfig> for Connection {
-    /// Doubles the pause, with a jitter of half, so that peers do not come back in step.
+    /// Returns an exponential back-off with 50% jitter, so that peers do not retry in lockstep.
     fn backoff(&self) -> Option<Backoff> {
         let doubling = std::iter::successors(Some(BACKOFF_FIRST_MILLIS), |millis| {
             Some(millis.saturating_mul(2).min(BACKOFF_LAST_MILLIS))
@@ -379,7 +378,7 @@ fn snapshot_frames(vote: Vote, snapshot: storage::snapshot::Snapshot) -> Receive
     ReceiverStream::new(receiver)
 }
 
-/// Returns a number below `bound`, from the clock's nanoseconds: random enough to fall out of step.
+/// Returns a number below `bound`, taken from the clock's nanoseconds. That is random enough for jitter.
 fn jitter(bound: u64) -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     u64::from(now.subsec_nanos()) % bound.max(1)

@@ -30,12 +30,12 @@ use crate::{
 pub mod append;
 pub mod forward;
 
-/// Time after which a proposer calls the outcome unknown: several elections.
+/// Timeout after which a proposal's outcome is reported as unknown. It covers several elections.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 /// Largest entry: a larger one would stall replication. The model limits a machine's user data far below this.
 pub const MAX_ENTRY_BYTES: usize = 1 << 20;
-/// Limits the memory of proposals under way, in units of [`UNIT_BYTES`]. Users have 64 MiB, or 8,192 small proposals,
-/// and the cloud itself has the same.
+/// Limits the memory of proposals in flight, in units of [`UNIT_BYTES`]. Users get 64 MiB, or 8,192 small proposals. Hosts and
+/// planners together get the same amount.
 pub const IN_FLIGHT_UNITS: usize = 2 * UNITS_EACH;
 const UNITS_EACH: usize = 8192;
 const UNIT_BYTES: usize = 8 << 10;
@@ -48,7 +48,7 @@ pub struct Proposal {
     pub command: Command,
 }
 
-/// Room for proposals under way. Users have a share of their own, so that hosts can always report and planners can plan.
+/// Limits the proposals in flight. Users have a separate share, so that hosts can always report and planners can plan.
 pub struct InFlight {
     people: Semaphore,
     cloud: Semaphore,
@@ -85,7 +85,7 @@ impl InFlight {
         Self { people: Semaphore::new(UNITS_EACH), cloud: Semaphore::new(UNITS_EACH) }
     }
 
-    /// Takes room at once or refuses. A refused proposer knows that nothing was proposed, and can come again.
+    /// Acquires a permit without waiting, or refuses. A refused proposer knows that nothing was proposed, and can retry.
     fn permit(&self, actor: &Actor, bytes: usize) -> Result<SemaphorePermit<'_>, ProposeError> {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).max(1);
         let room = match actor {
@@ -124,8 +124,8 @@ impl Core {
                 Attempt::Unknown => unclear = true,
                 Attempt::NotProposed => {}
             }
-            // Check the deadline before the next attempt, not after it: one that begins too late would be cut off,
-            // with an unknown outcome.
+            // Check the deadline before the next attempt, not after it. An attempt that starts too late would be cut off with an
+            // unknown outcome.
             self.pause(seen).await;
             if Instant::now() >= deadline {
                 return Err(if unclear { ProposeError::Unknown } else { ProposeError::NoQuorum });

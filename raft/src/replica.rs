@@ -45,7 +45,7 @@ use crate::{
     watcher,
 };
 
-/// Time for a founder to be elected, and for a stopping leader to hand over.
+/// Timeout for a quorum's first member to be elected. `HAND_OVER_DEADLINE` is the timeout for a stopping leader to hand over.
 const FOUND_DEADLINE: Duration = Duration::from_secs(10);
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(2);
 /// Time for the receiver of a snapshot to verify and load it, after the last byte.
@@ -57,12 +57,13 @@ pub struct ReplicaConfig {
     pub id: ControllerId,
     /// Data directory, with `raft-log`, `state-N`, `CURRENT` and `snapshots`.
     pub data: PathBuf,
-    /// Certificate of this member. Its name must be `controller-N` of `id`. It also carries the member's cluster epoch.
+    /// Certificate of this member. Its name must be `controller-N`, where N is `id`. It also carries the member's cluster epoch.
     pub credentials: Credentials,
     pub timing: Timing,
     /// Highest feature level that this version knows: `model::level::LATEST`, except in tests.
     pub knows: u32,
-    /// Entries between two snapshots. As many are kept behind a snapshot, for members that were away for a while.
+    /// Number of entries between two snapshots. The same number of older entries is kept after a snapshot, for members that were
+    /// away for a while.
     pub snapshot_every: u64,
 }
 
@@ -81,7 +82,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Suits dedicated machines, whose disks sync within 15 ms at 99.9 %.
+    /// Suits dedicated machines, whose disks complete 99.9% of syncs within 15 ms.
     pub const LAN: Self = Self { heartbeat_millis: 50, election_min_millis: 150, election_max_millis: 300 };
     /// Suits shared machines and slow disks.
     pub const NOISY: Self = Self { heartbeat_millis: 150, election_min_millis: 500, election_max_millis: 1000 };
@@ -100,7 +101,7 @@ pub struct Replica {
     tasks: Arc<Tasks>,
 }
 
-/// The replica's own loops.
+/// The replica's background tasks.
 struct Tasks(Mutex<Vec<JoinHandle<()>>>);
 
 impl Drop for Tasks {
@@ -191,17 +192,17 @@ impl Replica {
         ControllerId(self.core.id)
     }
 
-    /// Call this when the member has another certificate.
+    /// Reconnects to the peers. Call this after the member's certificate was replaced.
     pub fn reconnect(&self) {
         self.core.peers.reconnect();
     }
 
-    /// Returns the check for connections that may lead to other members only.
+    /// Returns the certificate check for outgoing connections, which accepts only members of the quorum.
     pub fn judge(&self) -> Judge {
         self.core.trust.judge()
     }
 
-    /// Returns the member whose verified certificate this is.
+    /// Returns the id of the member that holds this verified certificate.
     ///
     /// # Errors
     /// The reason why the holder is no member.
@@ -303,12 +304,13 @@ impl Replica {
         self.core.last_contact().map(|at| at.elapsed())
     }
 
-    /// Is set, for ever, once this replica has met a member of a later cluster epoch: it may not take part any more.
+    /// Watches for fencing. The value is set permanently once this replica has met a member of a later cluster epoch. The replica
+    /// may then no longer take part.
     pub fn watch_fenced(&self) -> watch::Receiver<Option<Fenced>> {
         self.core.fenced.subscribe()
     }
 
-    /// Becomes true on shutdown, when endless tasks must end.
+    /// Watches for shutdown. The value becomes true when long-running tasks must end.
     pub fn watch_stopping(&self) -> watch::Receiver<bool> {
         self.core.stopping.subscribe()
     }
@@ -330,7 +332,7 @@ impl Replica {
         self.core.machine.watch_applied()
     }
 
-    /// Returns about `most` of the `wanted` changes after an index. They are the same on every replica.
+    /// Returns up to about `most` changes after an index that match the filter `wanted`. They are the same on every replica.
     ///
     /// # Errors
     /// When they are not all kept any more.
@@ -388,12 +390,12 @@ impl Replica {
         self.core.change(Change::Remove { id }).await
     }
 
-    /// Tells whether no change of members is half made. Only then is a majority of the voters in [`Self::members`] enough.
+    /// Returns whether no membership change is unfinished. Only then is a majority of the voters in [`Self::members`] a quorum.
     pub fn membership_is_settled(&self) -> bool {
         self.core.membership_is_settled()
     }
 
-    /// Completes a change of members that was left half made. Only the leader can. Returns at once when there is none.
+    /// Completes an unfinished membership change. Only the leader can do that. Returns at once when there is none.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -409,7 +411,7 @@ impl Replica {
         self.core.change(Change::Transfer { to }).await
     }
 
-    /// Hands leadership to the voter that has most of the log, if this replica leads.
+    /// Transfers leadership to the voter with the longest log, if this replica leads.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -420,8 +422,8 @@ impl Replica {
     /// Hands leadership over if possible, then stops. Everything acknowledged is on disk already. May be called again.
     pub async fn shutdown(&self) {
         if self.core.leadership_is_mine() && self.core.voters().len() > 1 {
-            // While a change of members is half made, the others may not be a majority of the old voters, and nobody
-            // could lead.
+            // Wait for an unfinished membership change. Otherwise the remaining members may lack a majority of the old voters, and
+            // could elect no leader.
             self.core.within_elections(|| self.core.membership_is_settled()).await;
             match tokio::time::timeout(HAND_OVER_DEADLINE, self.core.hand_over()).await {
                 Ok(Ok(())) => {}
@@ -454,7 +456,8 @@ fn open_storage(
     Ok((log, tables, machine))
 }
 
-/// Refuses a directory that has lost a part: the member would vote without knowing what it has promised.
+/// Refuses a data directory with a missing part. The member would otherwise vote without knowing what it has voted for or
+/// acknowledged.
 fn check_whole(log: &Log, applied: Option<Position>, snapshots: &SnapshotStore) -> Result<(), OpenError> {
     let damaged = |what: &str| Err(OpenError::Storage(StorageError::Damaged { what: what.into() }));
     if applied.is_some() && log.vote()?.is_none() {
@@ -473,7 +476,7 @@ fn checked_identity(config: &ReplicaConfig) -> Result<Holder, OpenError> {
     if own { Ok(found) } else { Err(OpenError::Identity { expected: config.id, found: found.name }) }
 }
 
-/// Settings that safety and liveness need are fixed; `docs/adr/0002` has the reasons.
+/// Builds openraft's configuration. The settings that safety and liveness need are fixed; `docs/adr/0002` has the reasons.
 fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
     let Timing { heartbeat_millis, election_min_millis, election_max_millis } = config.timing;
     let settings = Config {
@@ -482,9 +485,10 @@ fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
         election_timeout_min: election_min_millis,
         election_timeout_max: election_max_millis,
         enable_pre_vote: Some(true),
-        // A leader that has lost its quorum goes quiet, so that a member which both sides hear may elect another.
+        // A leader that has lost its quorum stops sending, so that a member that can reach both sides of a partition may vote for
+        // another leader.
         quorum_loss_probe_interval: Some(2 * election_max_millis),
-        // A restarted leader must be elected again, so that a term stands for one life of a leader.
+        // A restarted leader must be elected again, so that a term never spans two processes of a leader.
         enable_leader_restore: Some(false),
         install_snapshot_timeout: INSTALL_MILLIS,
         max_payload_entries: MAX_BATCH_ENTRIES,

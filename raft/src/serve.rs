@@ -41,7 +41,8 @@ pub fn service(core: SharedCore) -> PeerService {
     InterceptedService::new(server, Controllers { core })
 }
 
-/// Refuses callers that are no members before a message of up to [`MAX_FRAME_BYTES`] is read. Notes the identity of the others.
+/// Refuses callers that are not members, before a message of up to [`MAX_FRAME_BYTES`] is read. Records the identity of accepted
+/// callers.
 #[derive(Clone)]
 pub struct Controllers {
     core: SharedCore,
@@ -173,7 +174,7 @@ impl Serve {
     }
 }
 
-/// Returns the caller, if it still is a member: its message may come long after it was let in.
+/// Returns the caller, if it is still a member. Its message may arrive long after its call was accepted.
 fn caller<T>(core: &Core, request: &Request<T>) -> Result<(ControllerId, Holder), Status> {
     let holder: Holder = request.extensions().get().cloned().ok_or_else(stranger)?;
     Ok((member(core, &holder)?, holder))

@@ -54,15 +54,16 @@ pub struct MemberStatus {
     pub id: ControllerId,
     pub address: String,
     pub role: Role,
-    /// True if the member answered, or is this replica itself. In `Replica::status`: heard lately, as far as this
-    /// replica knows.
+    /// True if the member answered, or is this replica itself. In `Replica::status` it is true if this replica has heard from the
+    /// member recently.
     pub reachable: bool,
     /// Index up to which its log is known to agree with the leader's.
     pub matched: Option<u64>,
     pub applied: Option<u64>,
-    /// Hash at the newest index of which both the member and the answering replica have one; else the member's latest.
+    /// The member's hash at the newest index for which the answering replica also has a hash. If there is no such index, the
+    /// member's latest hash.
     pub hash: Option<HashAt>,
-    /// Version of the program that the member runs, and the highest feature level that it knows.
+    /// Version of the program that the member runs. `knows` is the highest feature level of that version.
     pub version: Option<String>,
     pub knows: Option<u32>,
     /// Uptime of the member's process. Known in a survey only.
@@ -102,7 +103,7 @@ pub struct Report {
 }
 
 impl QuorumStatus {
-    /// Returns the highest feature level that every member knows.
+    /// Returns the highest feature level that every member knows, or the id of a member whose level is unknown.
     ///
     /// # Errors
     /// The member that did not report its level.
@@ -113,7 +114,8 @@ impl QuorumStatus {
     }
 }
 
-/// Returns the indexes at which two replicas have different hashes: none, unless `apply` is not deterministic or a disk lies.
+/// Returns the indexes at which two replicas have different hashes. There are none unless `apply` is not deterministic or a disk
+/// corrupts data.
 pub fn differences(a: &[HashAt], b: &[HashAt]) -> Vec<u64> {
     common(a, b).filter(|(x, y)| x.hash != y.hash).map(|(x, _)| x.index).collect()
 }

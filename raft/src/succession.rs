@@ -33,13 +33,13 @@ use crate::{
 
 /// Length of the queue of broken streams. One is enough to start a check, so more are dropped.
 pub const BROKEN_STREAMS: usize = 8;
-/// Number of checks, and of requests for a pre-vote. A killed process closes its connections and its port within
-/// milliseconds, in any order, and the other voters see it at about the same time.
+/// Number of attempts, both for probing the leader's port and for requesting a pre-vote. A killed process closes its connections
+/// and its port within milliseconds, in any order. The other voters see that at about the same time.
 const ATTEMPTS: u32 = 4;
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
-/// Delay from one voter to the next, so that they do not take each other's votes: a vote takes a sync and a round trip.
+/// Delay between the candidacies of successive voters, to avoid split votes. A vote takes a sync and a round trip.
 const TURN: Duration = Duration::from_millis(60);
-/// Timeout of a check: a host that is up refuses within a round trip. Longer silence is left to the election timers.
+/// Timeout of a probe. A host that is up refuses the connection within a round trip. Longer silence is left to the election timers.
 const PROBE: Duration = Duration::from_millis(100);
 
 /// Passes on the frames that `peer` sends, and reports when they break off instead of ending.
@@ -85,7 +85,7 @@ pub async fn succession_loop(core: SharedCore, mut broken: mpsc::Receiver<Contro
 }
 
 impl Core {
-    /// Gives up the lease of `leader`, and stands for election when this voter's turn comes.
+    /// Drops this voter's lease for `leader`, and starts an election when this voter's turn comes.
     async fn succeed(&self, leader: ControllerId) {
         tracing::warn!(%leader, "the leader's process has ended: an election begins before its lease is over");
         let vote = self.raft.server_metrics().borrow_watched().vote;
@@ -98,7 +98,7 @@ impl Core {
         sleep(TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
         for _ in 0..ATTEMPTS {
             let now = self.raft.server_metrics().borrow_watched().clone();
-            // This voter stands already, has voted for another one, or has a new leader.
+            // This voter is a candidate already, has voted for another candidate, or has a new leader.
             if now.vote != vote || now.state != ServerState::Follower {
                 return;
             }
@@ -108,7 +108,7 @@ impl Core {
     }
 }
 
-/// Returns true when the host of `peer` says that nobody listens at the peer's port.
+/// Returns true when the host of `peer` refuses connections to the peer's port.
 async fn process_ended(core: &Core, peer: ControllerId) -> bool {
     let Some(address) = core.members().remove(&peer.0) else { return false };
     for _ in 0..ATTEMPTS {

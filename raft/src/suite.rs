@@ -25,7 +25,8 @@ impl StoreBuilder<TypeConfig, LogAdapter, Machine, tempfile::TempDir> for Builde
         let (tables, loaded) = StateStore::open(directory.path(), on_failure.clone()).unwrap();
         let snapshots = SnapshotStore::open(&directory.path().join("snapshots")).unwrap();
         let machine = Machine::new(loaded, tables, snapshots, on_failure.clone(), model::level::LATEST).unwrap();
-        // The suite purges logs that it never applied, so give the log some tables that have everything on disk.
+        // The suite purges entries that it never applied. So give the log separate state tables that are flushed beyond every
+        // entry.
         let (ahead, _) = StateStore::open(&directory.path().join("ahead"), on_failure).unwrap();
         let applied = Some(Position { term: 1, leader: 1, index: 1_000_000 });
         ahead.write(&Batch { applied, ..Batch::default() }).unwrap();

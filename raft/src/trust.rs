@@ -14,7 +14,7 @@ use crate::{machine::Machine, status::Fenced};
 #[derive(Clone)]
 pub struct Trust {
     machine: Machine,
-    /// The cluster epoch in them never changes while the process runs.
+    /// This member's credentials. Their cluster epoch never changes while the process runs.
     credentials: Credentials,
     epoch: u64,
     /// Set when a member of a later epoch was met.
@@ -26,7 +26,7 @@ impl Trust {
         Self { machine, credentials, epoch, fenced }
     }
 
-    /// Returns the member whose verified certificate this is.
+    /// Returns the id of the member that holds this verified certificate.
     ///
     /// # Errors
     /// The reason why the holder is no member, in a few words.
@@ -52,8 +52,8 @@ impl Trust {
             Some((false, true)) => Ok(id),
             Some((true, _)) => Err(format!("{id} was removed from the quorum")),
             Some((false, false)) => Err(format!("the key is not the one by which the quorum knows {id}")),
-            // A controller that joined lately may be missing in this member's log, and a new member's log has none of
-            // the others.
+            // The controller is unknown. It may have joined after this member's last log entry, or this member may be new and know
+            // no others yet.
             None => match self.credentials.identity().holder() {
                 Ok(own) if holder.authority >= own.authority => Ok(id),
                 _ => Err(format!("{id} is unknown, and was certified by an authority that was exchanged")),
@@ -61,7 +61,7 @@ impl Trust {
         }
     }
 
-    /// Returns the check for connections to other members.
+    /// Returns the certificate check for connections to other members.
     pub fn judge(&self) -> Judge {
         let trust = self.clone();
         Arc::new(move |holder| trust.member(holder).map(drop))

@@ -12,11 +12,11 @@ use crate::{
     wire::{Answer, Call},
 };
 
-/// Pause between two comparisons of hashes. A difference is a bug or a lying disk, and should not stay unknown for long.
+/// Interval between two comparisons of hashes. A difference means a bug or disk corruption, and should be found quickly.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// A member that does not report within this counts as unreachable.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
-/// Time for a shutdown to become visible, when consensus has ended without an error.
+/// Time to wait for a regular shutdown to show, after consensus has ended without an error.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
 /// Publishes the leader. `leading` becomes true when this leader has applied everything before its own first entry.
@@ -52,8 +52,8 @@ pub async fn failure_loop(core: SharedCore) {
             return;
         }
         if metrics.changed().await.is_err() {
-            // Consensus ends like this when it panics. The process would live on as a member that takes no part, and
-            // nobody would start it again. If the whole runtime ends, this task ends too, a moment later.
+            // Consensus also ends without an error when it panics. The process would then keep running without taking part, and
+            // nothing would restart it. If the whole runtime is shutting down instead, this task ends during the sleep.
             tokio::time::sleep(LAST_WORDS).await;
             if !core.stopping() {
                 tracing::error!("consensus has ended on this controller");

@@ -23,7 +23,7 @@ pub enum Call {
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Transfer(TransferLeaderRequest<TypeConfig>),
-    /// Sent by a follower. `millis`: how long the proposers still wait.
+    /// Proposals that a follower forwards. `millis` is how long the proposers will still wait.
     Propose {
         proposals: Vec<Proposal>,
         millis: u64,

@@ -60,7 +60,7 @@ pub fn count(cloud: &mut Cloud) {
     }
 }
 
-/// Says which gateway has no host yet, or that hosts do not answer for exactly their own addresses.
+/// Describes what has not converged yet: a gateway without a host, or hosts that do not answer for exactly their own addresses.
 pub fn unsettled(cloud: &Cloud) -> Option<String> {
     let state = &cloud.around.quorum.state;
     let has_uplink = state.nodes().values().any(|node| !node.no_uplink);

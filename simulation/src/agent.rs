@@ -37,7 +37,7 @@ pub struct Agent {
     seq: u64,
     next_beat: u64,
     stream: Option<u64>,
-    /// The assignment to which the stream's next news are applied.
+    /// The assignment to which the stream's next incremental update applies.
     assigned: Option<Assignment>,
     welcomed: bool,
     dialled_at: u64,
@@ -45,11 +45,11 @@ pub struct Agent {
     next_controller: usize,
     pub(crate) reports: Unconfirmed,
     pub(crate) ledger: Ledger,
-    /// Guests in no wish, and whether the quorum is still to be asked about them.
+    /// Guests that are not in the assignment, each with its epoch. The flag is true until the quorum has been asked about them.
     pub(crate) strays: (BTreeMap<VmId, u64>, bool),
     pub done: VecDeque<(Step, Result<(), ()>)>,
     pub(crate) next_look: u64,
-    /// Generation of the newest assignment under which no unwished network was left.
+    /// Generation of the newest assignment under which no unwanted network was left on the host.
     pub(crate) swept: u64,
 }
 
@@ -78,7 +78,7 @@ impl Agent {
         }
     }
 
-    /// Returns what is on the disk at this moment: each effect is written down before it happens.
+    /// Returns the journal as it is on disk now. Each effect is journaled before it happens.
     pub fn journal(&self) -> Journal {
         Journal { seen: self.ledger.seen().clone(), memories: self.ledger.found().memories.clone() }
     }
@@ -90,7 +90,7 @@ impl Agent {
         }
     }
 
-    /// Closes nothing: the controller finds out in its time.
+    /// Drops the agent without closing its stream. The controller notices that later.
     pub fn lose_power(self) {}
 
     pub fn tick(&mut self, around: &mut Surroundings, host: &mut Host) {
@@ -140,7 +140,8 @@ impl Agent {
         }
     }
 
-    /// Takes an answer of a controller. It grants by the beat that this process sent to that controller, not by what it says.
+    /// Handles a controller's ack. The lease is computed from this process's own record of the heartbeat, not from what the ack
+    /// claims.
     pub fn hear_ack(&mut self, from: usize, ack: &Ack, host: &mut Host) {
         let (pulse, answer) = (&mut self.pulses[from], ack.answer());
         if let Some(until) = pulse.granted(&answer, self.incarnation)

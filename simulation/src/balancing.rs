@@ -23,24 +23,24 @@ const TARGET: u32 = 10;
 const MOST: u32 = 6;
 const WINDOW_MILLIS: u64 = 2000;
 const DRAIN_MILLIS: u64 = 3000;
-/// Longer than all faults, so that only a server for which the cloud has no room is given up.
+/// Grace period for a new server. It is longer than all faults, so a server is given up only if the cloud has no room for it.
 const GRACE_MILLIS: u64 = 600_000;
 
 pub struct Balancing {
-    /// The servers that the load asks for.
+    /// Number of servers that the load requires.
     needed: u64,
-    /// The most servers that there was ever a reason for: one that is out may be made up for.
+    /// The highest number of servers that was ever justified: those needed, plus replacements for unhealthy servers.
     justified: u64,
-    /// The wish that a director has heard last; `None` while none runs.
+    /// The desired state that a director received last; `None` while no director runs.
     heard: Option<DirectorWish>,
     passed: BTreeSet<VmId>,
-    /// When each server was last seen to stay, by the log's clock.
+    /// Time at which each server was last seen not draining, by the log's clock.
     stayed: BTreeMap<VmId, Timestamp>,
     staying: u64,
     scalers: [(Judge, Option<Flight>); 2],
 }
 
-/// Gives a young cloud its load balancer.
+/// Creates the load balancer in a new cloud.
 pub fn begin(cloud: &mut Cloud, pair: bool) {
     let (image, flavor) = (ImageId(1), || "small".to_owned());
     let listener = Listener { drain_millis: DRAIN_MILLIS, ..Listener::default() };
@@ -74,7 +74,7 @@ pub fn begin(cloud: &mut Cloud, pair: bool) {
     cloud.balancing = Some(Balancing { needed: 3, justified: 0, heard: None, passed, stayed, staying: 0, scalers });
 }
 
-/// Lowers the load of a cloud at rest, and waits until it is at rest again.
+/// Lowers the load of a settled cloud, and waits until it has settled again.
 pub fn ebb(cloud: &mut Cloud) {
     if let Some(balancing) = &mut cloud.balancing {
         balancing.needed -= 1;
@@ -98,14 +98,15 @@ pub fn tick(cloud: &mut Cloud) {
 }
 
 impl Balancing {
-    /// Says what is not as it should be after the faults.
+    /// Describes what has not converged yet after the faults.
     pub fn unsettled(&self) -> Option<String> {
         let (has, directed) = (self.stayed.len(), self.heard.as_ref().map(|wish| wish.servers.len()));
         let rests = has as u64 == self.needed && directed == Some(has);
         (!rests).then(|| format!("{LB} needs {} servers, has {has}, and directs {directed:?}", self.needed))
     }
 
-    /// Checks that servers come and go only with a reason, that each drains first, and that its machine goes with it.
+    /// Checks that servers are added and removed only when the load justifies it. Also checks that a removed server drains first,
+    /// and that its machine is deleted.
     fn servers_follow_the_load(&mut self, cloud: &mut Cloud, row: &Balancer) -> Result<(), String> {
         let state = &cloud.around.quorum.state;
         let staying = row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
@@ -152,7 +153,7 @@ impl Balancing {
         }
     }
 
-    /// Plays the director: it checks the servers that it has heard of, and spreads the connections over those that run.
+    /// Simulates the director. It checks the servers that it knows, and spreads the connections over the running ones.
     fn picture(&mut self, cloud: &mut Cloud, row: &Balancer) -> Picture {
         let hears = cloud.around.dice.permille(400);
         let state = &cloud.around.quorum.state;
@@ -190,7 +191,7 @@ impl Balancing {
     }
 }
 
-/// Checks that no host lets a card answer for the VIP but a director's.
+/// Checks that hosts let only a director's network card answer for the VIP.
 fn only_directors_answer(cloud: &Cloud, row: &Balancer) -> Result<(), String> {
     let state = &cloud.around.quorum.state;
     let assignments = cloud.hosts.values().filter_map(|host| host.agent.as_ref()?.ledger.assignment());

@@ -12,16 +12,17 @@ use crate::{
     faults,
 };
 
-/// Longer than any pause, deadline and stepped clock together: a cloud that is not settled by then never will be.
+/// Timeout for the cloud to settle. It exceeds all pauses, deadlines and clock steps together, so a cloud that has not settled by
+/// then never will.
 const PATIENCE: u64 = 1500 * SECOND;
 /// Time for which the cloud must stay settled.
 const STAYS: u64 = 8 * SECOND;
 /// Pause before people ask again for what failed.
 const ASK_AGAIN: u64 = 30 * SECOND;
-/// Time after which leases are back and every host is heard: from then on none may be declared lost.
+/// Time after the faults in which leases and heartbeats recover. After it, no host may be declared lost.
 const GRACE: u64 = 15 * SECOND;
 
-/// Ends every fault, and lets people take back what stands in the way.
+/// Ends every fault, and powers all hosts on.
 pub fn heal(cloud: &mut Cloud) {
     let now = cloud.around.now;
     cloud.around.story.tell(now, || "from here on nothing goes wrong".into());
@@ -48,7 +49,7 @@ fn take_back(cloud: &mut Cloud) {
     cloud.write(Command::Cloud(CloudCommand::PauseRecovery { paused: false }));
 }
 
-/// Waits until all is well, and that it stays so.
+/// Waits until the cloud has settled, and checks that it stays settled.
 pub fn settle(cloud: &mut Cloud) {
     let began = cloud.around.now;
     let (mut well_since, mut lost, mut asked_at) = (None, None, began);
@@ -124,7 +125,7 @@ fn run_all_that_is(cloud: &mut Cloud, status: Status) -> Vec<VmId> {
     vms
 }
 
-/// Says in one sentence what is not as it should be yet.
+/// Describes in one sentence what has not converged yet.
 fn unsettled(cloud: &Cloud) -> Option<String> {
     let state = &cloud.around.quorum.state;
     let last = cloud.around.quorum.last();

@@ -34,7 +34,7 @@ pub struct Cloud {
     pub faults: Faults,
     /// Every fourth seed has a load balancer.
     pub balancing: Option<Balancing>,
-    /// Ticks that each VM has run on its disk, if that disk counts.
+    /// Ticks that each VM has run on its disk. Only disks that must be preserved are counted.
     pub written: BTreeMap<VmId, u64>,
 }
 
@@ -66,7 +66,7 @@ impl Cloud {
         self.around.quorum.broken.is_none()
     }
 
-    /// Founds a young cloud: hosts that have not attached yet, a tenant, a network, an image.
+    /// Creates a new cloud with a tenant, a network, an image, and hosts that have not attached yet.
     pub fn found(&mut self) {
         self.elect(0);
         self.write(Command::Cloud(CloudCommand::Found {
@@ -76,7 +76,7 @@ impl Cloud {
             operator: "root".into(),
             token: Digest([9; 32]),
         }));
-        // Short, so that much happens in little time; the rest is as delivered.
+        // Uses short times, so that much happens in a run. The other settings keep their defaults.
         for (name, value) in [
             (setting::CREATE_DEADLINE, 30_000),
             (setting::CHANGE_DEADLINE, 20_000),
@@ -84,7 +84,7 @@ impl Cloud {
             (setting::PAUSE_WINDOW, 45_000),
             (setting::NODE_RETURN, 20_000),
             (setting::LINGER, 10_000),
-            // Few VNIs, so that they come round again and again.
+            // Uses few VNIs, so that they are reused often.
             (setting::VNI_LAST, 4095 + VNIS),
         ] {
             self.order(Command::Cloud(CloudCommand::SetSetting { name: name.into(), value }));
@@ -182,7 +182,7 @@ impl Cloud {
         truth::look(self);
     }
 
-    /// Replaces a leader without a majority after an election's time.
+    /// Elects a new leader once the current one has had no majority for an election timeout.
     fn lead(&mut self) {
         let Surroundings { now, dice, wires, quorum, .. } = &mut self.around;
         if quorum.leads(wires, quorum.leader) {
@@ -199,7 +199,7 @@ impl Cloud {
         }
     }
 
-    /// Begins a new term. The old leader hears of it in its own time; until then it goes on as before.
+    /// Begins a new term. The old leader learns of it later, and acts as leader until then.
     pub fn elect(&mut self, next: usize) {
         let now = self.around.now;
         let old = self.around.quorum.leader;

@@ -33,18 +33,18 @@ pub struct Controller {
     pub applied: u64,
     /// Log index at which each host's tunnels changed last.
     pub(crate) woken: BTreeMap<NodeId, u64>,
-    /// Rows in the database.
+    /// The rows in this controller's database, by table and key.
     rows: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
-    /// Delay behind the leader's log.
+    /// Delay of this replica behind the leader's log, in nanoseconds.
     pub lag: u64,
     pub running: bool,
     pub frozen_until: u64,
-    /// The term that the controller believes to lead.
+    /// The term in which the controller believes that it is the leader.
     pub leads: Option<u64>,
-    /// Changes of leadership that the controller will hear of, by time: the term that it leads then, if any.
+    /// Pending leadership notifications, by delivery time. Each value is the term that the controller then leads, or `None`.
     notices: BTreeMap<u64, Option<u64>>,
     pub ears: Telemetry,
-    /// Nonce of this process. A beat that repeats it was sent since the process began, and is believed once.
+    /// Nonce of this process. A heartbeat that echoes it was sent after the process started, and is accepted once.
     nonce: u64,
     believed: BTreeSet<(NodeId, bool, u64, u64)>,
     round: Option<Round>,
@@ -53,15 +53,15 @@ pub struct Controller {
     next_plan: u64,
     planned_at_index: u64,
     pub sessions: BTreeMap<u64, Session>,
-    /// Proposals whose proposer no longer waits: they are on their way all the same.
+    /// Proposals that are still in flight although their proposer no longer waits.
     pub(crate) orphans: Vec<Flight>,
 }
 
-/// A question to the majority whether this controller still leads.
+/// A round in which this controller asks a majority to confirm its leadership.
 struct Round {
-    /// When the question was asked, on the controller's own clock.
+    /// Start of the round, on the controller's own clock.
     asked: u64,
-    /// The end of the log then, if the controller did lead.
+    /// The last log index at the start of the round, if the controller really was the leader.
     index: Option<u64>,
     polled_at: u64,
     polled: bool,
@@ -69,10 +69,10 @@ struct Round {
     given_up_at: u64,
 }
 
-/// A proposal on its way.
+/// A proposal in flight.
 pub struct Flight {
     pub entry: Entry,
-    /// The term in which the proposer must still lead; `None`: whoever leads appends the entry.
+    /// The term in which the proposer must still be the leader. With `None`, any leader appends the entry.
     term: Option<u64>,
     append_at: u64,
     deadline: u64,
@@ -99,7 +99,8 @@ impl Flight {
         }
     }
 
-    /// Moves the proposal on; `None` while it is under way. `applied`: the last index that the proposer's own replica has applied.
+    /// Advances the proposal, and returns `None` while it is in flight. `applied` is the last index that the proposer's own replica
+    /// has applied.
     pub fn fly(&mut self, around: &mut Surroundings, from: usize, applied: u64) -> Option<Landing> {
         if let Some(index) = self.index {
             let outcome = around.quorum.slot(index).outcome.clone();
@@ -172,7 +173,7 @@ impl Controller {
         self.running && now >= self.frozen_until
     }
 
-    /// Lets the controller hear at `at` that it leads this term, or leads no more.
+    /// Notifies the controller at time `at` that it leads the term `leads`, or no longer leads if that is `None`.
     pub fn notify(&mut self, at: u64, leads: Option<u64>) {
         self.notices.insert(at, leads);
     }
@@ -196,7 +197,7 @@ impl Controller {
         self.orphans.retain_mut(|flight| flight.fly(around, number, applied).is_none());
     }
 
-    /// Ends like `kill -9`, and begins again with what the database holds.
+    /// Simulates `kill -9` and a restart from the database.
     pub fn restart(&mut self, around: &mut Surroundings) {
         let rows = self.rows.iter().map(|((table, key), row)| (*table, key.clone(), row.clone()));
         match State::load(rows) {
@@ -371,7 +372,7 @@ impl Controller {
         }
     }
 
-    /// Returns when another controller's process began, on this one's clock, if the other one answers.
+    /// Returns the start time of another controller's process on this controller's clock; `None` if the other does not answer.
     fn age(&self, around: &Surroundings, other: usize) -> Option<u64> {
         let quorum = &around.quorum;
         let (here, there) = (Place::Controller(self.number), Place::Controller(other));

@@ -1,6 +1,6 @@
 //! Chance from a seed, and clocks that drift: the only sources of either in a simulation.
 
-/// SplitMix64: small, and the same on every machine.
+/// A random number generator (SplitMix64). It is small, and gives the same numbers on every machine.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -17,7 +17,7 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// 0 to `n` − 1; 0 when there is nothing to choose from.
+    /// Returns a random number from 0 to `n` − 1; 0 if `n` is 0.
     pub fn below(&mut self, n: u64) -> u64 {
         self.roll() % n.max(1)
     }
@@ -35,7 +35,8 @@ impl Dice {
         from.get(at).cloned()
     }
 
-    /// Nanoseconds: mostly short, now and then long.
+    /// Returns a random delay in nanoseconds. It is at most `usual_millis`, or at most `long_millis` in `long_permille` per mille
+    /// of cases.
     pub fn delay(&mut self, usual_millis: u64, long_millis: u64, long_permille: u64) -> u64 {
         let most = if self.permille(long_permille) { long_millis } else { usual_millis };
         self.below(most * MILLI + 1)
@@ -45,7 +46,7 @@ impl Dice {
 pub const MILLI: u64 = 1_000_000;
 pub const SECOND: u64 = 1000 * MILLI;
 
-/// A CLOCK_BOOTTIME: starts where it likes, runs a little too fast or too slow, is never stepped.
+/// A simulated CLOCK_BOOTTIME. It starts at an arbitrary value, runs slightly fast or slow, and is never stepped.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// True time at which it showed `start`.
@@ -54,7 +55,7 @@ pub struct Clock {
     ppm: i64,
 }
 
-/// Half of what `model::lease` allows between any two clocks.
+/// Maximum drift of one clock: half of what `model::lease` allows between any two clocks.
 const MOST_PPM: u64 = model::lease::DRIFT_PPM / 2;
 
 impl Clock {
@@ -63,7 +64,7 @@ impl Clock {
         Self { origin: now, start: dice.below(1_000_000) * SECOND, ppm }
     }
 
-    /// Starts from the beginning after a boot: the same crystal, at the same rate.
+    /// Resets the clock after a boot. Its drift stays the same.
     pub fn reboot(&mut self, now: u64) {
         (self.origin, self.start) = (now, 1);
     }

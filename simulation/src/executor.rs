@@ -9,7 +9,7 @@ use model::{
 
 use crate::{agent::Agent, coverage, dice::MILLI, host::Host, surroundings::Surroundings};
 
-/// Shorter than in the agent, which also looks at once when something happened.
+/// Scan interval. It is shorter than in the real agent, which also scans at once after an event.
 const LOOK_PERIOD: u64 = 400 * MILLI;
 
 impl Agent {

@@ -105,7 +105,7 @@ impl Faults {
         self.cut(cloud, &format!("{host:?} from {controller:?}"), links, 30_000);
     }
 
-    /// Cuts the leader off from the other controllers: its hosts may still hear it, and it does not know yet.
+    /// Partitions the leader from the other controllers. Its hosts may still reach it, and it does not notice at once.
     fn cut_controller(&mut self, cloud: &mut Cloud) {
         let one = cloud.around.quorum.leader;
         let way = cloud.around.dice.below(3);
@@ -123,8 +123,8 @@ impl Faults {
         self.cut(cloud, &format!("the leader {one:?} from the others"), links, 20_000);
     }
 
-    /// Cuts the leader and some hosts off from the other controllers. The leader goes on answering its hosts until it knows
-    /// that it leads no more, and the others cannot hear them.
+    /// Partitions the leader and some hosts from the other controllers. The leader keeps answering those hosts until it learns that
+    /// it is no longer the leader. The other controllers cannot hear those hosts.
     fn part(&mut self, cloud: &mut Cloud, hosts: &[NodeId]) {
         let leader = cloud.around.quorum.leader;
         let others = || (0..CONTROLLERS).filter(move |other| *other != leader).map(Place::Controller);
@@ -254,7 +254,7 @@ fn step_wall_clock(cloud: &mut Cloud, number: usize) {
     cloud.around.coverage.count(coverage::WALL_STEPPED);
 }
 
-/// Gives up a host without power for ever, as its operator would, and lets another one join.
+/// Permanently removes a host that has no power, as its operator would, and joins a new host.
 fn replace_host(cloud: &mut Cloud, id: NodeId) {
     let dead = cloud.hosts.get(&id).is_some_and(|host| !host.powered);
     let known = cloud

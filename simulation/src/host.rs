@@ -21,15 +21,15 @@ use crate::{
 pub struct Guest {
     pub epoch: u64,
     pub power: FoundPower,
-    /// Paused by the guard: it does not run, whatever its power says.
+    /// True while the guard has paused the guest. It then does not run, whatever its power state is.
     pub stopped: bool,
     /// The host was told that the VM must not run twice.
     pub exclusive: bool,
     pub size: Capacity,
     pub address: Option<(u32, u32)>,
-    /// The guest came as a disk, off, and was not handed over yet.
+    /// The guest arrived by offline migration, and was not handed over yet.
     pub at_rest: bool,
-    /// Ticks that the guest has run on this disk, which stand for what it wrote. A disk that was made anew has 0.
+    /// Ticks that the guest has run on this disk. They stand for the data that it wrote. A recreated disk has 0.
     pub written: u64,
 }
 
@@ -47,12 +47,12 @@ pub struct Host {
     pub capacity: Capacity,
     pub clock: Clock,
     pub powered: bool,
-    /// The whole machine stands still, guests too; its BOOTTIME goes on.
+    /// Time until which the whole host is frozen, including its guests. Its BOOTTIME keeps running.
     pub frozen_until: u64,
     pub guests: BTreeMap<VmId, Guest>,
     /// The VNI of each network that was made.
     pub networks: BTreeMap<NetworkId, u32>,
-    /// The floating IPs that the host answers for in each of them, with their epochs.
+    /// The floating IPs that the host answers for in each network, with their epochs.
     pub claims: BTreeMap<NetworkId, BTreeMap<std::net::Ipv4Addr, u64>>,
     pub images: BTreeSet<Digest>,
     /// The permit that agent and guard share; lost with the power.
@@ -117,7 +117,7 @@ impl Host {
         self.vigil.tick(around, self.id, self.clock.at(around.now), self.agent_beat_at, &self.page);
         self.operate(around);
         self.land(around);
-        // The guard finds what the operations have just started before anything else happens on the host.
+        // Runs the guard first, so that it sees newly started guests before anything else happens on the host.
         self.guard(around);
         self.write(around.now);
         if self.agent.is_none() && around.now >= self.agent_starts_at {
@@ -132,13 +132,13 @@ impl Host {
         }
     }
 
-    /// Puts the agent's permit in force, and keeps what its guard was granted meanwhile.
+    /// Puts the agent's permit in force, and keeps lease extensions that the guard got meanwhile.
     pub fn put_in_force(&mut self, permit: &Permit) {
         let old = std::mem::replace(&mut self.page, permit.clone());
         self.page.prolong(old.incarnation, old.until);
     }
 
-    /// `trefoil agent guard`, in its own process: it knows the page, the clock and the guests, and nothing else.
+    /// Simulates `trefoil agent guard`. As a separate process, it knows only the lease page, the clock and the guests.
     fn guard(&mut self, around: &mut Surroundings) {
         let now = self.clock.at(around.now);
         for (vm, guest) in &mut self.guests {
@@ -201,7 +201,7 @@ impl Host {
             }
             Step::RemoveNetwork(network) => drop((self.networks.remove(network), self.claims.remove(network))),
             Step::MakeDisk(_) | Step::CheckDisk(_) | Step::FitDisks { .. } => {}
-            // Nobody asks for backups or rehearsals here, and reports never come this far.
+            // The simulation requests no backups or rehearsals, and reports are handled before this point.
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
             Step::PrepareMigration(vm) => {
                 let wish = operation.assignment.vms.iter().find(|wish| wish.vm == *vm).ok_or(())?;
@@ -254,9 +254,9 @@ impl Host {
         Ok(())
     }
 
-    /// Migrates a guest as libvirt does: it is stopped here before all of it is there. Now and then the last answer is lost,
-    /// and the guest goes on here although all of it is there too. A guest that is off goes as a disk, and may lose an
-    /// answer as well.
+    /// Migrates a guest as libvirt does, pausing it here before the copy completes. Sometimes the last response is lost, and the
+    /// guest resumes here although the destination has a full copy too. A guest that is off is sent as a disk, and that response
+    /// may be lost as well.
     fn send(&mut self, around: &mut Surroundings, vm: VmId, assignment: &Assignment) -> Result<(), ()> {
         let wish = assignment.vms.iter().find(|wish| wish.vm == vm).ok_or(())?;
         let end = wish.moves.as_ref().ok_or(())?;
@@ -280,7 +280,7 @@ impl Host {
         Ok(())
     }
 
-    /// Takes in guests from other hosts, if they are still let in.
+    /// Accepts migrated guests from other hosts, if they are still expected.
     fn land(&mut self, around: &mut Surroundings) {
         let (now, id) = (around.now, self.id);
         let here = |landing: &Landing| landing.to == id && landing.due <= now;
@@ -296,7 +296,7 @@ impl Host {
         }
     }
 
-    /// Cancels the migration of a guest. There are moments in which that comes too late.
+    /// Cancels a guest's migration. Sometimes the cancellation comes too late, and has no effect.
     pub fn call_back(&mut self, around: &mut Surroundings, vm: VmId) {
         let goes =
             |operation: &&mut Operation| matches!(operation.step, Step::Migrate { vm: going, .. } if going == vm);
@@ -325,7 +325,7 @@ impl Host {
         }
     }
 
-    /// `kill -9`: half of what it had begun still takes effect.
+    /// Simulates `kill -9` of the agent. Half of its operations in progress still take effect.
     pub fn kill_agent(&mut self, around: &mut Surroundings, starts_at: u64) {
         if let Some(agent) = self.agent.take() {
             self.journal = agent.journal();

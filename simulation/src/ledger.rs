@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::{Phase, State, TenantId, Timestamp, Wanted, bill, setting};
 
-/// Weight, in thousandths, times milliseconds, by tenant. The price does not change in a simulation.
+/// Each tenant's usage, as weight in thousandths times milliseconds. The price does not change in a simulation.
 #[derive(Default)]
 pub struct Ledger(BTreeMap<TenantId, u128>);
 

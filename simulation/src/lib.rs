@@ -46,9 +46,9 @@ use cloud::Cloud;
 use coverage::Coverage;
 use dice::{MILLI, SECOND};
 
-/// True time between two looks at everything. A guard acts within a tick, far below the margin of a lease.
+/// Length of one simulation step, in true time. A guard acts within a tick, which is far below the margin of a lease.
 const TICK: u64 = 100 * MILLI;
-/// Time during which things go wrong: long enough for a host to be lost, to come back and to be lost again.
+/// Duration of the fault phase. It is long enough for a host to be lost, to come back and to be lost again.
 const TROUBLE: u64 = 120 * SECOND;
 
 pub struct Outcome {
@@ -62,7 +62,7 @@ pub struct Outcome {
     pub digest: [u8; 16],
 }
 
-/// Plays a seed; `tell` also writes down what happens.
+/// Runs the simulation for one seed. With `tell`, also records what happens.
 pub fn run(seed: u64, tell: bool) -> Outcome {
     let mut cloud = Cloud::new(seed, tell);
     cloud.found();
@@ -84,7 +84,7 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     cloud.finish(seed)
 }
 
-/// Plays many seeds on all processors, and returns their outcomes in order of seed. Begins no seed above one that failed.
+/// Runs many seeds on all processors, and returns their outcomes in order of seed. Starts no seed above a seed that failed.
 pub fn run_all(seeds: Range<u64>) -> Vec<Outcome> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));

@@ -39,7 +39,7 @@ impl People {
             match landing {
                 None => return true,
                 Some(Landing::Unknown | Landing::NotLeader) => again.push(waiting.flight.entry.clone()),
-                // A copy of a request that was answered long ago comes out of the network.
+                // The network delivers a late duplicate of a request that was answered long ago.
                 Some(Landing::Applied(..)) if cloud.around.dice.permille(80) => {
                     again.push(waiting.flight.entry.clone());
                 }
@@ -72,7 +72,7 @@ fn choose(cloud: &mut Cloud) -> Option<Command> {
         return crate::addresses::choose(cloud);
     }
     let state = &cloud.around.quorum.state;
-    // People leave alone what a load balancer has made.
+    // Simulated users do not touch machines that a load balancer has created.
     let vms: Vec<VmId> =
         state.vms().iter().map(|(id, _)| *id).filter(|id| state.balancers_of(*id).next().is_none()).collect();
     let nodes: Vec<NodeId> = state.nodes().iter().map(|(id, _)| *id).collect();
@@ -146,7 +146,7 @@ fn create(cloud: &mut Cloud) -> Command {
         ssh_keys: Vec::new(),
         user_data: String::new(),
         recovery,
-        // Half of them hold something that counts.
+        // Machines that are not disposable, about half of them, hold data that must be preserved.
         disposable: recovery.moves() && cloud.around.dice.permille(600),
         priority: cloud.around.dice.below(3) as u8,
         password_hash: String::new(),

@@ -35,7 +35,7 @@ pub struct Quorum {
     pub state: State,
     pub leader: usize,
     pub term: u64,
-    /// True while the leader's process has not ended since its election: a restarted one leads nothing.
+    /// True while the leader's process has run since its election. A restarted controller is no longer the leader.
     pub seated: bool,
     /// Controllers that answer others: they run, and are not frozen.
     pub awake: [bool; CONTROLLERS],
@@ -92,7 +92,7 @@ impl Quorum {
         self.log.push(Slot { appended_at: now, entry: None, outcome: None, hash });
     }
 
-    /// Appends an entry that a leader with a majority took, and checks what it did.
+    /// Appends an entry that a leader with a majority accepted, and checks its effect.
     pub fn append(&mut self, now: u64, entry: Entry, coverage: &mut Coverage) -> u64 {
         let index = self.last() + 1;
         let before = Before::of(&self.state, &entry);
@@ -121,7 +121,7 @@ impl Quorum {
     fn answers_are_repeated(&mut self, entry: &Entry, outcome: &Applied) -> Result<(), String> {
         let Some(request) = entry.request else { return Ok(()) };
         let first = self.answers.entry(request.id).or_insert_with(|| outcome.clone());
-        // A refusal because an id does not exist is not remembered: the id never comes to be later.
+        // A not-found rejection is not remembered for retries, because the missing id will never exist later.
         let forgotten = matches!(first, Err(Rejection::NotFound { .. }));
         if first == outcome || forgotten {
             return Ok(());
@@ -155,9 +155,9 @@ struct Before {
     /// The node that the entry is about, or from which it takes a machine.
     node: Option<Node>,
     request_known: bool,
-    /// VMs that are on their way, and where to.
+    /// VMs that are migrating, each with its destination placement.
     moving: Vec<(VmId, Placement)>,
-    /// Machines with a disk that counts. Nobody makes backups here.
+    /// Machines whose disk must be preserved. The simulation makes no backups.
     disks: Vec<VmId>,
 }
 
@@ -208,8 +208,8 @@ fn is_paused_by_losses(recovery: AutoRecovery) -> bool {
     matches!(recovery, AutoRecovery::PausedByLosses { .. })
 }
 
-/// Checks that a VM is taken only from a lost host that is not in maintenance, while automatic recovery is active. A VM that
-/// stays with its lost host may be marked as lost in any case.
+/// Checks that a VM is recovered only from a lost host that is not in maintenance, and only while automatic recovery is active. A
+/// VM that stays on its lost host may always be marked as lost.
 fn recovery_is_allowed(before: &Before, state: &State, entry: &Entry, outcome: &Applied) -> Result<(), String> {
     let (Command::Vm(VmCommand::Recover { vm, .. }), Ok(_)) = (&entry.command, outcome) else {
         return Ok(());
@@ -223,7 +223,7 @@ fn recovery_is_allowed(before: &Before, state: &State, entry: &Entry, outcome: &
     Err(format!("{vm} was taken from {} which is {:?}, while automatic recovery is {recovery:?}", host.id, host.state))
 }
 
-/// Checks that a disk that holds something is given up only at a user's request.
+/// Checks that a disk with data is discarded only at a user's request.
 fn disks_are_kept(before: &Before, state: &State, entry: &Entry) -> Result<(), String> {
     if matches!(entry.command, Command::Vm(VmCommand::ReplaceDisk { .. })) {
         return Ok(());
@@ -232,9 +232,9 @@ fn disks_are_kept(before: &Before, state: &State, entry: &Entry) -> Result<(), S
     before.disks.iter().find(given_up).map_or(Ok(()), |vm| Err(format!("the disk of {vm} was given up")))
 }
 
-/// Checks that no address is handed out by two hosts, and that no VM is wished on two.
+/// Checks that no address is leased by two hosts, and that no VM is assigned to two hosts.
 fn addresses_have_one_host(state: &State, entry: &Entry) -> Result<(), String> {
-    // Reports of hosts place nothing.
+    // Hosts' reports change no placement, so they need no check.
     if matches!(entry.command, Command::Host(_)) {
         return Ok(());
     }
@@ -247,7 +247,7 @@ fn addresses_have_one_host(state: &State, entry: &Entry) -> Result<(), String> {
                 return Err(format!("{} is wished on {other} and on {}", vm.vm, wish.node));
             }
         }
-        // A machine that may arrive asks its present host for its address.
+        // An incoming machine still gets its address from its current host, so the destination's lease is skipped.
         let handed_out = wish.networks.iter().flat_map(|network| network.nics.iter().map(move |l| (network.vni, l)));
         for lease in handed_out.filter(|(_, lease)| !lease.arriving).map(|(vni, lease)| (vni, lease.ip)) {
             if let Some(other) = leases.insert(lease, wish.node) {

@@ -17,7 +17,7 @@ use model::{
     telemetry::{Heard, NodeStatus},
 };
 
-/// Machines of one tenant, in one network.
+/// Machines per tenant, all in one network.
 const A_TENANT: u64 = 100;
 /// Entries that go to the state's tables at once, as on a busy quorum.
 const BATCH: usize = 512;
@@ -33,11 +33,12 @@ const SMALL: Capacity = Capacity { vcpus: 1, memory_bytes: 1 << 30, disk_bytes: 
 pub struct Cost {
     pub nodes: u64,
     pub machines: u64,
-    /// Resident memory of the state with its indexes, by machine.
+    /// Resident memory of the state and its indexes, in bytes per machine.
     pub bytes_a_machine: u64,
-    /// Rows on disk, by machine.
+    /// Size of the rows on disk, in bytes per machine.
     pub stored_bytes_a_machine: u64,
-    /// VMs a second, on one core: accepted, given a host by the planner, placed by the log entry, and reported as running.
+    /// VMs accepted per second on one core. The next three fields are the rates for scheduling, applying the placement, and
+    /// reporting as running.
     pub created: f64,
     pub decided: f64,
     pub placed: f64,
@@ -48,7 +49,7 @@ pub struct Cost {
     pub load: Duration,
     /// Time to read a hundred rows of a tenant.
     pub page: Duration,
-    /// Time for all tenants' bills, and whether the state that was loaded again says the same.
+    /// Time to compute all tenants' bills. `bill_agrees` says whether the reloaded state gives the same bills.
     pub bill: Duration,
     pub bill_agrees: bool,
 }
@@ -118,7 +119,7 @@ impl Cloud {
             size: SMALL,
             weight_milli: 1000,
         }));
-        // Twice the room that is needed, so that the order of nodes decides and not what is left.
+        // Gives hosts twice the needed capacity, so that the order of nodes decides placement, not their remaining room.
         let each = 2 * machines.div_ceil(nodes);
         for node in 1..=nodes {
             cloud.join(
@@ -209,8 +210,8 @@ impl Cloud {
         }
     }
 
-    /// Returns how many VMs are decided and placed a second. Between two looks at all hosts it only looks for work, as the
-    /// leader does.
+    /// Returns two rates in VMs per second: scheduling, and applying the placements. Between two full plans it only plans pending
+    /// work, as the leader does.
     fn place(&mut self, machines: u64) -> (f64, f64) {
         let (mut deciding, mut placing, mut done) = (Duration::ZERO, Duration::ZERO, 0);
         let mut watched = Instant::now() - WATCH;
@@ -257,7 +258,7 @@ impl Cloud {
         }
     }
 
-    /// The sum of what all tenants owe an hour later, and how many lines say so.
+    /// Returns the total that all tenants owe an hour later, in nano-units, and the number of bill lines.
     fn bills(&self) -> (u128, usize) {
         let until = self.now().plus_millis(HOUR);
         let bills =

@@ -23,11 +23,11 @@ pub struct Session {
     known: Known,
     /// True while the host waits for an answer about its guests.
     asked: bool,
-    /// The last applied index when the host was told last.
+    /// The last applied index at the time of the last update to the host.
     told_at: u64,
-    /// The assignment that the agent has put together from all news sent.
+    /// The full assignment that the agent has built from all updates sent.
     whole: Option<Assignment>,
-    /// A proposal for the agent, and the number of the frame that it came in.
+    /// The proposal in flight for the agent, and the number of the frame that caused it.
     flight: Option<(Flight, Option<u64>)>,
     inbox: VecDeque<Up>,
 }
@@ -40,7 +40,7 @@ impl Session {
 }
 
 impl Controller {
-    /// Takes up new streams, and goes on with those that are open.
+    /// Accepts new streams, and serves the open ones.
     pub(crate) fn serve(&mut self, around: &mut Surroundings) {
         for (stream, node) in around.wires.streams_to(self.number) {
             self.sessions.entry(stream).or_insert_with(|| Session {
@@ -162,7 +162,7 @@ impl Controller {
         true
     }
 
-    /// Delivers an assignment once more, now and then, much later.
+    /// Sometimes delivers a duplicate of an assignment, much later.
     fn echo(&self, around: &mut Surroundings, assignment: &Assignment) {
         if around.dice.permille(60) {
             let due = around.now + around.dice.between(SECOND, 40 * SECOND);

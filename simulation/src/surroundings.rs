@@ -14,12 +14,12 @@ pub struct Surroundings {
     pub quorum: Quorum,
     pub coverage: Coverage,
     pub story: Story,
-    /// Guests that each host lets in, with their epochs.
+    /// The incoming migrations that each host accepts, with their epochs.
     pub doors: BTreeMap<(NodeId, VmId), u64>,
     pub landings: Vec<Landing>,
 }
 
-/// A guest whose memory and disk are all with another host, which notices at `due`.
+/// A guest whose memory and disk were fully copied to another host. That host notices at `due`.
 pub struct Landing {
     pub due: u64,
     pub to: NodeId,
@@ -34,7 +34,7 @@ impl Surroundings {
     }
 }
 
-/// The story of a run, in lines for people, when somebody wants to read it.
+/// A readable log of a run, recorded only on request.
 #[derive(Default)]
 pub struct Story {
     pub wanted: bool,

@@ -34,11 +34,11 @@ fn running(cloud: &Cloud) -> impl Iterator<Item = (NodeId, VmId, &Guest)> {
     })
 }
 
-/// Checks the promise: a VM that must not run twice does not, at any instant; nor does another under its address.
+/// Checks that an exclusive VM never runs twice at any instant, and that no other VM runs with its address.
 fn no_exclusive_machine_runs_twice(cloud: &Cloud) -> Result<(), String> {
     let mut hosts: BTreeMap<VmId, (NodeId, u64)> = BTreeMap::new();
     let mut addresses: BTreeMap<(u32, u32), VmId> = BTreeMap::new();
-    // A VM that was available and has become exclusive must have no available copy left that runs.
+    // A VM whose recovery changed from available to exclusive must have no copy left that still runs as available.
     let exclusive: BTreeSet<VmId> = running(cloud).filter(|(.., guest)| guest.exclusive).map(|(_, vm, _)| vm).collect();
     let others = running(cloud).filter(|(_, vm, guest)| !guest.exclusive && exclusive.contains(vm));
     if let Some((host, vm, guest)) = others.into_iter().next() {
@@ -65,7 +65,7 @@ fn no_lease_outlives_its_host(cloud: &Cloud) -> Result<(), String> {
     Ok(())
 }
 
-/// No clock is blamed: every clock here runs within the bound, whatever is done to the beats.
+/// Checks that no clock is reported as drifting. Every simulated clock stays within the bound, whatever happens to the heartbeats.
 fn good_clocks_are_believed(cloud: &Cloud) -> Result<(), String> {
     let blamed = cloud.around.quorum.state.nodes().values().find(|node| node.clock_drifts);
     blamed.map_or(Ok(()), |node| Err(format!("the clock of {} is said to drift", node.id)))?;
@@ -73,8 +73,8 @@ fn good_clocks_are_believed(cloud: &Cloud) -> Result<(), String> {
     doubter.map_or(Ok(()), |number| Err(format!("controller {number} blames its own clock")))
 }
 
-/// Checks that each VNI is of one network. Tunnels carry nothing else: a host that still has the VNI for an earlier network
-/// would let its guests into the new one.
+/// Checks that each VNI belongs to one network. Tunnels identify a network only by its VNI, so a host that still uses it for an
+/// earlier network would let its guests into the new one.
 fn a_vni_is_of_one_network(cloud: &Cloud) -> Result<(), String> {
     let mut made: BTreeMap<u32, (NodeId, NetworkId)> = BTreeMap::new();
     for (id, host) in &cloud.hosts {
@@ -88,7 +88,8 @@ fn a_vni_is_of_one_network(cloud: &Cloud) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the guests of current placements fit into their host. Stale ones may be beside them until they are set aside.
+/// Checks that the guests of current placements fit on their host. Stale guests are not counted, and may exist until they are
+/// quarantined.
 fn hosts_hold_what_they_can(cloud: &Cloud) -> Result<(), String> {
     let state = &cloud.around.quorum.state;
     for (id, host) in &cloud.hosts {
@@ -108,7 +109,7 @@ fn hosts_hold_what_they_can(cloud: &Cloud) -> Result<(), String> {
     Ok(())
 }
 
-/// A host that took over a VM has all that it wrote on the old host, and never loses it again.
+/// Checks that a host that took over a VM has all data that the VM wrote on the old host, and never loses it.
 fn what_a_machine_wrote_goes_with_it(cloud: &Cloud) -> Result<(), String> {
     for vm in cloud.around.quorum.state.vms().values() {
         let (Some(here), Some(migration)) = (vm.placement, vm.migration) else { continue };
@@ -129,7 +130,7 @@ fn what_a_machine_wrote_goes_with_it(cloud: &Cloud) -> Result<(), String> {
     Ok(())
 }
 
-/// Data that a VM has written is there for as long as it counts, wherever the VM went and whatever became of its hosts.
+/// Checks that a VM's data survives for as long as it must be preserved, through all migrations and host failures.
 fn disks_keep_what_counts(cloud: &mut Cloud) {
     for vm in cloud.around.quorum.state.vms().values() {
         if vm.disposable || !vm.existed || vm.ghost || vm.wanted == Wanted::Deleted {
@@ -150,7 +151,8 @@ fn disks_keep_what_counts(cloud: &mut Cloud) {
     }
 }
 
-/// Counts VMs that run twice. An available one may, while its host is cut off; that this happens shows that the others could.
+/// Counts VMs that run twice. A VM with recovery `available` may do so while its host is cut off. Seeing that proves that the
+/// faults could also duplicate other VMs.
 fn count_copies(cloud: &mut Cloud) {
     let mut copies: BTreeMap<VmId, u64> = BTreeMap::new();
     running(cloud).for_each(|(_, vm, _)| *copies.entry(vm).or_default() += 1);

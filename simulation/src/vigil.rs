@@ -22,7 +22,7 @@ pub struct Vigil {
 }
 
 impl Vigil {
-    /// `clock`: the host's own. `agent_at`: when the agent last sent a beat, by the same.
+    /// `clock` is the time on the host's clock. `agent_at` is the time of the agent's last heartbeat on the same clock.
     pub fn tick(&mut self, around: &mut Surroundings, node: NodeId, clock: u64, agent_at: u64, force: &Permit) {
         if clock < self.next_beat || clock.saturating_sub(agent_at) < VIGIL_NANOS || force.incarnation == 0 {
             return;

@@ -52,8 +52,8 @@ pub enum Packet {
     Beat(Beat),
     /// An answer from this controller.
     Ack(usize, Ack),
-    /// An assignment that was sent in some session, once more: agents must refuse what is older than they have obeyed,
-    /// however it comes.
+    /// A late duplicate of an assignment from some session. Agents must refuse an assignment older than the one they applied,
+    /// however it arrives.
     Echo(Box<Assignment>),
 }
 
@@ -70,7 +70,7 @@ pub enum Down {
     Reported(u64),
 }
 
-/// A session's stream. Each end knows only by itself whether it is open.
+/// A session's stream. Each end has its own view of whether the stream is open.
 pub struct Stream {
     pub host: NodeId,
     pub controller: usize,
@@ -80,15 +80,15 @@ pub struct Stream {
     controller_closed: Option<u64>,
 }
 
-/// An end that hears nothing of the other one's closing takes this long to notice.
+/// Time for one end to notice that the other has closed the stream, if the close itself does not arrive.
 const KEEPALIVE: u64 = 20 * SECOND;
 
 #[derive(Default)]
 pub struct Wires {
     cut: BTreeSet<(Place, Place)>,
-    /// Thousandths of datagrams that are lost, on top of those that meet a cut link.
+    /// Loss rate of datagrams, in per mille. Losses on cut links come on top.
     pub loss_permille: u64,
-    /// Thousandths of datagrams that take seconds.
+    /// Share of datagrams that are delayed by seconds, in per mille.
     pub late_permille: u64,
     packets: BTreeMap<(u64, u64), (Place, Packet)>,
     streams: BTreeMap<u64, Stream>,
@@ -191,7 +191,7 @@ impl Wires {
         }
     }
 
-    /// Returns whether this end has noticed that the other one is gone and has nothing more to say.
+    /// Returns whether this end has noticed that the other end closed, and has read all its messages.
     pub fn is_over(&self, now: u64, id: u64, for_whom: Place) -> bool {
         let Some(stream) = self.streams.get(&id) else { return true };
         let (host, controller) = (Place::Host(stream.host), Place::Controller(stream.controller));
@@ -210,7 +210,7 @@ impl Wires {
         to.map(|(id, stream)| (*id, stream.host)).collect()
     }
 
-    /// Forgets what both ends have closed.
+    /// Removes the streams that both ends have closed.
     pub fn sweep(&mut self) {
         self.streams.retain(|_, stream| stream.host_closed.is_none() || stream.controller_closed.is_none());
     }

@@ -3,7 +3,7 @@
 
 use simulation::{coverage::Coverage, run, run_all};
 
-/// Enough that everything of `coverage::REQUIRED` happens, some of it often; a few seconds.
+/// Number of seeds. It is enough for every event of `coverage::REQUIRED` to happen, some often, and takes a few seconds.
 const SEEDS: u64 = 64;
 
 #[test]

@@ -8,11 +8,12 @@ use crate::failure::StorageError;
 
 /// Memtable of the log. Entries are small and short-lived; a flushed memtable holds a few hundred thousand of them.
 const LOG_MEMTABLE_BYTES: usize = 64 << 20;
-/// Limits what a start reads again: a second's work. Beyond it RocksDB flushes whatever holds the oldest file back.
+/// Limits the write-ahead log that a start replays to about a second's work. Above this size, RocksDB flushes the memtables that
+/// keep the oldest file alive.
 const LOG_WAL_BYTES: u64 = 128 << 20;
 /// Memtable of the state tables. A flush costs one sync; at this size it happens seldom and replays little after a crash.
 const STATE_MEMTABLE_BYTES: usize = 32 << 20;
-/// RocksDB writes its own journal of events; ten files of this size are enough to see what it did.
+/// Size of one of RocksDB's own diagnostic log files. Ten such files are enough to see what it did.
 const INFO_LOG_BYTES: usize = 4 << 20;
 const INFO_LOG_FILES: usize = 10;
 
@@ -29,7 +30,7 @@ pub fn open_log(path: &Path) -> Result<DB, StorageError> {
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_max_total_wal_size(LOG_WAL_BYTES);
-    // A recycled file ends in old records, which cannot be told from damage.
+    // Do not recycle log files: a recycled file ends in old records, which look like corruption.
     options.set_recycle_log_file_num(0);
     open(path, &options, [LOG_ENTRIES, LOG_META], LOG_MEMTABLE_BYTES, DBCompressionType::None)
 }

@@ -14,7 +14,7 @@ pub fn sync_directory(path: &Path) -> Result<(), StorageError> {
     File::open(path).and_then(|d| d.sync_all()).map_err(StorageError::file(path))
 }
 
-/// Creates a directory durably, if it is missing. Only its owner may read it, because it holds what tenants told the cloud.
+/// Creates a directory durably, if it is missing. Only its owner may read it, because it holds tenants' data.
 pub fn create_directory(path: &Path) -> Result<(), StorageError> {
     if path.is_dir() {
         return Ok(());

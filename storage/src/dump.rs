@@ -46,7 +46,7 @@ pub enum Content {
 /// The log under a stopped controller's data directory.
 pub struct LogDump {
     table: Table,
-    /// Keeps a controller from starting while the log is read.
+    /// Lock that keeps a controller from starting while the log is read.
     _stopped: Stopped,
 }
 
@@ -78,7 +78,7 @@ impl LogDump {
         self.table.scan(index..u64::MAX).map(|item| decode(item?.0))
     }
 
-    /// Returns the state at `index`: the tables, brought forward by the log's entries, which are taken as committed.
+    /// Returns the state at `index`, by replaying the log on top of the tables. All entries are treated as committed.
     ///
     /// # Errors
     /// When the tables are beyond it or the log ends before it, when either is damaged, or of a later version.
@@ -116,9 +116,8 @@ pub fn state(data: &Path) -> Result<(State, Option<Position>, Membership), Stora
     Ok((loaded.state, loaded.applied, loaded.membership))
 }
 
-/// A read lock on the file that a running controller has locked for itself, RocksDB's `LOCK`. It is an `fcntl` lock,
-/// so it ends with the process that holds it. It changes nothing on disk. A controller that is started meanwhile says
-/// that its log is in use.
+/// A read lock on RocksDB's `LOCK` file, which a running controller locks exclusively. It is an `fcntl` lock, so it ends with the
+/// process that holds it. It changes nothing on disk. A controller that is started meanwhile reports that its log is in use.
 struct Stopped {
     _lock: Option<File>,
 }

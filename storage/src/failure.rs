@@ -7,7 +7,7 @@ use std::{io::Write, path::PathBuf, sync::Arc};
 
 use crate::record::BadRecord;
 
-/// Handler that is called with the error before it is returned. The one for real use does not return.
+/// Handler that is called with a storage error before the error is returned. The production handler ends the process.
 pub type OnFailure = Arc<dyn Fn(&StorageError) + Send + Sync>;
 
 /// Returns a handler that ends the process, so that it cannot acknowledge anything that is not on disk.

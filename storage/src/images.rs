@@ -54,7 +54,7 @@ pub enum ImageError {
 
 pub type Result<T> = std::result::Result<T, ImageError>;
 
-/// A store under one directory. Only one process may use it; any number of threads.
+/// An image store in one directory. Only one process may use it, with any number of threads.
 #[derive(Clone)]
 pub struct ImageStore {
     dir: PathBuf,
@@ -67,15 +67,15 @@ struct Books {
     /// Files that this process has hashed, with their stamps at that time.
     verified: BTreeMap<Digest, Stamp>,
     used: BTreeMap<Digest, Instant>,
-    /// Blobs that nobody needs, and that were not used since.
+    /// Blobs that were marked as unneeded and not used since.
     let_go: BTreeSet<Digest>,
     /// Uploaded blobs, each with the first generation of the host's assignment that takes the blob into account.
     uploaded: BTreeMap<Digest, u64>,
-    /// Keys of resumable uploads, each with such a generation.
+    /// Keys of resumable uploads, each with the first generation of the host's assignment that knows of the upload.
     resumable: BTreeMap<Digest, u64>,
     /// Names of files that transfers are writing.
     writing: BTreeSet<String>,
-    /// Number of transfers that had a file of their own; makes their names unique.
+    /// Number of transfers that wrote to a private temporary file. It makes the names of those files unique.
     transfers: u64,
 }
 
@@ -150,7 +150,7 @@ impl ImageStore {
         self.verify(digest, false)
     }
 
-    /// Reads the blob from the disk again, although its file looks unchanged.
+    /// Hashes the blob from the disk again, even if its file looks unchanged.
     ///
     /// # Errors
     /// As `verified`.
@@ -167,7 +167,7 @@ impl ImageStore {
         };
         let stamp = Stamp::of(&file.metadata().map_err(io_error("look at", &path))?);
         if again {
-            // The page cache would hide a rotten block. A file system without this advice is read as it is.
+            // Drop the page cache, which would hide a corrupt block. Ignore the error if the file system does not support this.
             let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
         } else if self.books().verified.get(&digest) == Some(&stamp) {
             return Ok(path);
@@ -188,7 +188,7 @@ impl ImageStore {
         Ok(path)
     }
 
-    /// Returns the verified bytes for reading, and their number.
+    /// Opens the verified blob for reading. Returns the file and its size in bytes.
     ///
     /// # Errors
     /// As `verified`.
@@ -220,8 +220,8 @@ impl ImageStore {
         books.uploaded.insert(digest, generation);
     }
 
-    /// Marks a blob as unneeded, according to the assignment of this generation. It counts as idle for ever, until it
-    /// is used again.
+    /// Marks a blob as unneeded, according to the assignment of this generation. It counts as idle beyond any timeout, until it is
+    /// used again.
     pub fn let_go(&self, digest: Digest, generation: u64) {
         let mut books = self.books();
         if books.uploaded.get(&digest).is_none_or(|since| *since <= generation) {
@@ -229,7 +229,7 @@ impl ImageStore {
         }
     }
 
-    /// Marks uploaded blobs as unneeded that became no image. `awaited`: blobs that may still become one.
+    /// Marks uploaded blobs as unneeded if they did not become an image. `awaited` holds the blobs that may still become one.
     pub fn settle_uploads(&self, generation: u64, images: &BTreeSet<Digest>, awaited: &BTreeSet<Digest>) {
         self.drop_unawaited(generation, awaited);
         let mut books = self.books();
@@ -260,8 +260,8 @@ impl ImageStore {
         Ok(held)
     }
 
-    /// Starts to fetch a blob of `size_bytes`, or continues an earlier fetch. The source must be trusted, because the
-    /// bytes stay for the next attempt.
+    /// Starts to fetch a blob of `size_bytes`, or continues an earlier fetch. The source must be trusted, because the received
+    /// bytes are kept for the next attempt.
     ///
     /// # Errors
     /// `Busy` while it is fetched already; `NoRoom`; `Io`.
@@ -302,8 +302,8 @@ impl ImageStore {
         Ok(Begun::Writing(Incoming { file, path, hasher, offset, size_bytes, claim }))
     }
 
-    /// Takes in a file of this host as a blob: hashed, synced, and moved here. The file is gone afterwards; on
-    /// another file system than the store's it stays until it was copied.
+    /// Moves a local file into the store as a blob, after hashing and syncing it. The original is gone afterwards. If it is on
+    /// another file system, it is deleted only after it was copied.
     ///
     /// # Errors
     /// `NoRoom`, when it must be copied; `Io`.
@@ -323,7 +323,8 @@ impl ImageStore {
         Ok(Held { digest, size_bytes, idle: Duration::ZERO })
     }
 
-    /// Gives the blob its name last, when its bytes are synced: after a crash at any moment it is whole or not there.
+    /// Moves the file into the store. The rename to the blob's name comes last, after the sync, so a crash leaves the blob complete
+    /// or absent.
     fn take_in(&self, file: &Path, mut source: File, digest: Digest, size_bytes: u64) -> Result<()> {
         let claim = Claim::own(self, digest);
         let partial = claim.path();
@@ -412,7 +413,7 @@ impl ImageStore {
     }
 
     fn books(&self) -> MutexGuard<'_, Books> {
-        // The books are sound after a panic: every change to them is one call.
+        // Ignore poisoning: the records stay consistent after a panic, because every change to them is one call.
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -35,7 +35,7 @@ const PURGED: &[u8] = b"purged";
 /// Called once, on the writer's thread, when its write is durable or has failed.
 pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-/// Cheap to clone; the directory is released when the last clone is dropped.
+/// The Raft log. Cheap to clone; the directory is released when the last clone is dropped.
 #[derive(Clone)]
 pub struct Log {
     inner: Arc<Inner>,
@@ -154,9 +154,8 @@ impl Log {
         self.write(batch)
     }
 
-    /// Deletes the entries from `index` on, which conflict with the leader's log. Durable when `done` is called. Wait
-    /// for that: otherwise the entries that take their place could be in the state tables on disk before they are in
-    /// the log on disk.
+    /// Deletes the entries from `index` on, which conflict with the leader's log. The deletion is durable when `done` is called.
+    /// Wait for `done`: otherwise the replacing entries could reach the state tables on disk before they reach the log on disk.
     ///
     /// # Errors
     /// As [`Self::append`].

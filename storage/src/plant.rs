@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 4 << 20;
 /// State of a stopped controller, with its whole log taken as committed.
 pub struct Remains {
     pub state: State,
-    /// Rows of the archive; of equal keys the last counts.
+    /// Rows of the archive. If a key occurs twice, the last row counts.
     pub archive: Vec<RowChange>,
     /// Position of the last log entry.
     pub last: Position,
@@ -72,7 +72,7 @@ impl Remains {
     }
 }
 
-/// Makes `data` the directory of a controller that is alone in its quorum and starts from `state`, as of `start`.
+/// Initializes `data` for a controller that is the only member of its quorum. It starts from `state`, at log position `start`.
 ///
 /// # Errors
 /// When there is a state or a log in it, or the disk fails.

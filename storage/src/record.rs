@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::format;
 use serde::{Deserialize, Serialize};
 
-/// The first byte of every record. Another value is refused, never guessed at.
+/// The format version, which is the first byte of every record. Any other value is refused.
 const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 2 + 3 * 8;
 const CHECKSUM_BYTES: usize = 8;
@@ -25,7 +25,7 @@ pub struct Position {
     pub index: u64,
 }
 
-/// The vote of this controller. It is synced before anybody hears of it.
+/// The vote of this controller. It is synced before it is sent to anybody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     pub term: u64,

@@ -33,7 +33,7 @@ const COMPLETE: &str = "snapshot-";
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// Limits the files of a snapshot. A state of 10 GiB in files of 64 MiB has 160.
 const MAX_FILES: usize = 10_000;
-/// Free space left to the log while a snapshot is received: more than comes meanwhile.
+/// Disk space kept free for the log while a snapshot is received. It is more than the log grows in that time.
 const KEPT_FREE: u64 = 64 << 20;
 
 /// Content of a snapshot. When it is streamed, the files' bytes follow in this order.
@@ -96,7 +96,7 @@ impl SnapshotStore {
                 continue;
             };
             let found = Snapshot::held(path, manifest);
-            // Keep the snapshot from here on, so that an error of another entry does not delete it.
+            // Mark the snapshot as kept now, so that an error on another directory entry does not delete it.
             found.inner.keep.store(true, Ordering::SeqCst);
             let (older, newer) = match best.take() {
                 Some(other) if other.manifest().applied > found.manifest().applied => (Some(found), other),
@@ -212,8 +212,8 @@ impl Snapshot {
         Chunks { snapshot: self.clone(), at: 0, file: None }
     }
 
-    /// Makes `path` a directory that RocksDB may open and change. Tables are linked, because they never change; the
-    /// few small files that may change are copied.
+    /// Makes `path` a copy of the snapshot that RocksDB may open and change. Table files are hard-linked, because they never
+    /// change. The few small files that may change are copied.
     pub(crate) fn link_into(&self, path: &Path) -> Result<(), StorageError> {
         directory::create_directory(path)?;
         for file in &self.inner.manifest.files {
@@ -326,7 +326,7 @@ impl Incoming {
     /// # Errors
     /// When something is missing or damaged, or the disk fails.
     pub fn finish(mut self) -> Result<Snapshot, StorageError> {
-        // Empty files have no bytes that would complete them.
+        // Complete empty files here, because no write does it.
         while self.file.is_none() && self.manifest.files.get(self.at).is_some_and(|f| f.size == 0) {
             let path = self.path.join(&self.manifest.files[self.at].name);
             self.file = Some(Writing::create(&path, 0)?);
@@ -376,7 +376,7 @@ impl Writing {
     }
 }
 
-/// Tells which files of a checkpoint belong to the snapshot. RocksDB writes its own journal and a lock beside them.
+/// Says whether a file of a checkpoint belongs to the snapshot. RocksDB's own diagnostic log and lock file do not.
 #[derive(PartialEq, Eq)]
 enum Part {
     Content,
@@ -415,7 +415,7 @@ fn sealed(manifest: &Manifest) -> Vec<u8> {
     [blake3::hash(&bytes).as_bytes().as_slice(), &bytes].concat()
 }
 
-/// Returns `None` for a directory without an intact manifest: it was never complete.
+/// Reads a snapshot's manifest. Returns `None` if it is missing or damaged, which means that the snapshot was never completed.
 fn read_manifest(path: &Path) -> Option<Manifest> {
     let bytes = fs::read(path.join(MANIFEST)).ok()?;
     let (digest, content) = bytes.split_at_checked(blake3::OUT_LEN)?;

@@ -59,7 +59,7 @@ pub struct Loaded {
     pub membership: Membership,
 }
 
-/// Proof that the state tables have an index on disk. Only [`StateStore::flush_to`] makes one.
+/// Proof that the state tables are on disk up to a log index. Only [`StateStore::flush_to`] makes one.
 #[derive(Clone, Copy, Debug)]
 pub struct Flushed(u64);
 
@@ -69,7 +69,7 @@ impl Flushed {
     }
 }
 
-/// Cheap to clone; the directory is released when the last clone is dropped.
+/// The state tables on disk. Cheap to clone; the directory is released when the last clone is dropped.
 #[derive(Clone)]
 pub struct StateStore {
     inner: Arc<Inner>,
@@ -79,9 +79,9 @@ struct Inner {
     data: PathBuf,
     on_failure: OnFailure,
     tables: RwLock<Arc<Tables>>,
-    /// Index after the last one that is on disk for certain; 0 when nothing is.
+    /// One past the last log index that is known to be on disk; 0 when none is.
     flushed_next: AtomicU64,
-    /// Index after the last one that was written.
+    /// One past the last log index that was written.
     written_next: AtomicU64,
     /// Allows one flush at a time, so that an index counts as flushed only if it was written before that flush began.
     flushing: Mutex<()>,
@@ -96,8 +96,8 @@ pub(crate) struct Tables {
     replaced: RemoveWhenReplaced,
 }
 
-/// Removes the directory of tables that an installed snapshot replaced, when nobody uses them any more: a snapshot of
-/// the old tables may still be in the making.
+/// Removes the directory of tables that an installed snapshot replaced, once nobody uses them. A snapshot of the old tables may
+/// still be in progress.
 struct RemoveWhenReplaced {
     path: PathBuf,
     replaced: AtomicBool,
@@ -124,7 +124,7 @@ impl StateStore {
         let number = current_number(data)?;
         let number = match number {
             Some(number) => number,
-            // `CURRENT` is written before the first tables are made, so tables without it have lost it.
+            // `CURRENT` is written before the first tables are created. If tables exist without it, the file was lost.
             None if directory::entries(data)?.iter().any(|(name, _)| name.starts_with(PREFIX)) => {
                 return Err(StorageError::damaged(format!("{CURRENT} (it is missing)")));
             }
@@ -172,7 +172,7 @@ impl StateStore {
         }
     }
 
-    /// Brings everything that was written to disk.
+    /// Flushes everything that was written to disk.
     ///
     /// # Errors
     /// When the disk fails, after the failure handler was called.
@@ -184,8 +184,8 @@ impl StateStore {
         Ok(())
     }
 
-    /// Makes `path` a copy of the tables as they are now, by hard links, while they go on changing. Returns the marks
-    /// of the copy, read back from it.
+    /// Makes `path` a copy of the current tables, by hard links, without blocking writes. Returns the `Marks` that are read back
+    /// from the copy.
     ///
     /// # Errors
     /// When the disk fails, after the failure handler was called.

@@ -48,7 +48,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Half of the examples are in the tables and in a snapshot, the rest only in the log.
+/// Writes the example data. Half of the examples go into the tables and a snapshot, the rest only into the log.
 fn write(data: &Path) {
     let entries = examples::entries();
     let voters = Voters { sets: vec![[1].into()], addresses: [(1, "192.0.2.1:7470".into())].into() };
@@ -89,7 +89,7 @@ fn write(data: &Path) {
     for folder in ["raft-log", "state-1"] {
         for entry in fs::read_dir(data.join(folder)).unwrap().flatten() {
             let name = entry.file_name().into_string().unwrap();
-            // What RocksDB writes for people and for itself, and does not need.
+            // Remove RocksDB's diagnostic logs, option dumps and lock file. It does not need them to open the data.
             if name.starts_with("LOG") || name.starts_with("OPTIONS") || name == "LOCK" {
                 fs::remove_file(entry.path()).unwrap();
             }
@@ -103,7 +103,7 @@ fn what_this_version_left_on_a_disk_is_read_and_comes_to_the_same_state() {
         if golden().exists() {
             fs::remove_dir_all(golden()).unwrap();
         }
-        // Elsewhere first: RocksDB writes its own path into some of the files.
+        // Write to a temporary directory first, because RocksDB records its own path in some of the files.
         let place = tempfile::tempdir().unwrap();
         write(place.path());
         copy(place.path(), &golden());

@@ -25,17 +25,17 @@ pub mod trust;
 /// Parts that can be asked for by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
-    /// Load balancers with real guests, and their growth while leaders are killed.
+    /// Load balancers with real guests, and their scaling while leaders are killed.
     Balancing,
-    /// The images that people bring, the ways into a guest, and many machines at once.
+    /// Image formats, access to guests, and many machines at once.
     Guests,
-    /// Stolen keys, wrong certificates, wrong clocks, and a tenant who means harm.
+    /// Stolen keys, wrong certificates, wrong clocks, and a hostile tenant.
     Trust,
-    /// Placement that explains itself, and two clouds on one host.
+    /// Explanations of placement, and two clouds on one host.
     House,
     /// The cost of security groups, floating IPs, and connections across a live migration.
     Networks,
-    /// The web console in a real browser, single sign-on, and the verdicts of outside tools.
+    /// The web console in a real browser, single sign-on, and checks by external tools.
     Surfaces,
 }
 
@@ -52,7 +52,7 @@ impl Part {
     }
 }
 
-/// A promise, and how it is tried.
+/// One acceptance check: a promise, and how it is tested.
 pub struct Line {
     pub what: &'static str,
     pub bar: &'static str,
@@ -63,14 +63,14 @@ pub struct Line {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     Reached(String),
-    /// The result was measured, and is not what it should be.
+    /// The result was measured, and missed its target.
     Missed(String),
-    /// This machine cannot try it, and why.
+    /// This machine cannot run the check; the text says why.
     Skipped(String),
 }
 
 impl Seen {
-    /// Uses the result in a test of this name: a machine that cannot try it says so.
+    /// Reports the result as the test named `test`. Panics if the target was missed, and records a skip if the check could not run.
     ///
     /// # Panics
     /// When the bar was missed.
@@ -92,7 +92,8 @@ pub struct Count {
 }
 
 impl Count {
-    /// Returns 0 when every bar was reached, 1 when one was missed, 2 when something was not tried: that is no pass.
+    /// Returns 0 when every target was reached, 1 when one was missed, and 2 when a check was skipped or none ran. A skip is not a
+    /// pass.
     pub fn exit_status(self) -> u8 {
         match self {
             Self { missed: 1.., .. } => 1,
@@ -102,7 +103,7 @@ impl Count {
     }
 }
 
-/// Tries the lines of these parts whose text contains `only`, in order, and tells of each.
+/// Runs, in order, the checks of these parts whose text contains `only`, and prints each result.
 pub async fn run(parts: &[Part], only: &str) -> Count {
     let (began, mut count) = (Instant::now(), Count::default());
     tell("what | bar | seen | verdict\n");
@@ -135,13 +136,13 @@ fn seconds(time: Duration) -> String {
     format!("{:.0} s", time.as_secs_f64())
 }
 
-/// Prints text. A terminal that went away is no reason to stop.
+/// Prints text. Errors are ignored, so that a closed terminal does not stop the run.
 fn tell(text: &str) {
     let mut out = std::io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// Returns the message of a panic; where it came from is on the terminal already.
+/// Returns the message of a panic. Its location has already been printed.
 fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
     text.unwrap_or("it panicked").split("Stack backtrace").next().unwrap_or_default().trim().to_owned()

@@ -31,11 +31,11 @@ pub mod store;
 pub mod table;
 pub mod watchers;
 
-/// Numbers of clients at the same time, unless others are asked for.
+/// Default numbers of concurrent clients.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
-/// Connections that the clients share, two to each member: a client program has one or a few, not one for each request.
+/// Connections that the clients share, two per member. A real client program has one or a few connections, not one per request.
 const CONNECTIONS: usize = 6;
-/// Interval between two looks while waiting for a server.
+/// Polling interval while waiting for a server.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// Number of different keys, written before the first measurement.
 pub const KEYS: usize = 1000;
@@ -51,10 +51,10 @@ pub struct Settings {
     /// Seconds of one measurement.
     #[arg(long, default_value_t = 3.0)]
     pub seconds: f64,
-    /// Measurements of each cell and system.
+    /// Number of measurements for each cell and system.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// Numbers of clients at the same time; each is a cell of the table
+    /// Numbers of concurrent clients; each is a cell of the table
     #[arg(long, value_delimiter = ',', default_values_t = CLIENTS)]
     pub clients: Vec<usize>,
     /// Operations to measure
@@ -63,16 +63,16 @@ pub struct Settings {
     /// Number of times that the leader is killed
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
-    /// Machines created on a real host, each beside one of plain libvirt.
+    /// Number of machines to create on a real host, each compared with one created by plain libvirt.
     #[arg(long, default_value_t = 12)]
     pub machines: usize,
-    /// Machines of the cloud whose lists, placements and heartbeats are measured; 0 leaves it out.
+    /// Number of machines in the large cloud whose lists, placements and heartbeats are measured; 0 skips these measurements.
     #[arg(long, default_value_t = 20_000)]
     pub grown: usize,
-    /// Hosts of that cloud, which only send heartbeats
+    /// Number of hosts in the large cloud; they only send heartbeats
     #[arg(long, default_value_t = 100)]
     pub hosts: usize,
-    /// Clients that watch that cloud at the same time
+    /// Number of clients that watch the large cloud at the same time
     #[arg(long, default_value_t = 1_000)]
     pub watchers: usize,
     /// Folder for the servers' data, on the disk that is to be measured; by default beside this program
@@ -103,10 +103,10 @@ pub struct Results {
     pub load_average: [f64; 2],
 }
 
-/// Shows whether anybody took the leader for dead while it was only busy.
+/// Shows whether a leader that was only busy was ever mistaken for dead.
 #[derive(Debug, Serialize)]
 pub struct Steady {
-    /// Minutes of all the load, that of the peers too.
+    /// Total duration of the load in minutes, including the load on the systems that are compared.
     pub minutes: f64,
     pub elections: u64,
 }
@@ -123,7 +123,7 @@ pub struct Memory {
 /// # Errors
 /// When a server does not start or stops by itself.
 pub async fn run(settings: &Settings) -> anyhow::Result<Results> {
-    // The folder is removed at the end, so it is never the one that the user named.
+    // Use a subfolder, because it is removed at the end. The folder that the user named must stay.
     let own = format!("bench-{}", std::process::id());
     let root = match &settings.data {
         Some(path) => path.join(own),
@@ -166,7 +166,7 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     let mib = |bytes: u64| bytes as f64 / 1_048_576.0;
     let mut memory = vec![Memory { system: TREFOIL, resident_mib: mib(cluster.resident_bytes()) }];
     memory.extend(peers.iter().map(|(system, etcd)| Memory { system, resident_mib: mib(etcd.resident_bytes()) }));
-    // Failover is a matter of timers, not of TLS: one etcd is enough, and nothing else runs beside.
+    // Failover depends on timers, not on TLS. So one etcd cluster is enough, and nothing else runs beside it.
     peers.truncate(1);
     let (mut failover, mut handovers) = (Vec::new(), None);
     if settings.kills > 0 {
@@ -242,7 +242,7 @@ async fn measure_load(
             let mut rows: Vec<Cell> = systems.iter().map(|(name, _)| Cell::new(name, operation, clients)).collect();
             for round in 0..settings.rounds {
                 sync.measure(root, Duration::from_millis(300))?;
-                // The first system changes from round to round.
+                // Rotate which system goes first in each round.
                 for turn in 0..systems.len() {
                     let index = (turn + round) % systems.len();
                     rows[index].measure(&systems[index].1, time, || cpu_time(index)).await?;

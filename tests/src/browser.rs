@@ -27,7 +27,7 @@ const CONTROL: &str = "\u{e009}";
 const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input, select, textarea, summary')].filter((e) => \
     e.checkVisibility() && [e.textContent, e.ariaLabel, e.labels?.[0]?.textContent].some((text) => text?.includes(arguments[0])))";
 
-/// Each method waits until it can be done, and panics with the page's text when that takes too long.
+/// A browser session. Each method waits until it can succeed, and panics with the page's text on a timeout.
 pub struct Browser {
     driver: Child,
     session: String,
@@ -62,7 +62,7 @@ impl Browser {
         self.until(url, || self.ask("/url", Some(json!({ "url": url }))));
     }
 
-    /// Runs JavaScript in the page; returns its result, that of a promise too.
+    /// Runs JavaScript in the page; returns its result. A promise is awaited.
     pub fn run(&self, script: &str) -> Value {
         self.until(script, || self.script(script, ""))
     }
@@ -192,7 +192,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The group is the driver's own, and holds the browser.
+        // Kill the driver's own process group, which includes the browser.
         let _ = killpg(Pid::from_raw(self.driver.id().cast_signed()), Signal::SIGKILL);
         let _ = self.driver.wait();
     }

@@ -24,13 +24,13 @@ mod teller;
 pub enum Story {
     /// A little of everything.
     All,
-    /// A load balancer under a client that counts what it loses.
+    /// A load balancer, with a client that counts lost connections.
     Balancing,
     /// A warm machine beside a cold one, and a machine that grows while it runs.
     Guests,
 }
 
-/// Returns why this machine cannot carry real hosts, if it cannot.
+/// Returns why this machine cannot run real hosts, if it cannot.
 pub fn obstacle() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("hosts with libvirt take root".into());
@@ -62,7 +62,7 @@ pub fn tell(cloud: &Cloud, story: Story, keep: bool) -> bool {
     teller.end(outcome)
 }
 
-/// Prints that somebody stopped the demonstration; that verifies nothing.
+/// Prints that the demonstration was interrupted, which counts as not verified.
 pub fn interrupted() -> bool {
     println!("\ninterrupted; cleaning up");
     false

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Exit status of `scripts/machines` when this machine cannot have any.
+/// Exit status of `scripts/machines` when this machine cannot run test machines.
 const CANNOT: i32 = 3;
 /// Time limit for a named condition: if it is not true by then, it will not become true.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ impl Machines {
         out.into_owned()
     }
 
-    /// Waits until the commands end well; returns what they printed.
+    /// Retries the script until it succeeds; returns what it printed.
     ///
     /// # Panics
     /// With what they said last when they do not in time.
@@ -82,7 +82,7 @@ impl Machines {
         }
     }
 
-    /// Returns where the home of the machine's root is on this one.
+    /// Returns the local path of root's home directory on a test machine.
     pub fn home(&self, machine: usize) -> PathBuf {
         self.dir.join(machine.to_string()).join("root/root")
     }
@@ -98,7 +98,7 @@ impl Machines {
         fs::copy(self.home(from).join(file), self.home(to).join(file)).expect("the file is carried");
     }
 
-    /// Switches a machine off in order, and on again.
+    /// Shuts a machine down cleanly, and starts it again.
     ///
     /// # Panics
     /// When it does not.

@@ -40,7 +40,7 @@ impl Manual {
         self.blocks.get(name).unwrap_or_else(|| panic!("no block of the manual is called {name}"))
     }
 
-    /// Returns the names of blocks that nobody has asked for.
+    /// Returns the names of the blocks that no test has requested.
     pub fn unread(&self) -> Vec<String> {
         self.unread.borrow().clone()
     }

@@ -53,7 +53,7 @@ impl Stage {
         Self::of(Options { controllers: 3, agents: hosts, offer: None, isolated: false, snapshot_every: OFTEN }).await
     }
 
-    /// Starts such a cluster, with a tenant.
+    /// Starts a cluster with these options, and creates a tenant.
     pub async fn of(options: Options) -> Self {
         // Each test of this process has a number; the process id tells processes apart.
         static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -98,7 +98,7 @@ impl Stage {
         command.env("TREFOIL_TENANT", TENANT).stdout(Stdio::null()).spawn().expect("the binary runs")
     }
 
-    /// Runs the command line, which must end well; returns the answer.
+    /// Runs the command line, which must succeed; returns the answer.
     pub fn trefoil_ok(&self, arguments: &[&str]) -> Value {
         let mut all = arguments.to_vec();
         all.extend(["--output", "json"]);
@@ -108,7 +108,7 @@ impl Stage {
         serde_json::from_slice(&output.stdout).expect("the answer is JSON")
     }
 
-    /// Does the same as `trefoil_ok` for words between spaces.
+    /// Does the same as `trefoil_ok`, with the arguments separated by spaces.
     pub fn typed(&self, line: &str) -> Value {
         self.trefoil_ok(&line.split(' ').collect::<Vec<_>>())
     }
@@ -140,7 +140,7 @@ impl Stage {
         self.client.mutate(new_request_id(), body, call).await
     }
 
-    /// Returns the request for a machine of this name and flavor in `blue` from `disk`.
+    /// Returns the request for a machine with this name and flavor, in the network `blue` and from the image `disk`.
     pub fn machine(name: &str, flavor: &str) -> CreateVmRequest {
         CreateVmRequest {
             tenant: TENANT.into(),
@@ -223,7 +223,8 @@ impl Stage {
         Ok(self.client.read(body, call).await?.value)
     }
 
-    /// Returns for each machine the hosts on which it is on now. Every moment until now is looked at.
+    /// Returns, for each machine, the hosts on which it runs now. Panics if the effect log ever shows a machine on two hosts at
+    /// once.
     ///
     /// # Panics
     /// When a machine was ever on at two hosts at once.
@@ -261,7 +262,7 @@ impl Stage {
     }
 }
 
-/// Asks until there is an answer; a failure shows what was seen last.
+/// Polls `ask` until it succeeds. On a timeout, the failure shows its last error.
 ///
 /// # Panics
 /// When the condition is not true in time.

@@ -18,8 +18,7 @@ pub fn places() -> Result<(&'static Path, PathBuf)> {
     Ok((root, target.join("sabotage/tree")))
 }
 
-/// Copies all files that git knows of or would take up, as they are now. Unchanged files stay untouched, so that little is
-/// built anew.
+/// Copies all files that git tracks or does not ignore, as they are now. Unchanged files stay untouched, so that little is rebuilt.
 ///
 /// # Errors
 /// When git or the disk fails.
@@ -65,7 +64,7 @@ pub fn replace(file: &Path, from: &str, to: &str) -> Result<()> {
 pub fn cargo(tree: &Path, arguments: &[&str], release: bool) -> Result<Output> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments).arg("--locked").current_dir(tree);
-    // Cargo would take the tree and its copy for the same packages, and the product of one for the other's.
+    // Use a separate build folder. Cargo would treat the tree and its copy as the same packages, and mix up their artifacts.
     command.env("CARGO_TARGET_DIR", tree.with_file_name("target"));
     if release {
         command.arg("--release");

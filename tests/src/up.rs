@@ -8,7 +8,7 @@ use std::{
 use jepsen::cluster::{binary, free_port};
 use serde_json::Value;
 
-/// Ports that follow each other: three controllers, three hosts.
+/// Number of consecutive ports: three for controllers, three for hosts.
 const PORTS: u16 = 6;
 
 /// A cloud of `trefoil up`, removed at the end.
@@ -32,11 +32,11 @@ impl Up {
         Self::with(&[])
     }
 
-    /// Does the same with more variables in the environment of the servers.
+    /// Does the same as `begin`, with more variables in the environment of the servers.
     pub fn with(variables: &[(&str, &std::path::Path)]) -> Self {
         let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
         let up = Self { binary: binary().expect("the binary is built"), dir };
-        // Nobody holds the ports that follow a free one for us, so another place is tried when one is taken.
+        // The ports after a free one are not reserved, so retry with another range if one is taken.
         let mut said = String::new();
         for _ in 0..20 {
             let port = free_port().unwrap().clamp(1024, 60_000 - PORTS).to_string();
@@ -63,7 +63,7 @@ impl Up {
         self.command(arguments).output().expect("the binary runs")
     }
 
-    /// Runs the command line, which must end well; returns the answer.
+    /// Runs the command line, which must succeed; returns the answer.
     pub fn ok(&self, arguments: &[&str]) -> Value {
         let output = self.run(&[arguments, &["--output", "json"]].concat());
         let said = String::from_utf8_lossy(&output.stderr);
@@ -71,7 +71,7 @@ impl Up {
         serde_json::from_slice(&output.stdout).expect("the answer is JSON")
     }
 
-    /// Does the same as `ok` for words between spaces.
+    /// Does the same as `ok`, with the arguments separated by spaces.
     pub fn typed(&self, line: &str) -> Value {
         self.ok(&line.split(' ').collect::<Vec<_>>())
     }

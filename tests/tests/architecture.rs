@@ -26,10 +26,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("tests", &["model", "api", "storage", "raft", "nodeagent", "controller", "cli", "jepsen", "simulation"]),
 ];
 
-/// What `model` may use from outside: nothing that can wait, look or choose.
+/// External crates that `model` may use. None of them may block, do I/O or use randomness.
 const MODEL_MAY_USE: &[&str] = &["serde", "thiserror", "blake3"];
 
-/// Crates that stay behind one door: no other crate may name them.
+/// Pairs of an external crate and the only workspace crate that may depend on it.
 const SEALED: &[(&str, &str)] =
     &[("openraft", "raft"), ("rocksdb", "storage"), ("virt", "nodeagent"), ("rtnetlink", "nodeagent")];
 
@@ -37,7 +37,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace").to_owned()
 }
 
-/// Crate to the names it imports, tests of the crate left out.
+/// Returns the names of the crates that each crate imports, without the imports of its tests.
 fn imports() -> BTreeMap<String, Vec<String>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
@@ -97,7 +97,7 @@ fn model_can_neither_wait_nor_look_nor_choose() {
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-            // A serializer of serde's must name them to refuse them.
+            // A serde serializer has to name the float types in order to refuse them.
             let refuses = code.contains("fn serialize_f");
             for float in ["f32", "f64"] {
                 assert!(refuses || !words.contains(&float), "{}:{}: no floats in model", path.display(), number + 1);
@@ -113,7 +113,7 @@ fn every_file_opens_by_saying_what_it_is_for() {
 
 #[test]
 fn files_carry_nothing_of_the_machine_they_were_written_on() {
-    // Put together here, so that this file does not carry them either.
+    // Assemble the banned words from pieces, so that this file does not contain them itself.
     let banned = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["/ro", "ot/"].concat(), ["/wo", "rk/"].concat()];
     none_of("carry what belongs elsewhere", |_, text| banned.iter().any(|word| text.contains(word.as_str())));
 }
@@ -129,11 +129,12 @@ fn files_and_modules_have_one_layout() {
 
 #[test]
 fn no_file_grows_without_end() {
-    // Longer than any part of this project that reads well; generated and golden data are not Rust files.
+    // No readable file of this project is longer than this. Generated and golden data are not Rust files, so they are exempt.
     none_of("are longer than 500 lines", |_, text| text.lines().count() > 500);
 }
 
-/// What breaks the product on purpose must find its place in it and a test that is to notice, or it shows nothing.
+/// Each deliberate break of the product must match its place in the source, and name a test that should catch it. Otherwise it
+/// proves nothing.
 #[test]
 fn every_break_finds_its_place_and_its_test() {
     let list = |name: &str| {
@@ -171,14 +172,14 @@ fn every_break_finds_its_place_and_its_test() {
     for place in tables(&list("later-version.toml"), "place") {
         wrong.extend(broken(&place, false));
     }
-    // These are put in together, one after the other.
+    // Seeded bugs are applied together, one after the other.
     for bug in tables(&list("seeded-bugs.toml"), "bug") {
         wrong.extend(bug["place"].as_array().expect("places").iter().filter_map(|place| broken(place, true)));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What operators are told of the settings must be what the quorum has.
+/// The settings that the manual documents must match the settings of the quorum.
 #[test]
 fn the_manual_has_every_setting_with_its_default_and_range() {
     let manual = std::fs::read_to_string(root().join("docs/operating.md")).expect("a manual");
@@ -193,7 +194,7 @@ fn the_manual_has_every_setting_with_its_default_and_range() {
     assert_eq!(documented, real);
 }
 
-/// A monitor waits for these texts; nobody would notice one that is written no more.
+/// Monitoring tools wait for these log texts, and nobody would notice if one were no longer written.
 #[test]
 fn the_manual_names_log_lines_that_are_written() {
     let manual = std::fs::read_to_string(root().join("docs/operating.md")).expect("a manual");
@@ -207,7 +208,7 @@ fn the_manual_names_log_lines_that_are_written() {
     assert!(!lines.is_empty() && unknown.is_empty(), "no source says {unknown:?}");
 }
 
-/// Fails with every source file of which it is true.
+/// Fails, and lists the files, if `wrong` is true for any source file.
 fn none_of(what: &str, wrong: impl Fn(&Path, &str) -> bool) {
     let all = all_sources();
     let found: Vec<String> =
@@ -219,7 +220,7 @@ fn all_sources() -> Vec<(PathBuf, String)> {
     MAY_IMPORT.iter().flat_map(|(name, _)| sources(&root().join(name))).collect()
 }
 
-/// Every Rust file below, with its text.
+/// Returns every Rust file under `folder`, with its text.
 fn sources(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];

@@ -18,11 +18,11 @@ use tests::{
     stage::{Stage, until},
 };
 
-/// Never heard by the controller that answers.
+/// Heartbeat age of a host that the answering controller has never heard.
 const NEVER: u64 = u64::MAX;
 const NAME: &str = "quiet";
 
-/// Speaks for a host that has joined and does not run, with its own key.
+/// Sends heartbeats with the key of a host that has joined but is not running.
 struct Voice {
     socket: UdpSocket,
     key: BeatKey,
@@ -56,7 +56,7 @@ impl Voice {
         beat::encode(&self.beat, &self.key).unwrap()
     }
 
-    /// Sends it; the number and the nonce of the answer, if one comes in time.
+    /// Sends the datagram. Returns the sequence number and the nonce of the answer, if one comes in time.
     fn ask(&self, address: &str, datagram: &[u8]) -> Option<(u64, u64)> {
         self.socket.send_to(datagram, address).unwrap();
         let mut buffer = [0; 2048];
@@ -65,7 +65,7 @@ impl Voice {
         Some((ack.seq, ack.nonce))
     }
 
-    /// The nonce of the controller's process, as it tells whoever has the key.
+    /// Returns the nonce of the controller's process. The controller tells it to any sender that has the host's key.
     async fn learn(&mut self, address: &str) -> u64 {
         until("a controller tells its nonce", async || {
             let hello = self.next(0);
@@ -75,7 +75,7 @@ impl Voice {
     }
 }
 
-/// How long ago this controller heard the host.
+/// Returns the milliseconds since this controller last heard the host.
 async fn age(stage: &Stage, controller: usize, host: &str) -> u64 {
     let list = ListRequest { limit: 10, consistency: Some(Consistency { stale: true }), ..Default::default() };
     let request = stage.client.request(None, list, Duration::from_secs(10));
@@ -83,7 +83,7 @@ async fn age(stage: &Stage, controller: usize, host: &str) -> u64 {
     nodes.iter().find(|node| node.name == host).expect("the host has joined").last_beat_age_millis
 }
 
-/// The datagram in every way in which it is not the one that was sent.
+/// Returns every kind of corrupted copy of the datagram.
 fn spoilt(good: &[u8]) -> Vec<Vec<u8>> {
     let cut = (0..good.len()).map(|length| good[..length].to_vec());
     let changed = (0..good.len()).map(|at| {
@@ -104,14 +104,14 @@ async fn a_recorded_cut_or_changed_beat_is_neither_answered_nor_believed() {
     let mut voice = Voice::of(&stage);
     let address: Vec<String> = (0..3).map(|controller| stage.cluster.address(controller).to_owned()).collect();
 
-    // Without the nonce of the process it is answered, so that the host learns it, and believed in nothing.
+    // A heartbeat without the process's nonce is not believed. It is still answered, so that the host learns the nonce.
     let nonce = voice.learn(&address[0]).await;
     assert_eq!(age(&stage, 0, NAME).await, NEVER);
     let good = voice.next(nonce);
     assert_eq!(voice.ask(&address[0], &good), Some((voice.beat.seq, nonce)));
     assert_ne!(age(&stage, 0, NAME).await, NEVER, "a fresh one is believed");
 
-    // Answers come in order, so the first one after these shows that none of them had one.
+    // Answers come in order. If the next answer is for the fresh heartbeat, none of these replayed or corrupted ones was answered.
     for _ in 0..3 {
         voice.socket.send_to(&good, &address[0]).unwrap();
     }
@@ -121,7 +121,7 @@ async fn a_recorded_cut_or_changed_beat_is_neither_answered_nor_believed() {
     let next = voice.next(nonce);
     assert_eq!(voice.ask(&address[0], &next), Some((voice.beat.seq, nonce)), "only the next fresh one is answered");
 
-    // At another controller, and at this one after a restart, what was recorded proves nothing.
+    // A recorded heartbeat is not believed by another controller, nor by this controller after a restart.
     voice.learn(&address[1]).await;
     assert!(voice.ask(&address[1], &good).is_some_and(|(_, other)| other != nonce));
     assert_eq!(age(&stage, 1, NAME).await, NEVER);
@@ -146,7 +146,7 @@ async fn a_recorded_cut_or_changed_beat_is_neither_answered_nor_believed() {
     stage.strike().await;
 }
 
-/// The program in a folder of its own, as the operator of the controller there.
+/// Returns a `trefoil` command that runs in its own folder, as the operator of the controller in that folder.
 fn trefoil(folder: &Path, arguments: &str) -> Command {
     let mut command = Command::new(binary().expect("the program is built"));
     command.current_dir(folder).env("TREFOIL_CONFIG", "c1/client.toml").args(arguments.split_whitespace());
@@ -197,7 +197,7 @@ async fn a_leader_whose_own_clock_drifts_hands_over_and_blames_no_host() {
     stage.cluster.preload().await.expect("the controllers come back with a shim");
     stage.settled().await;
     let leader = stage.cluster.leader().await.expect("a leader");
-    // Half of what the margin of a lease covers; some twenty seconds show it.
+    // A drift of 5% is half of what the margin of a lease covers. It is detected in about twenty seconds.
     stage.cluster.shim(leader).expect("a shim").begin_skew(0, 50_000).unwrap();
     let alert = "alert: this machine's clock drifts";
     until("the leader finds that its clock drifts", async || {

@@ -21,7 +21,7 @@ use jepsen::{
 use nix::sys::signal::Signal;
 use tests::stage::{Stage, Stub, TENANT, until};
 
-/// Writes parameters until it is told to stop; what was acknowledged. What got no answer may be there or not.
+/// Writes parameters until it is told to stop; returns the acknowledged keys. An unanswered write may or may not have taken effect.
 async fn write_on(client: Client, name: &str, stop: Arc<AtomicBool>) -> Vec<String> {
     let client = client.with_deadline(Duration::from_secs(5));
     let mut acknowledged = Vec::new();
@@ -48,7 +48,7 @@ fn disk(stage: &Stage, controller: usize) -> &Shim {
     stage.cluster.shim(controller).expect("the controllers were preloaded")
 }
 
-/// Waits until the controller has ended, and looks at how.
+/// Waits until the controller has ended, and checks that it aborted with a message about the storage failure.
 async fn it_stopped_loudly(stage: &mut Stage, controller: usize) {
     let status = until(&format!("the controller on the failing disk {controller} ends"), async || {
         stage.cluster.ended(controller).ok_or_else(|| "it runs".to_owned())
@@ -84,7 +84,7 @@ async fn a_failed_sync_stops_a_controller_loudly_and_loses_nothing_acknowledged(
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write_on(stage.client.clone(), "one", stop.clone()));
 
-    // The leader's disk: the others go on, and it comes back with what it has.
+    // Fail the leader's disk. The other controllers carry on, and the old leader restarts from the data on its disk.
     let leader = stage.cluster.leader().await.expect("a leader");
     disk(&stage, leader).set_syncs(Syncs::FailOnce, 0).unwrap();
     it_stopped_loudly(&mut stage, leader).await;
@@ -95,8 +95,8 @@ async fn a_failed_sync_stops_a_controller_loudly_and_loses_nothing_acknowledged(
     let mut acknowledged = writer.await.unwrap();
     assert!(!acknowledged.is_empty(), "nothing was acknowledged, so nothing could be lost");
 
-    // All disks at once, with writes under way. Who is left without a majority has nothing to sync; its disk fails
-    // when the others are back and write to it.
+    // Fail all disks at once, with writes in flight. A controller left without a majority has nothing to sync, so its disk fails
+    // only when the others are back and write to it.
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write_on(stage.client.clone(), "all", stop.clone()));
     for controller in 0..3 {

@@ -15,7 +15,7 @@ use nix::{
 };
 use serde_json::Value;
 
-/// A named condition that is not true by then will not become true.
+/// Time limit for a named condition. If it is not true by then, it will not become true.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A cloud to drill.
@@ -34,13 +34,13 @@ impl Up {
         Self(tests::up::Up::begin())
     }
 
-    /// The report of its last run, and the exit status.
+    /// Runs a drill; returns the report of its last run, and the exit status.
     fn drill(&self, arguments: &[&str]) -> (Value, i32) {
         let output = self.run(&[&["drill", "run"], arguments, &["--output", "json"]].concat());
         report(&output)
     }
 
-    /// A drill that is under way, and what it tells.
+    /// Starts a drill; returns its process, and the lines of its error stream.
     fn begin_drill(&self, arguments: &[&str]) -> (Child, Lines<BufReader<ChildStderr>>) {
         let mut command = self.command(&[&["drill", "run"], arguments, &["--output", "json"]].concat());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
@@ -48,7 +48,7 @@ impl Up {
         (child, told)
     }
 
-    /// Its folder of a machine on a host.
+    /// Returns the folder of a machine on a host.
     fn folder(&self, host: &str, vm: &str) -> PathBuf {
         self.dir.join(host).join("data/vms").join(vm)
     }
@@ -75,7 +75,7 @@ fn report(output: &Output) -> (Value, i32) {
     (last.unwrap_or_else(|| panic!("no run: {said}")), output.status.code().unwrap_or(-1))
 }
 
-/// Reads until it tells this.
+/// Reads the drill's output until a line contains `what`.
 fn heard(told: &mut Lines<BufReader<ChildStderr>>, what: &str) {
     let mut all = String::new();
     for line in told.map_while(Result::ok) {
@@ -93,7 +93,7 @@ fn sentences(report: &Value, of: &str) -> Vec<String> {
     all.iter().map(|sentence| sentence.as_str().unwrap_or_default().to_owned()).collect()
 }
 
-/// Green, with proof; on a machine that is too slow to look often enough it may say that it does not know.
+/// Checks that the drill passed with evidence. The verdict may be unknown if this machine was too slow to poll often enough.
 fn passed((report, status): &(Value, i32)) {
     let doubts = sentences(report, "doubts");
     let slow = doubts.len() == 1 && doubts[0].contains("times a second instead of");
@@ -113,7 +113,7 @@ fn measured(report: &Value, name: &str) -> u64 {
     found.and_then(|measure| measure["micros"].as_u64()).unwrap_or_else(|| panic!("no '{name}' in {all:?}"))
 }
 
-/// A machine that may never run twice; its id and its node.
+/// Creates a machine that must never run twice; returns its id and its node.
 fn furnish(up: &Up) -> (String, String) {
     let image = up.dir.join("disk.raw");
     fs::write(&image, vec![7; 1 << 20]).unwrap();
@@ -131,7 +131,7 @@ fn copy(from: &Path, to: &Path) {
     fs::rename(to.join("guest.part"), to.join("guest.json")).unwrap();
 }
 
-/// One cloud, because to make one takes longer than to drill it.
+/// All drills share one cloud, because creating a cloud takes longer than a drill.
 #[test]
 #[ignore = "runs every drill, which takes minutes: make test-long"]
 fn drills_prove_what_they_say() {
@@ -163,7 +163,7 @@ fn refusals(up: &Up) {
     assert!(status == Some(4) && said.contains("on a live cloud it would hurt others"), "{said}");
 }
 
-/// Commands that change the cloud's record at the same time, two of them in the same place.
+/// Runs concurrent commands that change the cloud's record, two of them for the same host.
 fn many_at_once(up: &Up) {
     for (verb, state) in [("kill", "stopped"), ("start", "running")] {
         let begin = |host| up.command(&["lab", verb, host]).stderr(Stdio::null()).spawn().expect("the binary runs");
@@ -191,7 +191,7 @@ fn killed_leader(up: &Up) {
     up.whole();
 }
 
-/// Also its log cannot be written then; it must stop all the same.
+/// A controller with a full disk must stop, even though it cannot write its log either.
 fn full_disk(up: &Up) {
     let outcome = up.drill(&["disk-full"]);
     passed(&outcome);
@@ -199,12 +199,12 @@ fn full_disk(up: &Up) {
     up.whole();
 }
 
-/// The machine comes to run on another host, in truth and as the cloud says.
+/// After a power cut the machine runs on another host, both in reality and according to the cloud.
 fn cut_power(up: &Up, vm: &str) {
     let outcome = up.drill(&["node-power"]);
     passed(&outcome);
     let report = &outcome.0;
-    // Five seconds of lease from a beat of at most half a second before the cut.
+    // The lease lasts five seconds from the last heartbeat, which came at most half a second before the cut.
     assert!(measured(report, "declared lost") > 4_000_000, "{}", measured(report, "declared lost"));
     assert!(measured(report, "its process runs elsewhere") > measured(report, "declared lost") - 200_000);
     let homes = report["timeline"]["homes"].as_array().unwrap();
@@ -212,7 +212,7 @@ fn cut_power(up: &Up, vm: &str) {
     assert_eq!(report["losses"][0]["window_millis"], Value::Null, "it has no backup, so all is lost");
 }
 
-/// An hour forward and an hour back, and neither the cloud's time nor a bill has an hour too much or too little.
+/// Steps the clock an hour forward and an hour back. Neither the cloud's time nor a bill may gain or lose an hour.
 fn stepped_clock(up: &Up, vm: &str) {
     let (report, status) = match up.run(&["drill", "run", "clock-step", "--output", "json"]) {
         output if output.status.code() == Some(4) => {
@@ -235,7 +235,7 @@ fn stepped_clock(up: &Up, vm: &str) {
     up.whole();
 }
 
-/// Written, listed with how the newest run ended, run by the very command line in the unit, and removed.
+/// Writes a schedule, lists it with the result of its newest run, runs the exact command line in its unit, and removes it.
 fn scheduled(up: &Up) {
     let (units, kept) = (up.dir.join("units"), up.dir.join("kept"));
     fs::create_dir(&units).unwrap();
@@ -279,7 +279,7 @@ fn scheduled(up: &Up) {
     assert_eq!(list(), Value::Array(vec![]));
 }
 
-/// One is left of three: it goes on alone, nothing acknowledged is lost, and an old voter is shut out for ever.
+/// One of three controllers survives and continues alone. No acknowledged write is lost, and an old voter is shut out for ever.
 fn lost_majority(up: &Up, vm: &str) {
     let ids = |up: &Up| {
         let status = up.ok(&["quorum", "status"]);
@@ -313,7 +313,7 @@ fn not_injected(up: &Up) {
     assert!(doubts.iter().any(|doubt| doubt.contains("nothing proves that the fault happened")), "{doubts:?}");
 }
 
-/// A second home of a machine that may never run twice: as when a host were not fenced.
+/// Fakes a second copy of a machine that must never run twice, as if a host had not been fenced.
 fn two_homes(up: &Up, vm: &str) {
     let now = up.ok(&["vm", "show", "web"]);
     let home = now["node"].as_str().unwrap();
@@ -335,7 +335,7 @@ fn two_homes(up: &Up, vm: &str) {
     assert!(broken.iter().any(|what| what.starts_with(&format!("{vm} may never run twice"))), "{broken:?}");
 }
 
-/// SIGINT in the middle of a fault: it is healed, and the report says that it was stopped.
+/// Sends SIGINT in the middle of a fault. The fault is healed, and the report says that the drill was stopped.
 fn stopped_by_a_person(up: &Up) {
     let (mut child, mut told) = up.begin_drill(&["leader-kill", "--hold", "10m"]);
     heard(&mut told, "a write that was begun after it is acknowledged");

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use serde_json::Value;
 use tests::stage::{Stage, until};
 
-/// Every file below, with its bytes and when it was written.
+/// Returns every file under `folder`, with its bytes and its modification time.
 fn files(folder: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     let mut found = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -49,7 +49,7 @@ async fn a_stopped_controllers_disk_is_shown_and_left_as_it_is() {
     let (code, said) = dump(&stage, 0, &[]).unwrap_err();
     assert_eq!((code, said["code"].as_str()), (4, Some("in-use")), "a running controller is not read: {said}");
 
-    // A killed one: its tables are behind its log.
+    // First a killed controller, whose tables are behind its log.
     let leader = stage.cluster.leader().await.expect("a leader");
     let follower = (0..3).find(|c| *c != leader).unwrap();
     until("the follower has the last write", async || match stage.cluster.status(follower).await {
@@ -82,7 +82,7 @@ async fn a_stopped_controllers_disk_is_shown_and_left_as_it_is() {
     let (code, said) = dump(&stage, follower, &["--at", "999999"]).unwrap_err();
     assert_eq!((code, said["code"].as_str()), (2, Some("invalid-argument")), "{said}");
 
-    // The same index has the same state on another, which was stopped politely and has its tables up to date.
+    // Another controller has the same state at the same index. It was stopped gracefully, so its tables are up to date.
     let other = (0..3).find(|c| *c != follower && *c != leader).unwrap();
     assert!(stage.cluster.terminate(other).unwrap());
     let polite = dump(&stage, other, &["--state"]).unwrap();
@@ -103,7 +103,7 @@ async fn a_stopped_controllers_disk_is_shown_and_left_as_it_is() {
     stage.strike().await;
 }
 
-/// In the middle of what was written: neither a torn tail nor anything that a start would accept.
+/// Flips a byte in the middle of the written data. That is not a torn tail, and a start would not accept it either.
 fn flipped_bytes_are_refused(stage: &Stage, controller: usize) {
     let log = stage.cluster.data(controller).join("raft-log");
     let written = std::fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().path());

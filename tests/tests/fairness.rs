@@ -37,7 +37,7 @@ async fn what_is_refused_neither_fills_the_log_nor_looks_like_an_alert() {
     }
     let logs = logs(&stage);
     let refusals = logs.lines().filter(|line| line.contains("mallory") && line.contains("refused")).count();
-    // Each controller tells ten at once, then one a second.
+    // Each controller logs a burst of ten refusals, then one a second.
     let most = stage.cluster.size() * (11 + began.elapsed().as_secs() as usize);
     assert!((1..=most).contains(&refusals), "{refusals} of 100 are told");
     assert!(logs.len() - before < 200 << 10, "{} bytes of log", logs.len() - before);
@@ -66,7 +66,7 @@ async fn a_private_key_given_by_mistake_is_nowhere_afterwards() {
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("public key") && !said.contains("b3Blbn"), "{said}");
 
-    // A client that does not look.
+    // Call the API directly, as a client that does not validate the key.
     for ssh_key in [key.clone(), key.replace('\n', " "), secret.to_owned()] {
         let body = CreateVmRequest { ssh_keys: vec![ssh_key], ..Stage::machine("web", "tiny") };
         let call = |mut stub: Stub, request| async move { stub.create_vm(request).await };
@@ -86,7 +86,7 @@ async fn a_private_key_given_by_mistake_is_nowhere_afterwards() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vni_is_given_again_once_its_host_has_let_go_of_the_network() {
     let stage = Stage::furnished(1).await;
-    // That of 'blue', and one more.
+    // Allow only two VNIs: the VNI of 'blue', and one more.
     stage.trefoil_ok(&["setting", "set", "vni-last", "4097"]);
     let green = stage.create_network("green", "10.1.0.0/24").await.unwrap();
     assert_eq!(green.vni, 4097);

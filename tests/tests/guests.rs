@@ -89,7 +89,7 @@ async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
     stage.strike().await;
 }
 
-/// Runs a command that must fail; returns its sentence.
+/// Runs a command that must fail; returns its error message.
 fn refused(stage: &Stage, line: &str) -> String {
     let output = stage.trefoil(&line.split(' ').collect::<Vec<_>>());
     assert!(!output.status.success(), "{line}: {output:?}");
@@ -139,7 +139,7 @@ async fn an_image_is_warm_and_the_backups_of_its_machines_are_not() {
 fn debians_cloud_init_reads_the_seeds() {
     const KEY: &str = "ssh-ed25519 AAAA ann: #1";
     let (dir, names) = (tempfile::tempdir().unwrap(), ["1234", "on", "2026-12-17", "007", "no", "web-1"]);
-    // Without quotes, YAML takes these addresses for numbers to the base 60.
+    // Without quotes, YAML reads these MAC addresses as base-60 numbers.
     let mac = |last| model::Mac([0x12, 0x54, 0, 0, 0, last]);
     let nics =
         [1, 2].map(|last| GuestNic { network: model::NetworkId(1), mac: mac(last), bridge: "b".into(), mtu: 1450 });

@@ -7,7 +7,8 @@ use jepsen::{cluster::binary, verdict::skipped};
 use tests::{machines::Machines, manual::Manual};
 
 const ALL: [usize; 3] = [1, 2, 3];
-/// The guest's disk is empty: it hears no power button, and would take the whole three minutes.
+/// Script that shortens the shutdown grace time. The guest's disk is empty, so it ignores the power button and would take the whole
+/// three minutes.
 const SHORT_GRACE: &str = "mkdir -p /etc/systemd/system/trefoil-guests.service.d
     sed -n '/^ExecStop=/{s/3m/2s/;p}' /etc/systemd/system/trefoil-guests.service |
         sed '1i [Service]\\nExecStop=' > /etc/systemd/system/trefoil-guests.service.d/grace.conf
@@ -19,12 +20,12 @@ struct Installation {
 }
 
 impl Installation {
-    /// What the manual says there, done on a machine. Its examples are of one of the three, and mean each.
+    /// Runs a block of the manual on a machine. The manual's examples name one of the three machines, but apply to each.
     fn follow(&self, block: &str, on: usize) -> String {
         self.follow_for(block, on, on)
     }
 
-    /// What is done on one machine for another.
+    /// Runs a block of the manual on the machine `on`, for the machine `whom`.
     fn follow_for(&self, block: &str, on: usize, whom: usize) -> String {
         let mut commands = self.manual.says(block).to_owned();
         for example in ALL {
@@ -34,7 +35,8 @@ impl Installation {
         self.machines.ok(on, &commands)
     }
 
-    /// Brings the program and the units, and does what the manual says: with a clone on the first, by hand on the others.
+    /// Copies the program and the units to a machine, and follows the manual. The first machine installs from a clone, the others
+    /// by hand.
     fn install(&self, machine: usize) {
         let (home, root) = (self.machines.home(machine), Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
         let copy = |from: &Path, to: &str| {
@@ -70,7 +72,7 @@ impl Installation {
         self.machines.until(1, "three hosts are up", "[ $(trefoil node list | grep -c ' up ') = 3 ]");
     }
 
-    /// The number of the machine on which the cloud's machine runs.
+    /// Returns the number of the test machine that hosts the VM `web`.
     fn home_of_web(&self) -> usize {
         let ask = "said=$(trefoil vm show web --tenant acme --output json)
             grep -q '\"running\"' <<< \"$said\"; echo \"$said\"";
@@ -80,7 +82,7 @@ impl Installation {
         node.strip_prefix("rack").and_then(|number| number.parse().ok()).expect("hosts are called so")
     }
 
-    /// The guest once it runs, by libvirt's word: one that was started again has another number.
+    /// Waits until the guest runs, and returns libvirt's list of guests. A restarted guest has another id in that list.
     fn guests(&self) -> String {
         for _ in 0..600 {
             let all = ALL.map(|machine| self.machines.ok(machine, "virsh list | tail -n +3")).concat();
@@ -148,7 +150,7 @@ fn run_a_machine(cloud: &Installation) {
 }
 
 fn restart(cloud: &Installation) {
-    // As on a kernel without IPv6, from here on.
+    // From here on, simulate a kernel without IPv6.
     let families = "mkdir /etc/systemd/system/trefoil-controller.service.d
         printf '[Service]\\nRestrictAddressFamilies=\\nRestrictAddressFamilies=AF_UNIX AF_INET\\n' \
             > /etc/systemd/system/trefoil-controller.service.d/ipv4.conf
@@ -158,7 +160,7 @@ fn restart(cloud: &Installation) {
         "for i in $(seq 12); do systemctl restart trefoil-controller; done; systemctl is-active trefoil-controller";
     cloud.machines.ok(2, often);
     cloud.voters_are(3);
-    // Whoever of the two started the guard.
+    // Read the logs of both units, because either may have started the guard.
     let both = "journalctl --quiet -p warning -u trefoil-guard -u trefoil-agent --output cat";
     let warnings = cloud.machines.ok(2, both);
     let told = warnings.lines().any(|line| line.starts_with(" WARN") && line.contains("no watchdog"));
@@ -179,7 +181,8 @@ fn reboot_by_command(cloud: &Installation) {
     cloud.voters_are(3);
 }
 
-/// A host without power comes back when its machine was made anew elsewhere; the disk that it kept is the machine's again.
+/// A host that lost power comes back after its machine was re-created elsewhere. The disk that the host kept is then restored to
+/// the machine.
 fn take_a_disk_back(cloud: &Installation) {
     let lost = cloud.home_of_web();
     let other = lost % 3 + 1;

@@ -50,7 +50,7 @@ async fn writes_go_on_where_a_majority_hears_each_other_and_nobody_lies_elsewher
     let dead: Vec<_> = report.rows.iter().filter(|row| row.verified == Verified::Dead).collect();
     assert!(dead.is_empty(), "no write was done: {dead:?}");
     assert!(report.rows.iter().any(|row| row.verified == Verified::Live), "{:?}", report.rows);
-    // The bound itself is the standing run's: how long an election takes on a busy machine is not asserted here.
+    // Only the standing run checks the time bound. This test does not assert how long an election takes on a busy machine.
     let lies = report.findings.iter().filter(|(name, finding)| !name.contains("go on") && finding != "holds");
     assert_eq!(lies.collect::<Vec<_>>(), Vec::<&(String, String)>::new(), "kept in {}", folder.display());
     std::fs::remove_dir_all(folder).expect("the folder can be removed");

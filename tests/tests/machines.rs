@@ -27,7 +27,7 @@ async fn create_flavor(stage: &Stage, name: &str, vcpus: u64, memory_bytes: u64)
     stage.client.mutate(new_request_id(), body, call).await.expect("a flavor is created");
 }
 
-/// The largest host.
+/// Returns the memory of the largest host.
 async fn memory_of_a_host(stage: &Stage) -> u64 {
     let body = ListRequest { limit: 10, ..Default::default() };
     let call = |mut stub: Stub, request| async move { stub.list_nodes(request).await };
@@ -35,7 +35,7 @@ async fn memory_of_a_host(stage: &Stage) -> u64 {
     nodes.iter().map(|node| node.memory_bytes).max().expect("there is a node")
 }
 
-/// More than one message of the stream holds.
+/// Lists more machines than fit into one message of the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_list_has_every_machine_once() {
     const MACHINES: usize = 600;
@@ -100,7 +100,7 @@ async fn bill(stage: &Stage) -> Bill {
     stage.client.read(body, call).await.expect("the bill can be read")
 }
 
-/// The total is the exact sum, rounded once; no resource is paid for twice at a time.
+/// Checks that the total is the exact sum, rounded once, and that no resource is charged twice for the same time.
 fn adds_up(bill: &Bill) {
     const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
     let sum: u128 = bill.lines.iter().map(|line| line.exact.parse::<u128>().expect("an integer")).sum();
@@ -148,12 +148,12 @@ async fn an_agent_that_dies_finds_its_guests_again() {
     stage.strike().await;
 }
 
-/// Nothing was said about it, and there is no backup.
+/// The machine has the default recovery policy and no backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_waits_for_its_lost_host_with_its_disk_until_its_owner_gives_that_up() {
     let mut stage = Stage::furnished(2).await;
     stage.create_vm("web", "tiny").await.unwrap();
-    // A host that has not told its load yet counts as busy, so the other one could get both machines.
+    // A host that has not reported its load yet counts as busy, so the other host could get both machines.
     let first = stage.vm_is("web", "running").await.node;
     stage.trefoil_ok(&["node", "cordon", &first]);
     stage.create(CreateVmRequest { recovery: "available".into(), ..Stage::machine("shop", "tiny") }).await.unwrap();
@@ -274,7 +274,7 @@ async fn increments_stand_on_a_full_backup_and_a_lost_machine_is_made_from_the_n
     assert_eq!(after.backups.unwrap().restored_from, name(2));
     assert_eq!(after.loss.unwrap().data_from_millis, listed[2]["taken_at_millis"].as_u64().unwrap());
 
-    // Nobody knows what it wrote over there; and the next was asked for as a full one.
+    // The first backup on the new host is full, because the changes there are unknown. The second is full on request.
     stage.trefoil_ok(&["backup", "create", "web", "--wait"]);
     stage.trefoil_ok(&["backup", "create", "web", "--full", "--wait"]);
     stage.trefoil_ok(&["backup", "create", "web", "--wait"]);
@@ -287,7 +287,7 @@ async fn increments_stand_on_a_full_backup_and_a_lost_machine_is_made_from_the_n
     stage.strike().await;
 }
 
-/// Its host, which ends, and how it runs on the other of two.
+/// Kills the agent of the machine's host. Returns that host, and the machine once it runs on the other of the two hosts.
 async fn made_again_elsewhere(stage: &mut Stage, before: &Vm) -> (usize, Vm) {
     let host = (0..2).find(|host| format!("host-{}", host + 1) == before.node).expect("the host has a name");
     assert!(stage.cluster.kill_agent(host).unwrap());
@@ -321,7 +321,7 @@ async fn what_finds_no_room_is_pending_and_placed_when_there_is_room() {
     delete(&stage, "first").await;
     stage.vm_is("second", "running").await;
 
-    // Larger than any node: it waits with a reason, and can be deleted.
+    // A machine that is larger than any node waits with a reason, and can be deleted.
     stage.create_vm("third", "giant").await.unwrap();
     stage.vm_is("third", "pending").await;
     delete(&stage, "third").await;
@@ -336,7 +336,7 @@ async fn a_quota_is_never_exceeded() {
     let body = CreateTenantRequest { name: TENANT.into(), quota: Some(quota) };
     let call = |mut stub: Stub, request| async move { stub.set_quota(request).await };
     stage.client.mutate(new_request_id(), body, call).await.expect("the quota is set");
-    // Ten race for three places.
+    // Ten concurrent requests compete for three free slots.
     let attempts = (0..10).map(|number| {
         let client = stage.client.clone();
         tokio::spawn(async move {
@@ -379,7 +379,7 @@ async fn machines_of_two_hosts_survive_the_death_of_all_controllers() {
     stage.strike().await;
 }
 
-/// A room has its power back: controllers are there within seconds, a host boots last.
+/// Simulates the end of a power outage: the controllers are back within seconds, and a host boots last.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_boots_after_all_controllers_is_waited_for() {
     let mut stage = Stage::furnished(2).await;
@@ -399,7 +399,7 @@ async fn a_host_that_boots_after_all_controllers_is_waited_for() {
         other => Err(other.to_owned()),
     })
     .await;
-    // Any other host would be lost by then.
+    // In normal operation, a silent host would be declared lost within this time.
     let lease = std::time::Instant::now() + std::time::Duration::from_secs(8);
     while std::time::Instant::now() < lease {
         assert_eq!(state(&stage), "silent");
@@ -410,7 +410,7 @@ async fn a_host_that_boots_after_all_controllers_is_waited_for() {
     let after = stage.vm_is("web", "running").await;
     assert_eq!((after.epoch, after.loss), (before.epoch, None), "it is where it was");
 
-    // From here on its silence counts as ever.
+    // From here on, the host's silence is treated as usual.
     assert!(stage.cluster.kill_agent(host).unwrap());
     until("it is lost", async || if state(&stage) == "lost" { Ok(()) } else { Err(state(&stage)) }).await;
     stage.cluster.restart_agent(host).unwrap();

@@ -36,7 +36,7 @@ async fn a_machine_goes_to_another_host_and_back_and_is_there_once() {
     let after = settled(&stage, "web").await;
     assert!(after.epoch > before.epoch && after.nics == before.nics, "a new placement under the same address");
     assert_eq!((after.loss, after.attempts), (None, 0), "nothing was lost, and nothing was made again");
-    // Without a destination the idlest is chosen: there is only one other.
+    // Without a destination the idlest host is chosen; here there is only one other host.
     stage.trefoil_ok(&["vm", "migrate", "web", "--wait"]);
     let back = settled(&stage, "web").await;
     assert!(back.node == before.node && back.epoch > after.epoch);
@@ -75,7 +75,7 @@ async fn a_stopped_machine_takes_its_disk_to_another_host_and_stays_stopped() {
         assert!(stage.running().values().all(BTreeSet::is_empty), "nobody runs it");
         at = after;
     }
-    // A simulated disk says which placement wrote it first.
+    // A simulated disk records the placement that first wrote it.
     assert_eq!(disks[0], disks[1]);
     let sentence = format!("simulated disk of {} at {}", before.id, before.epoch);
     assert!(disks[0].contains(&sentence), "not '{sentence}': {}", disks[0]);
@@ -111,7 +111,7 @@ async fn a_drained_node_is_empty_of_what_runs_and_of_what_is_stopped() {
     stage.vm_is("off", "stopped").await;
 
     stage.trefoil_ok(&["node", "drain", &node, "--no-wait"]);
-    // The next leader goes on with it.
+    // The next leader continues the drain.
     let leader = stage.cluster.leader().await.expect("a leader");
     assert!(stage.cluster.kill(leader).unwrap());
     stage.cluster.restart(leader).unwrap();
@@ -123,7 +123,7 @@ async fn a_drained_node_is_empty_of_what_runs_and_of_what_is_stopped() {
     stage.set_power("off", "running").await.unwrap();
     assert_eq!(stage.vm_is("off", "running").await.node, to);
 
-    // With the node back in use, what is promised is evened out, and then left alone.
+    // With the node back in use, rebalancing evens out the reserved resources, and then moves nothing more.
     stage.trefoil_ok(&["node", "uncordon", &node]);
     let suggested = stage.trefoil_ok(&["node", "rebalance", "--dry-run"]);
     let moves = suggested["moves"].as_array().expect("a list of moves").len();

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tests::stage::{Stage, until};
 
-/// What `recovery status` says of the only node that is not heard, once it says this.
+/// Waits until the verdict on `node` in `recovery status` contains `part`, and returns the verdict. `node` is the only silent node.
 async fn verdict(stage: &Stage, node: &str, part: &str) -> String {
     until(&format!("of {node} is said: {part}"), async || {
         let status = stage.trefoil_ok(&["recovery", "status"]);

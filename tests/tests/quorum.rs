@@ -11,7 +11,7 @@ use api::{
 };
 use tests::stage::{Stage, Stub, TENANT, until};
 
-/// Writes parameters one after the other until it is told to stop; what was acknowledged.
+/// Writes parameters one after the other until it is told to stop; returns the acknowledged keys.
 async fn write_on(client: Client, stop: Arc<AtomicBool>) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for number in 0.. {
@@ -32,7 +32,7 @@ async fn write_on(client: Client, stop: Arc<AtomicBool>) -> Vec<String> {
     acknowledged
 }
 
-/// Everything is there, whichever controller is asked.
+/// Checks that every key is there, whichever controller is asked.
 async fn all_there(stage: &Stage, keys: &[String]) {
     for controller in 0..stage.cluster.size() {
         for key in keys {
@@ -51,7 +51,7 @@ async fn every_kill_loses_nothing_acknowledged() {
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write_on(stage.client.clone(), stop.clone()));
 
-    // The leader, three times, while writes go on.
+    // Kill the leader three times, while writes continue.
     for _ in 0..3 {
         let leader = stage.cluster.leader().await.expect("a leader");
         assert!(stage.cluster.kill(leader).unwrap());
@@ -63,7 +63,7 @@ async fn every_kill_loses_nothing_acknowledged() {
     let acknowledged = writer.await.unwrap();
     assert!(acknowledged.len() > 10, "only {} writes were acknowledged", acknowledged.len());
 
-    // All at once: only the disks remember.
+    // Kill all controllers at once, so that the data survives only on their disks.
     for controller in 0..3 {
         assert!(stage.cluster.kill(controller).unwrap());
     }
@@ -78,7 +78,7 @@ async fn every_kill_loses_nothing_acknowledged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_controller_returns_under_a_new_id_by_snapshot_while_writes_go_on() {
     let mut stage = Stage::set(0).await;
-    // More than a snapshot's worth of entries, so that the log alone could not bring it back.
+    // Write more entries than lie between two snapshots, so that the controller cannot catch up from the log alone.
     for number in 0..700 {
         stage.set_parameter("counter", &number.to_string()).await.unwrap();
     }
@@ -136,7 +136,7 @@ async fn members_are_added_removed_and_leadership_is_handed_over() {
     assert_eq!(stage.parameter("after").await.unwrap(), "the removal");
 }
 
-/// Waits until so many controllers have a vote.
+/// Checks that a client sends its changes to the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_follows_the_leader_with_what_it_changes() {
     let stage = Stage::set(0).await;
@@ -184,7 +184,7 @@ async fn three_grow_to_five_lose_two_and_shrink_again_while_writes_go_on() {
     let fifth = stage.cluster.add_controller().await.expect("a fifth joins");
     voters(&stage, 5).await;
 
-    // Five survive the loss of two; one of them is dead for good and replaced.
+    // Five controllers survive the loss of two. One of the two stays dead and is replaced.
     assert!(stage.cluster.kill(1).unwrap() && stage.cluster.kill(fifth).unwrap());
     stage.set_parameter("three-of-five", "are a majority").await.expect("a write succeeds with three of five");
     stage.cluster.restart(fifth).unwrap();
@@ -234,7 +234,7 @@ async fn a_polite_stop_hands_leadership_over_first() {
     assert!(stage.cluster.terminate(leader).unwrap(), "it ends when it is asked");
     let began = std::time::Instant::now();
     stage.set_parameter("after", "the stop").await.unwrap();
-    // Generous: without the handing-over it would take an election after a silence.
+    // The limit is generous. Without the hand-over, the write would wait for a timeout and an election.
     assert!(began.elapsed().as_secs() < 5, "the next write took {:?}", began.elapsed());
     let other = (leader + 1) % 3;
     assert!(stage.cluster.status(other).await.expect("an answer").term > before);

@@ -11,7 +11,7 @@ use storage::{
 };
 use tests::stage::{Stage, until};
 
-/// The row that says the level, as a later version may write it.
+/// The row that holds the feature level, as a later version might write it.
 #[derive(serde::Serialize)]
 struct Later {
     epoch: u64,
@@ -19,7 +19,7 @@ struct Later {
     more: &'static str,
 }
 
-/// Waits until an old controller has found out that it is one, and has ended; then it may not even start.
+/// Waits until a controller of the old quorum has found out that it is fenced, and has ended. Then checks that it refuses to start.
 async fn shut_out(stage: &mut Stage, controller: usize) {
     until("the old controller ends by itself", async || match stage.cluster.ended(controller) {
         Some(status) if !status.success() => Ok(()),
@@ -73,7 +73,7 @@ async fn all_controllers_are_lost_and_the_cloud_goes_on_from_a_backup() {
     let refused = stage.trefoil(&["quorum", "backup", "--verify", &damaged]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
 
-    // Nobody will know of this move, nor of the next machine.
+    // This migration and the next machine come after the backup, so the restored quorum will not know of them.
     stage.trefoil_ok(&["vm", "migrate", "web", "--wait"]);
     let web = stage.vm_is("web", "running").await;
     stage.create_vm("late", "tiny").await.unwrap();
@@ -101,13 +101,13 @@ async fn all_controllers_are_lost_and_the_cloud_goes_on_from_a_backup() {
     let on = stage.running();
     assert!(on[&web.id].len() == 1 && on[&late.id].len() == 1, "both run where they ran: {on:?}");
 
-    // Nothing is given out twice: neither a placement's number nor an id.
+    // Neither a placement's epoch nor an id is issued twice.
     stage.create_vm("new", "tiny").await.unwrap();
     let new = stage.vm_is("new", "running").await;
     let epoch = number(&stage.trefoil_ok(&["quorum", "status"])["epoch"]);
     assert!(new.epoch > epoch * INDICES_PER_SECOND && new.epoch > late.epoch && new.id != late.id, "{new:?}");
 
-    // What is left of the old quorum ends as soon as it speaks with the new one, and comes back under new ids.
+    // The remaining controllers of the old quorum end as soon as they talk to the new quorum. They then rejoin under new ids.
     for controller in [1, 2] {
         stage.cluster.restart(controller).unwrap();
         shut_out(&mut stage, controller).await;
@@ -170,7 +170,7 @@ async fn a_majority_is_lost_for_ever_and_one_controller_goes_on() {
     })
     .await;
 
-    // Both old voters at once: of the old quorum they are a majority.
+    // Restart both old voters at once: together they are a majority of the old quorum.
     for controller in gone {
         stage.cluster.restart(controller).unwrap();
     }
@@ -223,7 +223,7 @@ async fn a_lost_recovery_key_is_replaced_and_hosts_keep_their_machines() {
     let now = stage.vm_is("web", "running").await;
     assert_eq!((now.epoch, &now.node, stage.running()[&web.id].len()), (web.epoch, &web.node, 1), "it was not touched");
 
-    // The new key does what the old one did, and a backup can be restored without either.
+    // The new recovery key works as the old key did, and a backup can be restored without either key.
     stage.cluster.wipe_and_rejoin(1).await.expect("a controller is replaced");
     let file = stage.folder().join("cloud.quorum").display().to_string();
     stage.trefoil_ok(&["quorum", "backup", &file]);
@@ -248,14 +248,14 @@ async fn levels_are_told_and_a_version_that_is_too_old_does_not_start() {
     }
     let upgraded = stage.trefoil_ok(&["quorum", "upgrade"]);
     assert_eq!((number(&upgraded["from"]), number(&upgraded["to"])), (latest, latest));
-    // One that does not say what it knows holds it up.
+    // A controller that does not report its supported feature level blocks the upgrade.
     let victim = (stage.cluster.leader().await.expect("a leader") + 1) % 3;
     assert!(stage.cluster.terminate(victim).unwrap());
     let refused = stage.trefoil(&["quorum", "upgrade"]);
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(1) && said.contains("does not say which level it knows"), "{said}");
 
-    // As a later version would have left it.
+    // Rewrite the controller's state as a later version would have left it.
     let (tables, loaded) = StateStore::open(stage.cluster.data(victim), failure::abort()).unwrap();
     let row = Some(format::encode(&Later { epoch: 0, level: 99, more: "and what else it may have" }));
     let raised = RowChange { table: model::Quorum::TABLE, key: vec![0], row };

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use tests::stage::{Stage, TENANT, until};
 
-/// A running machine `web` and one backup of it, which is on another host as well.
+/// Sets up a running machine `web` with one backup, which has a copy on another host.
 async fn backed_up() -> (Stage, String) {
     let stage = Stage::furnished(2).await;
     stage.create_vm("web", "tiny").await.unwrap();
@@ -42,7 +42,7 @@ async fn a_backup_is_rehearsed_unseen_and_without_a_charge() {
     let told = vm.backups.unwrap();
     assert_eq!((told.rehearsed_image, told.rehearsed.unwrap().verdict), (name.clone(), "ok".to_owned()));
 
-    // One that goes on until it is ended.
+    // Start a rehearsal that runs until it is aborted.
     let slow = ["backup", "rehearse", &name, "--expect", "never said", "--within", "1h", "--no-wait"];
     stage.trefoil_ok(&slow);
     let node = under_way(&stage).await;

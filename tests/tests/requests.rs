@@ -49,7 +49,7 @@ const LONG: &str = match std::str::from_utf8(&[b'k'; 300]) {
     Err(_) => "",
 };
 
-/// What is typed, the exit status, the code, and words of the sentence.
+/// Bad inputs, each with the arguments, the exit status, the error code, and words of the error message.
 const BAD_INPUT: &[(&[&str], i32, &str, &str)] = &[
     (&["vm", "show", "nobody"], 3, "not-found", "nobody"),
     (&["vm", "create", "a", "--image", "none", "--flavor", "tiny", "--network", "blue"], 3, "not-found", "none"),
@@ -137,7 +137,7 @@ async fn what_a_shell_cannot_type_is_refused_too() {
     stage.strike().await;
 }
 
-/// `SetParameter` of a version to come.
+/// `SetParameter` as a future version might send it.
 #[derive(Clone, PartialEq, prost::Message)]
 struct NewerSetParameter {
     #[prost(string, tag = "1")]
@@ -276,10 +276,10 @@ async fn nonsense_on_the_ports_disturbs_nobody() {
         for _ in 0..20 {
             let mut stream = TcpStream::connect(&address).unwrap();
             let bytes: Vec<u8> = (0..1 + chance.below(4000)).map(|_| chance.number() as u8).collect();
-            // The other side may hang up before it has heard all of it.
+            // The server may close the connection before it has read all bytes.
             let _ = stream.write_all(&bytes);
         }
-        // And one that says nothing and stays.
+        // Also open a connection that sends nothing and stays open.
         std::mem::forget(TcpStream::connect(&address).unwrap());
     }
     stage.create_vm("web", "tiny").await.unwrap();

@@ -15,7 +15,7 @@ use tonic::Request;
 
 const LONG: Duration = Duration::from_secs(600);
 
-/// Begins an upload of these bytes at one of the controllers, and then sends one of them a second.
+/// Begins an upload of these bytes at one of the controllers, and then sends one byte a second.
 fn trickle(mallory: &Client, controller: usize, bytes: &[u8]) -> JoinHandle<Result<Image, ApiError>> {
     let size_bytes = bytes.len() as u64;
     let header = ImportImageHeader {
@@ -42,7 +42,7 @@ async fn slow_transfers_of_one_tenant_keep_nobody_from_images() {
     let stage = Stage::set(2).await;
     stage.cluster.create_tenant("bolt").await.unwrap();
     let mallory = stage.member("mallory", "bolt");
-    // On one host only, so that the other has to fetch it.
+    // Keep the image on one host only, so that the other host has to fetch it.
     stage.trefoil_ok(&["setting", "set", "image-replicas", "1"]);
     let disk = stage.file("disk.raw", &vec![7; 1 << 20]);
     stage.trefoil_ok(&["image", "import", &disk, "--name", "disk", "--format", "raw"]);
@@ -96,7 +96,7 @@ async fn who_knows_the_digest_of_an_image_keeps_nobody_from_importing_it() {
     stage.strike().await;
 }
 
-/// How many whole images the first host has, and how many that are on their way.
+/// Returns the numbers of complete images and of partly transferred images on the first host.
 fn stored(stage: &Stage) -> (usize, usize) {
     let files = std::fs::read_dir(stage.cluster.agent_data(0).join("images")).expect("a host has a store");
     let names: Vec<_> = files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
@@ -171,7 +171,7 @@ async fn an_upload_goes_on_after_its_controller_died_and_only_for_its_tenant() {
     begin(&stage.client, &header(TENANT, "disk"), &bytes[..SENT]).await;
     begin(&stage.client, &header(TENANT, "mistake"), &bytes[..SENT]).await;
     stage.cluster.kill(0).unwrap();
-    // This file gives the right image only if its beginning is not sent again.
+    // Zero the part that was already sent, so that the image is correct only if that part is not sent again.
     bytes[..SENT].fill(0);
     let file = stage.file("rest.raw", &bytes);
     let import = |tenant| stage.client.import_image(new_request_id(), header(tenant, "disk"), file.as_ref(), |_| {});

@@ -52,7 +52,7 @@ async fn the_directory_of_a_removed_host_opens_no_image() {
     fetch().await.expect("hosts fetch images from each other");
     assert!(stage.cluster.cut_power(1).unwrap());
     stage.trefoil_ok(&["node", "remove", stage.cluster.agent_name(1), "--force"]);
-    // Nothing else changes in the cloud.
+    // The other host must learn of the removal although nothing else changes in the cloud.
     until("the other host has heard of it", async || match fetch().await {
         Err(refused) if refused.message().contains("removed from the cloud") => Ok(()),
         other => Err(format!("{other:?}")),

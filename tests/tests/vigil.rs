@@ -20,7 +20,7 @@ async fn becomes(stage: &Stage, node: &str, wanted: &str) {
     .await;
 }
 
-/// The host of the machine goes on without its agent for longer than a lease.
+/// Checks that the machine's host keeps running without its agent for longer than a lease.
 async fn goes_on(stage: &Stage, vm: &Vm) {
     becomes(stage, &vm.node, "agent-away").await;
     let over = Instant::now() + AWAY;
@@ -35,7 +35,7 @@ async fn goes_on(stage: &Stage, vm: &Vm) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_is_away_costs_no_machine_anything() {
     let mut stage = Stage::furnished(2).await;
-    // It would be made anew elsewhere at once, and be stopped here before.
+    // If the host were lost, this machine would be stopped there and re-created elsewhere at once.
     let (recovery, disposable) = ("exclusive".to_owned(), true);
     stage.create(CreateVmRequest { recovery, disposable, ..Stage::machine("web", "tiny") }).await.unwrap();
     let before = stage.vm_is("web", "running").await;
@@ -53,7 +53,7 @@ async fn an_agent_that_is_away_costs_no_machine_anything() {
     stage.cluster.restart_agent(host).unwrap();
     becomes(&stage, &before.node, "up").await;
 
-    // The guard speaks for a lease of this session, which begins with the first answered beat.
+    // Wait for a lease: the guard can only keep up a lease of this session, which begins with the first answered heartbeat.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(stage.cluster.pause_agent(host).unwrap());
     goes_on(&stage, &before).await;
@@ -62,7 +62,7 @@ async fn an_agent_that_is_away_costs_no_machine_anything() {
     let after = stage.vm_is("web", "running").await;
     assert_eq!((after.epoch, after.attempts, after.loss), (before.epoch, 0, None), "it is where it was");
 
-    // Of neither is anything heard.
+    // Next, both the agent and the guard go silent.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(stage.cluster.kill_agent(host).unwrap());
     becomes(&stage, &before.node, "agent-away").await;

@@ -8,7 +8,7 @@ use api::{
 };
 use tests::stage::{PATIENCE, Stage, Stub, TENANT};
 
-/// What a watch tells up to and with an index, and where it stands then.
+/// Returns the events of a watch up to and including index `upto`, and the watch's revision at that point.
 async fn told(client: &Client, after: u64, upto: u64) -> (Vec<WatchEvent>, u64) {
     let mut events = Vec::new();
     let mut place = after;
@@ -16,7 +16,7 @@ async fn told(client: &Client, after: u64, upto: u64) -> (Vec<WatchEvent>, u64) 
         while place < upto {
             let mut watch = client.watch("", Some(place)).await.expect("a controller that lives answers");
             while place < upto {
-                // One that has died is left for another, from where it was.
+                // When the controller has died, resume at another controller from the last revision.
                 let Ok(reply) = watch.next().await else { break };
                 assert!(reply.events.iter().all(|e| e.revision > place && e.revision <= reply.revision));
                 events.extend(reply.events);
@@ -63,7 +63,7 @@ async fn every_change_is_told_once_also_across_a_dead_leader() {
     let (rest, _) = told(&stage.client, place, end).await;
     assert_eq!(parameters(&[first, rest].concat()), expected, "nothing twice, nothing missing");
 
-    // The other one that lives tells the same of the same indexes.
+    // Both surviving controllers report the same events for the same indexes.
     let living: Vec<usize> = (0..3).filter(|c| *c != leader).collect();
     let mut seen = BTreeSet::new();
     for controller in living {
@@ -74,7 +74,7 @@ async fn every_change_is_told_once_also_across_a_dead_leader() {
     }
     assert_eq!(seen, BTreeSet::from([format!("{expected:?}")]));
 
-    // What a controller that was started again does not remember it does not pretend to know.
+    // A restarted controller does not pretend to know changes that it no longer remembers.
     stage.cluster.restart(leader).unwrap();
     stage.settled().await;
     let access = stage.cluster.access();

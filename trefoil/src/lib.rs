@@ -21,11 +21,11 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use arguments::{Cli, Command};
 
-/// Time limit for a server's threads to end, which takes milliseconds. A thread that takes longer hangs on a disk, and is left
-/// behind.
+/// Time limit for a server's threads to end, which normally takes milliseconds. A thread that takes longer is stuck on a disk, and
+/// is not waited for.
 const LAST_THREADS: Duration = Duration::from_secs(5);
 
-/// Parses the arguments, runs the command, and reports. The exit status is 0 when all was done, else that of the error's kind
+/// Parses the arguments, runs the command, and reports. The exit status is 0 on success, else the status for the error's kind
 /// (`api::error::ErrorKind::exit_status`).
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
@@ -38,7 +38,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             return report(&ApiError::invalid(sentence), Format::Json);
         }
         Err(refused) => {
-            // Help and version arrive here too. The error is ignored: without a terminal there is nobody to tell.
+            // Help and version output arrive here too. A failure to print is ignored, because it could not be reported anywhere.
             let _ = refused.print();
             return ExitCode::from(u8::try_from(refused.exit_code()).unwrap_or(2));
         }
@@ -52,7 +52,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
     logging::init(&cli.command);
-    // A client waits for one answer at a time; a server has as many threads as the machine.
+    // A client waits for one answer at a time. A server gets one thread per CPU.
     let is_server = cli.command.is_server();
     if is_server {
         open_as_many_files_as_allowed();
@@ -64,8 +64,8 @@ fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
     let runtime = runtime.enable_all().build().map_err(|e| ApiError::internal(e.to_string()))?;
     let outcome = runtime.block_on(carry_out(cli, format));
     if is_server {
-        // The last thread that uses RocksDB closes it. If the process ended before, that thread would use what is already
-        // destroyed, and abort.
+        // Wait for the threads, because the last one that uses RocksDB closes it. If the process exited first, that thread would
+        // use destroyed objects and abort.
         runtime.shutdown_timeout(LAST_THREADS);
     } else {
         // A thread that still reads a slow disk must not keep a person waiting.
@@ -94,8 +94,8 @@ async fn carry_out(Cli { global, command }: Cli, format: Format) -> Result<(), A
     }
 }
 
-/// Raises the soft limit of open files. It is low for the sake of programs that call `select`; a session of each of two
-/// thousand hosts needs more.
+/// Raises the soft limit of open files. The default is low for the sake of programs that call `select`, and too low for sessions
+/// with two thousand hosts.
 fn open_as_many_files_as_allowed() {
     let raised =
         getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));

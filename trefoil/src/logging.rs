@@ -19,15 +19,16 @@ use tracing_subscriber::{
 
 use crate::arguments::Command;
 
-/// openraft tells at `info` of every election timer that fires, a hundred times a second while a link is cut, and at `warn` of
-/// every entry and heartbeat that it cannot send to a member that is down: the leader says once that it does not answer.
+/// Default log filter of a server, which quiets openraft. At `info`, openraft logs every election timer that fires: a hundred a
+/// second while a link is cut. At `warn`, it logs every entry and heartbeat that it cannot send to a member that is down. Our
+/// leader logs only once that a member does not answer.
 const OF_A_SERVER: &str = "info,openraft=warn,openraft::replication=error,\
     openraft::engine::handler::replication_handler=error,openraft::core::heartbeat=error";
 
-/// Longer lines are cut: the journal breaks them at 48 KiB, and what follows would look like an event of its own.
+/// Longer lines are truncated. The journal splits lines at 48 KiB, and the remainder would look like a separate event.
 const MOST_LINE_BYTES: usize = 16 << 10;
 
-/// Writes each event as one line, whatever a guest, a library or a person has said in it.
+/// Writes each event as one line, whatever text from a guest, a library or a user it contains.
 struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {
@@ -59,8 +60,8 @@ pub fn init(command: &Command) {
         EnvFilter::new(OF_A_SERVER)
     });
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Lines(io::stderr()));
-    // A line that cannot be written, because the disk is full, is lost. If the library reported the error, it would panic on
-    // the same stream, in whatever thread logged the line.
+    // Drop a line that cannot be written, as on a full disk. The library would report the error on the same stream, and panic in
+    // the thread that logged the line.
     let subscriber = subscriber.log_internal_errors(false);
     // A second logger can only come from a test that runs several commands in one process; the first one stays.
     let _ = match (command.logs_json(), is_journal(&variable("JOURNAL_STREAM").unwrap_or_default())) {
@@ -72,13 +73,13 @@ pub fn init(command: &Command) {
     };
 }
 
-/// Returns true if the error stream leads to the journal. systemd names the stream that it gave to the process, `DEVICE:INODE`;
-/// a child of that process may have another one.
+/// Returns true if the error stream goes to the journal. `named` is the `DEVICE:INODE` of the stream that systemd gave to the
+/// service; a child process may have a different stream.
 fn is_journal(named: &str) -> bool {
     fstat(io::stderr()).is_ok_and(|stream| named == format!("{}:{}", stream.st_dev, stream.st_ino))
 }
 
-/// Puts before each event the priority by which the journal sorts it, as in sd-daemon(3).
+/// Prefixes each event with its journal priority, as in sd-daemon(3).
 struct ForJournal<F>(F);
 
 impl<S, N, F> FormatEvent<S, N> for ForJournal<F>

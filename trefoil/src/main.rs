@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// mimalloc suits a controller: it takes thousands of small pieces, and other threads than took them give them back.
+/// mimalloc suits a controller, which makes thousands of small allocations and frees them on other threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

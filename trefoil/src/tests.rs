@@ -17,7 +17,7 @@ fn noun(line: &str) -> Noun {
     *noun
 }
 
-/// Every command that can be run, by its full name.
+/// Collects every runnable command, with its full name.
 fn leaves(command: &Clap, path: &str, found: &mut Vec<(String, Clap)>) {
     let shown: Vec<&Clap> = command.get_subcommands().filter(|c| !c.is_hide_set()).collect();
     if shown.is_empty() {

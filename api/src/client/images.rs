@@ -31,12 +31,13 @@ use crate::{
 
 /// Bytes in one message of a stream; well below the 4 MiB that gRPC accepts.
 const CHUNK_BYTES: usize = 512 << 10;
-/// A smaller file is sent again: the buffers on its way hold most of it.
+/// Smallest file whose upload is resumed. A smaller file is sent again from the start, because most of it fits into the network
+/// buffers.
 const LEAST_RESUMED_BYTES: u64 = 8 << 20;
 /// Chunks buffered between the disk and the wire.
 const CHUNKS_AHEAD: usize = 4;
-/// A stream that moves no byte for this long is broken. Replicas sync and verify the whole image before the last
-/// answer comes: 100 GiB at 1 GB/s is within it.
+/// A stream that moves no byte for this long is broken. The time allows replicas to sync and verify the whole image before the last
+/// response, up to 100 GiB at 1 GB/s.
 const STALL: Duration = Duration::from_secs(120);
 
 impl Client {
@@ -62,7 +63,7 @@ impl Client {
         self.resuming(Asked::Change(id), kept, upload).await
     }
 
-    /// Asks where the upload goes on; `None` for a small file.
+    /// Asks the controller for the offset at which to resume the upload. Returns `None` for a small file.
     async fn upload_offset(&self, endpoint: usize, header: &ImportImageHeader) -> Result<Option<u64>, ApiError> {
         if header.size_bytes < LEAST_RESUMED_BYTES {
             return Ok(None);
@@ -93,7 +94,7 @@ impl Client {
         self.resuming(asked, &AtomicU64::new(0), attempt).await
     }
 
-    /// Tries one controller after the other. The deadline begins anew whenever `kept` has risen.
+    /// Tries the controllers in turn. The deadline restarts whenever the transfer's progress, `kept`, has risen.
     async fn resuming<A, Fut>(
         &self,
         asked: Asked,
@@ -184,7 +185,7 @@ async fn watched<A>(
     answer: impl Future<Output = Result<A, Status>>,
 ) -> Result<A, ApiError> {
     tokio::pin!(answer);
-    // An eye can follow ten reports a second.
+    // Report progress ten times a second, which is as fast as a person can follow.
     let mut tick = tokio::time::interval(Duration::from_millis(100));
     let (mut last, mut moved_at) = (0, Instant::now());
     loop {

@@ -23,8 +23,8 @@ use crate::{
 const STALL: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// Writes the backup beside `path`, reads it back from the disk, and only then gives it its name. Only its owner
-    /// may read the file, because it holds what tenants gave their machines.
+    /// Downloads the backup to a temporary file, verifies it from the disk, and only then renames it to `path`. Only the file's
+    /// owner may read it, because it holds the data that tenants gave their machines.
     ///
     /// # Errors
     /// When there is such a file already, the disk fails, or no controller gives a whole and sound backup.
@@ -68,7 +68,7 @@ impl Client {
         self.mutate(id, body, async |mut stub, request| stub.exchange_authority(request).await).await
     }
 
-    /// Removes a controller for good, and exchanges the authority, because the controller still has its key.
+    /// Removes a controller permanently. Also replaces the authority, because the removed controller still has the authority's key.
     ///
     /// # Errors
     /// As [`Self::exchange_authority`]; with another recovery key nothing was changed.

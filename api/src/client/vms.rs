@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl Client {
-    /// Returns every machine that is asked for, from `asked.after` on. `read_at` is of the beginning: everything that
-    /// was acknowledged before is in the list.
+    /// Returns every matching machine after `asked.after`. `read_at` refers to the start of the listing: every change that was
+    /// acknowledged before it is in the list.
     ///
     /// # Errors
     /// What a controller answered, or that none gave the rest before the deadline since the last rows.
@@ -24,7 +24,7 @@ impl Client {
         Ok(ListVmsReply { vms, read_at, ..ListVmsReply::default() })
     }
 
-    /// Does the same, but hands the machines over in parts as they come: holding tens of thousands at once costs more
+    /// Like `all_vms`, but passes the machines to `take` in batches as they arrive. Holding tens of thousands at once costs more
     /// than receiving them.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use crate::{
     proto::{WatchReply, WatchRequest},
 };
 
-/// Longest silence of a live controller, which says how far it is every five seconds.
+/// Longest silence of a live controller. It sends its revision every five seconds.
 const SILENCE: Duration = Duration::from_secs(15);
 
 /// A stream of changes from one controller.
@@ -20,7 +20,7 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches the changes after a log index, or from now on. Without a tenant they are of everything that the token may see.
+    /// Watches the changes after a log index, or from now on. With an empty `tenant`, it watches everything that the token may see.
     ///
     /// # Errors
     /// What a controller answered, or that none did; `compacted` when the changes after that index are not kept any more.

@@ -24,17 +24,17 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use super::{HOST_NAME, Identity, PEER_NAME, SERVER_NAME, TlsError, certificate_der, check_pair};
 use crate::{beat::BeatKey, pem_file};
 
-/// Tells what the key is, and lets a scanner of leaked secrets find it.
+/// Prefix of a recovery key. It identifies the key for people and for scanners of leaked secrets.
 const RECOVERY_PREFIX: &str = "trefoil-recovery-";
 /// Bytes before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
 const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-/// Begins the common name of an authority's certificate; its number follows.
+/// Prefix of the common name of an authority's certificate. The authority's number follows it.
 const AUTHORITY: &str = "trefoil authority ";
 
 /// Number of an authority. A higher one replaces all lower ones of its cloud.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AuthorityNumber {
-    /// The cluster epoch: the Unix second in which the quorum was made from the remains of another, 0 for the first.
+    /// The cluster epoch: the Unix second in which the quorum was rebuilt from an earlier one. 0 for the first quorum.
     pub epoch: u64,
     /// Rises when the authority is exchanged within an epoch.
     pub number: u64,
@@ -69,7 +69,7 @@ impl FromStr for AuthorityNumber {
     }
 }
 
-/// Returns the number in the name of an authority's certificate, which is also the issuer in certificates that it signed.
+/// Parses the authority's number from its common name. That name is also the issuer in the certificates that the authority signed.
 pub(super) fn number_in(common_name: &str) -> Option<AuthorityNumber> {
     common_name.strip_prefix(AUTHORITY)?.parse().ok()
 }
@@ -118,7 +118,7 @@ impl RecoveryKey {
         Ok(params.self_signed(&self.pair()?)?.pem())
     }
 
-    /// Makes a new authority with a key of its own. `ca_pem`: as [`Self::certificate`] gave it.
+    /// Makes a new authority with a key of its own. `ca_pem` is the result of [`Self::certificate`].
     ///
     /// # Errors
     /// When this is not the key of that certificate.
@@ -159,8 +159,8 @@ impl CertificateAuthority {
         recovery.authority(&recovery.certificate(cluster)?, AuthorityNumber::first(0))
     }
 
-    /// Checks an authority that may have come from anywhere: its key must belong to its certificate, and the recovery
-    /// key must have signed that.
+    /// Verifies an authority from an untrusted source. Its key must match its certificate, and the recovery key must have signed
+    /// that certificate.
     ///
     /// # Errors
     /// The part that does not belong to the others.
@@ -178,8 +178,8 @@ impl CertificateAuthority {
         name.and_then(|name| number_in(&name)).ok_or(TlsError::BadCertificate)
     }
 
-    /// Signs a request (DER) for `identity`. Uses only the public key of the request, after its signature was
-    /// checked: names and extensions are the authority's to give. Returns the certificate and the authority's, PEM.
+    /// Signs a request (DER) for `identity`. Checks the request's signature and uses only its public key; the authority sets names
+    /// and extensions itself. Returns the new certificate and the authority's certificate, as PEM.
     ///
     /// # Errors
     /// When the request is malformed or `identity` is neither a controller's nor a host's.
@@ -263,8 +263,8 @@ fn leaf(identity: &str) -> Result<CertificateParams, TlsError> {
     Ok(params)
 }
 
-/// Makes the certificate valid until 2099: a cloud must not stop on a date that nobody remembers, nor because a host
-/// without a battery woke up in the past. An old certificate is refused because the quorum has a newer one.
+/// Makes the certificate valid until 2099. A cloud must not stop on a forgotten expiry date, nor because a host without a clock
+/// battery boots with a date in the past. An old certificate is refused because the quorum has a newer one, not by its date.
 fn long_lived(common_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

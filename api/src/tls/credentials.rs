@@ -28,9 +28,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{HANDSHAKE_TIMEOUT, Identity, TlsError};
 
-/// Limits handshakes at a time in [`incoming`]: as many as a core does in some hundredths of a second.
+/// Limits concurrent handshakes in [`incoming`]. One core completes this many in some tens of milliseconds.
 const HANDSHAKES: usize = 64;
-/// Pause after the system refused a connection (too many open files): it would refuse the next one too.
+/// Pause after `accept` failed, as with too many open files. An immediate retry would fail too.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// The identity of this process. Clones share it.
@@ -102,8 +102,8 @@ impl ResolvesClientCert for Credentials {
     }
 }
 
-/// Checks certificates without this machine's clock: a machine that woke up in 1970 would trust nobody, and nobody
-/// would ever tell it the time.
+/// Checks certificates without this machine's clock. A machine that boots with a date in 1970 would otherwise trust nobody, and
+/// could never learn the time.
 #[derive(Debug)]
 pub(super) struct NoClock;
 
@@ -145,7 +145,8 @@ pub fn acceptor(credentials: &Credentials) -> Result<TlsAcceptor, TlsError> {
     Ok(Arc::new(config).into())
 }
 
-/// Makes the TLS side of a server for browsers and other programs of people: HTTP/2 and 1.1, and no certificate is asked for.
+/// Makes the TLS side of a server for browsers and other end-user programs. It offers HTTP/2 and HTTP/1.1, and asks for no client
+/// certificate.
 ///
 /// # Errors
 /// When the system's cryptography lacks a TLS version.
@@ -162,7 +163,7 @@ pub fn incoming(listener: TcpListener, acceptor: TlsAcceptor) -> ReceiverStream<
     let (done, ready) = mpsc::channel(HANDSHAKES);
     tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(HANDSHAKES));
-        // The semaphore is never closed, so there is always a place in the end.
+        // The semaphore is never closed, so a permit always comes eventually.
         while let Ok(place) = places.clone().acquire_owned().await {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,

@@ -39,21 +39,21 @@ use super::{
     credentials::{NoClock, bad, provider, roots},
 };
 
-/// A peer that vanished without a FIN is noticed within the sum of these two while a call is open.
+/// While a call is open, a peer that vanished without a FIN is noticed within `KEEPALIVE_INTERVAL` plus `KEEPALIVE_TIMEOUT`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval for a host's session, which is open all the time. Ten thousand sessions took a fifth of a core at the
-/// other interval, and heartbeats tell sooner that there is another leader.
+/// Keepalive interval of a host's session, which is always open. At `KEEPALIVE_INTERVAL`, ten thousand sessions took a fifth of a
+/// core. Heartbeats reveal a new leader sooner anyway.
 const SESSION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Flow control windows: an image stream over 10 Gbit/s and 1 ms in flight needs about 1.25 MB.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// Has the last word about a server whose certificate was verified. `Err` says why the server is refused.
+/// An extra check of a server, after its certificate was verified. `Err` says why the server is refused.
 pub type Judge = Arc<dyn Fn(&Holder) -> Result<(), String> + Send + Sync>;
 
-/// Refuses servers whose certificate is by a lower authority than one that was met before: the lower one was
-/// replaced. Clones remember together.
+/// Returns a check that refuses certificates from a replaced authority, that is, one with a lower number than the highest seen so
+/// far. Clones share that highest number.
 pub fn none_of_the_past() -> Judge {
     let highest = Mutex::new(AuthorityNumber::default());
     Arc::new(move |holder| {
@@ -66,7 +66,7 @@ pub fn none_of_the_past() -> Judge {
     })
 }
 
-/// Servers that a connection accepts, and the certificate that it shows.
+/// TLS settings of a client: the servers that it accepts, and the certificate that it presents.
 #[derive(Clone)]
 pub struct ClientTls {
     ca_pem: String,
@@ -75,13 +75,14 @@ pub struct ClientTls {
     judge: Option<Judge>,
 }
 
-/// Settings for a part of the cloud that calls a controller: it shows its certificate, and only a controller may answer.
+/// Returns the settings for a controller or host that calls a controller. The caller presents its certificate, and only a
+/// controller may answer.
 pub fn client_tls(credentials: &Credentials) -> ClientTls {
     let ca_pem = credentials.identity().ca_pem;
     ClientTls { credentials: Some(credentials.clone()), ..client_tls_ca(&ca_pem) }
 }
 
-/// Settings for a part of the cloud that calls a host. Only `host` may answer, or any host when that is `None`.
+/// Returns the settings for a controller or host that calls a host. Only `host` may answer, or any host when that is `None`.
 pub fn host_tls(credentials: &Credentials, host: Option<NodeId>) -> ClientTls {
     client_tls(credentials).to(&host.map_or_else(|| HOST_NAME.to_owned(), |host| host.to_string()))
 }
@@ -116,13 +117,13 @@ impl ClientTls {
             None => config.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // A resumed session shows no certificate, and one that was valid then may not be valid now.
+        // Disable resumption: a resumed session presents no certificate, and the original certificate may no longer be valid.
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config).into())
     }
 }
 
-/// Applies the ordinary rules of certificates, then the judge.
+/// Runs the standard certificate verification, then the `Judge`.
 struct Verifier {
     chain: Arc<WebPkiServerVerifier>,
     judge: Option<Judge>,
@@ -172,7 +173,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Checks that an accepted server answers: connects, shakes hands and hangs up.
+/// Checks that a server with an accepted certificate answers: connects, completes the TLS handshake and disconnects.
 ///
 /// # Errors
 /// The reason why none does.
@@ -190,7 +191,7 @@ pub fn connect(endpoint: &str, tls: &ClientTls) -> Result<Channel, TlsError> {
     connect_with(endpoint, tls, |it| tuned(it, KEEPALIVE_INTERVAL))
 }
 
-/// Does the same for a host's session with its leader.
+/// Like `connect`, with the keepalive interval for a host's session with its leader.
 ///
 /// # Errors
 /// As [`connect`].
@@ -198,7 +199,7 @@ pub fn connect_session(endpoint: &str, tls: &ClientTls) -> Result<Channel, TlsEr
     connect_with(endpoint, tls, |it| tuned(it, SESSION_KEEPALIVE_INTERVAL))
 }
 
-/// Does the same with timers of the caller's own.
+/// Like `connect`, with timers that the caller chooses.
 ///
 /// # Errors
 /// As [`connect`].
@@ -208,7 +209,7 @@ pub fn connect_with(
     tune: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<Channel, TlsError> {
     let dialer = Dialer::new(endpoint, tls)?;
-    // The dialer makes the connection and its encryption, so the URI tells neither of them.
+    // The dialer opens the connection and does TLS itself, so the URI has neither the real address nor `https`.
     let transport = Endpoint::from_shared(format!("http://{}", tls.server)).map_err(|e| bad(&e))?;
     Ok(tune(transport).connect_with_connector_lazy(dialer))
 }
@@ -231,7 +232,7 @@ enum Place {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Makes connections for tonic, whose own encryption cannot ask a judge.
+/// Opens connections for tonic, whose built-in TLS cannot call a `Judge`.
 #[derive(Clone)]
 struct Dialer {
     place: Place,

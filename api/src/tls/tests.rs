@@ -124,7 +124,7 @@ async fn a_judge_has_the_last_word_and_an_exchanged_identity_is_shown_at_once() 
     assert_eq!(certified.holder().unwrap().key, server.identity().holder().unwrap().key);
     server.replace(certified).unwrap();
     ask(&address, tls()).await.unwrap();
-    // The root certificate is the same, so a client that knows nothing of the exchange goes on.
+    // The root certificate is unchanged, so a client that does not know of the new authority keeps working.
     ask(&address, client_tls_ca(&old.ca_pem)).await.unwrap();
 }
 

@@ -60,7 +60,8 @@ pub enum AgentCommand {
         /// The agent's directory
         #[arg(long, value_name = "DIRECTORY")]
         data: PathBuf,
-        /// Watchdog device to feed while all is well; it resets the machine when feeding stops [default: that of 'join']
+        /// Watchdog device to feed while all is well; it resets the machine when feeding stops [default: the device given to
+        /// 'join']
         #[arg(long, value_name = "DEVICE")]
         watchdog: Option<PathBuf>,
     },
@@ -109,7 +110,7 @@ pub struct HostSettings {
     /// Address to listen on [default: [::]:7480]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
-    /// IP address of this host for the tunnels of tenant networks [default: that of --advertise]
+    /// IP address of this host for the tunnels of tenant networks [default: the address in --advertise]
     #[arg(long, value_name = "IP")]
     underlay: Option<IpAddr>,
     /// Hypervisor that runs the guests [default: libvirt]
@@ -142,7 +143,7 @@ pub struct HostSettings {
     /// Region of that bucket [default: us-east-1]
     #[arg(long, value_name = "REGION")]
     image_bucket_region: Option<String>,
-    /// Simulated: delays in thousandths of a real host's [default: 1000]
+    /// Simulated: length of delays, in per mille of a real host's delays [default: 1000]
     #[arg(long, value_name = "PERMILLE")]
     simulated_delay: Option<u64>,
     /// Simulated: permille of disk creations and guest starts that fail [default: 0]
@@ -223,7 +224,7 @@ async fn join(host: HostArgs, name: Option<String>, token: &str, format: Format)
 }
 
 impl HostSettings {
-    /// Returns these settings; the file's replace those that are not set.
+    /// Returns these settings, with each unset value taken from `file`.
     fn over(self, file: Self) -> Self {
         Self {
             advertise: self.advertise.or(file.advertise),
@@ -248,7 +249,7 @@ impl HostSettings {
     }
 
     fn config(self, data: PathBuf) -> Result<AgentConfig> {
-        // Only systemd gives a known way to reboot; a simulated host is no machine that could be rebooted.
+        // The default reboot command needs systemd. A simulated host gets no default, because it has no real machine to reboot.
         let named = self.hypervisor.unwrap_or(HypervisorName::Libvirt);
         let by_systemd = named == HypervisorName::Libvirt && Path::new("/run/systemd/system").is_dir();
         let reboot = by_systemd.then(|| "systemctl reboot".into());
@@ -304,7 +305,7 @@ impl HostSettings {
         }
     }
 
-    /// Returns the limits, or `None` when nothing is limited: only the agent knows what the host has.
+    /// Returns the capacity limits from the settings, or `None` when none is set. Only the agent knows the host's real capacity.
     fn limit(&self) -> Result<Option<Capacity>> {
         let given = [self.vcpus, self.memory, self.disk];
         ensure!(given.iter().flatten().all(|&amount| amount > 0), "a host must offer more than nothing");
@@ -313,7 +314,8 @@ impl HostSettings {
     }
 }
 
-/// Returns the device given to the guard, else that of `join`, so that the guard can be started with the directory alone.
+/// Returns the watchdog device given to the guard, else the device given to `join`. The guard can thus be started with only the
+/// directory.
 fn watchdog_of(data: &Path, given: Option<PathBuf>) -> Result<Option<PathBuf>> {
     match given {
         Some(device) => Ok(Some(device)),

@@ -19,19 +19,19 @@ pub enum AuditCommand {
     /// Lists the changes that users asked for, newest first
     #[command(after_help = "Example:\n  trefoil audit list --by ann --on web --since 7d")]
     List {
-        /// Only those of this user
+        /// Only changes by this user
         #[arg(long, value_name = "USER")]
         by: Option<String>,
-        /// Only those of the thing with this name or id, also a deleted one
+        /// Only changes to the resource with this name or id, even if it was deleted
         #[arg(long, value_name = "NAME")]
         on: Option<String>,
-        /// Only those since this time (UTC), or of the last 7d, 2h, …
+        /// Only changes since this time (UTC), or in the last 7d, 2h, …
         #[arg(long, value_name = "TIME", value_parser = since)]
         since: Option<u64>,
-        /// Only those that concern no tenant: hosts, settings, prices, operators
+        /// Only changes that concern no tenant: hosts, settings, prices, operators
         #[arg(long)]
         cloud: bool,
-        /// Most changes to list
+        /// Maximum number of changes to list
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
     },

@@ -71,7 +71,7 @@ impl Root {
     }
 }
 
-/// Printed with the recovery key, which is shown only once.
+/// Advice that is printed with the recovery key. The key is shown only once.
 #[cfg(feature = "controller")]
 pub const KEEP: &str = "Keep it where no controller and no backup is, on paper or in a vault: it is shown this once, and without it\n\
                         no controller can be removed and no lost quorum be made again.";

@@ -21,7 +21,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Backs up a machine's disks into an image while it runs; only the changes since its last backup, where they are known
+    /// Backs up a machine's disks into an image while it runs; copies only the changes since its last backup, if they are known
     #[command(after_help = "Examples:\n  trefoil backup create web\n  trefoil backup create web --full")]
     Create {
         /// Name or id of the machine
@@ -35,7 +35,7 @@ pub enum BackupCommand {
     /// Lists backups
     #[command(after_help = "Example:\n  trefoil backup list --vm web")]
     List {
-        /// Only those of this machine, name or id
+        /// Only backups of this machine, name or id
         #[arg(long)]
         vm: Option<String>,
     },
@@ -79,7 +79,7 @@ pub enum BackupCommand {
         /// Interval between backups, such as 6h
         #[arg(long, value_name = "TIME", value_parser = duration, required_unless_present = "off", conflicts_with = "off")]
         every: Option<Duration>,
-        /// Number of newest backups to keep, with those that they build on; only backups on another node count; 0 keeps all
+        /// Number of newest backups to keep, plus the backups that they build on; only backups on another node count; 0 keeps all
         #[arg(long, default_value_t = 0)]
         keep: u32,
         /// Make every Nth backup a full one, 1 to 32; 0: use the setting backup-full-every
@@ -189,14 +189,14 @@ fn in_short(image: &Image) -> String {
     }
 }
 
-/// `ok at 2026-11-22 21:00:00 after 12s: its guest agent answered`.
+/// Formats the outcome of a rehearsal: `ok at 2026-11-22 21:00:00 after 12s: its guest agent answered`.
 pub(super) fn outcome(last: &Rehearsed) -> String {
     let took =
         if last.took_millis == 0 { String::new() } else { format!(" after {}", duration_text(last.took_millis)) };
     format!("{} at {}{took}: {}", last.verdict, moment_text(last.at_millis), last.reason)
 }
 
-/// Lists the backups of one machine or of all, with the snapshots among them.
+/// Lists the backups of one machine or of all machines, snapshots included.
 pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
     let of = match vm {
         Some(vm) => {
@@ -217,7 +217,7 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
     Ok(images)
 }
 
-/// `full`, or `3 on backup-vm-3-11, 120 MiB`: the length of the chain, the parent, and the size of the whole chain.
+/// Formats a backup's chain: `full`, or `3 on backup-vm-3-11, 120 MiB` (chain length, parent, and size of the whole chain).
 fn chain(image: &Image) -> String {
     match image.parent.as_str() {
         "" if image.snapshot => "snapshot".into(),

@@ -45,7 +45,7 @@ fn describe(bill: &Bill) -> String {
     text
 }
 
-/// Writes a line for each credit, each after a line break.
+/// Formats the credits, one per line. Each line starts with a line break.
 pub(super) fn credits(credits: &[Credit]) -> String {
     credits.iter().map(|credit| format!("\ncredit {}: {}", nano_text(credit.nano), credit.reason)).collect()
 }

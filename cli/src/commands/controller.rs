@@ -87,7 +87,7 @@ pub enum ControllerCommand {
         /// Print every row of the state
         #[arg(long)]
         state: bool,
-        /// Log index at which to show the state [default: that of the tables on disk]
+        /// Log index at which to show the state [default: the index of the tables on disk]
         #[arg(long, value_name = "INDEX")]
         at: Option<api::At>,
     },

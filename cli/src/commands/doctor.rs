@@ -28,7 +28,7 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("nft", "nftables"),
     ("ip", "iproute2"),
 ];
-/// The manual's lines for `qemu.conf`.
+/// Settings that the manual prescribes for `qemu.conf`, as name and value.
 const SETTINGS: [(&str, &str); 6] = [
     ("stdio_handler", "\"file\""),
     ("security_driver", "\"none\""),
@@ -37,10 +37,10 @@ const SETTINGS: [(&str, &str); 6] = [
     ("dynamic_ownership", "0"),
     ("remember_owner", "0"),
 ];
-/// A third of the shortest election timeout: an election waits for two syncs, one after the other.
+/// Longest acceptable disk sync. It is a third of the shortest election timeout, because an election waits for two syncs in a row.
 const SLOWEST_SYNC: Duration = Duration::from_millis(50);
 const LEAST_FREE_BYTES: u64 = 2 << 30;
-/// The manual's ports.
+/// Ports that the manual lists for a controller, as protocol and number.
 const CONTROLLER_PORTS: [(&str, u16); 3] = [("tcp", 7470), ("udp", 7470), ("tcp", 7443)];
 const HOST_PORTS: [(&str, u16); 2] = [("tcp", 7480), ("udp", 4789)];
 
@@ -52,7 +52,7 @@ pub struct DoctorArgs {
     /// Check only what a host needs
     #[arg(long)]
     agent: bool,
-    /// Data directory; the nearest one above it counts while it does not exist
+    /// Data directory; if it does not exist yet, its nearest existing parent is checked
     #[arg(long, value_name = "DIR", default_value = "/var/lib/trefoil")]
     data: PathBuf,
     /// A controller or a host that this machine must reach by TCP; may be given several times
@@ -70,7 +70,7 @@ struct Check {
     remedy: String,
 }
 
-/// What a check found, with the remedy when that is bad. An error: it could not look.
+/// Result of a check: what it found, and a remedy if the finding is bad. An error means that the check could not run.
 type Finding = io::Result<(String, Option<String>)>;
 
 fn good(found: impl Into<String>) -> Finding {
@@ -153,7 +153,7 @@ fn programs(root: &Path) -> Finding {
 fn libvirt_settings(root: &Path) -> Finding {
     let text = fs::read_to_string(root.join("etc/libvirt/qemu.conf"))?;
     let pairs = || text.lines().filter_map(|line| line.split('#').next()?.split_once('='));
-    // A name may be there twice. Each of its lines must then have the value.
+    // A setting may appear more than once. Each of its lines must then have the expected value.
     let is_set = |(name, value): &(&str, &str)| {
         let mut set = pairs().filter(|(key, _)| key.trim() == *name).peekable();
         set.peek().is_some() && set.all(|(_, found)| found.trim() == *value)
@@ -187,7 +187,7 @@ fn firewall(root: &Path) -> Finding {
     good("nftables.service leaves the agent's rules alone")
 }
 
-/// Makes one of each thing that networks need, in a network namespace that ends with the try.
+/// Checks the kernel features that networks need, by trying each in a temporary network namespace.
 fn kernel() -> Finding {
     if !Uid::effective().is_root() {
         return Err(io::Error::other("it needs root"));
@@ -212,7 +212,7 @@ fn kernel() -> Finding {
     good("bridges, tunnels, taps, rules and NAT work")
 }
 
-/// Boots the guest by which the agent chooses between KVM and emulation.
+/// Boots the test guest that the agent uses to choose between KVM and emulation.
 #[cfg(feature = "libvirt")]
 fn kvm_guest(data: &Path) -> Finding {
     let folder = tempfile::tempdir_in(fs::canonicalize(data)?)?;

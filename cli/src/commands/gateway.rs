@@ -13,10 +13,10 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum GatewayCommand {
-    /// Lists the networks that go out by one host; in all others each host leads its own machines out
+    /// Lists the networks whose outbound traffic goes through one host; in other networks each host routes for its own machines
     #[command(after_help = "Example:\n  trefoil gateway list")]
     List,
-    /// Lets a network go out under one fixed address
+    /// Gives a network one fixed address for its outbound traffic
     #[command(after_help = "Example:\n  trefoil gateway set blue --address 203.0.113.11")]
     Set {
         /// Name or id
@@ -24,11 +24,11 @@ pub enum GatewayCommand {
         /// Floating IP that is not attached
         #[arg(long, conflicts_with = "no_address", required_unless_present = "no_address")]
         address: Option<String>,
-        /// Go out under the addresses of hosts again
+        /// Use the hosts' addresses for outbound traffic again
         #[arg(long)]
         no_address: bool,
     },
-    /// Says whether a host reaches the outside; if not, its machines go out by gateways on other hosts (operators)
+    /// Sets whether a host can reach the outside; if not, its machines use gateways on other hosts (operators)
     #[command(after_help = "Example:\n  trefoil gateway uplink host-3 --none")]
     Uplink {
         /// Name or id

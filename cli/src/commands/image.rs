@@ -32,10 +32,10 @@ pub enum ImageCommand {
         after_help = "Example:\n  trefoil image import debian-12.qcow2 --name debian \\\n    --digest sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
     )]
     Import(ImportArgs),
-    /// Gives up an upload that broke off, and frees its quota
+    /// Aborts an interrupted upload, and frees its quota
     #[command(after_help = "Example:\n  trefoil image abort debian")]
     Abort {
-        /// Name that the image was to have
+        /// Name of the image that was being uploaded
         name: String,
     },
     /// Makes an image of the disk of a running or stopped machine
@@ -85,16 +85,16 @@ pub struct ImportArgs {
     /// Digest that the vendor published, sha256:... or sha512:...; a file with another digest is refused
     #[arg(long, value_name = "DIGEST")]
     digest: Option<VendorDigest>,
-    /// Least memory of a machine that is made from it [default: what an OVA says, else none]
+    /// Minimum memory of machines made from the image [default: the value in an OVA, else none]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     min_memory: Option<u64>,
-    /// Least disk of a machine that is made from it
+    /// Minimum disk size of machines made from the image
     #[arg(long, value_name = "SIZE", value_parser = size)]
     min_disk: Option<u64>,
-    /// Firmware that boots it, bios or uefi [default: by its partition table]
+    /// Firmware that boots it, bios or uefi [default: detected from its partition table]
     #[arg(long)]
     firmware: Option<Firmware>,
-    /// Start its machines from a frozen one, without a boot; the image must have a wake program
+    /// Start its machines from a saved, already booted guest instead of booting them; the image must have a wake program
     #[arg(long)]
     warm: bool,
     /// User that gets the SSH keys; 'image show' and 'vm show' name it
@@ -109,7 +109,7 @@ pub struct ShareArgs {
     /// Names of tenants
     #[arg(long, value_name = "TENANT", value_delimiter = ',', required_unless_present = "public")]
     with: Vec<String>,
-    /// All tenants, apart from the list of named ones; only operators make an image public
+    /// All tenants, independently of the list of named tenants; only operators make an image public
     #[arg(long)]
     public: bool,
 }

@@ -17,25 +17,25 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum InvoiceCommand {
-    /// Says who issues invoices; from then on each month is closed when it ends (operators)
+    /// Sets the issuer of invoices; from then on each month is closed when it ends (operators)
     #[command(after_help = "Example:\n  trefoil invoice seller Example --currency EUR")]
     Seller {
         /// Name of your company
         name: String,
-        /// Code of ISO 4217; it cannot change after the first invoice
+        /// Currency code (ISO 4217); it cannot change after the first invoice
         #[arg(long)]
         currency: String,
-        /// Decimals of an amount that is payable
+        /// Number of decimal places in payable amounts
         #[arg(long, default_value_t = 2)]
         decimals: u32,
     },
     /// Closes a tenant's open period; this cannot be undone (operators)
     #[command(after_help = "Example:\n  trefoil invoice close --period 2026-12 --tenant acme")]
     Close {
-        /// Month with whose end the invoice ends, UTC
+        /// Last month that the invoice covers, UTC
         #[arg(long, value_name = "MONTH", value_parser = end_of_month, required_unless_present = "now")]
         period: Option<u64>,
-        /// End the invoice now, as for a tenant that leaves
+        /// End the invoice now, for example when a tenant leaves
         #[arg(long, conflicts_with = "period")]
         now: bool,
     },

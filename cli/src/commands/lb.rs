@@ -45,7 +45,7 @@ pub enum LbCommand {
         #[arg(long)]
         pair: bool,
     },
-    /// Changes ports, forwarding, check or drain time; without an option nothing
+    /// Changes ports, forwarding, health check or drain time; changes nothing without an option
     #[command(after_help = "Example:\n  trefoil lb set shop --drain 5m")]
     Set {
         #[command(flatten)]
@@ -56,7 +56,7 @@ pub enum LbCommand {
     /// Lists load balancers
     #[command(after_help = "Example:\n  trefoil lb list")]
     List,
-    /// Shows one, with the state and the connections of each server
+    /// Shows one load balancer, with the state and the connections of each server
     #[command(after_help = "Example:\n  trefoil lb show shop")]
     Show(Named),
     /// Adds machines as servers, or changes their weight; nothing changes inside them
@@ -67,7 +67,7 @@ pub enum LbCommand {
         /// Machines, names or ids
         #[arg(required = true)]
         vms: Vec<String>,
-        /// Share of new connections beside the other servers' weights, 1 to 100
+        /// Share of new connections, relative to the other servers' weights, 1 to 100
         #[arg(long, default_value_t = 1)]
         weight: u32,
     },
@@ -79,16 +79,16 @@ pub enum LbCommand {
         /// Machines, names or ids
         #[arg(required = true)]
         vms: Vec<String>,
-        /// Break open connections off
+        /// Close open connections at once
         #[arg(long)]
         now: bool,
     },
-    /// Has servers created and deleted by their load, while 'lb autoscale' runs
+    /// Sets up autoscaling: servers are created and deleted by load, while 'lb autoscale' runs
     #[command(
         after_help = "Example:\n  trefoil lb scale shop --min 2 --max 8 --cpu 60 --image debian --flavor small --user-data web.yaml"
     )]
     Scale(ScaleArgs),
-    /// Creates and deletes servers by their load, until it is stopped; one that runs beside each controller is enough
+    /// Creates and deletes servers by their load, until it is stopped; one instance beside each controller is enough
     ///
     /// It sees and asks what any client can. Two at once do what one does.
     #[command(after_help = "Example:\n  trefoil lb autoscale --window 2m")]
@@ -100,7 +100,7 @@ pub enum LbCommand {
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10m")]
         grace: Duration,
     },
-    /// Deletes a load balancer with the servers that it created; the others stay
+    /// Deletes a load balancer and the servers that it created; other servers stay
     #[command(after_help = "Example:\n  trefoil lb delete shop")]
     Delete(Named),
     /// Sets the image that load balancers are made from, which 'image/build.sh --director' builds (operators)
@@ -121,19 +121,19 @@ pub struct Named {
 pub struct ScaleArgs {
     #[command(flatten)]
     lb: Named,
-    /// Stop creating and deleting servers; those that are there stay
+    /// Stop creating and deleting servers; existing servers stay
     #[arg(long, conflicts_with_all = ["min", "max", "cpu", "connections", "image"])]
     off: bool,
-    /// Fewest servers
+    /// Minimum number of servers
     #[arg(long, default_value_t = 1)]
     min: u32,
-    /// Most servers
+    /// Maximum number of servers
     #[arg(long, default_value_t = 4)]
     max: u32,
-    /// Use of the servers' CPUs to aim at, in percent
+    /// Target CPU usage of the servers, in percent
     #[arg(long, default_value_t = 60)]
     cpu: u32,
-    /// Open connections of a server to aim at, instead of its CPU
+    /// Target number of open connections per server, instead of a CPU target
     #[arg(long, conflicts_with = "cpu", value_parser = clap::value_parser!(u32).range(1..))]
     connections: Option<u32>,
     /// Image of new servers
@@ -158,11 +158,11 @@ pub struct Options {
     /// TCP port, or PORT:SERVER_PORT; can be given several times [default: 80, or unchanged]
     #[arg(long = "port", value_delimiter = ',', value_name = "PORT")]
     ports: Vec<String>,
-    /// host: servers stay as they are and see the caller; direct: they have the address on their loopback device; nat: they see the
-    /// director [default: host, or unchanged]
+    /// host: servers need no change and see the caller's address; direct: servers have the balancer's address on their loopback
+    /// device; nat: servers see the director's address [default: host, or unchanged]
     #[arg(long, value_name = "WAY")]
     forwarding: Option<String>,
-    /// How a server shows that it works: tcp, or http:/PATH for status 200 to 399 [default: tcp, or unchanged]
+    /// Health check: tcp, or http:/PATH, which passes with status 200 to 399 [default: tcp, or unchanged]
     #[arg(long)]
     check: Option<String>,
     /// Port to check; 0: each of the servers' ports [default: 0, or unchanged]
@@ -174,13 +174,13 @@ pub struct Options {
     /// Time that a server has to answer a check [default: 1s, or unchanged]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     check_timeout: Option<Duration>,
-    /// Passes in a row that take a server in again; a new one needs one [default: 2, or unchanged]
+    /// Checks that a server must pass in a row to be used again; a new server needs only one [default: 2, or unchanged]
     #[arg(long, value_name = "COUNT")]
     rise: Option<u32>,
-    /// Failures in a row that take a server out [default: 2, or unchanged]
+    /// Checks that a server must fail in a row to be taken out of use [default: 2, or unchanged]
     #[arg(long, value_name = "COUNT")]
     fall: Option<u32>,
-    /// With fewer healthy servers all are used [default: 1, or unchanged]
+    /// Use all servers, healthy or not, when fewer than this are healthy [default: 1, or unchanged]
     #[arg(long, value_name = "COUNT")]
     min_healthy: Option<u32>,
     /// Time that a server has to finish its connections when it is removed [default: 1m, or unchanged]

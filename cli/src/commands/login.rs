@@ -25,7 +25,7 @@ use crate::{
 
 /// Time for a person to sign in.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Browsers open connections in advance, and may never use them.
+/// Timeout for an idle connection. Browsers open connections in advance, and may never use them.
 const SILENCE: Duration = Duration::from_secs(2);
 const THANKS: &[u8] = b"HTTP/1.0 200 OK\r\ncontent-type: text/plain\r\n\r\nGo back to the terminal.\n";
 
@@ -47,7 +47,7 @@ pub async fn run(args: &LoginArgs, global: &Global, format: Format) -> Result<()
     let page = format!("{}/terminal?port={port}&state={state}", args.console.trim_end_matches('/'));
     eprintln!("open in a browser on this machine: {page}");
     if std::io::stderr().is_terminal() {
-        // Without a desktop the person opens the page.
+        // Ignore a failure: without a desktop, the user opens the page by hand.
         drop(Command::new("xdg-open").arg(&page).stdout(Stdio::null()).stderr(Stdio::null()).spawn());
     }
     let token = timeout(PATIENCE, receive(&listener, &state)).await.map_err(|late| failed(late.into()))?;
@@ -61,7 +61,7 @@ pub async fn run(args: &LoginArgs, global: &Global, format: Format) -> Result<()
     })
 }
 
-/// Refuses to overwrite a token that still works, and may be written nowhere else.
+/// Refuses to overwrite a token that is still valid, because the configuration file may hold its only copy.
 async fn must_be_replaceable(context: &Context) -> Result<(), ApiError> {
     match crate::context::read!(context, get_caller, Done {}) {
         Ok(user) if user.tokens.iter().any(|token| token.in_use && !token.name.starts_with("session-")) => {

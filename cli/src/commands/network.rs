@@ -40,7 +40,7 @@ pub enum NetworkCommand {
         /// The DHCP server of that network gives the addresses
         #[arg(long, group = "addresses", requires = "provider")]
         external_dhcp: bool,
-        /// Addresses of that network that machines get; nobody else may use them
+        /// Addresses of that network to give to machines; nothing else may use them
         #[arg(long, value_name = "FIRST-LAST", group = "addresses", requires = "provider")]
         pool: Option<String>,
         /// Address of the router in that network
@@ -54,7 +54,7 @@ pub enum NetworkCommand {
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
                             trefoil network explain 198.51.100.7 --to web --port 443")]
     Explain {
-        /// Machine that sends it, or an address outside of the cloud's networks
+        /// Source: a machine, or an address outside of the cloud's networks
         from: String,
         /// Machine, load balancer or floating IP that should get it
         #[arg(long, value_name = "VM")]

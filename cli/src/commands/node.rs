@@ -29,7 +29,7 @@ pub enum NodeCommand {
         /// Name or id
         node: String,
     },
-    /// Sets the labels of a node; a machine asks for one with 'vm create --node-label'
+    /// Sets the labels of a node; a machine asks for a label with 'vm create --node-label'
     #[command(after_help = "Example:\n  trefoil node label node-2 ssd rack-4")]
     Label {
         /// Name or id
@@ -53,7 +53,7 @@ pub enum NodeCommand {
         /// Name or id
         node: String,
     },
-    /// Moves all machines of a node to others, running or stopped; it gets no new ones until it is uncordoned
+    /// Moves all machines, running or stopped, off a node; the node gets no new machines until it is uncordoned
     #[command(after_help = "Example:\n  trefoil node drain node-2 --wait")]
     Drain {
         /// Name or id

@@ -74,7 +74,7 @@ pub struct RestoreArgs {
     wait: WaitArgs,
 }
 
-/// `rack3/vm-17-4242-1767225600`
+/// A disk that was set aside, written as `rack3/vm-17-4242-1767225600`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disk {
     node: String,
@@ -92,7 +92,7 @@ impl std::str::FromStr for Disk {
 }
 
 impl Disk {
-    /// `vm-17`
+    /// Returns the id of the machine that the disk belonged to, such as `vm-17`.
     fn vm(&self) -> &str {
         self.entry.rsplitn(3, '-').last().unwrap_or_default()
     }

@@ -41,7 +41,7 @@ pub enum QuorumCommand {
         /// File to write, which must not exist; with --keep a directory
         #[arg(value_name = "PATH")]
         file: PathBuf,
-        /// Write a file named by the time into the directory, and keep only this number of the newest
+        /// Write a file named after the current time into the directory, and keep only this many of the newest files
         #[arg(long, value_name = "COUNT", conflicts_with = "verify", value_parser = clap::value_parser!(u16).range(1..))]
         keep: Option<u16>,
         /// Verify an existing backup file, without any controller
@@ -111,7 +111,7 @@ pub enum JoinRole {
     Agent,
 }
 
-/// Calls `context` only for commands that ask a controller.
+/// Runs a `trefoil quorum` subcommand. Calls `context` only for commands that send a request to a controller.
 pub async fn run(
     command: QuorumCommand,
     context: impl FnOnce() -> Result<Context, ApiError>,

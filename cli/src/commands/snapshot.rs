@@ -22,25 +22,25 @@ pub enum SnapshotCommand {
     Create {
         #[command(flatten)]
         args: CopyArgs,
-        /// Keep its memory too: after a revert it goes on without a boot. It pauses while its memory is written
+        /// Save its memory too, so that it resumes without a boot after a revert. The machine pauses while its memory is written
         #[arg(long)]
         memory: bool,
     },
     /// Lists snapshots
     #[command(after_help = "Example:\n  trefoil snapshot list --vm web")]
     List {
-        /// Only those of this machine, name or id
+        /// Only snapshots of this machine, name or id
         #[arg(long)]
         vm: Option<String>,
     },
-    /// Takes the disks of a stopped machine back to a snapshot; all snapshots stay
+    /// Reverts the disks of a stopped machine to a snapshot; all snapshots stay
     #[command(after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes")]
     Revert {
         /// Name or id of the machine
         vm: String,
         /// Name or id of the snapshot
         snapshot: String,
-        /// Give up the present disk although no snapshot or backup has it
+        /// Discard the present disk even though no snapshot or backup has its contents
         #[arg(long)]
         discard_changes: bool,
         #[command(flatten)]
@@ -58,7 +58,7 @@ pub enum SnapshotCommand {
 pub struct CopyArgs {
     /// Name or id of the machine
     vm: String,
-    /// Name of the copy; no image or snapshot of the tenant may have it
+    /// Name of the copy; must differ from the names of the tenant's images and snapshots
     name: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -83,7 +83,7 @@ pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiE
                 Err(ApiError::invalid(format!("'{snapshot}' is no snapshot; 'image delete' deletes it")))
             }
             Err(error) if error.code != "not-found" => Err(error),
-            // A retry does not find it any more, and gets the first reply.
+            // Send the deletion even if the snapshot is not found: a retry then gets the reply to the first attempt.
             _ => delete!(context, delete_image, snapshot),
         },
     }
@@ -99,7 +99,7 @@ pub(super) async fn copy(kind: &str, args: CopyArgs, context: &Context) -> Resul
     }
     let goal = Goal::BackedUp(vm.backups.as_ref().map_or(0, |backups| backups.asked));
     let vm = until(context, &vm, goal, &wait).await?.unwrap_or(vm);
-    // A copy also ends without a result when its host is lost.
+    // Check that the image exists: when the host is lost, the copy ends without making one.
     let image = read!(context, get_image, api::proto::NamedRef { tenant: vm.tenant.clone(), name, stale: false })?;
     context.print(&vm, || format!("{} '{}' {}", image.id, image.name, size_text(image.size_bytes)))
 }

@@ -59,7 +59,7 @@ pub struct QuotaArgs {
     /// Networks [default of a new tenant: 20]
     #[arg(long, value_name = "COUNT", value_parser = count_limit)]
     networks: Option<u64>,
-    /// Images of all sizes together [default of a new tenant: 1TiB]
+    /// Total size of all images [default of a new tenant: 1TiB]
     #[arg(long, value_name = "SIZE", value_parser = size_limit)]
     images: Option<u64>,
 }

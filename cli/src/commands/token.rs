@@ -30,7 +30,7 @@ pub enum TokenCommand {
         #[arg(long, value_name = "TIME", default_value = "90d", value_parser = lifetime)]
         expires: Lifetime,
     },
-    /// Prints a new secret for one of your tokens, with its whole lifetime again; the old one works for another hour
+    /// Prints a new secret for one of your tokens and restarts its lifetime; the old secret works for another hour
     #[command(after_help = "Example:\n  trefoil token renew ci")]
     Renew {
         /// Name

@@ -65,7 +65,7 @@ pub enum VmCommand {
     /// Shows for each node whether the machine could go there, and why not (operators)
     #[command(after_help = "Example:\n  trefoil vm explain web")]
     Explain(Target),
-    /// Lists what users, planners and hosts changed of a machine, newest first; also of a deleted one
+    /// Lists the changes that users, planners and hosts made to a machine, newest first; also works for a deleted machine
     #[command(after_help = "Example:\n  trefoil vm history web")]
     History(Target),
     /// Deletes a machine and its disks
@@ -120,7 +120,7 @@ pub enum VmCommand {
         target: Target,
         #[arg(help = POLICIES)]
         recovery: String,
-        /// Priority among the tenant's machines when room is short, 0 to 255; the highest is placed first [default: unchanged]
+        /// Priority among the tenant's machines when capacity is short, 0 to 255; the highest is placed first [default: unchanged]
         #[arg(long)]
         priority: Option<u8>,
         /// true: nothing on its disk is of value, and it is re-created from its image [default: unchanged]
@@ -132,7 +132,7 @@ pub enum VmCommand {
     Set {
         #[command(flatten)]
         target: Target,
-        /// New name; other machines find it by that at once, and the guest is told at its next start
+        /// New name; other machines resolve it at once, and the guest learns it at its next start
         #[arg(long, required_unless_present_any = ["protected", "disk"])]
         name: Option<String>,
         /// true: it cannot be deleted, not even with --force
@@ -150,7 +150,7 @@ pub enum VmCommand {
         /// Flavor
         flavor: String,
     },
-    /// Limits what a machine's network card receives and sends, at once
+    /// Limits the bandwidth of a machine's network card, in and out; takes effect at once
     #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
     Rate(nic::RateArgs),
     /// Gives a stopped machine another network card
@@ -178,7 +178,7 @@ pub enum VmCommand {
         #[arg(long, conflicts_with = "groups")]
         default: bool,
     },
-    /// Gives up a machine's lost or awaited disk, and re-creates the machine from a backup or from its image
+    /// Gives up a machine's disk that is lost or still waited for, and re-creates the machine from a backup or from its image
     ///
     /// For a machine whose node is lost or was removed; also for one that is stopped or failed: its node then sets the present
     /// disk aside.
@@ -188,8 +188,8 @@ pub enum VmCommand {
     Recover {
         #[command(flatten)]
         target: Target,
-        /// Image to use instead of its newest safe backup, a backup or any other; without a name its first image, and all that
-        /// it wrote is lost
+        /// Image or backup to use instead of the newest safe backup; without a name: the machine's original image, and all data
+        /// that it wrote is lost
         #[arg(long, value_name = "IMAGE", num_args = 0..=1, default_missing_value = "")]
         from_image: Option<String>,
         #[command(flatten)]
@@ -229,7 +229,7 @@ pub struct Change {
 pub struct MigrateArgs {
     #[command(flatten)]
     target: Target,
-    /// Destination node, name or id [default: the idlest with room]
+    /// Destination node, name or id [default: the least loaded node with room]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// Live migration only: refused when the machine is stopped
@@ -352,7 +352,7 @@ async fn migrate(args: MigrateArgs, context: &Context) -> Result<(), ApiError> {
     follow(vm, Goal::Moved(epoch), &args.wait, context).await
 }
 
-/// Waits for the goal when that is wanted, then prints the machine.
+/// Waits until the machine reaches `goal`, if the user wants to wait. Then prints the machine.
 pub(super) async fn follow(vm: Vm, goal: Goal, wait: &WaitArgs, context: &Context) -> Result<(), ApiError> {
     let vm = if wait.wanted(context) { until(context, &vm, goal, wait).await?.unwrap_or(vm) } else { vm };
     context.print(&vm, || sentence(&vm))

@@ -16,7 +16,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Start after this log index: that of an answer (`read_at`), or the last that a watch printed
+    /// Start after this log index: the `read_at` of an answer, or the last index that a watch printed
     #[arg(long, value_name = "REVISION")]
     after: Option<u64>,
     /// End once all changes up to this log index are printed
@@ -26,7 +26,7 @@ pub struct WatchArgs {
 
 pub const EXAMPLE: &str = "Example:\n  trefoil watch --output json\n  trefoil watch --after 4711";
 
-/// Pause before the watch is opened again: an election takes as long.
+/// Pause before the watch is opened again, about the length of an election.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Prints changes as they happen.

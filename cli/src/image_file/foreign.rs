@@ -8,14 +8,14 @@ pub enum Kind {
     Packed(&'static str),
     /// A tar archive, as an OVA is.
     Archive,
-    /// Says what the file is, and what helps.
+    /// A file that cannot be imported. The text says what the file is and what to do.
     Refused(&'static str),
 }
 
 pub const NOT_ALONE: &str = "needs other files; join them first with 'qemu-img convert -O qcow2 IN OUT'";
 const VHD: &[u8] = b"conectix";
 
-/// Offsets, and bytes that no raw disk has there.
+/// File signatures: an offset, magic bytes that no raw disk has there, and the kind of file that they identify.
 const MARKS: &[(usize, &[u8], Kind)] = &[
     (0, b"KDMV", Kind::Disk("vmdk")),
     (0, b"COWD", Kind::Refused(NOT_ALONE)),
@@ -33,7 +33,7 @@ const MARKS: &[(usize, &[u8], Kind)] = &[
     (32769, b"CD001", Kind::Refused("is an ISO 9660 image, which is a medium to install from and no disk that boots")),
 ];
 
-/// Tells a file by its first and last bytes; `None` for a qcow2 image, a raw disk, and anything unknown.
+/// Detects the format of a file from its first and last bytes. Returns `None` for a qcow2 image, a raw disk, and anything unknown.
 pub fn kind(head: &[u8], tail: &[u8]) -> Option<Kind> {
     if super::qcow2::is_one(head) {
         return None;

@@ -55,7 +55,7 @@ fn read(xml: &str) -> Result<Descriptor, quick_xml::Error> {
                 }
             }
             Event::Text(text) => drop(item.insert(std::mem::take(&mut open), text.trim().to_owned())),
-            // Further items of memory belong to other deployment options.
+            // Take only the first memory item. Later ones belong to other deployment options.
             Event::End(element) if element.local_name().as_ref() == "Item" && found.memory_bytes == 0 => {
                 found.memory_bytes = memory_bytes(&item).unwrap_or(0);
             }
@@ -73,7 +73,7 @@ fn attribute(element: &BytesStart, name: &str) -> Option<String> {
 fn memory_bytes(item: &BTreeMap<String, String>) -> Option<u64> {
     item.get("ResourceType").filter(|kind| *kind == MEMORY)?;
     let exponent = match item.get("AllocationUnits")?.replace(' ', "").as_str() {
-        // VirtualBox writes a word.
+        // VirtualBox writes the unit as a word.
         "MegaBytes" => 20,
         unit => unit.strip_prefix("byte*2^")?.parse().ok()?,
     };

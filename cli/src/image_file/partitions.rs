@@ -14,7 +14,7 @@ const PROTECTIVE: u8 = 0xee;
 const MBR_EFI_SYSTEM: u8 = 0xef;
 
 struct Partition {
-    /// The first sector after it.
+    /// Number of the first sector after the partition.
     end: u64,
     for_uefi: bool,
     for_bios: bool,
@@ -39,7 +39,7 @@ pub fn end_bytes(head: &[u8]) -> u64 {
 
 fn partitions(head: &[u8]) -> Vec<Partition> {
     let entries = head.get(446..510).unwrap_or_default().chunks_exact(16);
-    // A file system without a table has code there.
+    // A file system without a partition table has boot code where the entries would be.
     if !has_boot_sector(head) || entries.clone().any(|entry| entry[0] & 0x7f != 0) {
         return Vec::new();
     }

@@ -21,9 +21,9 @@ use super::{
     tool::{HOLE, output_of, path_of, reopen, unreadable},
 };
 
-/// Limits how often a file is unpacked or converted: a compressed OVA with a compressed VMDK in it takes four steps.
+/// Limits how often a file is unpacked or converted. A compressed OVA with a compressed VMDK in it takes four steps.
 const MOST_STEPS: usize = 4;
-/// A raw disk with more zeros than this is smaller as qcow2, whose tables take a third of a mebibyte.
+/// A raw disk with more zero bytes than this is smaller as qcow2, whose tables take a third of a mebibyte.
 const ZEROS_WORTH_SAVING: usize = 1 << 20;
 
 const HAS_PARTS: &str = "is a backup with more than a root disk, but an image has only that; 'qemu-img convert -O qcow2' takes \
@@ -47,8 +47,8 @@ impl Prepared {
     }
 }
 
-/// Fetches, unpacks and converts `source`, a path or a URL. `vendor` is the digest of the source as it is; `step` is told what
-/// is being done.
+/// Fetches, unpacks and converts `source`, a path or a URL. `vendor` is the digest of the unprocessed source. `step` is called with
+/// a description of each step.
 ///
 /// # Errors
 /// Names the source, what is wrong with it, and what helps.
@@ -62,7 +62,7 @@ pub fn prepare(
     prepared.map_err(|reason| ApiError::invalid(format!("{} {reason}", source.display())))
 }
 
-/// Returns whether a qcow2 file ends as a ZIP archive does (ADR 0075).
+/// Returns whether a qcow2 file ends with the end record of a ZIP archive (ADR 0075).
 fn has_parts(head: &[u8], tail: &[u8]) -> bool {
     head.starts_with(b"QFI\xfb") && tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06"))
 }

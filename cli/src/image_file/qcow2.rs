@@ -13,12 +13,12 @@ const MAGIC: [u8; 4] = *b"QFI\xfb";
 const DIRTY_OR_CORRUPT: u64 = 3;
 const EXTERNAL_DATA: u64 = 1 << 2;
 const EXTENDED_L2: u64 = 1 << 4;
-/// Bits of an entry in either table that are the offset in the file.
+/// Mask for the file offset in an L1 or L2 table entry.
 const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const COMPRESSED: u64 = 1 << 62;
-/// Bit of a cluster that reads as zeros, whatever its place in the file holds.
+/// Flag of a cluster that reads as zeros, whatever the file holds at its offset.
 const ZERO: u64 = 1;
-/// Parts of a cluster that are present or not, with extended entries.
+/// Number of subclusters per cluster with extended L2 entries. Each subcluster may be present or absent.
 const SUBCLUSTERS: u64 = 32;
 
 struct Header {
@@ -73,7 +73,8 @@ fn header(head: &[u8], size_bytes: u64) -> Result<Header, String> {
     let sane = (9..=21).contains(&cluster_bits) && virtual_bytes > 0 && virtual_bytes <= MAX_VIRTUAL_BYTES;
     let extended = features & EXTENDED_L2 != 0;
     let l1_end = l1_offset.checked_add(u64::from(l1_entries) * 8);
-    // An entry of the first table maps a cluster of the second, with 8 or 16 bytes for each cluster of the disk.
+    // Each L1 entry points to one cluster of L2 entries. An L2 entry takes 8 bytes (16 if extended) and maps one cluster of the
+    // disk.
     let needed = || virtual_bytes.div_ceil(1 << (2 * cluster_bits - 3 - u32::from(extended)));
     if !sane || l1_end.is_none_or(|end| end > size_bytes) || u64::from(l1_entries) < needed() {
         return Err("has a qcow2 header that makes no sense, or is cut off".into());
@@ -83,7 +84,8 @@ fn header(head: &[u8], size_bytes: u64) -> Result<Header, String> {
 }
 
 impl Header {
-    /// Returns the end of the last byte that the tables refer to, as far as the tables are in the file themselves.
+    /// Returns the file offset just after the last byte that the tables refer to. Ignores the parts of tables that are missing from
+    /// the file.
     fn end(&self, file: &File, size_bytes: u64) -> std::io::Result<u64> {
         let cluster = 1 << self.cluster_bits;
         let mut end = 0;
@@ -111,8 +113,8 @@ impl Header {
     fn end_of_cluster(&self, entry: u64, subclusters: Option<u64>) -> u64 {
         let cluster = 1 << self.cluster_bits;
         if entry & COMPRESSED != 0 {
-            // An entry has the offset in the file, then the number of further sectors; of the last one only a part may be
-            // there.
+            // A compressed entry holds the file offset and the number of further sectors. The last sector may be only partly in
+            // the file.
             let bits = 62 - (self.cluster_bits - 8);
             let (place, more) = (entry & ((1 << bits) - 1), (entry & (COMPRESSED - 1)) >> bits);
             return place / SECTOR * SECTOR + more * SECTOR + 1;
@@ -185,12 +187,12 @@ mod tests {
         assert!(inspect(Path::new("/missing"), None).is_err());
     }
 
-    /// Images as QEMU makes them, whole and cut off anywhere.
+    /// Tests images made by QEMU, both complete and truncated at any point.
     #[test]
     fn what_the_tables_name_must_be_there() {
         let dir = tempfile::tempdir().unwrap();
         let (raw, image) = (dir.path().join("raw"), dir.path().join("image"));
-        // Text, so that a part of it can be compressed, in three places of the disk.
+        // Write text, so that some of the data is compressible, to three places of the disk.
         let text: Vec<u8> =
             (0..60_000u32).flat_map(|n| (n.wrapping_mul(2_654_435_761)).to_string().into_bytes()).collect();
         let file = File::create(&raw).unwrap();

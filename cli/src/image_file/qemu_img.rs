@@ -22,9 +22,9 @@ use super::{
     tool::{reopen, scratch, sparse_copy, unreadable},
 };
 
-/// Limits writable memory. Tables of the largest disks and the stacks of all threads need less than half.
+/// Limits writable memory. The tables of the largest disks and the stacks of all threads need less than half of it.
 const MEMORY_BYTES: u64 = 2 << 30;
-/// Processor time: a minute, and a second more for so many bytes of the file. Inflating is many times as fast.
+/// The CPU time limit is one minute, plus one second per this many bytes of the file. Decompression is many times faster.
 const BYTES_A_SECOND: u64 = 1 << 20;
 const NOBODY: u32 = 65534;
 const INPUT: &str = "/proc/self/fd/0";
@@ -57,7 +57,7 @@ impl Disk {
         }
         let (mut file, metadata) = (reopen(file)?, file.metadata().map_err(unreadable)?);
         if Uid::effective().is_root() && metadata.mode() & 0o004 == 0 {
-            // The owner's file keeps its mode: only a file without a name is opened to others.
+            // Do not change the mode of the user's file: copy it first. Only an unnamed file is made readable for others.
             if metadata.nlink() > 0 {
                 file = sparse_copy(file)?;
             }
@@ -81,7 +81,7 @@ impl Disk {
         Ok(ends(&self.run("dd", &[&size, "count=1", &from, &to])?).map_err(unreadable)?.0)
     }
 
-    /// Refuses a disk that names other files: they would be read from this machine, and uploaded.
+    /// Refuses a disk that refers to other files, because they would be read from this machine and uploaded.
     fn must_stand_alone(&self) -> Result<(), String> {
         let info: Value = self.ask("info")?;
         let layout = info["format-specific"]["data"]["create-type"].as_str();
@@ -95,7 +95,7 @@ impl Disk {
         }
     }
 
-    /// Refuses half a download: `qemu-img convert` takes the missing part of a VMDK or VDI for zeros.
+    /// Refuses a truncated file: `qemu-img convert` would treat the missing part of a VMDK or VDI as zeros.
     fn must_be_whole(&self) -> Result<(), String> {
         let (extents, size): (Vec<Extent>, _) = (self.ask("map")?, self.size_bytes);
         match extents.iter().filter_map(|extent| Some(extent.offset?.saturating_add(extent.length))).max() {

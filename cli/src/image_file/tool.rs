@@ -12,10 +12,10 @@ use std::{
 
 use super::{MAX_VIRTUAL_BYTES, read_up_to};
 
-/// A run of zeros of this length is not stored: one qcow2 cluster.
+/// A block of zeros, one qcow2 cluster long. Such a block becomes a hole in the file and is not stored.
 pub static HOLE: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Makes a file that is gone when the process ends, however it ends. Avoids /tmp, which often is memory.
+/// Creates a temporary file that is gone when the process ends, however it ends. Avoids /tmp, which is often in RAM.
 pub fn scratch() -> Result<File, String> {
     tempfile::tempfile_in(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into())).map_err(no_room)
 }
@@ -30,7 +30,7 @@ pub fn reopen(file: &File) -> Result<File, String> {
     File::open(path_of(file)).map_err(unreadable)
 }
 
-/// Runs a program, and returns its output. `done` says what it does to the image: "unpacked".
+/// Runs a program, and returns its output. `done` is a word for what the program does to the image, such as "unpacked".
 pub fn output_of(command: &mut Command, done: &str) -> Result<File, String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let failed = |e: io::Error| format!("cannot be {done} without the program '{program}': {e}");

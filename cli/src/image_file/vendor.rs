@@ -36,7 +36,7 @@ impl Kind {
 }
 
 impl VendorDigest {
-    /// Reads the bytes to their end.
+    /// Reads `bytes` to the end, and checks them against the digest.
     ///
     /// # Errors
     /// When they cannot be read, or have another digest.

@@ -16,7 +16,7 @@ use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
 use super::{Visit, visit::ROWS, widget::sentence};
 use crate::http::{self, Fields};
 
-/// Makes the call of the form that was sent. Returns the page to go to, or notes in `visit` what this page must tell.
+/// Makes the API call of a submitted form. Returns the page to redirect to, or stores in `visit` what the current page must show.
 pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
     let action = visit.sent("_do").unwrap_or_default().to_owned();
     let (method, fixed) = action.split_once('?').unwrap_or((&action, ""));
@@ -66,7 +66,7 @@ async fn call(visit: &Visit<'_>, method: &str, fields: Fields) -> Result<Dynamic
     http::read(&known.output(), visit.call(method, Some(id), prost::Message::encode_to_vec(&message)).await?)
 }
 
-/// Sets a field from what a person typed: `4GiB` in a field of bytes, `7d` in one of milliseconds, a list by lines or commas.
+/// Sets a field from user input. Accepts `4GiB` for bytes, `7d` for milliseconds, and lists separated by lines or commas.
 fn set(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), String> {
     let (name, inner) = name.split_once('.').unwrap_or((name, ""));
     let field = message.descriptor().get_field_by_name(name).ok_or("there is no such field")?;
@@ -96,7 +96,7 @@ fn set(message: &mut DynamicMessage, name: &str, text: &str) -> Result<(), Strin
     Ok(())
 }
 
-/// Draws a form. After a refusal it has what was typed, and the API's sentence at the field that the sentence names.
+/// Renders a form. After a refusal it keeps the user's input, and shows the API's error at the field that the error names.
 pub(super) struct Form<'a> {
     visit: &'a Visit<'a>,
     /// Unique on its page.
@@ -122,7 +122,7 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Draws the form folded away under `title`, with one button.
+    /// Renders the form collapsed under `title`, with one button.
     pub fn folded(&self, title: &str, fields: Markup, label: &str, action: &str) -> Markup {
         html! {
             details.fold id={ (self.id) "-fold" } open[self.was_refused()] {
@@ -132,13 +132,13 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Draws the form folded away, for a call that destroys data. It is made once `name` is typed.
+    /// Renders a collapsed form for a call that destroys data. The user must type `name` to confirm.
     pub fn confirmed(&self, title: &str, name: &str, warning: &str, label: &str, action: &str) -> Markup {
         let field = self.text("_confirm", &format!("Type {name} to confirm"), "", warning);
         html! { .danger { (self.folded(title, field, label, &format!("{action}&_sure={name}"))) } }
     }
 
-    /// Draws a line of text. `first` is its value before anybody has typed.
+    /// Renders a text input with the initial value `first`.
     pub fn text(&self, name: &str, label: &str, first: &str, hint: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
             input id=(id) name=(name) value=(self.value(name, first)) autocomplete="off" aria-describedby=(about) aria-invalid=(wrong);
@@ -151,7 +151,7 @@ impl<'a> Form<'a> {
         })
     }
 
-    /// Draws a choice among values, each with its text.
+    /// Renders a select field from pairs of value and label.
     pub fn choice<V: AsRef<str>, T: AsRef<str>>(
         &self,
         name: &str,
@@ -168,7 +168,7 @@ impl<'a> Form<'a> {
         })
     }
 
-    /// Asks for the tenant, unless the page is about one.
+    /// Renders a field for the tenant, unless the page is already about one tenant.
     pub fn tenant(&self) -> Markup {
         match self.visit.tenant() {
             Some(tenant) => html! { input type="hidden" name="tenant" value=(tenant); },
@@ -201,7 +201,7 @@ impl<'a> Form<'a> {
     }
 }
 
-/// Draws a button that makes a call. `of` names its thing for screen readers.
+/// Renders a button that makes an API call. `of` names the affected resource for screen readers.
 pub(super) fn button(label: &str, of: &str, action: &str) -> Markup {
     html! {
         form.inline method="post" {

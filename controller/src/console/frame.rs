@@ -26,9 +26,9 @@ const OF_OPERATORS: [(&str, &str); 4] =
 pub(super) struct Page {
     title: String,
     body: Markup,
-    /// Kinds and ids whose changes show at once. All else shows within five seconds.
+    /// Resource kinds and ids whose changes refresh the page at once. Other changes show within five seconds.
     watched: String,
-    /// The command that shows the same.
+    /// The CLI command that shows the same information as the page.
     command: String,
 }
 
@@ -125,7 +125,7 @@ fn top(visit: &Visit, section: &str) -> Markup {
     }
 }
 
-/// Tells what became of a form. It stands outside of the part that the script renews.
+/// Renders the result of a submitted form, outside the part of the page that the script refreshes.
 fn outcome(visit: &Visit) -> Markup {
     html! {
         @if !visit.refusals.is_empty() {

@@ -10,7 +10,7 @@ use super::{
     widget::{count, facts, pager, share, status, table},
 };
 
-/// Limits the draining nodes whose machines the list of nodes shows, and the machines of each.
+/// Limits how many draining nodes the node list shows machines for, and how many machines it shows for each.
 const MOST_DRAINS: usize = 3;
 const MOST_LEFT: usize = 10;
 const UNCORDON: &str = "CordonNode?cordoned=false";

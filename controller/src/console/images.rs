@@ -10,7 +10,7 @@ use super::{
     widget::{owner, pager, status, table, time},
 };
 
-/// Reads up to `most` images that fit. The API lists images and backups together.
+/// Reads up to `most` images that match a filter. The API lists images and backups together.
 pub(super) async fn fitting(
     visit: &Visit<'_>,
     most: usize,
@@ -115,7 +115,8 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new(&title, body).watching(&watched).command("backup list"))
 }
 
-/// Draws the way back to a snapshot. The list of all backups leads to that of the machine, which has its name and status.
+/// Renders the form that reverts a machine to a snapshot. The list of all backups instead links to the machine's own list, which
+/// has the machine's name and status.
 fn revert(visit: &Visit, snapshot: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
     html! {
         @if let Some(vm) = vm {

@@ -9,7 +9,7 @@ use super::{
 };
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    // Both calls wait for a controller that is silent, so they run side by side.
+    // Both calls run concurrently, because each waits for any unresponsive controller.
     let (found, leader) = tokio::join!(visit.read("ListAlerts", visit.listing()), leader(visit));
     let found: proto::ListAlertsReply = found?;
     let shown = || visit.tenants.iter().filter(|row| visit.tenant().is_none_or(|name| name == row.name));
@@ -39,7 +39,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Overview", body).watching("node tenant controller").command("alert list"))
 }
 
-/// Names the controller that leads, for those who see the quorum.
+/// Returns the leader's name, if the user may see the quorum.
 async fn leader(visit: &Visit<'_>) -> Option<String> {
     if !visit.sees_all() {
         return None;

@@ -97,7 +97,7 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Access", body).watching("user").command("token list"))
 }
 
-/// The page of `trefoil login`: asks first, then sends the browser to the command's port with a token that works once.
+/// The page for `trefoil login`. It asks for confirmation, then redirects the browser to the command's port with a one-time token.
 pub(super) fn terminal(visit: &Visit) -> Result<Page, ApiError> {
     let asked = visit.asked("port").parse::<u16>().ok().zip(visit.asked("state").parse::<api::RequestId>().ok());
     let (port, state) = asked.ok_or_else(|| ApiError::invalid("open the address that 'trefoil login' prints"))?;
@@ -149,7 +149,7 @@ fn quota(form: &Form, limit: proto::Quota) -> Markup {
         ("networks", "Networks", limit.networks),
         ("image_bytes", "Images", limit.image_bytes),
     ];
-    // A rounded size would change the quota when the form is sent as it is.
+    // Shows exact sizes, because a rounded size would change the quota when the form is submitted unedited.
     let exact = |name: &str, value| match size_text(value) {
         _ if value == u64::MAX => "unlimited".into(),
         text if name.ends_with("_bytes") && api::quantity::size(&text) == Ok(value) => text,

@@ -18,10 +18,10 @@ use crate::{
     oidc::SignOn,
 };
 
-/// Limits the body of a stranger's request to a token and some more.
+/// Limits the body of an unauthenticated request to a little more than a token.
 pub(crate) const SIGN_IN_BYTES: usize = 1024;
 const NAME: &str = "__Host-trefoil=";
-/// Holds the secret of a single sign-on that is under way, and the page to show after it.
+/// Prefix of the cookie that holds the secret of a single sign-on in progress, and the page to show afterwards.
 const SIGN_ON: &str = "__Host-trefoil-sign-on=";
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
 
@@ -74,7 +74,7 @@ pub(super) async fn from_provider(visit: Visit<'_>, sign_on: &SignOn, head: &Par
     }
 }
 
-/// Exchanges a token for a session, and sends the browser on to `then`.
+/// Exchanges a token for a session, and redirects the browser to `then`.
 async fn begin(mut visit: Visit<'_>, token: &str, then: &str) -> Response<Body> {
     visit.token = bearer(token);
     match visit.change::<proto::CreateUserReply>("SignIn", new_request_id(), proto::Done {}).await {
@@ -87,7 +87,7 @@ async fn begin(mut visit: Visit<'_>, token: &str, then: &str) -> Response<Body> 
     }
 }
 
-/// Ends the session. The browser forgets it also when the quorum cannot be reached.
+/// Ends the session. The cookie is cleared even if the quorum cannot be reached.
 pub(super) async fn sign_out(visit: &Visit<'_>) -> Response<Body> {
     if let Some(token) = visit.user.tokens.iter().find(|token| token.in_use && token.name.starts_with("session-")) {
         let session = proto::TokenRef { user: String::new(), name: token.name.clone() };

@@ -8,9 +8,9 @@ use prost::Message;
 
 use crate::http::{self, Api, Fields};
 
-/// Rows of a page, whatever the cloud holds.
+/// Rows per page, however large the cloud is.
 pub(super) const ROWS: usize = 50;
-/// Limits the calls that fill one page. Each looks at some thousand rows; the next page goes on where the last ended.
+/// Limits the API calls that fill one page. Each call scans a few thousand rows, and the next page continues where this one ended.
 const MOST_CALLS: usize = 64;
 
 pub(super) struct Visit<'a> {
@@ -21,14 +21,14 @@ pub(super) struct Visit<'a> {
     pub user: proto::User,
     /// The tenants that the user sees.
     pub tenants: Vec<proto::Tenant>,
-    /// The form that was sent and refused, and why.
+    /// The fields of a submitted form that was refused. `refusals` has the reasons.
     pub form: Fields,
     pub refusals: Vec<ApiError>,
     /// Label and text of a secret that the form has made.
     pub secret: Option<(String, String)>,
 }
 
-/// Some rows of a list, and the cursor of the next; it is empty at the end.
+/// One page of a list, and the cursor of the next page. The cursor is empty after the last page.
 pub(super) type Rows<T> = (Vec<T>, String);
 
 impl<'a> Visit<'a> {
@@ -38,7 +38,7 @@ impl<'a> Visit<'a> {
         Self { api, token, path: uri.path(), query, user, tenants, form, refusals, secret: None }
     }
 
-    /// Returns a value of the address's query; empty when there is none.
+    /// Returns a query parameter of the URL; empty if it is absent.
     pub fn asked(&self, name: &str) -> &str {
         find(&self.query, name).unwrap_or_default()
     }
@@ -82,7 +82,7 @@ impl<'a> Visit<'a> {
         self.here_with("", "")
     }
 
-    /// Returns the address of this page with one value of its query replaced. A list then begins at its first page.
+    /// Returns this page's URL with one query parameter replaced. A list then starts at its first page.
     pub fn here_with(&self, name: &str, value: &str) -> String {
         let stays = |pair: &(&str, &str)| name.is_empty() || ![name, "after"].contains(&pair.0);
         let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(stays);
@@ -118,7 +118,7 @@ impl<'a> Visit<'a> {
         replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))
     }
 
-    /// Reads up to `most` rows from the page's cursor on. `ask` makes a request of a cursor and a limit.
+    /// Reads up to `most` rows from the page's cursor on. `ask` builds a request from a cursor and a limit.
     pub async fn rows<B: Message, R: Message + Default, T>(
         &self,
         method: &str,

@@ -80,7 +80,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
         }))
         (pager(visit, &next))
     };
-    // New machines come last, so only the last page has to look at all of them.
+    // New machines appear at the end of the list, so only the last page watches all machines.
     let watched = if next.is_empty() { vec!["vm"] } else { vms.iter().map(|vm| vm.id.as_str()).collect() };
     Ok(Page::new("Machines", body).watching(&watched.join(" ")).command("vm list"))
 }
@@ -95,7 +95,8 @@ pub(super) fn state(vm: &proto::Vm) -> Markup {
     }
 }
 
-/// The form for a new machine. The query may name an `image`, such as a backup, and a machine that it is to be `like`.
+/// The form for a new machine. The query may name an `image`, such as a backup, and in `like` a machine whose settings prefill the
+/// form.
 pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let like = if visit.asked("like").is_empty() { None } else { get(visit, visit.asked("like")).await.ok() };
     let name = like.as_ref().map(|vm| format!("{}-restored", vm.name)).unwrap_or_default();
@@ -138,7 +139,7 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
         .command("vm create NAME --image IMAGE --flavor FLAVOR --network NETWORK"))
 }
 
-/// Tells how much of its quota of machines the tenant uses with one more.
+/// Shows how much of its machine quota the tenant would use with one more machine.
 fn quota_then(visit: &Visit) -> Markup {
     let tenant = visit.tenants.iter().find(|row| visit.tenant() == Some(&row.name));
     let counts = tenant.and_then(|row| Some((row.used?.vms + 1, row.quota?.vms))).filter(|pair| pair.1 != u64::MAX);
@@ -237,7 +238,7 @@ fn buttons(visit: &Visit, vm: &proto::Vm) -> Markup {
     }
 }
 
-/// Draws the few forms of every day. The others have a page of their own.
+/// Renders the few commonly used forms. The others have their own page.
 fn changes(visit: &Visit, vm: &proto::Vm) -> Markup {
     let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
     let [login, snapshot] = ["password", "snapshot"].map(|id| Form::new(visit, id));

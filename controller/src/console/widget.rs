@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::Visit;
 
-/// Draws a table with a column for each title. A title that begins with `>` is of numbers.
+/// Renders a table with a column for each title. A title that begins with `>` marks a numeric column.
 pub(super) fn table(name: &str, titles: &[&str], rows: Markup) -> Markup {
     html! {
         @if rows.0.is_empty() { p.none { "No " (name) "." } } @else {
@@ -66,7 +66,7 @@ pub(super) fn time(millis: u64) -> String {
     if millis == 0 { "never".into() } else { moment_text(millis) }
 }
 
-/// Writes 10^-9 units with at most four decimals, rounded half up.
+/// Formats an amount of nano-units with at most four decimals, rounded half up.
 pub(super) fn money(nano: impl Into<i128>) -> String {
     decimal((nano.into() + 50_000) / 100_000, 4, 2)
 }

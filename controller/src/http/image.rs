@@ -76,7 +76,8 @@ async fn first_sector(body: &mut Incoming) -> Vec<u8> {
     start
 }
 
-/// Returns a file's format and the size of its disk. This only spares people a useless upload: hosts check the header themselves.
+/// Detects a file's format and virtual disk size. This only saves users a useless upload, because hosts check the header
+/// themselves.
 fn disk(start: &[u8], size_bytes: u64, asked: &str) -> Result<(&'static str, u64), &'static str> {
     let sector: &[u8; SECTOR] = start.first_chunk().ok_or("the file is shorter than a sector of 512 bytes")?;
     // A qcow2 header has the offset of the backing file's name at 8, and the disk's size at 24.
@@ -130,7 +131,7 @@ pub(super) async fn download(api: &Api, head: &Parts, name: &str) -> Result<Resp
     Ok(headers.into_iter().fold(response, |response, (name, value)| with(response, name, &value)))
 }
 
-/// Parses one range (RFC 9110, section 14.1.2). Anything else asks for the whole.
+/// Parses one range (RFC 9110, section 14.1.2). Any other header means the whole image.
 fn range(asked: &str, size: u64) -> Option<Range<u64>> {
     Some(match asked.strip_prefix("bytes=")?.split_once('-')? {
         ("", last) => size.saturating_sub(last.parse().ok()?)..size,

@@ -76,7 +76,7 @@ async fn serve_socket(api: Arc<Api>, listener: UnixListener) {
     }
 }
 
-/// Takes up a renewed certificate. The old one stays while the two files do not fit together.
+/// Reloads the certificate when it is renewed. Keeps the old one while the certificate and key files do not match.
 async fn renew(credentials: Credentials, files: (PathBuf, PathBuf)) {
     let mut last = credentials.identity();
     loop {

@@ -102,7 +102,7 @@ fn in_query(name: &str, about: &str) -> Value {
 
 fn of_message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     if !schemas.contains_key(message.name()) {
-        // The empty entry ends the descent into a message that contains itself.
+        // The placeholder stops infinite recursion on a message that contains itself.
         schemas.insert(message.name().into(), Value::Null);
         let fields: Schemas = message.fields().map(|field| (field.name().into(), of_field(&field, schemas))).collect();
         let about = comment(&message.parent_file(), message.path());

@@ -4,7 +4,7 @@ use model::{Role, Scope, TenantId};
 
 use crate::access::Caller;
 
-/// Calls that a member may not make, by the least role that may.
+/// Calls that a member may not make, grouped by the lowest role that may make them.
 pub(super) const ABOVE_MEMBERS: [(Role, &str); 3] = [
     (Role::Admin(TenantId(0)), "CreateUser DeleteUser"),
     (Role::Auditor, "ExplainVm GetFloatingPool ListNodes GetNode GetDrain SuggestMoves GetRecovery QuorumStatus"),

@@ -19,7 +19,7 @@ use tonic::Streaming;
 
 use super::{Api, Body, decoded, next, query, response, with};
 
-/// Section 1.3 of the RFC gives this text, and section 5.2 the opcodes.
+/// The handshake GUID from section 1.3 of RFC 6455. Section 5.2 defines the opcodes.
 const HANDSHAKE: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const CONTINUATION: u8 = 0;
 const BINARY: u8 = 2;
@@ -36,7 +36,8 @@ pub(super) async fn open(api: &Api, head: &Parts, vm: &str) -> Result<Response<B
     let first = proto::ScreenInput { tenant, vm: decoded(vm), data: Bytes::new() };
     let (input, typed) = mpsc::channel(1);
     let messages = tokio_stream::once(first).chain(ReceiverStream::new(typed)).map(|it| it.encode_to_vec().into());
-    // The call comes first: a page cannot read why a WebSocket was refused, and asks again by a plain request.
+    // Makes the call before checking for the upgrade. A page cannot read why a WebSocket was refused, so it repeats the request as
+    // plain HTTP to get the error.
     let output = api.send_all("OpenScreen", [head.headers.get(TOKEN_KEY), None, None], messages).await?;
     let asked = head.headers.get(header::SEC_WEBSOCKET_KEY).zip(head.extensions.get::<OnUpgrade>().cloned());
     let (key, upgrade) = asked.ok_or_else(|| ApiError::invalid("the request must open a WebSocket"))?;

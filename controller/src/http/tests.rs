@@ -92,7 +92,7 @@ async fn a_session_acts_only_for_pages_of_the_console() {
         ("GET /v1/vms/web/screen", "upgrade: websocket\r\norigin: https://example.org", "", 403),
         ("POST /v1/tenants", "origin: https://example.org", r#"{"name":"acme"}"#, 403),
         ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
-        // The same form again counts once; a new one is refused.
+        // Submitting the same form again is a retry, and takes effect once. A new form is refused.
         ("POST /tenants", "sec-fetch-site: same-origin", form, 303),
         ("POST /tenants", "origin: https://x", "_do=CreateTenant&name=acme&_request=2", 409),
         ("POST /settings", "origin: https://x", "_do=SetSetting&name=bill-running-permille&value=", 400),

@@ -12,9 +12,9 @@ use raft::Role;
 use super::Service;
 use crate::{call::Call, core::Core, name};
 
-/// Limits the alerts of one kind in an answer: nobody reads more.
+/// Limits the alerts of one kind in a response, because nobody reads more.
 const MOST_OF_A_KIND: u64 = 50;
-/// VMs that are looked at while nothing is applied: some tenths of a millisecond.
+/// VMs visited in one step, during which no entry is applied. A step takes some tenths of a millisecond.
 const AT_ONCE: usize = 4096;
 
 impl Service {
@@ -42,7 +42,7 @@ impl Service {
     }
 }
 
-/// Returns the alerts that are about no machine. Asks the other controllers.
+/// Returns the alerts that do not concern a machine. Queries the other controllers.
 pub(crate) async fn of_cloud(core: &Core) -> Vec<Alert> {
     let (survey, mut alerts) = (core.replica.survey().await, Vec::new());
     let voters = || survey.members.iter().filter(|member| member.role != Role::Learner);

@@ -15,7 +15,8 @@ use crate::{
 
 /// Limits the records that one page reads from disk to some milliseconds of work.
 const MOST_READ: usize = 2048;
-/// A token's accesses to one thing make one record in this time, so that a console that reconnects pushes no records out.
+/// A token's accesses to one resource make only one audit record in this time, so that a reconnecting console does not push out
+/// other records.
 const NOTED_MILLIS: u64 = 600_000;
 
 impl Service {

@@ -59,7 +59,7 @@ impl Service {
         Ok(proto::ListBalancersReply { balancers, next, read_at: Some(read_at) })
     }
 
-    /// Returns the load balancer with what its director says of the servers.
+    /// Returns the load balancer, with the servers' health as its director reports it.
     pub(super) async fn balancer_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Balancer, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
@@ -91,7 +91,7 @@ impl Service {
     }
 }
 
-/// Limits a reason from a director.
+/// Limits the length of a failure reason in a director's report.
 const MOST_REASON_CHARS: usize = 100;
 
 /// Adds a director's report (`director/src/health.rs`). It comes from a guest, so only known words and plain text pass.
@@ -108,7 +108,7 @@ fn tell(shown: &mut proto::Balancer, report: &str) {
     for server in shown.servers.iter_mut().filter(|_| status != "failed") {
         let words: Vec<&str> = lines.get(&*server.address).unwrap_or(&"joining 0 ").splitn(3, ' ').collect();
         let [state @ ("joining" | "in" | "out"), connections, reason] = words[..] else { continue };
-        // The directors of a pair know each other's connections.
+        // Takes the maximum, not the sum, because the directors of a pair know each other's connections.
         server.connections = server.connections.max(connections.parse::<u32>().unwrap_or(0).into());
         if matches!(&*server.state, "unknown" | "joining") {
             (server.state, server.reason) = (state.into(), plain(reason));
@@ -136,7 +136,7 @@ fn set(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<
     Ok(Command::Balancer(BalancerCommand::Set { balancer: row.id, listener: listener(&row.listener, body)? }))
 }
 
-/// Returns `old` with what the request names.
+/// Returns `old`, updated with the fields that the request sets.
 fn listener(old: &Listener, body: &proto::BalancerRequest) -> Result<Listener, ApiError> {
     let forwarding = |text: &str| {
         let known = Forwarding::ALL.into_iter().find(|known| known.word() == text);
@@ -216,7 +216,7 @@ pub(super) fn set_image(state: &State, caller: &Caller, body: &proto::NamedRef) 
     Ok(Command::Balancer(BalancerCommand::SetImage { image }))
 }
 
-/// Finds the director that stands for a load balancer of this name: the one with a floating IP, else the first.
+/// Finds the director that represents the load balancer of this name: the director with a floating IP, or else the first.
 pub(super) fn director(state: &State, caller: &Caller, tenant: &str, name: &str) -> Option<VmId> {
     let row = name::owned::<Balancer>(state, caller, tenant, name).ok()?;
     row.directors().min_by_key(|vm| state.floating_ip_of(*vm).is_none())
@@ -232,7 +232,7 @@ fn named(
     Ok((balancer, body.vms.iter().map(vm).collect::<Result<_, _>>()?))
 }
 
-/// Reads ports such as `80`, or `80:8080` where the servers have another.
+/// Parses ports such as `80`, or `80:8080` if the servers listen on another port.
 fn ports(texts: &[String]) -> Result<BTreeMap<u16, u16>, ApiError> {
     let port = |text: &String| {
         let (own, to) = text.split_once(':').unwrap_or((text, text));

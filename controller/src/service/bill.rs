@@ -67,7 +67,8 @@ impl Service {
     }
 }
 
-/// Sets a price from a time on; 0 means now. A time that passes while the request is under way counts as now, not as a refusal.
+/// Sets a price that applies from a given time; 0 means now. If that time passes while the request is in progress, it counts as now
+/// and is not refused.
 pub(super) fn set_price(state: &State, caller: &Caller, body: &proto::SetPriceRequest) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
     let from = if body.from_millis == 0 { Timestamp::default() } else { Timestamp(body.from_millis) };

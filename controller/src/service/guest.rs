@@ -29,13 +29,14 @@ mod screen;
 
 /// Limits the readers of consoles on one controller. Each has a connection to a host.
 pub(crate) const MOST_CONSOLES: usize = 256;
-/// Limits the readers of one tenant, or of all operators: more windows than a team has open.
+/// Limits the console readers of one tenant, or of all operators. It is more than the windows that a team has open.
 pub(crate) const CONSOLES_OF_A_TENANT: usize = 16;
-/// Calls to guests that a tenant may make each second: several people who type fast. Each opens a connection to a host.
+/// Calls to guests that a tenant may make per second, enough for several people who type fast. Each call opens a connection to a
+/// host.
 const CALLS_A_SECOND: u64 = 50;
 /// Time for a host to answer; less than a client waits for a controller.
 const ANSWER: Duration = Duration::from_millis(4500);
-/// Pause before each read, in which output gathers: a guest that never stops writing causes fifty messages a second.
+/// Pause before each read, to batch the output. A guest that writes constantly then causes fifty messages a second.
 const GATHER: Duration = Duration::from_millis(20);
 
 /// A machine on its host.
@@ -145,7 +146,7 @@ impl Located {
         Ok(Self { vm: vm.id, epoch, status: vm.status(), host: node.into() })
     }
 
-    /// Requires the right to reboot the machine, because whoever is inside can do that.
+    /// Requires the right to reboot the machine, because anybody with access to the guest can reboot it.
     fn may_be_entered_by(&self, caller: &Caller) -> Result<(), ApiError> {
         if !caller.actor().may(&Command::Vm(VmCommand::Reboot { vm: self.vm, stop_grace_millis: 0 })) {
             return Err(caller.actor().forbidden().into());

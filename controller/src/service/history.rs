@@ -47,7 +47,7 @@ fn present(frozen: &Frozen, id: VmId) -> Result<Option<Vm>, ApiError> {
     decoded(frozen.row(VMS, &format::encode(&id)).map_err(damaged)?.as_deref())
 }
 
-/// Finds the newest earlier version of a machine that fits.
+/// Finds the newest earlier version of a machine for which `fits` is true.
 fn former(frozen: &Frozen, fits: impl Fn(&Vm) -> bool) -> Result<Option<Vm>, ApiError> {
     for undo in frozen.history() {
         for (.., row) in undo.map_err(damaged)?.rows.iter().filter(|row| row.0 == VMS) {
@@ -80,7 +80,7 @@ fn shown(state: &State, vm: &Vm, undo: Undo, changes: Vec<(String, String, Strin
     proto::AuditRecord {
         index: undo.index,
         at_millis: undo.at.0,
-        // No user's name has brackets.
+        // A name in brackets cannot be confused with a user's name, which never has brackets.
         user: match undo.actor {
             Actor::User { name, .. } => name,
             Actor::Node(_) => "(host)".into(),

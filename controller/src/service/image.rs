@@ -34,7 +34,7 @@ impl Service {
         let (call, parts) = call.split();
         let mut parts = call.guard(&self.core, parts)?;
         let mut header = header_in(HEADER, parts.try_next()).await?;
-        // A retry is the same request, wherever it continues.
+        // Leaves the offset out of the request's identity, so that a retry from any offset is the same request.
         let offset = header.offset.take();
         let id = call.named_by("ImportImage", &header.encode_to_vec())?;
         let digest = digest_of(&header.digest)?;
@@ -235,7 +235,7 @@ fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
 
 pub(super) fn share(state: &State, caller: &Caller, body: &proto::ShareImageRequest) -> Result<Command, ApiError> {
     let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
-    // Ids are not taken: counting through them would list all tenants.
+    // Accepts only names, because trying ids in sequence would reveal all tenants.
     let id = |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| name::missing(Noun::Tenant, name));
     let ids = |names: &[String]| names.iter().map(id).collect::<Result<Vec<_>, _>>();
     Ok(Command::Image(ImageCommand::Share { image, add: ids(&body.add)?, remove: ids(&body.remove)?, all: body.all }))

@@ -16,8 +16,8 @@ pub(super) fn limit(asked: u32) -> Result<usize, ApiError> {
 /// Limits the rows visited for one page: the state is locked meanwhile.
 const MOST_VISITED: usize = 4096;
 
-/// Returns a page of the rows that fit, and the cursor of the next page: the key of the last visited row, if there
-/// may be more. A page can therefore be short or empty without being the last one.
+/// Returns a page of the matching rows, and the cursor of the next page. The cursor is the key of the last visited row, if there
+/// may be more rows. So a page can be short or empty without being the last.
 pub(super) fn cut<T: Copy>(
     rows: impl Iterator<Item = T>,
     fits: impl Fn(T) -> bool,

@@ -7,11 +7,11 @@ use crate::call::Call;
 
 /// The one user that every image has.
 pub(super) const ROOT: &str = "root";
-/// Five bits a character, without those that look alike.
+/// Characters for passwords, five bits each. Characters that look alike are left out.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-/// 100 bits.
+/// Password length in characters, which gives 100 bits.
 const LENGTH: usize = 20;
-/// The fewest that SHA-crypt allows. Rounds protect passwords that can be guessed, and these cannot.
+/// The fewest rounds that SHA-crypt allows. More rounds protect only guessable passwords, and these passwords cannot be guessed.
 const ROUNDS: usize = 1000;
 
 pub(super) struct Password {

@@ -61,7 +61,7 @@ impl Service {
         Ok(reply)
     }
 
-    /// Copies the bytes first and records the image after, as for any image.
+    /// Saves a quarantined disk as an image. Copies the bytes first and records the image afterwards, as for any image.
     pub(super) async fn set_aside_save(
         &self,
         call: Call<proto::SaveSetAsideRequest>,

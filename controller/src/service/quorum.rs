@@ -139,7 +139,8 @@ impl Service {
             state.drain_changes();
             invariant::check(&state)
                 .map_err(|broken| ApiError::new("failed", format!("the state is not sound: {broken}")))?;
-            // The archive may be newer than the state, never older: rows that the state does not name are not read.
+            // Waits for the archive to reach the state's index. A newer archive is harmless, because rows that the state does not
+            // refer to are not read.
             tokio::runtime::Handle::current().block_on(core.applied(index))?;
             let archive = core.replica.tables().archive().map_err(|error| ApiError::internal(error.to_string()))?;
             let header = Header {
@@ -221,8 +222,8 @@ impl Service {
         if member && self.core.replica.members().len() == 1 {
             return Err(ApiError::new("in-use", format!("{id} is the only controller")));
         }
-        // Remove the voter first: if that is refused, nothing has changed. Should the leader add the controller again
-        // before it is retired in the state, it removes it afterwards.
+        // Removes the voter first, so that a refusal changes nothing. If the leader adds the controller again before the state
+        // marks it as removed, the leader removes it again afterwards.
         if member {
             match self.core.replica.remove(id).await {
                 // Another call has removed the controller, or an earlier try of this one.

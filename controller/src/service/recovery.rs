@@ -15,7 +15,7 @@ use crate::{
     view,
 };
 
-/// Limits the rows in one reply; more waiting machines than this are one problem, not many.
+/// Limits the rows in one reply. More waiting machines than this point to one common problem.
 const MOST_LISTED: usize = 1_000;
 
 impl Service {

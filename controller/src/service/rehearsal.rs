@@ -30,7 +30,8 @@ impl Service {
     }
 }
 
-/// Finds the backup of this name. For a machine's name, returns its backup that is being rehearsed, or else the newest.
+/// Finds the backup of this name. For a machine's name, returns the machine's backup that is being rehearsed, or else its newest
+/// backup.
 fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
     let named = name::owned::<Image>(state, caller, tenant, name).ok().filter(|image| image.backup.is_some());
     if let Some(image) = named {

@@ -117,7 +117,7 @@ pub(super) fn groups(
     names.iter().map(|name| name::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id)).collect()
 }
 
-/// `coming`: the id of a group of this name that is not there yet.
+/// `coming` resolves the name of a group that does not exist yet to its id.
 fn rules(
     state: &State,
     caller: &Caller,

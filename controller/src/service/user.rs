@@ -47,7 +47,7 @@ impl Service {
     ) -> Result<proto::CreateUserReply, ApiError> {
         let name = &call.body.name;
         let make = |_: &State, token| match call.caller.token.strip_suffix("~old") {
-            // A second renewal would end the caller's own secret at once.
+            // A second renewal would invalidate the caller's own secret at once.
             Some(own) if own == name => Err(ApiError::new(
                 "precondition",
                 format!("token '{name}' was renewed already: use its new secret, or create another token"),
@@ -139,7 +139,7 @@ pub(super) fn delete(_: &State, _: &Caller, body: &proto::NamedRef) -> Result<Co
     Ok(Command::User(UserCommand::Delete { name: body.name.clone() }))
 }
 
-/// Ends a token. One that only reads may end nothing but itself.
+/// Deletes a token. A token with a restricted scope may delete only itself.
 pub(super) fn delete_token(_: &State, caller: &Caller, body: &proto::TokenRef) -> Result<Command, ApiError> {
     if caller.scope != Scope::All && body.name != caller.token {
         return Err(caller.forbidden());

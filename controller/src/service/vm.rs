@@ -118,8 +118,8 @@ impl Service {
         page_of_vms(&self.core, &caller, &body, page::limit(body.limit)?).await
     }
 
-    /// Builds the first page before the stream begins, so that a refusal is the reply to the call. Builds each
-    /// further page when the one before is on its way.
+    /// Builds the first page before the stream begins, so that a refusal is the reply to the call. Builds each further page while
+    /// the previous page is being sent.
     pub(super) async fn vm_stream(
         &self,
         call: Call<proto::ListVmsRequest>,

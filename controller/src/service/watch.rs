@@ -25,21 +25,21 @@ use crate::{
     name,
 };
 
-/// Limits the watchers on one controller. Each costs a task, and a look at the window after every change.
+/// Limits the watchers on one controller. Each costs a task, and a scan of the change window after every change.
 pub(crate) const MOST_WATCHERS: usize = 1000;
-/// Limits the watchers of one tenant, or of all operators. Two groups at this limit leave room for others, and the
-/// first watcher of each group is let in whatever the others do.
+/// Limits the watchers of one tenant, or of all operators. Two such groups at this limit still leave room for others. The first
+/// watcher of each group is always accepted.
 pub(crate) const WATCHERS_OF_A_TENANT: usize = 400;
 /// Limits events in one message to some tens of kilobytes. Events of one log entry stay together, so a few more are possible.
 const EVENTS_AT_ONCE: usize = 256;
-/// Pause after each message, in which changes gather: a busy cloud wakes a watcher at most a hundred times a second.
+/// Pause after each message, to batch changes. A busy cloud then wakes a watcher at most a hundred times a second.
 const GATHER: Duration = Duration::from_millis(10);
-/// Pause after each look of a watcher of some things only, such as an open page: most looks find nothing.
+/// Pause after each scan for a filtered watcher, such as an open console page. Most of those scans find nothing.
 const GATHER_SOME: Duration = Duration::from_millis(200);
-/// Limits the kinds and ids of one watcher: several pages of rows.
+/// Limits the kinds and ids in one watcher's filter. It is enough for several pages of rows.
 const MOST_NAMED: usize = 256;
-/// Longest silence on a stream. After it the watcher is sent its position, which a majority has confirmed. So it can
-/// tell silence from a broken connection or an isolated controller, and go on elsewhere.
+/// Longest silence on a stream. After it, the watcher is sent its revision, confirmed by a majority. So a watcher can tell an idle
+/// cloud from a broken connection or an isolated controller, and reconnect elsewhere.
 const MARK_EVERY: Duration = Duration::from_secs(5);
 
 /// Changes that a watcher may see.
@@ -64,7 +64,7 @@ struct Watcher {
     token: Digest,
     caller: Caller,
     scope: Scope,
-    /// Kinds and ids; empty: all.
+    /// The resource kinds and ids to watch. An empty set means all.
     only: BTreeSet<String>,
     /// Log index up to which all changes were sent.
     told: u64,

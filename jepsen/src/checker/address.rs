@@ -43,8 +43,8 @@ pub fn check(operations: &[Operation], effects: &[Effect]) -> Finding {
     one_owner(&mut addresses).and(on_hosts(&owns, &exclusive, effects))
 }
 
-/// Checks that a network keeps its VNI, that no other network has it before the first is gone, and that each is listed exactly
-/// from its creation to its deletion. `last` has what each controller listed at the end.
+/// Checks that a network keeps its VNI, and that the VNI is not reused before that network is gone. Also checks that each network
+/// is listed exactly from its creation to its deletion. `last` has each controller's list at the end.
 pub fn vnis(operations: &[Operation], last: &[(&str, &Value)]) -> Finding {
     let mut has: BTreeMap<&str, &Value> = BTreeMap::new();
     let mut vnis: BTreeMap<String, Vec<Held>> = BTreeMap::new();
@@ -77,7 +77,7 @@ pub fn vnis(operations: &[Operation], last: &[(&str, &Value)]) -> Finding {
     one_owner(&mut vnis)
 }
 
-/// Returns a network that was made and is not listed, or deleted and is still listed. Names are used once.
+/// Returns a network that was created but is not listed, or was deleted but is still listed. Names are never reused.
 fn misses_or_invents(operations: &[Operation], list: &Operation) -> Option<String> {
     let has = |name: &str| rows(&list.answered).any(|row| row["name"] == name);
     for made in operations.iter().filter(|o| o.f == Function::CreateNetwork && o.outcome == Kind::Ok) {
@@ -118,8 +118,8 @@ fn hold<'a>(held: &mut Vec<Held<'a>>, owner: &'a str, index: u64) {
     }
 }
 
-/// Checks that no two exclusive machines run with the same IP at the same time. (A stale copy of another machine may still run
-/// on a host that is cut off; its address answers to nobody there.)
+/// Checks that no two exclusive machines run with the same IP at the same time. (A stale copy of a non-exclusive machine may still
+/// run on a host that is cut off, but nobody can reach its address there.)
 fn on_hosts(owns: &BTreeMap<&str, (&Value, &Value)>, exclusive: &[&str], effects: &[Effect]) -> Finding {
     let mut by_ip: BTreeMap<String, Vec<effect::Span>> = BTreeMap::new();
     for span in effect::spans(effects).into_iter().filter(|span| exclusive.contains(&span.vm.as_str())) {

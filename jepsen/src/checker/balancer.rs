@@ -7,9 +7,9 @@ use crate::history::{Function, Kind, Operation};
 
 /// The machines that clients add and remove.
 pub const MEMBERS: [&str; 2] = ["member-1", "member-2"];
-/// The upper bound of scaling.
+/// Maximum number of servers that a load balancer may create.
 pub const MOST: u32 = 4;
-/// The weight of a director in thousandths, and what each server adds.
+/// Billing weights in thousandths: the weight of a director, and the weight that each server adds.
 const WEIGHTS: (usize, usize) = (100, 10);
 
 fn looks(operations: &[Operation]) -> impl Iterator<Item = &Operation> {
@@ -37,7 +37,8 @@ pub fn servers(operations: &[Operation]) -> Finding {
     )
 }
 
-/// `left`: the machines that each controller listed after the last load balancer was deleted.
+/// Checks the machines that load balancers created. `left` has each controller's list of machines after the last load balancer was
+/// deleted.
 pub fn owned(operations: &[Operation], left: &[(&str, &Value)]) -> Finding {
     if let Some(look) = looks(operations).find(|o| o.answered["made"].as_u64() > Some(MOST.into())) {
         return Finding::Broken(format!("lb: '{}' has created more than {MOST} servers: {}", look.key, look.answered));
@@ -55,7 +56,7 @@ pub fn owned(operations: &[Operation], left: &[(&str, &Value)]) -> Finding {
     }
 }
 
-/// Checks that each line is exact, and that at each look a running director is charged for the servers that were seen.
+/// Checks that each bill line is exact, and that a running director is charged for the servers that each read saw.
 pub fn billed(operations: &[Operation], bills: &[(&str, &Value)]) -> Finding {
     let mut finding = Finding::Undecided("lb: no look fell into a line of the bill".into());
     for (controller, bill) in bills {

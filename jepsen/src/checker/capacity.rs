@@ -8,10 +8,11 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// Limits of what a host may promise, in thousandths of its capacity: the settings of a new cloud.
+/// Overcommit ratio of each resource, in per mille of a host's capacity. These are the defaults of a new cloud.
 const PROMISED_PERMILLE: [(&str, u64); 3] = [("vcpus", 4000), ("memory", 1000), ("disk", 2000)];
 
-/// `full`, `empty`: hosts and quota as each controller reported them at the end, at rest and after everything was deleted.
+/// Checks capacity and quota. `full` has each controller's final report of hosts and quota once the machines were at rest; `empty`
+/// has the same after everything was deleted.
 pub fn check(operations: &[Operation], full: &[(&str, &Value)], empty: &[(&str, &Value)]) -> Finding {
     let answers = |f| operations.iter().filter(move |o: &&Operation| o.f == f && o.outcome == Kind::Ok);
     if [Function::Machines, Function::Nodes, Function::Quota].iter().any(|f| answers(*f).next().is_none()) {
@@ -52,7 +53,7 @@ fn over(node: &Value, used: impl Fn(&str) -> u64) -> Option<Finding> {
     })
 }
 
-/// Checks that each host has promised exactly what its listed machines have.
+/// Checks that the resources reserved on each host equal the sum of its listed machines.
 fn balanced((controller, said): &(&str, &Value)) -> Finding {
     for node in rows(&said["nodes"]) {
         let here = rows(&said["machines"]).filter(|row| row["node"] == node["name"]);

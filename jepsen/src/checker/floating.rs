@@ -11,10 +11,10 @@ use crate::{
 /// Changes, each with its list, after which an address has surely moved: about every third one moves one.
 const ENOUGH_CHANGES: usize = 150;
 
-/// Address, epoch and host.
+/// A claim on a floating IP: the address, the epoch and the host.
 type Claim<'a> = (&'a str, u64, &'a str);
 
-/// Compares what hosts have answered for with each other, and with the owners that controllers have listed.
+/// Compares the hosts' claims on floating IPs with each other, and with the owners that controllers have listed.
 pub fn check(operations: &[Operation], effects: &[Effect]) -> Finding {
     let mut lists: Vec<_> =
         operations.iter().filter(|o| o.f == Function::FloatingIps && o.outcome == Kind::Ok).collect();
@@ -34,7 +34,7 @@ pub fn never_moved(operations: &[Operation], effects: &[Effect]) -> bool {
         && claims.iter().all(|claim| *first.entry(&claim.address).or_insert(&claim.host) == &claim.host)
 }
 
-/// `listed`: in the order of the log.
+/// Checks that an address has one owner per epoch, and that listed epochs never decrease. `listed` must be in log order.
 fn judge(listed: &[Claim], claimed: &[Claim]) -> Finding {
     let (mut hosts, mut epochs) = (BTreeMap::new(), BTreeMap::new());
     for (address, epoch, host) in listed.iter().chain(claimed) {

@@ -9,7 +9,7 @@ use crate::{
     history::{Function, Kind, Operation},
 };
 
-/// Checks that no two spans of an exclusive machine overlap.
+/// Checks that no two running periods of an exclusive machine overlap.
 pub fn single(operations: &[Operation], effects: &[Effect]) -> Finding {
     let exclusive = exclusive(operations);
     let mut spans = effect::spans(effects);
@@ -32,8 +32,8 @@ pub fn single(operations: &[Operation], effects: &[Effect]) -> Finding {
     Finding::Holds
 }
 
-/// Checks that on one host no placement runs after a newer one, and that an exclusive machine runs nowhere by an old placement,
-/// once anybody has seen a newer one.
+/// Checks that a host never runs an older placement after a newer one. Also checks that an exclusive machine never runs under an
+/// old placement once anybody has seen a newer one.
 pub fn fenced(operations: &[Operation], effects: &[Effect]) -> Finding {
     let exclusive = exclusive(operations);
     let mut seen: Vec<(u64, &str, u64)> =
@@ -140,7 +140,7 @@ mod tests {
     fn an_older_placement_after_a_newer_is_broken() {
         let back = [effect(1, "a", 20, Start), effect(2, "a", 20, Stop), effect(3, "a", 10, Start)];
         assert!(matches!(fenced(&[seen(5, 10, "available")], &back), Finding::Broken(_)));
-        // Another host was granted a newer placement, and a client was told of it before.
+        // The machine starts under its old placement, after a client has seen a newer placement on another host.
         let history = [seen(5, 10, "exclusive"), seen(30, 20, "exclusive")];
         let late = [effect(31, "a", 10, Start)];
         assert!(matches!(fenced(&history, &late), Finding::Broken(_)));

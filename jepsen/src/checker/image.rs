@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// `fetched`: the images that each controller gave after calm. `disks`: for each host after calm, the name of each blob with
-/// the digest of its bytes.
+/// Checks the images. `fetched` has the images that each controller returned after the faults ended. `disks` has each host's blobs
+/// at that time, as name and digest of the bytes.
 pub fn check(
     operations: &[Operation],
     fetched: &[(&str, &Value)],

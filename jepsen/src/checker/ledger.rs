@@ -12,9 +12,9 @@ use crate::{
     history::{Function, Kind, Operation},
 };
 
-/// Divisor that turns an exact amount into nano-units: thousandths of a weight times milliseconds of an hour.
+/// Divisor that turns an exact amount into nano-units: 1000 (weights are in thousandths) times the milliseconds in an hour.
 const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
-/// Tolerance: the log's time and a host's are read on one machine, and cut to milliseconds.
+/// Tolerance for comparing the log's time with a host's time. Both are read on one machine, and truncated to milliseconds.
 const ROUNDING_MILLIS: u64 = 2;
 
 #[derive(Debug)]
@@ -24,8 +24,8 @@ pub(super) struct Line<'a> {
     to: u64,
 }
 
-/// `bills`: what each controller reported for the same span of time. `witness`: what hosts did, and when the run began in
-/// milliseconds since the Unix epoch; `None` when a wall clock was set meanwhile.
+/// Checks the bills. `bills` has each controller's bill for the same time span. `witness` has the hosts' effects, and the run's
+/// start in milliseconds since the Unix epoch. It is `None` if a wall clock was changed during the run.
 pub fn check(operations: &[Operation], bills: &[(&str, &Value)], witness: Option<(&[Effect], u64)>) -> Finding {
     let Some((controller, bill)) = bills.first() else {
         return Finding::Undecided("ledger: nobody gave a bill at the end".into());
@@ -45,12 +45,12 @@ pub fn check(operations: &[Operation], bills: &[(&str, &Value)], witness: Option
     as_seen(operations, &lines).and(ran)
 }
 
-/// Returns true if a line stands for several uses: the resource had hundreds of lines that day already.
+/// Returns true if a line merges several uses, which happens once the resource has hundreds of lines that day.
 fn stands_for_several(line: &Value) -> bool {
     line["millis"].as_u64().is_some_and(|millis| millis != number(&line["to"]) - number(&line["from"]))
 }
 
-/// Returns the lines by machine, after adding each up again.
+/// Recomputes the amount of each line, and returns the lines grouped by machine.
 pub(super) fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, String> {
     let price = u128::from(number(&bill["nano_per_hour"]));
     let mut lines: BTreeMap<&str, Vec<Line>> = BTreeMap::new();
@@ -77,7 +77,7 @@ pub(super) fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, Strin
     Ok(lines)
 }
 
-/// Checks every machine in every answer: from the millisecond of its last change it is charged by the status that was seen.
+/// Checks that every machine in every answer is charged by the status that was seen, from the millisecond of its last change.
 fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> Finding {
     let mut seen: BTreeMap<(&str, u64), Vec<&Value>> = BTreeMap::new();
     for list in operations.iter().filter(|o| o.f == Function::Machines && o.outcome == Kind::Ok) {
@@ -90,7 +90,7 @@ fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> F
     }
     let mut charged = 0;
     for ((vm, at), rows) in seen {
-        // Two changes in one millisecond: the first has lasted for nothing.
+        // Skip two changes in the same millisecond: the first status lasted no time.
         let [row] = rows[..] else { continue };
         let found = lines.get(vm).into_iter().flatten().find(|line| line.from <= at && at < line.to);
         let due = charged_as(row);
@@ -110,9 +110,9 @@ fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> F
     Finding::Holds
 }
 
-/// Returns the statuses by which a machine may be charged, after the last report of its host. A machine that is being made,
-/// given away or deleted costs nothing. A machine that has arrived from another host counts as suspended until its new host
-/// reports that it runs, and may be asked to stop before. A machine on its way to another host costs what it did before.
+/// Returns the statuses by which a machine may be charged, given the last report of its host. A machine that is being created,
+/// given away or deleted costs nothing. A machine that has arrived from another host counts as suspended until its new host reports
+/// it running, and may be asked to stop before that. A migrating machine costs the same as before the migration.
 fn charged_as(row: &Value) -> &'static [&'static str] {
     match row["status"].as_str().unwrap_or_default() {
         "running" | "rebooting" => &["running"],
@@ -125,10 +125,10 @@ fn charged_as(row: &Value) -> &'static [&'static str] {
     }
 }
 
-/// Checks the bill against what hosts did, which comes before their reports. No machine is charged as running before it ran for
-/// the first time, and no exclusive machine as stopped while it ran on. (Of another machine, a stale copy may run on a host
-/// that is cut off.) A machine that was stopped and started at once may run again when its stop enters the log: it is enough
-/// that it had stopped since the line before.
+/// Checks the bill against the hosts' effects, which happen before they are reported. No machine may be charged as running before
+/// it first ran. No exclusive machine may be charged as stopped while it still ran. (A non-exclusive machine may have a stale copy
+/// running on a host that is cut off.) A machine that was stopped and started at once may already run again when its stop enters
+/// the log, so it is enough that it stopped at some point since the previous line.
 fn as_it_ran(
     operations: &[Operation],
     lines: &BTreeMap<&str, Vec<Line<'_>>>,
@@ -182,7 +182,8 @@ mod tests {
 
     const BEGAN: u64 = 1_000_000;
 
-    /// Price 3,600,000 an hour for weight 1: a thousandth of a nano-unit for each thousandth and millisecond.
+    /// Builds a bill with a price of 3,600,000 an hour for weight 1. Each thousandth of weight then costs a thousandth of a
+    /// nano-unit per millisecond.
     fn bill(lines: &[(&str, u64, u64)]) -> Value {
         let line = |(status, from, to): &(&str, u64, u64)| {
             let weight = if *status == "running" { 100 } else { 10 };

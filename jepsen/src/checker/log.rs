@@ -79,8 +79,8 @@ pub fn states(dumps: &[Dump]) -> Finding {
     }
 }
 
-/// Checks that every acknowledged write of a parameter is in the request memory of each controller that has applied so far, and
-/// at the index that was answered, where the log still has it.
+/// Checks that each controller that has applied an acknowledged parameter write has it in its request memory. If the log still has
+/// the entry, it must be at the index given in the answer.
 pub fn acknowledged(events: &[Event], dumps: &[Dump]) -> Finding {
     let ended = events.iter().filter(|event| event.kind == Kind::Ok && !event.req.is_empty() && of_parameters(event.f));
     let mut looked_at = false;
@@ -107,12 +107,12 @@ pub fn acknowledged(events: &[Event], dumps: &[Dump]) -> Finding {
     if looked_at { Finding::Holds } else { Finding::Undecided("no acknowledged request names an index".into()) }
 }
 
-/// Returns the highest index that was applied anywhere: entries after it may have been one leader's alone.
+/// Returns the highest index that any controller applied. Later entries may exist on only one leader.
 fn agreed(dumps: &[Dump]) -> u64 {
     dumps.iter().map(|dump| dump.applied).max().unwrap_or(0)
 }
 
-/// The outcome of an operation whose client heard nothing.
+/// The actual outcome of an operation whose client got no answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Resolved {
     pub process: u64,
@@ -122,8 +122,8 @@ pub struct Resolved {
     pub outcome: Outcome,
 }
 
-/// Finds the outcome of every request that ended unknown, by the disk that has applied the most. A request that neither a log
-/// nor that state knows never happened, and cannot any more: its sender is gone.
+/// Finds the outcome of every request that ended unknown, using the disk with the highest applied index. A request that is in no
+/// log and not in that disk's state never happened. It cannot happen later either, because its sender is gone.
 pub fn resolve(events: &[Event], dumps: &[Dump]) -> Vec<Resolved> {
     let Some(newest) = dumps.iter().max_by_key(|dump| dump.applied) else { return Vec::new() };
     let logged: BTreeSet<&str> = dumps.iter().flat_map(Dump::logged).collect();
@@ -147,14 +147,14 @@ pub fn resolve(events: &[Event], dumps: &[Dump]) -> Vec<Resolved> {
     resolved.collect()
 }
 
-/// Returns true for writes of parameters: they are answered with the index of their entry, and with nothing else that a client
-/// could not know.
+/// Returns true for writes of parameters. Their answer can be reconstructed, because the index of their log entry is all that it
+/// tells the client.
 fn of_parameters(f: Function) -> bool {
     matches!(f, Function::Write | Function::Cas | Function::Add)
 }
 
-/// Returns the operations with the outcomes of parameter writes that are known by now. The time of an operation that was
-/// unknown stays open: it may have been done at any time after its request.
+/// Returns the operations, with the resolved outcomes of parameter writes filled in. A resolved operation keeps its open end time,
+/// because it may have taken effect at any time after its request.
 pub fn with_resolved(operations: &[Operation], resolved: &[Resolved]) -> Vec<Operation> {
     let known: BTreeMap<(u64, u64), &Outcome> =
         resolved.iter().map(|resolved| ((resolved.process, resolved.start), &resolved.outcome)).collect();

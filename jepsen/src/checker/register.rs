@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// Limits the steps for one key: some seconds of one core. A key is retired after some hundred operations by at most twelve
-/// processes, which takes a few thousand steps when the promise holds.
+/// Limits the search steps for one key, to a few seconds of CPU time. A key is retired after a few hundred operations by at most
+/// twelve processes. Such a history takes a few thousand steps if it is linearizable.
 pub const STEP_BUDGET: u64 = 20_000_000;
 
 /// The value of a register: an index into the values of this history; `ABSENT` before the first write.
@@ -40,7 +40,7 @@ impl Action {
 struct Call {
     action: Action,
     start: u64,
-    /// `u64::MAX` when the outcome is unknown.
+    /// End time of the call; `u64::MAX` when the outcome is unknown.
     end: u64,
 }
 
@@ -69,8 +69,8 @@ fn check_key(key: &str, operations: &[&Operation]) -> Finding {
     }
 }
 
-/// Returns the operations that constrain the order. An unknown write whose value nobody ever saw is left out: any order that
-/// has it is also valid without it.
+/// Returns the operations that constrain the order. Leaves out an unknown write whose value was never seen, because any valid order
+/// with that write is also valid without it.
 fn calls(operations: &[&Operation]) -> Vec<Call> {
     let mut calls = possible_calls(operations);
     let seen: HashSet<Content> = calls
@@ -87,7 +87,7 @@ fn calls(operations: &[&Operation]) -> Vec<Call> {
     calls
 }
 
-/// Returns the operations that may have happened: a failed one did not, and an unknown read says nothing.
+/// Returns the operations that may have happened. Leaves out failed operations, and reads with an unknown outcome.
 fn possible_calls(operations: &[&Operation]) -> Vec<Call> {
     let mut values = Values::default();
     let mut calls = Vec::new();
@@ -122,8 +122,8 @@ impl Values {
     }
 }
 
-/// A call's start or end in the order of time, in a doubly linked list, so that taking a call out and putting it
-/// back costs the same whatever the length.
+/// The start or end of a call, as an entry in a time-ordered doubly linked list. The list lets a call be removed and put back in
+/// constant time.
 #[derive(Clone, Copy)]
 struct Entry {
     call: usize,
@@ -154,7 +154,7 @@ impl Timeline {
                 points.push((*end, true, call));
             }
         }
-        // At the same instant a start comes before an end: they overlap, which allows more orders, never fewer.
+        // At the same instant, starts sort before ends. The calls then overlap, which allows more orders, never fewer.
         points.sort_unstable();
         let mut timeline = Self {
             entries: vec![Entry { call: NOWHERE, is_end: false, previous: NOWHERE, next: NOWHERE }],
@@ -241,7 +241,7 @@ fn linearizable(calls: &[Call], budget: u64) -> Option<bool> {
             }
             position = timeline.entries[position].next;
         } else {
-            // This call had ended before the next one to try began: an earlier choice was wrong.
+            // Backtrack: this call ended before the next candidate began, so an earlier choice was wrong.
             let Some((call, before)) = path.pop() else { return Some(false) };
             timeline.put_back(call);
             taken[call / 64] &= !(1 << (call % 64));

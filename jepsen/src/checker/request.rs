@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// Answers of a controller that did not look at the request: they tell nothing about it.
+/// Error codes of a controller that did not process the request. They say nothing about the request's outcome.
 const NOT_LOOKED_AT: &[&str] = &["no-quorum", "overloaded", "unavailable"];
 
 pub fn check(operations: &[Operation]) -> Finding {
@@ -23,7 +23,7 @@ pub fn check(operations: &[Operation]) -> Finding {
     }
 }
 
-/// Checks one request. `attempts` are in the order of their beginnings.
+/// Checks one request. `attempts` are sorted by start time.
 fn one(req: &str, attempts: &[&Operation]) -> Finding {
     let broken = |how: String| Finding::Broken(format!("request {req}: {how}"));
     let done: Vec<&&Operation> = attempts.iter().filter(|o| o.outcome == Kind::Ok).collect();
@@ -41,7 +41,7 @@ fn one(req: &str, attempts: &[&Operation]) -> Finding {
         let before = attempts.iter().filter(|o| o.end < refused.start);
         for earlier in before.filter(|o| o.outcome == Kind::Ok) {
             let reused = !same(earlier, refused);
-            // The resource that it made may have been deleted since.
+            // The resource that the earlier attempt created may have been deleted since.
             let gone = !reused && refused.code() == "not-found";
             if !gone && reused != (refused.code() == "request-reused") {
                 return broken(format!("'{}' had been done, then: {}", earlier.key, refused.error));
@@ -63,7 +63,8 @@ fn same(a: &Operation, b: &Operation) -> bool {
     (a.f, &a.key, &a.asked) == (b.f, &b.key, &b.asked)
 }
 
-/// Checks that no more machine ids were used than requests that may have made a machine: ids come from one counter.
+/// Checks that the number of machine ids used does not exceed the number of requests that may have created a machine. Ids come from
+/// one counter.
 fn count(operations: &[Operation]) -> Finding {
     let creates = || operations.iter().filter(|o| o.f == Function::Create);
     let done: BTreeSet<&str> = creates().filter(|o| o.outcome == Kind::Ok).map(|o| o.req.as_str()).collect();

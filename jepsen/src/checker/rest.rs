@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// `finals`: the machines that each controller listed when nothing was left to wait for.
+/// Checks the machines' final states. `finals` has each controller's list of machines once nothing was left to wait for.
 pub fn check(operations: &[Operation], finals: &[(&str, &Value)]) -> Finding {
     if finals.is_empty() {
         return Finding::Undecided("rest: no controller listed the machines at the end".into());
@@ -39,8 +39,8 @@ pub fn check(operations: &[Operation], finals: &[(&str, &Value)]) -> Finding {
     Finding::Holds
 }
 
-/// Returns what each machine may be at the end, by its last request that was done and the later ones with unknown outcome. Its
-/// owner asks for one thing at a time.
+/// Returns the allowed final states of each machine: the result of its last successful request, or of a later request with unknown
+/// outcome. An owner sends one request at a time.
 fn wishes(operations: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
     let done: BTreeSet<&str> =
         operations.iter().filter(|o| o.outcome == Kind::Ok).map(|o| o.req.as_str()).filter(|r| !r.is_empty()).collect();
@@ -55,7 +55,7 @@ fn wishes(operations: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
         let first = if operation.f == Function::Create { Some("gone") } else { None };
         match operation.outcome {
             Kind::Ok => drop(wishes.insert(&operation.key, BTreeSet::from([wish]))),
-            // A retry tells what became of it.
+            // Ignore an unknown outcome if a retry of the same request succeeded.
             Kind::Info if done.contains(operation.req.as_str()) => {}
             Kind::Info => wishes.entry(&operation.key).or_default().extend(first.into_iter().chain([wish])),
             Kind::Fail | Kind::Invoke => {}
@@ -64,9 +64,9 @@ fn wishes(operations: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
     wishes
 }
 
-/// Returns the status in which a machine rests, or for which it may wait. A machine that must not run twice is started on no
-/// host whose clock the leader cannot vouch for; after the leader's own clock was wrong that is every host, for some ten
-/// minutes (ADR 0027).
+/// Returns the status that a machine has settled in, or may still be waiting for. A machine that must not run twice is not started
+/// on a host whose clock the leader cannot vouch for. After the leader's own clock was wrong, that applies to every host for about
+/// ten minutes (ADR 0027).
 pub fn rests_as(row: &Value) -> Option<&str> {
     let no_clock = row["reason"].as_str().is_some_and(|reason| reason.ends_with("its clock drifts"));
     match row["status"].as_str()? {

@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// Checks that an index stands for one value, and that nobody saw an index older than one that had been acknowledged
-/// before they asked.
+/// Checks that each index has only one value, and that no request saw an index older than one that was acknowledged before the
+/// request began.
 pub fn check(operations: &[Operation]) -> Finding {
     let mut by_key: HashMap<&str, Vec<&Operation>> = HashMap::new();
     for operation in operations {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Finding;
 use crate::history::{Function, Kind, Operation};
 
-/// `finals`: what each controller listed after everything had been healed.
+/// Checks the set. `finals` has each controller's list of elements after all faults were healed.
 pub fn check(operations: &[Operation], finals: &[(String, BTreeSet<String>)]) -> Finding {
     if finals.is_empty() {
         return Finding::Undecided("set: no controller could list the elements at the end".into());

@@ -70,7 +70,7 @@ fn in_order(message: &Told) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a message has everything that any stream told of its indexes.
+/// Checks that a message has every event that any stream reported for the indexes that it covers.
 fn whole(message: &Told, all: &BTreeMap<u64, BTreeSet<Event>>) -> Result<(), String> {
     let own: BTreeSet<(u64, Event)> = message.events.iter().copied().collect();
     if message.upto == message.after {
@@ -87,7 +87,7 @@ fn whole(message: &Told, all: &BTreeMap<u64, BTreeSet<Event>>) -> Result<(), Str
     Ok(())
 }
 
-/// Checks that a write of a parameter that was acknowledged at an index is told of that index.
+/// Checks that each acknowledged parameter write appears as an event at the index in its acknowledgement.
 fn acknowledged(operations: &[Operation], told: &[Told]) -> Finding {
     let mut written: BTreeMap<u64, String> = BTreeMap::new();
     for operation in operations.iter().filter(|o| o.outcome == Kind::Ok) {
@@ -122,7 +122,7 @@ fn read(operation: &Operation) -> Option<Told<'_>> {
     Some(Told {
         process: operation.process,
         node: &operation.node,
-        // A watch that begins anew does not say where: it covers nothing before its first event.
+        // A restarted watch does not report its start index, so it covers nothing before its first event.
         after: operation.asked.as_u64().or(first).or(operation.rev)?,
         upto: operation.rev?,
         events,
@@ -188,7 +188,7 @@ mod tests {
             let told = bad.answered.clone();
             assert!(matches!(check(&[whole.clone(), bad]), Finding::Broken(_)), "{told}");
         }
-        // Every stream left it out, and a client was told that it is done.
+        // Every stream omitted the write, although it was acknowledged to a client.
         let all = [message("a", json!(5), 9, json!([parameter(9, "x")])), write];
         assert!(matches!(check(&all), Finding::Broken(_)));
     }

@@ -26,7 +26,7 @@ pub struct Dump {
     pub purged: u64,
     pub last: u64,
     pub applied: u64,
-    /// The term of the last entry, and that of the last vote.
+    /// The term of the last log entry, and the term of the last vote.
     pub terms: (u64, u64),
     /// Each entry that the log still has, by index, as the tool prints it.
     pub entries: BTreeMap<u64, Value>,
@@ -51,7 +51,7 @@ impl Cluster {
 }
 
 impl Disks {
-    /// Reads all disks, each also with the hash of its state at the highest index that one of them had applied.
+    /// Reads all disks. Also gets each disk's state hash at the highest index that any of them had applied.
     ///
     /// # Errors
     /// When a controller runs, or its disk cannot be read: the tool's own word.

@@ -15,7 +15,7 @@ use api::proto::{ListRequest, ListVmsRequest, Vm};
 use super::{Cluster, launch::CONTROLLER_PORT, relay::Relay};
 use crate::history::monotonic_nanos;
 
-/// Time limit of a list. It decides what a fault hits, so a busy machine gets time for it.
+/// Timeout of a list request. The list decides what a fault hits, so the timeout allows for a busy machine.
 const LISTED: Duration = Duration::from_secs(10);
 
 impl Cluster {
@@ -61,7 +61,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills an agent's guard by SIGKILL; true when it ended by that.
+    /// Kills an agent's guard with SIGKILL; returns true if it died of that signal.
     ///
     /// # Errors
     /// When it does not run.
@@ -93,8 +93,8 @@ impl Cluster {
         self.run_agent(agent)
     }
 
-    /// Cuts a host's power: kills the agent by `kill -9`, and writes into the effect log that nothing runs on the host any
-    /// more. True when the agent ended by that.
+    /// Cuts a host's power: kills the agent with `kill -9`, and records in the effect log that nothing runs on the host any more.
+    /// Returns true if the agent died of that signal.
     ///
     /// # Errors
     /// When it does not run, or a file cannot be written.
@@ -105,12 +105,12 @@ impl Cluster {
         });
         // Write the line in one piece, as the agents do.
         OpenOptions::new().create(true).append(true).open(self.effects())?.write_all(format!("{line}\n").as_bytes())?;
-        // The next agent finds its guests ended.
+        // Make the next agent process find its guests powered off.
         std::fs::write(self.agents[agent].data.join("sim-control.json"), r#"{"power_failure": true}"#)?;
         Ok(killed)
     }
 
-    /// Cuts a host off from all others, except from a controller that is cut off with it.
+    /// Cuts a host off from all other members, except from the controller `with`, which is cut off together with it.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own.
@@ -135,7 +135,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Limits the link of each host to so many Mbit/s in each direction.
+    /// Limits the link of each host to `mbit` Mbit/s in each direction.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own, or the kernel refuses.
@@ -148,8 +148,8 @@ impl Cluster {
         self.controllers.iter().chain(&self.agents).map(|member| member.host)
     }
 
-    /// Leads the heartbeats between all present members through a [`Relay`], unchanged until it is told otherwise. Controllers
-    /// that come later hear them as before.
+    /// Routes the heartbeats between all present members through a [`Relay`], which passes them unchanged at first. Controllers
+    /// that join later receive heartbeats directly.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own, or the kernel refuses.

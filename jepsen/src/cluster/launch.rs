@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{Access, Cluster, Member, process::Process};
 
-/// Delays of simulated hosts, in thousandths of a real host's: a guest starts in a tenth of a second.
+/// Delays of simulated hosts, in per mille of a real host's delays. A guest then starts in a tenth of a second.
 const SIMULATED_DELAY: &str = "100";
 /// Ports of controllers and agents on hosts of their own.
 pub(super) const CONTROLLER_PORT: u16 = 7470;
@@ -33,8 +33,8 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     found.with_context(|| format!("no binary 'trefoil' near {}: run `make build`", own.display()))
 }
 
-/// Finds a port of loopback that is free for TCP and UDP. Another program could take it before it is used; then the process
-/// that wanted it says so and the test fails with that sentence.
+/// Finds a loopback port that is free for TCP and UDP. Another program could take the port before it is used; the test then fails
+/// with the error of the process that could not bind it.
 ///
 /// # Errors
 /// When there is none.
@@ -49,14 +49,14 @@ pub fn free_port() -> anyhow::Result<u16> {
     bail!("no port of loopback is free for TCP and UDP")
 }
 
-/// The parts that a test needs of the file that `trefoil controller init` writes for its operator.
+/// The fields that tests need from the operator's file, which `trefoil controller init` writes.
 #[derive(serde::Deserialize)]
 struct ClientFile {
     ca: String,
     token: String,
 }
 
-/// The part that a test needs of a controller's own configuration.
+/// The fields that tests need from a controller's configuration file.
 #[derive(serde::Deserialize)]
 struct ControllerFile {
     id: u64,
@@ -70,7 +70,7 @@ pub(super) fn take_turn() -> anyhow::Result<Flock<File>> {
 }
 
 impl Cluster {
-    /// Makes the first controller, and reads the operator's access.
+    /// Creates the first controller, and reads the operator's credentials.
     pub(super) fn found(&mut self) -> anyhow::Result<()> {
         let member = self.new_controller(1)?;
         let mut arguments = self.place(&member, "init");
@@ -88,7 +88,7 @@ impl Cluster {
         self.root.join("recovery.key")
     }
 
-    /// Reads the operator's access, as `init` has written it.
+    /// Reads the operator's credentials, as `init` has written them.
     fn take_access(&mut self, data: &Path) -> anyhow::Result<()> {
         let path = data.join("client.toml");
         let written: ClientFile =
@@ -97,7 +97,7 @@ impl Cluster {
         Ok(std::fs::write(self.root.join("ca.pem"), &self.access.ca_pem)?)
     }
 
-    /// Reads the operator's access anew, as `recover` has written it into the directory of that controller with a new recovery
+    /// Rereads the operator's credentials from this controller's directory, after `recover` has rewritten them for a new recovery
     /// key.
     ///
     /// # Errors
@@ -107,8 +107,8 @@ impl Cluster {
         self.take_access(&data)
     }
 
-    /// Restores a backup of the quorum in the place of a stopped controller, with an empty disk: it is then the only controller
-    /// of the cloud.
+    /// Replaces a stopped controller with one that is restored from a quorum backup onto an empty disk. It is then the cloud's only
+    /// controller.
     ///
     /// # Errors
     /// When it runs, or the backup is refused.
@@ -162,7 +162,7 @@ impl Cluster {
         self.rejoin(controller).await
     }
 
-    /// Does the same as [`Self::wipe_and_rejoin`] with a controller that runs until then.
+    /// Does the same as [`Self::wipe_and_rejoin`] for a controller that is still running.
     ///
     /// # Errors
     /// When it cannot be ended, or is refused.

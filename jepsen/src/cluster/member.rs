@@ -9,11 +9,11 @@ use api::{client::new_request_id, proto::ControllerRef, tls::RecoveryKey};
 
 use super::{Cluster, PATIENCE, Stub, shim::Shim};
 
-/// Time limit to hand leadership over: it takes one election, and without a quorum it is no use to ask for longer.
+/// Time limit to hand leadership over. The transfer takes one election, and waiting longer is useless without a quorum.
 const TRANSFER: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Restarts every controller, one after the other, with a [`Shim`]; a later restart has it too.
+    /// Restarts every controller, one after the other, with a [`Shim`]. Later restarts keep the shim.
     ///
     /// # Errors
     /// When it cannot be made, or a controller does not come back.
@@ -34,12 +34,12 @@ impl Cluster {
         self.controllers[controller].shim.as_ref()
     }
 
-    /// Returns true while the harness has not taken the controller's process away.
+    /// Returns true unless the harness has ended the controller's process.
     pub fn should_run(&self, controller: usize) -> bool {
         self.controllers[controller].process.is_some()
     }
 
-    /// Exchanges the binary for the other one, if there is one, for all later starts; returns its path.
+    /// Switches to the other binary, if there is one, for all later starts; returns the path of that binary.
     pub fn exchange_binary(&mut self) -> Option<PathBuf> {
         let other = self.other_binary.take()?;
         self.other_binary = Some(std::mem::replace(&mut self.binary, other.clone()));
@@ -67,7 +67,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes the controller that came last, from the quorum and from the machine.
+    /// Removes the most recently added controller from the quorum and from the machine.
     ///
     /// # Errors
     /// When the cloud refuses, or it cannot be ended.

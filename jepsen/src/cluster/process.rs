@@ -14,7 +14,7 @@ use nix::{
     unistd::Pid,
 };
 
-/// Interval at which a condition on a process is looked at again.
+/// Interval for polling a condition on a process.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 pub struct Process {
@@ -52,7 +52,7 @@ impl Process {
         kill(Pid::from_raw(pid), signal).map_err(io::Error::from)
     }
 
-    /// Sends SIGKILL, and waits until the kernel has taken the process away. True when it ended by that.
+    /// Sends SIGKILL, and waits until the process is gone. Returns true if it died of that signal.
     ///
     /// # Errors
     /// When it cannot be waited for.
@@ -86,13 +86,13 @@ impl Process {
         self.signal(Signal::SIGCONT)
     }
 
-    /// Sends SIGTERM, then SIGKILL when the process is still there after the deadline. True when it left by itself, and not by
-    /// a signal: an abort on the way out does not count.
+    /// Sends SIGTERM, then SIGKILL if the process is still there after the deadline. Returns true if it exited by itself; death by
+    /// a signal, such as an abort during shutdown, returns false.
     ///
     /// # Errors
     /// When it cannot be waited for.
     pub fn stop(&mut self, patience: Duration) -> io::Result<bool> {
-        // The signal would kill a process that was started a moment ago.
+        // Wait until the process handles SIGTERM: the signal would kill a process that has only just started.
         let deadline = Instant::now() + patience;
         while self.is_running() && !self.handles(Signal::SIGTERM) && Instant::now() < deadline {
             std::thread::sleep(LOOK_AGAIN);
@@ -137,7 +137,7 @@ impl Process {
         Some(line.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? * 1024)
     }
 
-    /// Fields of `/proc/PID/stat` from the third on: the second, the name, may hold spaces.
+    /// Returns the fields of `/proc/PID/stat` from the third on. The second field, the name, may contain spaces.
     fn stat(&self) -> Option<Vec<String>> {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).ok()?;
         let (_, rest) = text.rsplit_once(')')?;
@@ -147,7 +147,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A stopped process dies of SIGKILL too. It may have ended before; then there is nothing to do.
+        // SIGKILL also kills a stopped process. An error means that the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -31,25 +31,25 @@ use crate::chance::Chance;
 
 /// Buffer for a datagram, longer than any heartbeat.
 const BUFFER_BYTES: usize = 2048;
-/// Datagrams remembered of each host, in either direction: what five controllers hear in five minutes at two beats a second, 5
-/// MB at the most.
+/// Number of datagrams remembered per host and direction, 5 MB at most. That is five minutes of heartbeats to five controllers, at
+/// two a second.
 const REMEMBERED: usize = 3000;
 
 /// Treatment of the datagrams in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Way {
-    /// Each passes once and at once.
+    /// Each datagram passes once, without delay.
     #[default]
     Open,
-    /// None passes.
+    /// All datagrams are dropped.
     Shut,
-    /// Out of so many in a row one passes, at random.
+    /// One random datagram out of each group of this many passes.
     OneOf(usize),
-    /// Each passes at once, and once more within this time.
+    /// Each datagram passes at once, and a duplicate follows within this time.
     Twice(Duration),
-    /// Each passes after a delay of its own below this one: not in the order in which it was sent.
+    /// Each datagram gets its own delay below this time, so datagrams are reordered.
     Shuffled(Duration),
-    /// Each passes after this time.
+    /// Each datagram is delayed by this time.
     Late(Duration),
 }
 
@@ -66,7 +66,7 @@ pub struct Counts {
     pub answers_replayed: u64,
 }
 
-/// A relay of heartbeats. It ends with the run: its sockets are in namespaces that end then too.
+/// A relay of heartbeats. It ends with the run, together with the namespaces that hold its sockets.
 pub struct Relay {
     /// Lanes, one for each agent at each controller.
     lanes: Vec<Arc<Lane>>,
@@ -82,7 +82,7 @@ struct Tally {
     delayed: AtomicU64,
     beats_replayed: AtomicU64,
     answers_replayed: AtomicU64,
-    /// Remembered datagrams by host: its heartbeats to any controller, and the answers to it from any.
+    /// Remembered datagrams by host: its heartbeats to all controllers, and the answers from all controllers.
     memory: Mutex<BTreeMap<IpAddr, (Memory, Memory)>>,
 }
 
@@ -91,9 +91,9 @@ type Memory = VecDeque<Vec<u8>>;
 /// The lane between one agent and one controller.
 struct Lane {
     agent: IpAddr,
-    /// Socket where agents believe the controller is; shared with the other lanes to it.
+    /// Socket that agents send to in place of the controller. All lanes to that controller share it.
     front: Arc<UdpSocket>,
-    /// Connected to the controller.
+    /// Socket that is connected to the controller.
     back: UdpSocket,
     state: Mutex<State>,
     tally: Arc<Tally>,
@@ -102,16 +102,16 @@ struct Lane {
 struct State {
     beats: Direction,
     answers: Direction,
-    /// Address from which the agent's process sends; another one after each start.
+    /// Source address of the agent's process. It changes with each start of the agent.
     agent: Option<SocketAddr>,
-    /// Time of the last answer to the agent, and the longest time between two.
+    /// Time of the last answer to the agent. `longest` is the longest gap between two answers.
     answered: Instant,
     longest: Duration,
 }
 
 struct Direction {
     way: Way,
-    /// For [`Way::OneOf`]: how many of the row are still to come, and whether one has passed.
+    /// State of [`Way::OneOf`]: how many datagrams of the current group are still to come, and whether one has passed.
     row: (usize, bool),
     chance: Chance,
 }
@@ -123,8 +123,8 @@ struct Fate {
 }
 
 impl Relay {
-    /// Leads all heartbeats between these hosts through the relay, unchanged. `port` is that of the controllers; the next one
-    /// must be free there.
+    /// Routes all heartbeats between these hosts through the relay, unchanged. `port` is the controllers' port; `port + 1` must be
+    /// free on their hosts.
     ///
     /// # Errors
     /// When a rule or a socket is refused.
@@ -169,8 +169,8 @@ impl Relay {
         }
     }
 
-    /// Replays an earlier heartbeat of this host, sent to any controller, to each of them; and an earlier answer, from any
-    /// controller, from each of them to the host. The present treatment does not apply to replays.
+    /// Replays one earlier heartbeat of this host to every controller, and one earlier answer to the host as if from every
+    /// controller. The originals may belong to any controller. The present treatment does not apply to replays.
     pub async fn replay(&self, host: IpAddr, chance: &mut Chance) {
         for lane in self.of(host) {
             let (beat, answer) = self.tally.recall(host, chance);
@@ -196,7 +196,7 @@ impl Relay {
         }
     }
 
-    /// Returns the longest time in which a host was given no answer by some controller.
+    /// Returns the longest time for which any host got no answer from one of the controllers.
     pub fn longest_silence(&self) -> Duration {
         let silence = |lane: &Arc<Lane>| {
             let state = lane.state();
@@ -262,15 +262,14 @@ impl Tally {
 }
 
 impl Fate {
-    /// Returns true if the datagram passes at all: only then can it be played *again*.
+    /// Returns true if the datagram is delivered at all. Only a delivered datagram can be replayed.
     fn comes(&self) -> bool {
         self.at_once || self.later.is_some()
     }
 }
 
 impl State {
-    /// Makes the state of the lane `number`. The number is the seed by which datagrams are chosen, so that the choice is the
-    /// same each time.
+    /// Creates the state of lane `number`. The number seeds the random choice of datagrams, so that the choice is repeatable.
     fn new(number: usize) -> Self {
         let mut chance = Chance::new(number as u64);
         let mut direction = || Direction { way: Way::Open, row: (0, false), chance: chance.split() };
@@ -324,7 +323,7 @@ impl Lane {
             self.tally.remember(self.agent, datagram, true);
         }
         if fate.at_once {
-            // A controller that does not run hears nothing, as without a relay.
+            // Ignore errors: a controller that is down loses the datagram, as it would without a relay.
             let _ = self.back.send(datagram).await;
         }
         if let Some(time) = fate.later {
@@ -391,7 +390,7 @@ async fn hear_controller(lane: Arc<Lane>) {
     }
 }
 
-/// Returns true for errors of an earlier datagram that met a process that does not run; each is reported once.
+/// Returns true for a transient error, caused by an earlier datagram to a process that was down. Each such error is reported once.
 fn passes(error: &io::Error) -> bool {
     matches!(
         error.kind(),

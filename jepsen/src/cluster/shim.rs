@@ -19,7 +19,7 @@ use nix::time::{ClockId, clock_gettime};
 
 const SOURCE: &str = include_str!("shim/shim.c");
 
-/// Places in the page, in 64-bit numbers; `shim.c` has the same in its `struct page`.
+/// Offsets in the shared page, counted in 64-bit words. They must match `struct page` in `shim.c`.
 const CURRENT: u64 = 0;
 const CLOCKS: u64 = 1;
 const NUMBERS_PER_SET: u64 = 6;
@@ -46,12 +46,12 @@ pub enum Syncs {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Skew {
     offset_nanos: i64,
-    /// Extra speed in millionths, since `base_nanos` on the machine's clock.
+    /// Extra speed in parts per million, applied from `base_nanos` on the machine's clock.
     rate_ppm: i64,
     base_nanos: i64,
 }
 
-/// Data that a power cut took.
+/// Data that was lost in a power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     pub bytes: u64,
@@ -110,7 +110,7 @@ impl Shim {
         ]
     }
 
-    /// Sets how disk syncs behave and how much delay is added to them.
+    /// Sets how disk syncs behave, and how many microseconds of delay are added to each.
     ///
     /// # Errors
     /// When the page cannot be written.
@@ -127,7 +127,7 @@ impl Shim {
         self.set(FULL, i64::from(full))
     }
 
-    /// Makes the wall clock jump, and the monotonic ones go at another rate from now on.
+    /// Steps the wall clock by `wall_nanos`, and changes the rate of the monotonic clocks by `monotonic_ppm` from now on.
     ///
     /// # Errors
     /// When the page cannot be written.
@@ -137,7 +137,7 @@ impl Shim {
         self.set_clocks(wall, Skew { offset_nanos: so_far, rate_ppm: monotonic_ppm, base_nanos: now })
     }
 
-    /// Sets the wall clock right again. The monotonic ones go at the right rate from now on: they never go back.
+    /// Resets the wall clock. The monotonic clocks return to the right rate but keep their offset, because they must never go back.
     ///
     /// # Errors
     /// When the page cannot be written.
@@ -148,7 +148,7 @@ impl Shim {
         self.set_clocks(Skew::default(), kept)
     }
 
-    /// Returns the machine's monotonic clock, and how far this controller's is from it.
+    /// Returns the machine's monotonic time, and the offset of this controller's monotonic clock from it, in nanoseconds.
     fn monotonic(&self) -> anyhow::Result<(i64, i64)> {
         let now = clock_gettime(ClockId::CLOCK_MONOTONIC)?;
         let now = now.tv_sec() * 1_000_000_000 + now.tv_nsec();
@@ -158,7 +158,7 @@ impl Shim {
         Ok((now, offset + i64::try_from(gained)?))
     }
 
-    /// Sets both clocks at once: writes the set that is not in use, then switches to it.
+    /// Sets both clocks atomically: writes the inactive copy of their settings, then switches to that copy.
     fn set_clocks(&self, wall: Skew, monotonic: Skew) -> anyhow::Result<()> {
         let next = 1 - (self.get(CURRENT)? & 1);
         let at = CLOCKS + next.cast_unsigned() * NUMBERS_PER_SET;
@@ -209,7 +209,7 @@ impl Shim {
         (SYNC_MODE..=REFUSED).try_for_each(|place| self.set(place, 0))
     }
 
-    /// Cuts every file to what its last sync covered. The controller must have ended.
+    /// Truncates every file to the length that its last sync covered. The controller must have ended.
     ///
     /// # Errors
     /// When a file cannot be read or cut.
@@ -228,7 +228,7 @@ impl Shim {
         Ok(lost)
     }
 
-    /// Takes everything on disk as synced, which cannot be lost any more. To be called before each start.
+    /// Marks everything on disk as synced, so that it cannot be lost any more. Call this before each start.
     pub(super) fn take_all_as_synced(&self) -> anyhow::Result<()> {
         let mut lines = String::new();
         for path in files_below(&self.data)? {
@@ -261,7 +261,7 @@ impl Shim {
     }
 }
 
-/// Identifies a file by its inode and its birth: an inode number may be used again, but not at the same instant.
+/// Identifies a file by its inode number and creation time. An inode number may be reused, but not at the same instant.
 fn identity(file: &std::fs::Metadata) -> (u64, String) {
     let born = file.created().unwrap_or(SystemTime::UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default();
     (file.ino(), format!("{}.{:09}", born.as_secs(), born.subsec_nanos()))

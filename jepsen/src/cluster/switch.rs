@@ -20,12 +20,12 @@ use tokio::{
 
 /// Network of the hosts, inside the namespaces only.
 const PREFIX: &str = "10.78.0.";
-/// Packet loss of a weakened link: connections live, and are slow and uneven.
+/// Packet loss of a weakened link. Connections survive it, but become slow and uneven.
 const LOSS_PERCENT: u32 = 30;
-/// Delay of packets, less than a heartbeat's interval, so that nothing must fail by it.
+/// Delay of packets. It is less than the heartbeat interval, so it should cause no failures.
 const DELAY: &str = "40ms";
 const DELAY_VARIATION: &str = "10ms";
-/// Sets of addresses in each host's table.
+/// Names of the address sets in each host's nft table.
 const SETS: [&str; 3] = ["deaf", "lossy", "streamless"];
 
 pub struct Switch {
@@ -68,7 +68,7 @@ impl Switch {
         Ok(switch)
     }
 
-    /// Makes sure that there is a host of this number; those before it must be there.
+    /// Creates the host with this number if it is missing. All hosts with lower numbers must exist.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -102,13 +102,13 @@ impl Switch {
         command
     }
 
-    /// Returns the link by which `to` hears `from`.
+    /// Returns the one-way link from host `from` to host `to`.
     pub fn link(&self, from: usize, to: usize) -> Link {
         Link { namespace: self.hosts[to].name.clone(), source: self.hosts[from].ip.clone() }
     }
 
-    /// Cuts all links between these hosts and those. Each host is cut at one stroke, these first, so that none of them hears
-    /// what the others make of the cut.
+    /// Cuts all links between the hosts in `these` and the hosts in `those`. Each host is cut atomically. `these` go first, so that
+    /// they never receive the other side's reaction to the cut.
     ///
     /// # Errors
     /// When a rule cannot be changed.
@@ -147,8 +147,8 @@ impl Switch {
             .try_for_each(|host| nft(&host.name, &SETS.map(|set| format!("flush set inet jepsen {set}\n")).concat()))
     }
 
-    /// Redirects datagrams that come over the switch for one UDP port of a host to another port; their sender sees the answers
-    /// come from the first.
+    /// Redirects datagrams that reach a host's UDP `port` over the switch to port `to`. Their sender sees the answers come from
+    /// `port`.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -156,19 +156,19 @@ impl Switch {
         nft(&self.hosts[host].name, &turned(port, to))
     }
 
-    /// Returns why ports cannot be turned on this machine, if they cannot.
+    /// Returns why ports cannot be redirected on this machine, if they cannot.
     pub fn turn_obstacle() -> Option<String> {
         Self::obstacle().or_else(|| tried(|name| nft(name, &turned(1, 2))))
     }
 
-    /// Returns a UDP socket of this process on a host; port 0 is any. It does not block.
+    /// Opens a non-blocking UDP socket on a host, for use by this process. Port 0 picks any free port.
     ///
     /// # Errors
     /// When the host or the port is not to be had.
     pub fn socket(&self, host: usize, port: u16) -> anyhow::Result<UdpSocket> {
         let Host { name, ip } = &self.hosts[host];
         let (path, address) = (format!("/var/run/netns/{name}"), (ip.clone(), port));
-        // A thread of its own enters the namespace and ends; a socket stays where it was made.
+        // Use a short-lived thread to enter the namespace. A socket stays in the namespace in which it was created.
         let made = std::thread::spawn(move || -> anyhow::Result<UdpSocket> {
             setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
             let socket = UdpSocket::bind((address.0.as_str(), address.1))?;
@@ -188,7 +188,7 @@ impl Switch {
         tried(|name| delay(name, "lo", true))
     }
 
-    /// Limits what a host sends, and what it receives, to so many Mbit/s.
+    /// Limits a host's outgoing and incoming traffic to `mbit` Mbit/s each.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -201,7 +201,7 @@ impl Switch {
         )
     }
 
-    /// Turns the delay of what a host sends on or off.
+    /// Turns the delay of a host's outgoing packets on or off.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -210,7 +210,7 @@ impl Switch {
     }
 }
 
-/// A link between two hosts, in one direction. It outlives the switch without harm: then there is nothing to change.
+/// A one-way link between two hosts. It may safely outlive the switch; there is then nothing to change.
 #[derive(Clone)]
 pub struct Link {
     namespace: String,
@@ -218,7 +218,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Cuts the link: nothing comes any more.
+    /// Cuts the link: all packets are dropped.
     ///
     /// # Errors
     /// When the rule cannot be changed.
@@ -226,7 +226,7 @@ impl Link {
         nft(&self.namespace, &format!("add element inet jepsen deaf {{ {} }}", self.source))
     }
 
-    /// Cuts all connections; datagrams come as before.
+    /// Cuts all connections; datagrams still pass.
     ///
     /// # Errors
     /// When the rule cannot be changed.
@@ -247,7 +247,7 @@ impl Link {
     /// # Errors
     /// When the rule cannot be changed.
     pub fn mend(&self) -> anyhow::Result<()> {
-        // Adding first makes the deletion of what is not there no error; both happen at once.
+        // Add each element before deleting it, so that deleting a missing element is no error. Both happen in one transaction.
         let source = &self.source;
         let change = |verb: &str, set: &str| format!("{verb} element inet jepsen {set} {{ {source} }}\n");
         let mended = SETS.map(|set| change("add", set) + &change("delete", set));
@@ -255,7 +255,7 @@ impl Link {
     }
 }
 
-/// Runs `work` on the host of this namespace: every socket that it makes is there.
+/// Runs `work` in a host's network namespace, so that every socket that it opens is on that host.
 ///
 /// # Errors
 /// When the host is gone.
@@ -264,7 +264,7 @@ pub async fn inside<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let (path, (done, came)) = (format!("/var/run/netns/{namespace}"), oneshot::channel());
-    // A thread of its own enters the namespace, with those that it starts, and ends.
+    // Use a dedicated thread to enter the namespace. Threads that it starts inherit the namespace.
     std::thread::spawn(move || {
         let entered = || -> anyhow::Result<Runtime> {
             setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
@@ -276,7 +276,7 @@ pub async fn inside<T: Send + 'static>(
     came.await.context("the thread panicked")?
 }
 
-/// Returns the rules that turn a port in both directions, before connection tracking sees a packet.
+/// Returns the rules that redirect a port in both directions, before connection tracking sees a packet.
 fn turned(port: u16, to: u16) -> String {
     format!(
         "table inet turned {{
@@ -316,7 +316,7 @@ fn delay(namespace: &str, device: &str, on: bool) -> anyhow::Result<()> {
     run("tc", &[&netem[..], if on { &amount[..] } else { &[] }].concat())
 }
 
-/// Runs all of an nft script, or nothing of it.
+/// Runs an nft script atomically.
 fn nft(namespace: &str, script: &str) -> anyhow::Result<()> {
     run("ip", &["netns", "exec", namespace, "nft", script])
 }
@@ -327,11 +327,11 @@ fn new_name() -> String {
     format!("tfj{}n{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Tries something in a namespace that is removed again; returns why it cannot be done, if it cannot.
+/// Runs `attempt` in a temporary namespace; returns why it failed, if it did.
 fn tried(attempt: impl FnOnce(&str) -> anyhow::Result<()>) -> Option<String> {
     let name = new_name();
     let made = run("ip", &["netns", "add", &name]).and_then(|()| attempt(&name));
-    // When it could not be made there is nothing to remove.
+    // Ignore errors: if the namespace could not be created, there is nothing to remove.
     let _ = run("ip", &["netns", "del", &name]);
     made.err().map(|e| format!("{e:#}"))
 }

@@ -11,14 +11,14 @@ use crate::thief::Loot;
 /// Time limit for a host to end when it is asked.
 const ENDS: Duration = Duration::from_secs(20);
 
-/// The loot of a thief: the directories of members, as they were before their removal.
+/// The stolen directories of members, as they were before the members were removed.
 pub struct Stolen {
     controller: Member,
     agent: Member,
 }
 
 impl Cluster {
-    /// Adds a controller and a host, stops them and then removes them: so their disks know nothing of the removal.
+    /// Adds a controller and a host, stops them, and only then removes them. Their disks thus have no record of the removal.
     ///
     /// # Errors
     /// When one of them does not join, or cannot be removed.
@@ -64,7 +64,7 @@ impl Cluster {
         Loot::take(&self.stolen()?.agent.data)
     }
 
-    /// Runs the program on a copy of the stolen directory, in its owner's place. `role` is `controller` or `agent`.
+    /// Runs the program on a copy of the stolen directory, in place of the member that owned it. `role` is `controller` or `agent`.
     ///
     /// # Errors
     /// When it cannot be copied or started.
@@ -82,7 +82,7 @@ impl Cluster {
         Ok(Process::start(command, &self.root.join("thief.log"))?)
     }
 
-    /// Returns the place of the thief: from there controllers and hosts are reached as by anybody on their network.
+    /// Returns the thief's network location. From there, controllers and hosts can be reached as from anywhere on their network.
     ///
     /// # Errors
     /// Before [`Self::lose_two`].
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(self.place_of(self.stolen()?.controller.host))
     }
 
-    /// Returns the place of a controller.
+    /// Returns the network location of a controller.
     pub fn place_of_controller(&self, controller: usize) -> Place {
         self.place_of(self.controllers[controller].host)
     }
@@ -100,7 +100,7 @@ impl Cluster {
     }
 }
 
-/// A host of the switch, or loopback.
+/// A network location: a host of the switch, or loopback.
 #[derive(Clone)]
 pub struct Place {
     namespace: Option<String>,

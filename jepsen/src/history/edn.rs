@@ -66,7 +66,7 @@ fn register_value(event: &Event) -> String {
     }
 }
 
-/// Writes an operation as a transaction. What was read is known only when the answer came.
+/// Formats an operation as a transaction. The value of a read is known only after its answer.
 fn transaction(event: &Event) -> String {
     let key = format!("\"{}\"", event.key);
     let known = event.kind == Kind::Ok;
@@ -87,7 +87,8 @@ fn elements(event: &Event) -> String {
     }
 }
 
-/// A number for `v17`, else what JSON and EDN write alike; elements of the set are plain words.
+/// Formats a value as EDN. A string such as `v17` becomes a number; other values look the same as in JSON. Elements of the set are
+/// plain words.
 fn value(value: &Value) -> String {
     match value {
         Value::Null => "nil".into(),

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use crate::nemesis::links::{Cuts, Shape, connected_majority};
 
-/// The product's longest election timeout; `noisy` is what a controller has unless it is told otherwise.
+/// The product's longest election timeout. It belongs to the `noisy` timing, which is a controller's default.
 const ELECTION_MAX: Duration = Duration::from_secs(1);
-/// Limits the time to the next write. A follower that has heard a leader waits for one longest timeout as that leader's lease,
-/// and then for its own, before it asks for votes. The first attempt may be split, so twice that; and one second for the
-/// machine and the client.
+/// Limits the time to the next write. A follower that has heard a leader waits up to two election timeouts before it asks for
+/// votes: one for that leader's lease, and one of its own. The first vote may be split, which doubles the time. One more second
+/// allows for the machine and the client.
 pub const BOUND: Duration = Duration::from_millis(2 * 2 * ELECTION_MAX.as_millis() as u64 + 1000);
 
-/// State of the links, with 0 for the leader and 1.. for the others.
+/// State of the links. Controller 0 is the leader; the others are numbered from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub name: String,
     pub cuts: Cuts,
-    /// The link between these comes and goes.
+    /// The two controllers whose link goes up and down.
     pub flapping: Option<(usize, usize)>,
 }
 
@@ -28,7 +28,7 @@ impl State {
     }
 }
 
-/// The six directed links of three controllers, in every combination.
+/// Returns every combination of cuts in the six directed links of three controllers.
 pub fn of_three() -> Vec<State> {
     let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
     let cut =
@@ -36,14 +36,14 @@ pub fn of_three() -> Vec<State> {
     (0..64).map(|state| named(cut(state).collect())).collect()
 }
 
-/// Returns a few of these states that each broke some system: a cut link of three, a leader alone, half-deaf leaders and
-/// followers, one way round.
+/// Returns a few states that have each broken some system: one cut link among three, an isolated leader, leaders and followers with
+/// one-way links, and a one-way ring.
 pub fn selection() -> Vec<State> {
     let wanted = ["L a=b L", "L=a b=L", "L>a=b<L", "L<a=b>L", "L=a>b=L", "L>a>b>L"];
     of_three().into_iter().filter(|state| wanted.contains(&state.name.as_str())).collect()
 }
 
-/// Returns the states that five controllers have and three have not.
+/// Returns the states that are possible with five controllers but not with three.
 pub fn of_five() -> Vec<State> {
     let shaped = |name: &str, shape: Shape, order: [usize; 5]| State {
         name: name.to_owned(),
@@ -63,8 +63,8 @@ pub fn of_five() -> Vec<State> {
     ]
 }
 
-/// Names a state as a circle of the leader L and the others, a and b: `L>a` when only a hears L, `L=a` when both hear each
-/// other, `L a` when neither does.
+/// Names a state by its links around the ring of leader L and followers a and b. `L>a` means that only a hears L, `L=a` that both
+/// hear each other, and `L a` that neither does.
 fn named(cuts: Cuts) -> State {
     let names = ["L", "a", "b"];
     let mut name = "L".to_owned();

@@ -7,14 +7,14 @@ use std::sync::{
 
 use tokio::task::JoinHandle;
 
-/// A task that repeats a fault in turns; everything is whole at the end of each turn.
+/// A task that repeats a fault in cycles. The fault is fully undone at the end of each cycle.
 pub struct Background {
     stop: Arc<AtomicBool>,
     task: JoinHandle<anyhow::Result<u64>>,
 }
 
 impl Background {
-    /// Takes turns until it is stopped or a turn fails.
+    /// Repeats `turn` until the task is stopped or a cycle fails.
     pub fn start<F>(mut turn: impl FnMut() -> F + Send + 'static) -> Self
     where
         F: Future<Output = anyhow::Result<()>> + Send,
@@ -32,7 +32,7 @@ impl Background {
         Self { stop, task }
     }
 
-    /// Waits for the end of the turn; returns how many there were.
+    /// Stops the task after the current cycle; returns the number of cycles.
     ///
     /// # Errors
     /// When a turn has failed.

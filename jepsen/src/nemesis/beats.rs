@@ -24,30 +24,31 @@ use crate::{
     workload::TENANT,
 };
 
-/// Out of so many heartbeats to each controller one comes: two come at most 3.5 s apart, and a lease is five.
+/// One in this many heartbeats reaches each controller. Two then arrive at most 3.5 s apart, within the lease of 5 s.
 const ONE_OF: usize = 4;
-/// Longest delay of a second copy: long enough that heartbeats that were sent later come before it.
+/// Longest delay of a duplicate. It is long enough for later heartbeats to overtake the duplicate.
 const TWICE_WITHIN: Duration = Duration::from_secs(2);
-/// Longest time by which heartbeats and answers overtake each other; there and back in less than a lease.
+/// Longest delay of reordered heartbeats and answers. A round trip still takes less than a lease.
 const SHUFFLED_WITHIN: Duration = Duration::from_millis(1500);
-/// Delay of answers to a host. It is less than a lease, so that a lease never ends by this alone. It is more than the margin by
-/// which a leader waits longer, so that a lease that was counted from the answer would be too long.
+/// Delay of answers to a host. It is shorter than a lease, so the delay alone never ends a lease. It is longer than the leader's
+/// safety margin, so a lease that was wrongly counted from the answer's arrival would last too long.
 const ANSWERS_LATE: Duration = Duration::from_millis(3500);
-/// Pause between two replayed heartbeats, and two replayed answers, at each controller: some thirty times as often as the host
-/// itself beats.
+/// Pause between two replays of a heartbeat and of an answer at each controller. Replays are about thirty times as frequent as real
+/// heartbeats.
 const REPLAY_PAUSE: Duration = Duration::from_millis(15);
-/// Time in which a host could be given up wrongly, after the time for which every fault is held.
+/// Time to watch for a host that is wrongly declared lost, in addition to the normal duration of a fault.
 const BEARS: Duration = Duration::from_secs(8);
-/// Time limit to give up a host: as long as a cloud may take to agree after anything else.
+/// Time limit for a host to be declared lost. It equals the time that a cloud may take to agree after any other fault.
 const GIVEN_UP: Duration = Duration::from_secs(30);
-/// Time for which a controller must have led until it should have given up a host. It counts a host's silence from its own
-/// election, and needs a lease and a margin for it; this is twice as long.
+/// Time that one controller must have been leader before it should have declared a host lost. A leader counts a host's silence from
+/// its own election, and waits for a lease plus a margin. This value is twice that wait.
 const LED_FOR: Duration = Duration::from_secs(11);
-/// Time limit after that for one of the host's machines to be started elsewhere: as long as a cloud may take for anything else.
+/// Time limit, once a host is declared lost, for one of its machines to start elsewhere. It equals the limit for any other
+/// recovery.
 const ELSEWHERE: Duration = Duration::from_secs(30);
 /// Time for which replays go on when a host comes back.
 const RETURN: Duration = Duration::from_secs(3);
-/// Time without an answer after which a host may be given up.
+/// Time without an answer after which a host may be declared lost.
 const LEASE: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -60,10 +61,11 @@ pub enum Twist {
     Doubled,
     /// All heartbeats of every host, and all answers, come out of order.
     Reordered,
-    /// A host gets answers that are so late that its lease has nearly ended; then it is cut off while such answers are still
-    /// under way.
+    /// A host's answers are delayed until its lease has nearly ended. The host is then cut off while such answers are still in
+    /// flight.
     LateAnswers,
-    /// A host is cut off. Its earlier heartbeats are replayed to every controller again and again, and earlier answers to it.
+    /// A host is cut off. Its earlier heartbeats are replayed repeatedly to every controller, and earlier answers are replayed to
+    /// the host.
     Replayed,
     /// The same as `Replayed`, with a leader that has never heard the host: the leader is killed and comes back as another
     /// process.
@@ -85,7 +87,7 @@ impl Twist {
         }
     }
 
-    /// Returns true if every host still gets enough heartbeats, so that none may be given up.
+    /// Returns true if every host still gets enough heartbeats, so that no host may be declared lost.
     fn bears(self) -> bool {
         matches!(self, Self::Lost | Self::Doubled | Self::Reordered)
     }
@@ -100,11 +102,12 @@ impl fmt::Display for Twist {
 /// A fault in force, with what is needed to undo it.
 pub struct Held {
     twist: Twist,
-    /// The host that is hurt, if not all are.
+    /// The host that the fault hits, unless it hits all hosts.
     agent: usize,
     /// Machines that clients leave alone.
     residents: BTreeSet<String>,
-    /// Residents that run on the host, or if none does, all machines that run there; and since when they should run elsewhere.
+    /// The residents that run on the host, or all its machines if no resident does. `since` is the time from which they should run
+    /// elsewhere.
     machines: Vec<String>,
     since: u64,
     before: Counts,
@@ -212,7 +215,7 @@ impl Held {
         Ok(())
     }
 
-    /// Checks that no host is given up while its heartbeats come often enough.
+    /// Checks that no host is declared lost while its heartbeats arrive often enough.
     async fn all_stay(&self, cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {
         let deadline = Instant::now() + BEARS;
         while Instant::now() < deadline {
@@ -234,7 +237,7 @@ impl Held {
         Ok(())
     }
 
-    /// Checks that the host is given up, and that what ran on it runs elsewhere.
+    /// Checks that the host is declared lost, and that its machines run elsewhere.
     async fn goes(&self, cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {
         let name = cluster.agent_name(self.agent);
         let (deadline, mut led) = (Instant::now() + GIVEN_UP, Led::new());
@@ -274,8 +277,8 @@ impl Held {
         Ok(())
     }
 
-    /// Judges a host whose machines run nowhere else. Clients may have stopped and deleted them, but not the residents: those
-    /// can only lack room.
+    /// Judges the case that none of the host's machines runs elsewhere. Clients may have stopped or deleted ordinary machines. For
+    /// a resident, the only excuse is that no node has room.
     async fn none_moved(&self, cluster: &Cluster, proof: &mut Proof) {
         let (count, within) = (self.machines.len(), ELSEWHERE.as_secs());
         let listed = cluster.machines(TENANT).await;

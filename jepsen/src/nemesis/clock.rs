@@ -6,7 +6,8 @@ use super::{Proof, Scene};
 use crate::cluster::{Cluster, shim::Shim};
 
 const HOUR_NANOS: i64 = 3_600_000_000_000;
-/// Error of a clock's rate, a hundred times what the cloud allows for the drift of clocks: it must cost availability at most.
+/// Error of a clock's rate, in parts per million. It is a hundred times the drift that the cloud allows for, and must cost at most
+/// availability.
 const RATE_PPM: i64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

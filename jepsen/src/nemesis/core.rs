@@ -66,7 +66,7 @@ pub async fn heal_majority_first(
     })
 }
 
-/// Brings these controllers back, and mends the links between them and those.
+/// Restores the controllers in `these`, and repairs their links to the controllers in `those`.
 fn mend(
     cluster: &mut Cluster,
     these: &[usize],

@@ -22,12 +22,12 @@ use crate::cluster::{
 /// Time limit to notice a broken disk: a controller finds out at its next log entry, and clients write all the time.
 const NOTICE: Duration = Duration::from_secs(20);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Delay of a sync on a slow disk, such as a rotating one under load: several fit into an election's timeout.
+/// Delay of a sync on a slow disk, such as a rotating disk under load. Several such syncs fit into an election timeout.
 const SLOW_MICROS: i64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// No write finds space any more, on the leader's disk.
+    /// The leader's disk is full: every write fails.
     Full,
     /// The next sync of the leader's log fails; later ones only seem to succeed.
     FailingSync,
@@ -37,9 +37,9 @@ pub enum Damage {
     PowerCutLeader,
     /// All hosts lose their power at once.
     PowerCutAll,
-    /// A byte in the middle of the log of a stopped follower.
+    /// Corrupts a byte in the middle of a stopped follower's log.
     FlippedLog,
-    /// A byte in the middle of the state tables of a stopped follower.
+    /// Corrupts a byte in the middle of a stopped follower's state tables.
     FlippedTables,
 }
 
@@ -207,7 +207,8 @@ fn cut_power(cluster: &mut Cluster, targets: &[usize], proof: &mut Proof) -> any
     Ok(())
 }
 
-/// Stops a controller gracefully, so that its tables are on disk; flips a byte; and starts it. It must refuse.
+/// Stops a controller gracefully, so that its tables are on disk. Then flips a byte, and checks that the controller refuses to
+/// start.
 async fn flip(cluster: &mut Cluster, target: usize, damage: Damage, proof: &mut Proof) -> anyhow::Result<()> {
     anyhow::ensure!(cluster.terminate(target)?, "SIGTERM did not end {}", cluster.name(target));
     let data = cluster.data(target);

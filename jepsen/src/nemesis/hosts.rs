@@ -19,10 +19,10 @@ use crate::{
     workload::{TENANT, machines::RESIDENT},
 };
 
-/// Time limit to give up a host: a lease, its margin, and a failover of the controllers. A host that is still not given up by
+/// Time limit for a host to be declared lost: a lease, its margin, and a failover of the controllers. A host that is not lost by
 /// then never will be.
 const GIVEN_UP: Duration = Duration::from_secs(20);
-/// Time after that in which the host's machines are started elsewhere, while it is still gone.
+/// Time that the fault continues after the host is declared lost, so that its machines are started elsewhere.
 const ELSEWHERE: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -31,14 +31,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub enum Harm {
     /// Kills the agent: its guests run on meanwhile, and nobody notices.
     KillAgent,
-    /// SIGSTOP until the host is given up, then SIGCONT.
+    /// SIGSTOP until the host is declared lost, then SIGCONT.
     StopAgent,
-    /// Cuts the host off from everybody, until it is given up.
+    /// Cuts the host off from everybody, until it is declared lost.
     CutHost,
-    /// Cuts the host's power until it is given up; its guests end with it.
+    /// Cuts the host's power until it is declared lost; its guests end with it.
     CutPower,
-    /// Cuts the host and the leader off from everybody else, until the others have another leader, which has given the host up.
-    /// The controller that the host still hears does not know that it leads no more.
+    /// Cuts the host and the leader off from everybody else, until a new leader has declared the host lost. The old leader, which
+    /// the host still hears, does not know that it was replaced.
     CutWithLeader,
 }
 
@@ -142,7 +142,7 @@ fn doubt_unless(so: bool, why: &str, proof: &mut Proof) {
     }
 }
 
-/// Returns true if the quorum gives up the host in time; the controller `but` is not asked.
+/// Returns true if the quorum declares the host lost in time; the controller `but` is not asked.
 async fn given_up(cluster: &Cluster, agent: usize, but: Option<usize>) -> bool {
     let deadline = Instant::now() + GIVEN_UP;
     while Instant::now() < deadline {
@@ -160,7 +160,7 @@ pub async fn residents(cluster: &Cluster) -> BTreeSet<String> {
     machines.filter(|vm| vm.name.starts_with(RESIDENT)).map(|vm| vm.id).collect()
 }
 
-/// Returns the host on which most residents run, then most guests; among equals, or when none runs, a random one.
+/// Returns the host with the most running residents, then the most guests. Chooses at random on a tie, or when nothing runs.
 pub fn busiest(cluster: &Cluster, residents: &BTreeSet<String>, chance: &mut Chance) -> anyhow::Result<usize> {
     let spans = effect::spans(&effect::read(&cluster.effects(), 0)?);
     let on = |agent: usize| {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::{Proof, Scene, background::Background};
 use crate::{chance::Chance, cluster::Cluster};
 
-/// A flapping link stays down, and then up, for a time between these.
+/// Shortest time for which a flapping link stays down or up. The next constant is the longest.
 const FLAP_SHORTEST: Duration = Duration::from_millis(100);
 const FLAP_LONGEST_MILLIS: usize = 2000;
 
-/// Links by which nothing comes, as sender and receiver.
+/// Blocked one-way links, each as (sender, receiver).
 pub type Cuts = Vec<(usize, usize)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,11 +41,12 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// Shapes in which links still carry something.
+    /// The shapes that degrade links without cutting them in both directions.
     pub const WEAK: [Self; 6] =
         [Self::DeafLeader, Self::MuteLeader, Self::Flapping, Self::Lossy, Self::DeafFollower, Self::Late];
 
-    /// Returns the shapes in which links carry nothing in either direction, as far as they differ in a quorum of this size.
+    /// Returns the shapes that cut links in both directions. Leaves out shapes that are the same as another in a quorum of this
+    /// size.
     pub fn cuts(controllers: usize) -> Vec<Self> {
         match controllers {
             ..=3 => vec![Self::LeaderAlone, Self::OneLink, Self::Halves, Self::FollowerAlone],
@@ -105,7 +106,7 @@ impl Shape {
     }
 }
 
-/// Returns both directions between each of these and each of those.
+/// Returns the links in both directions between each member of `these` and each member of `those`.
 fn apart(these: &[usize], those: &[usize]) -> Cuts {
     these.iter().flat_map(|a| those.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
@@ -174,7 +175,7 @@ pub fn begin(
     }
 }
 
-/// Returns the controllers with the most cuts: when one is alone, only that one.
+/// Returns the controllers with the most cut links. If one controller is isolated, returns only that controller.
 fn hit(cuts: &Cuts) -> Vec<usize> {
     let count = |member: usize| cuts.iter().filter(|(from, to)| *from == member || *to == member).count();
     let members: std::collections::BTreeSet<usize> = cuts.iter().flat_map(|(from, to)| [*from, *to]).collect();

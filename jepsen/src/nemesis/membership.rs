@@ -11,14 +11,14 @@ use crate::cluster::{Cluster, PATIENCE};
 /// Time limit to hand leadership over, which takes one election without its timeouts.
 const HANDED_OVER: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// New members in a quorum that grows, so that it can lose one more.
+/// Number of members that a growing quorum gains, so that it tolerates one more failure.
 const NEW_MEMBERS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Leadership goes to a follower.
     Transfer,
-    /// Two more controllers, which leave again at the end.
+    /// Two controllers are added, and are removed again at the end.
     Grow,
     /// A follower is removed for ever; at the end its host comes back as a new member.
     RemoveFollower,
@@ -93,7 +93,7 @@ pub async fn begin(
                     proof.doubt("a process is the same");
                 }
             }
-            // The agents' guards stay as they were, of the other version.
+            // The agents' guards are not restarted, so they keep running the other version.
             for agent in 0..cluster.agents() {
                 cluster.kill_agent(agent)?;
                 cluster.restart_agent(agent)?;

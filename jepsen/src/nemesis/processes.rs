@@ -11,8 +11,8 @@ use nix::{
 use super::{Proof, Scene, background::Background};
 use crate::cluster::Cluster;
 
-/// Times for which a slow process is stopped, and then runs: it has a tenth of a processor. A heartbeat's interval fits into
-/// the pause, and an election's timeout does not.
+/// Time for which a slowed process is stopped in each cycle; it then runs briefly, and gets a tenth of a CPU. The stop is longer
+/// than a heartbeat interval and shorter than an election timeout.
 const STOPPED: Duration = Duration::from_millis(180);
 const RUNNING: Duration = Duration::from_millis(20);
 

@@ -10,7 +10,7 @@ use crate::{chance::Chance, cluster::Cluster};
 
 /// Largest number of faults in force together.
 const TOGETHER: usize = 3;
-/// Longest time between the beginnings, and between the ends, of faults that are in force together.
+/// Longest time between the starts, or between the ends, of overlapping faults.
 const APART_MILLIS: usize = 2500;
 
 /// Returns every fault that can hit a part of the quorum while others are in force.
@@ -29,7 +29,7 @@ fn mixable(controllers: usize) -> Vec<Fault> {
     faults
 }
 
-/// Chooses some of them at random, at most one of links: two faults of the same link could not be mended apart.
+/// Chooses some faults at random, with at most one link fault. Two faults on the same link could not be healed separately.
 pub fn mix(controllers: usize, chance: &mut Chance) -> Vec<Fault> {
     let mut chosen: Vec<Fault> = Vec::new();
     let links = |fault: &Fault| matches!(fault, Fault::Links(_));
@@ -71,7 +71,7 @@ pub async fn round(
             some_time(chance).await;
         }
         let mut outcome = fault.heal(cluster, began, now()).await?;
-        // Nothing is promised about what several faults leave together.
+        // Writes are required to continue only under a single fault, not under several at once.
         outcome.must_write &= alone;
         outcomes.push(outcome);
     }

@@ -21,20 +21,20 @@ use crate::{
     thief::{Impostor, Knocks, Loot, knock_at_controller, knock_at_host},
 };
 
-/// Pause between two rounds of calls at every door.
+/// Pause between two rounds of calls to every endpoint.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Theft {
-    /// Runs the removed controller's directory as it was, and shows its certificate, and any that its authority's key signs, at
-    /// every door.
+    /// Runs the removed controller's directory as it was. Also presents its certificate, and certificates forged with its
+    /// authority's key, at every endpoint.
     RemovedController,
-    /// Does the same with a removed host.
+    /// Does the same as `RemovedController` with a removed host.
     RemovedHost,
-    /// Shows the certificate of a living host where only controllers are let in, at controllers and hosts.
+    /// Presents the certificate of an active host to controllers and hosts, in calls that only controllers may make.
     LivingHost,
-    /// A follower is killed, and a thief with the removed controller's authority sits at its address.
+    /// A follower is killed, and an impostor with the removed controller's authority listens at its address.
     Seat,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for Theft {
 pub struct Held {
     knocking: Background,
     knocks: Arc<Mutex<Knocks>>,
-    /// The program on a stolen directory.
+    /// The process that runs on a stolen directory.
     process: Option<Process>,
     seat: Option<Seat>,
 }
@@ -65,7 +65,7 @@ pub struct Held {
 struct Seat {
     victim: usize,
     leave: oneshot::Sender<()>,
-    /// Number of hosts that have spoken to the thief.
+    /// Task that returns how many hosts have connected to the impostor.
     spoken: JoinHandle<anyhow::Result<usize>>,
 }
 
@@ -99,9 +99,9 @@ pub async fn begin(
             processes::kill_process(cluster, victim, proof)?;
             proof.targets.insert(victim);
             proof.must_write = scene.leaves_majority(1);
-            // The first identity is the removed controller's own.
+            // Add 1 to the index, because the first identity is the removed controller's own.
             let seat = sit(cluster, victim, identities[victim + 1].clone());
-            // A host that begins anew looks for a leader everywhere.
+            // Restart an agent, because a starting agent tries every controller's address to find the leader.
             let agent = chance.below(cluster.agents());
             cluster.kill_agent(agent)?;
             cluster.restart_agent(agent)?;
@@ -121,14 +121,14 @@ fn sit(cluster: &Cluster, victim: usize, identity: Identity) -> Seat {
     let place = cluster.place_of_controller(victim);
     let spoken = async move {
         let impostor = Impostor::sit(&address, identity).await?;
-        // The thief was told to leave, or forgotten: either way it is over.
+        // The impostor stops in both cases: when it is told to leave, and when the sender is dropped.
         let _ = left.await;
         Ok(impostor.leave().await)
     };
     Seat { victim, leave, spoken: tokio::spawn(async move { place.act(spoken).await? }) }
 }
 
-/// Shows the identities at every door of controllers and hosts, without end.
+/// Presents the identities at every endpoint of controllers and hosts, in an endless loop.
 fn knock(
     cluster: &Cluster,
     identities: Vec<Identity>,
@@ -136,7 +136,7 @@ fn knock(
     seat: Option<usize>,
     knocks: Arc<Mutex<Knocks>>,
 ) -> anyhow::Result<Background> {
-    // Skip the address at which a thief sits.
+    // Skip the address at which the impostor listens.
     let members = (0..cluster.size()).filter(|member| Some(*member) != seat);
     let controllers: Vec<String> = members.map(|member| cluster.address(member).to_owned()).collect();
     let hosts: Vec<String> = (0..cluster.agents()).map(|agent| cluster.agent_address(agent).to_owned()).collect();
@@ -173,10 +173,10 @@ impl Held {
     /// When the harness itself fails.
     pub async fn end(self, cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Result<()> {
         self.knocking.stop().await?;
-        // The program on a stolen directory may have ended by itself, or waits for a cloud that it has no part in.
+        // The process on the stolen directory may have exited by itself, or may still wait for the cloud that removed it.
         drop(self.process);
         if let Some(Seat { victim, leave, spoken }) = self.seat {
-            // When the thief has left by itself, its error says why.
+            // Ignore a failed send: if the impostor has already stopped, its own error says why.
             let _ = leave.send(());
             let spoken = spoken.await??;
             cluster.restart(victim)?;

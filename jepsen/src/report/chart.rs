@@ -16,11 +16,11 @@ const RIGHT: f64 = 12.0;
 /// Space above the plot, for the numbers of the faults.
 const TOP: f64 = 24.0;
 const BOTTOM: f64 = 30.0;
-/// Powers of ten of a millisecond between which latencies lie: a tenth to ten seconds.
+/// Range of the latency axis, as powers of ten of a millisecond: 0.1 ms to 10 s.
 const DECADES: (f64, f64) = (-1.0, 4.0);
-/// Points that would cover each other are drawn once, which keeps the page at some megabytes.
+/// Grid size for merging points. Overlapping points are drawn once, which keeps the page at a few megabytes.
 const GRID: f64 = 1.5;
-/// Parts of a run for quantiles and rates: wider than a pixel, narrower than a fault.
+/// Number of time buckets for quantiles and rates. A bucket is wider than a pixel and shorter than a fault.
 const BUCKETS: f64 = 150.0;
 
 /// Classes of operations in the style sheet, and their names.
@@ -62,7 +62,7 @@ impl<'a> Charts<'a> {
         self.frame("Latency of every operation, ms", &KINDS, &body)
     }
 
-    /// Draws the quantiles of acknowledged operations, in each short time.
+    /// Draws the latency quantiles of acknowledged operations, per time bucket.
     pub fn latency_quantiles(&self) -> String {
         const QUANTILES: [(&str, &str, f64); 4] =
             [("q50", "median", 0.5), ("q95", "95 %", 0.95), ("q99", "99 %", 0.99), ("q100", "longest", 1.0)];
@@ -131,7 +131,8 @@ impl<'a> Charts<'a> {
         )
     }
 
-    /// Shades the time of each fault, then the time until all agreed again, under the fault's number in the table.
+    /// Shades the duration of each fault, and the time after it until all controllers agreed again. Labels each fault with its
+    /// number in the table.
     fn shades(&self) -> String {
         let (mut out, height) = (String::new(), HEIGHT - TOP - BOTTOM);
         for (number, fault) in self.faults.iter().enumerate() {

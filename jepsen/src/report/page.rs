@@ -9,7 +9,7 @@ use super::{Report, chart::Charts};
 use crate::history::{Kind, Operation};
 
 const STYLE: &str = include_str!("style.css");
-/// Operations of a broken promise that the page shows; the rest is in the history.
+/// Number of operations that the page shows for a broken promise; the rest is in the history.
 const SHOWN: usize = 60;
 
 pub fn render(report: &Report, operations: &[Operation]) -> String {

@@ -26,12 +26,13 @@ use crate::{
 };
 
 const CLIENTS: usize = 3;
-/// Operations of a client on one load balancer: few enough to search their orders, and for a line of the bill each.
+/// Operations per client on one load balancer. They are few enough to search all their orders, and for each to get its own bill
+/// line.
 const TURNS: usize = 25;
 const PAUSE: Duration = Duration::from_millis(80);
 /// Name of the network and of the image.
 const BASE: &str = "balanced";
-/// Keys of the questions at the end.
+/// History keys of the final queries.
 const LEFT: &str = "machines without load balancers";
 const BILL: &str = "bill of load balancers";
 

@@ -30,27 +30,27 @@ use crate::{
 
 /// Name of the member, and of its tenant.
 pub const NAME: &str = "mallory";
-/// Name of the member's image, which is more than any window of a connection takes in unread.
+/// Name of the member's image. The image is larger than any connection window can buffer unread.
 const IMAGE: &str = "unread";
 const IMAGE_BYTES: usize = 16 << 20;
-/// Flavor beyond what any host of a test has: its machine waits before all others for ever.
+/// A flavor too large for any test host, so that its machine waits for ever at the head of the queue.
 const FLAVOR: &str = "enhanced";
 const NETWORK: &str = "home";
 const LONG_BYTES: usize = 900 << 10;
-/// Size that an upload claims to have, and the time between two bytes of it.
+/// Size that an upload claims to have. `TRICKLE` is the pause between two of its bytes.
 const UPLOAD_BYTES: u64 = 1 << 30;
 const TRICKLE: Duration = Duration::from_secs(10);
 /// Time for which the member would hold its streams.
 const HELD_FOR: Duration = Duration::from_secs(3600);
 /// Time limit for a stream to begin; a later one counts as refused.
 const BEGINS: Duration = Duration::from_secs(2);
-/// Streams that the member holds, more than a controller has places for in all; the oldest goes first.
+/// Number of streams that the member holds open, more than a controller allows in total. The oldest is closed first.
 const HELD: usize = 300;
-/// Pause between two of its calls in a run under faults: the others shall have most of a small machine.
+/// Pause between two of the member's calls in a run with faults, so that the other workloads get most of a small machine.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Time for which its streams are held after the run, while everybody is asked.
+/// Time for which the member keeps its streams open after the run, during the final queries.
 const LAST: Duration = Duration::from_secs(60);
-/// Repeats of a hash that fill a sector: a disk is whole sectors of 512 bytes.
+/// Number of 32-byte hashes that fill a sector. A disk must consist of whole sectors of 512 bytes.
 const SECTORS: usize = 512 / 32;
 const SERVED: &str = "served beside a hostile member";
 
@@ -69,7 +69,7 @@ impl Harm {
     pub const ALL: [Self; 7] =
         [Self::Network, Self::Parameter, Self::LongValue, Self::Upload, Self::Download, Self::Watch, Self::Machine];
 
-    /// Returns how many calls the harm takes.
+    /// Returns how many calls this kind of attack makes.
     pub fn calls(self) -> u64 {
         if self == Self::Network { 2 } else { 1 }
     }
@@ -172,7 +172,7 @@ impl Member {
             Harm::Upload => {
                 let upload = tokio::spawn(trickle(client.within(HELD_FOR), id, name));
                 self.hold(Aborted(upload.abort_handle()));
-                // Without a pause here a member that only uploads would begin them without end, faster than any can be sent.
+                // Without this pause, a member that only uploads would start uploads endlessly, faster than any can be sent.
                 tokio::time::sleep(PAUSE).await;
                 Answer::Ok(())
             }
@@ -221,7 +221,7 @@ async fn make_network(client: &Client, name: &str) -> Answer<()> {
     client.ask(&Worker::request_id(), network, call).await.map(drop)
 }
 
-/// Uploads an image of which a byte comes now and then.
+/// Uploads an image very slowly, one byte at a time.
 async fn trickle(client: Client, id: String, name: String) {
     let header = ImportImageHeader {
         tenant: client.tenant(),
@@ -286,7 +286,7 @@ impl Workload for Hostile {
     }
 }
 
-/// Does harm until the run is over; the streams that are open then are held a while longer.
+/// Attacks until the run is over, then holds the open streams a while longer.
 async fn work(mut member: Member, mut worker: Worker) {
     for harm in Harm::ALL.iter().cycle() {
         if worker.shared.is_over() {
@@ -308,7 +308,7 @@ async fn work(mut member: Member, mut worker: Worker) {
     });
 }
 
-/// Does what each tenant may do at any time: change something, give an image, have it back, and watch.
+/// Does what every tenant must be able to do at any time: make a change, import an image, export it, and watch.
 async fn served(client: &mut Client) -> Answer<Value> {
     let id = Worker::request_id();
     let name = format!("beside-{id}");

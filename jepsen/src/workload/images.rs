@@ -24,16 +24,16 @@ use crate::{
 
 /// Copies of an image in a new cloud.
 const REPLICAS: usize = 2;
-/// Size of an image: several chunks of a disk's cache, and nothing for a network.
+/// Size of an image: several chunks of a disk's cache, but negligible for the network.
 const BYTES: usize = 48 << 10;
-/// Pause between two operations: few enough that hosts spend their time on machines.
+/// Pause between two operations, so that hosts spend most of their time on machines.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Imports a new image once in so many operations; the others export an existing one.
+/// One in this many operations imports a new image; the others export an existing image.
 const EXPORTS_PER_IMPORT: usize = 4;
-/// Time limit after calm for the bytes to reach the hosts that should have them.
+/// Time limit, after the faults have ended, for images to reach the hosts that should have them.
 const REPAIR: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// Keys of the questions at the end.
+/// History keys of the final queries.
 const FETCHED: &str = "images fetched";
 const DISKS: &str = "images on disk";
 
@@ -53,7 +53,7 @@ impl Workload for Images {
         Box::pin(async {
             let mut worker = site.worker(&mut Chance::new(0))?;
             let deadline = Instant::now() + SETTLE;
-            // An import whose answer was lost has taken its name.
+            // Use a new name for each attempt: an import whose answer was lost may have taken the last name.
             for number in 0.. {
                 if import_one(&mut worker, &format!("image-first-{number}")).await {
                     break;
@@ -184,7 +184,7 @@ fn all_there(cluster: &Cluster, images: &[(String, Value)]) -> io::Result<bool> 
     Ok(images.iter().all(|(_, digest)| copies(digest.as_str().unwrap_or_default()) >= REPLICAS))
 }
 
-/// Returns every blob of a host: the digest by which it is kept, and that of its bytes.
+/// Returns every blob of a host: the digest that it is stored under, and the actual digest of its bytes.
 fn on_disk(data: &Path) -> io::Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(data.join("images"))? {

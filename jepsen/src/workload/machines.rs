@@ -26,26 +26,25 @@ mod floating;
 mod owner;
 
 const OWNERS: usize = 3;
-/// Machines that must not run twice and stay for the whole run: nobody stops, moves or deletes them, so a host that is lost with
-/// one of them shows whether it runs elsewhere.
+/// Number of residents: machines that must not run twice, and that no client stops, moves or deletes. When a resident's host is
+/// lost, the resident shows whether machines are restarted elsewhere.
 const RESIDENTS: usize = 3;
-/// Prefix of their names.
+/// Prefix of the residents' names.
 pub const RESIDENT: &str = "resident-";
-/// Machines that the tenant may have at one time: fewer than are wanted, and than fit on three hosts of four; more than fit on
-/// two.
+/// The tenant's quota of machines. It is lower than clients want, and lower than three hosts with four machines each can hold. It
+/// is more than two hosts can hold.
 const QUOTA: u64 = 9;
 const NETWORK: &str = "blue";
-/// Thirteen addresses for ten machines, so that one that was freed is soon used again.
+/// The range has thirteen addresses for ten machines, so that a freed address is soon reused.
 const RANGE: &str = "10.0.0.0/28";
 const IMAGE: &str = "disk";
 const IMAGE_BYTES: usize = 64 << 10;
-/// Bytes of an image in one message, which may have a megabyte.
+/// Bytes of an image per message. A message may hold up to a megabyte.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Time limit after calm for machines to come to rest: a host that was lost comes back, and each machine that waited is
-/// started.
+/// Time limit, after the faults have ended, for machines to settle: a lost host comes back, and each waiting machine is started.
 const REST: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// Keys of the questions at the end.
+/// History keys of the final queries.
 const AT_REST: &str = "machines at rest";
 const EMPTY: &str = "no machines";
 const BILL: &str = "bill";
@@ -170,7 +169,7 @@ pub(super) async fn import(client: &Client, request_id: &str, name: &str, bytes:
     client.ask(request_id, stream, call).await.map(|image| image.digest)
 }
 
-/// Waits for rest, asks every controller, deletes everything, asks again, and asks for the bill.
+/// Waits for the machines to settle, and queries every controller. Then deletes everything, queries again, and fetches the bill.
 async fn finish(site: &Site<'_>) -> anyhow::Result<()> {
     let client = site.clients()?.remove(0);
     wait(async || rests(&client).await).await;
@@ -183,7 +182,7 @@ async fn finish(site: &Site<'_>) -> anyhow::Result<()> {
     }
     wait(async || is_empty(&client).await).await;
     site.ask_all(EMPTY, async |client| everything(client).await).await?;
-    // A later entry makes this a time in the past of every controller.
+    // The write below adds a later log entry, which puts this time in the past for every controller.
     let to = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_millis();
     tokio::time::sleep(Duration::from_millis(5)).await;
     site.once(async |client, id| client.clone().set_parameter(id, "the-end", "", None).await.map(drop)).await?;
@@ -191,7 +190,7 @@ async fn finish(site: &Site<'_>) -> anyhow::Result<()> {
     site.ask_all(BILL, async |client| bill(client, to).await).await
 }
 
-/// Waits until the condition is true; if it is not in time, that is for the checkers.
+/// Waits until the condition is true. A timeout is no error here; the checkers judge the result.
 pub(super) async fn wait(so: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + REST.max(SETTLE);
     while Instant::now() < deadline && !so().await {

@@ -18,15 +18,16 @@ use crate::{
 const CLIENTS: usize = 2;
 /// Networks that are made before the first fault.
 const FIRST: usize = 2;
-/// Networks of one client at one time: with two clients fewer than a new tenant may have.
+/// Networks per client at one time. Two clients together stay below the quota of a new tenant.
 const NETWORKS: usize = 3;
-/// Sixteen VNIs, for ten networks at most: they come round within seconds.
+/// Highest VNI. With sixteen VNIs for at most ten networks, VNIs are reused within seconds.
 const LAST_VNI: u64 = 4096 + 15;
-/// Slows this workload down against the registers: a network has an address range, and each client has some thousand.
+/// Pause between two operations, in multiples of `PAUSE`. This workload is slower than the registers, because each network needs an
+/// address range and a client has only a few thousand.
 const PAUSES: u32 = 60;
 /// Rows per page, more than there ever are.
 const PAGE: u32 = 1000;
-/// Key of the question at the end.
+/// History key of the final query.
 const AT_REST: &str = "networks at rest";
 
 pub struct Networks;
@@ -46,7 +47,7 @@ impl Workload for Networks {
             site.set("vni-last", LAST_VNI).await?;
             let mut worker = site.worker(&mut Chance::new(0))?;
             let deadline = Instant::now() + SETTLE;
-            // A request whose answer was lost has taken its name and its range.
+            // Use a new name and range for each attempt: a request whose answer was lost may have taken the last ones.
             for number in 0.. {
                 let (name, range) = (format!("network-first-{number}"), range(CLIENTS, number));
                 ask(&mut worker, Function::CreateNetwork, &name, &range).await;
@@ -98,8 +99,8 @@ async fn work(mut worker: Worker, number: usize) {
     }
 }
 
-/// Sends a request once, to a random controller. True for a creation that may have been done, and for a deletion that was done
-/// or need not be.
+/// Sends a request once, to a random controller. Returns true if a creation may have succeeded, or if a deletion succeeded or was
+/// not needed.
 async fn ask(worker: &mut Worker, f: Function, name: &str, range: &str) -> bool {
     let client = worker.client();
     let req = if f == Function::Networks { String::new() } else { Worker::request_id() };
@@ -127,7 +128,7 @@ async fn ask(worker: &mut Worker, f: Function, name: &str, range: &str) -> bool 
     }
 }
 
-/// Returns sixteen addresses that no other network of the tenant has.
+/// Returns a /28 range that no other network of the tenant has.
 fn range(client: usize, count: usize) -> String {
     format!("10.{}.{}.{}/28", 16 + client, count / 16 % 256, count % 16 * 16)
 }

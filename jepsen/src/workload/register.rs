@@ -22,9 +22,9 @@ use crate::{
     history::Function,
 };
 
-/// Number of clients: with four keys in use, fewer than twelve are at a key at any time.
+/// Number of clients. With four keys in use, fewer than twelve work on one key at any time.
 const CLIENTS: usize = 6;
-/// Keys in use at one time: few, so that clients meet on them.
+/// Number of keys in use at one time. It is small, so that clients contend for them.
 const KEYS: u64 = 4;
 /// Operations on a key before it is retired.
 const OPERATIONS_PER_KEY: u64 = 300;
@@ -78,7 +78,8 @@ async fn work(mut worker: Worker, numbers: Arc<Numbers>) {
     }
 }
 
-/// Returns the key of the nth operation: `KEYS` generations of keys are in use side by side, and each is left at its end.
+/// Returns the key for the operation with this number. `KEYS` keys are in use at a time, and each is retired after
+/// `OPERATIONS_PER_KEY` operations.
 fn key(operation: u64) -> String {
     let slot = operation % KEYS;
     format!("register-{slot}-{}", operation / KEYS / OPERATIONS_PER_KEY)
@@ -129,7 +130,7 @@ async fn compare_and_set(
     worker.invoke(&asked);
     let answer = client.set_parameter(&asked.req, key, &value, Some(version)).await;
     if matches!(answer, Answer::Fail(_)) {
-        // The key has another version now; without forgetting, this client would fail for ever.
+        // Forget the cached version, which is out of date. Otherwise this client would fail for ever.
         seen.remove(key);
     }
     finish(worker, asked, answer, key, value, seen).await;

@@ -19,9 +19,10 @@ const CLIENTS: usize = 2;
 const PREFIX: &str = "element-";
 /// The name of the set in the history.
 const SET: &str = "set";
-/// Elements that are added for one list: a list costs much more.
+/// Number of additions per list operation, because a list costs much more.
 const ADDS_PER_LIST: usize = 50;
-/// Slows this workload down against the registers, so that the set stays small enough to be listed.
+/// Pause between two operations, in multiples of `PAUSE`. This workload is slower than the registers, so that the set stays small
+/// enough to be listed.
 const PAUSES: u32 = 4;
 
 pub struct Elements;

@@ -17,9 +17,10 @@ use crate::{
 };
 
 const WATCHERS: usize = 3;
-/// Longest watch at one controller, in seconds, so that going on elsewhere is tested without faults too.
+/// Longest watch at one controller, in seconds, so that resuming at another controller is tested without faults too.
 const SECONDS_AT_ONE: usize = 8;
-/// Refusals after which a watcher begins anew, as its user would: controllers that were all started again remember no changes.
+/// Number of refusals after which a watcher starts afresh, as a real user would. Once all controllers have restarted, none
+/// remembers earlier changes.
 const FORGOTTEN: u32 = 6;
 
 pub struct Watchers;
@@ -64,7 +65,7 @@ async fn work(mut worker: Worker) {
                 tokio::time::sleep(PAUSE_AFTER_SILENCE).await;
             }
             Answer::Info(why) => {
-                // A watch changes nothing, so that it did not begin is certain.
+                // Record a definite failure: a watch changes nothing, so its outcome is never unknown.
                 worker.fail(&asked, why);
                 tokio::time::sleep(PAUSE_AFTER_SILENCE).await;
             }

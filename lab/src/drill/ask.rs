@@ -11,14 +11,14 @@ use api::{
 /// Rows per page: the most that a controller returns.
 const PAGE: u32 = 1000;
 
-/// `ask!(client, get_vm, body)`: the reply of a call that changes nothing.
+/// `ask!(client, get_vm, body)` makes a read-only call and returns its reply.
 macro_rules! ask {
     ($client:expr, $method:ident, $body:expr) => {
         $client.read($body, |mut stub, request| async move { stub.$method(request).await }).await
     };
 }
 
-/// `tell!(client, create_vm, body)`: the reply of a call that changes something.
+/// `tell!(client, create_vm, body)` makes a mutating call and returns its reply.
 macro_rules! tell {
     ($client:expr, $method:ident, $body:expr) => {
         $client
@@ -80,7 +80,7 @@ pub async fn vm(client: &Client, tenant: &str, vm: &str) -> Result<Vm, ApiError>
     ask!(client, get_vm, body)
 }
 
-/// Accepts the error `code` as success: something is there already, or gone already.
+/// Treats the error `code` as success, for a resource that already exists or is already gone.
 pub fn unless(code: &str, outcome: Result<(), ApiError>) -> Result<(), ApiError> {
     match outcome {
         Err(error) if error.code == code => Ok(()),

@@ -22,7 +22,7 @@ pub fn refused(why: impl Into<String>) -> ApiError {
     ApiError::new("precondition", why)
 }
 
-/// Checks what can be known without asking the cloud.
+/// Checks the preconditions that need no request to the cloud.
 ///
 /// # Errors
 /// Why it cannot run here.
@@ -49,7 +49,7 @@ pub fn kind(kind: Kind, cloud: Option<&Cloud>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks that the cloud is healthy: existing faults would be taken for the drill's.
+/// Checks that the cloud is healthy, so that existing faults are not mistaken for effects of the drill.
 ///
 /// # Errors
 /// What is wrong with it.
@@ -113,7 +113,7 @@ pub async fn machines(kind: Kind, client: &Client) -> Result<(), ApiError> {
     }
 }
 
-/// Checks that the tenant's parameter allows the drill on a live cloud; returns the machine for a drill of one.
+/// Checks that the tenant's parameter allows the drill on a live cloud. For a drill on a single machine, returns that machine.
 ///
 /// # Errors
 /// When the parameter does not name it.

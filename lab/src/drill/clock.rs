@@ -29,7 +29,7 @@ use super::{
 use crate::{act, member, write_private};
 
 const HOUR_MILLIS: i64 = 3_600_000;
-/// A lease of five seconds, and as long again until a host that the clock step might cost is declared lost.
+/// Time after which a host would be declared lost if the clock step had ended its lease: five seconds of lease, and five more.
 const LONGER_THAN_A_LEASE: Duration = Duration::from_secs(10);
 /// Time limit for a controller to stop: it hands leadership over first.
 const POLITE: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 const SAID: Duration = Duration::from_secs(10);
 /// Tolerance for times in a log: the clock step is an hour.
 const NEAR_MILLIS: u64 = 60_000;
-/// Tolerance for the cloud's time: it may run a hundredth fast or slow, and a reading is as old as the newest log entry.
+/// Tolerance for the cloud's time. That time may run 1% fast or slow, and a reading is as old as the newest log entry.
 const SLACK: Duration = Duration::from_secs(2);
 const SLEW: u32 = 100;
 
@@ -73,7 +73,7 @@ pub async fn clock_step(stage: &mut Stage) -> Result<()> {
     Ok(())
 }
 
-/// Restarts a follower with a wall clock of its own, which is still right, and makes it the leader.
+/// Restarts a follower with its own wall clock, still set correctly, and makes it the leader.
 async fn own_clock(stage: &mut Stage) -> Result<(String, u64)> {
     let quorum = led(stage).await?;
     let id = *quorum.others.first().context("nobody else votes")?;
@@ -136,13 +136,13 @@ async fn step(stage: &mut Stage, name: &str, hours: i64, time: &mut Time) -> Res
     Ok(())
 }
 
-/// Returns true if a log line is from about that time.
+/// Returns true if the timestamp of a log line is close to `millis`.
 fn is_of(line: &str, millis: u64) -> bool {
     let text: String = line.chars().take(19).collect();
     moment(&text).is_ok_and(|at| at.abs_diff(millis) < NEAR_MILLIS)
 }
 
-/// The cloud's own time beside this program's monotonic clock.
+/// A reading of the cloud's time, paired with this program's monotonic clock.
 struct Time {
     began: Instant,
     first_millis: u64,
@@ -209,8 +209,8 @@ async fn billed(stage: &mut Stage, machines: &[Vm], time: &Time) -> Result<()> {
     Ok(())
 }
 
-/// Records a doubt when another controller led meanwhile. The time of day does not decide elections, but a busy machine may
-/// cause one; then the stepped clock was perhaps not the leader's.
+/// Records a doubt if another controller became leader meanwhile, because the stepped clock may then not have been the leader's.
+/// The wall clock does not affect elections, but a busy machine may cause one.
 fn leads_on(stage: &mut Stage, id: u64, at: Micros) {
     let other = stage.record.see().leaders.iter().find(|now| now.at_micros >= at && now.leader != id).cloned();
     if let Some(other) = other {

@@ -20,17 +20,17 @@ use crate::{Cloud, act, member, process::ProcessId, rebuild};
 pub enum Heal {
     /// Starts a controller, or a host and its agent.
     Start(String),
-    /// Restarts a controller as it runs without the drill.
+    /// Restarts a controller with its normal settings.
     Restart(String),
     /// Makes a controller that lost its data a voter again.
     Rejoin(String),
-    /// Rebuilds the quorum from this controller alone, when no majority is left.
+    /// Rebuilds the quorum from this controller alone, if no majority is left.
     Rebuild(String),
     /// Stops a former voter and removes its data.
     Expel(String),
     Plug(String),
     Continue(String, ProcessId),
-    /// Machine and tenant.
+    /// Deletes a machine of a tenant.
     DeleteVm {
         tenant: String,
         vm: String,
@@ -69,14 +69,15 @@ impl fmt::Display for Heal {
     }
 }
 
-/// Time limit for resources in use: a deleted machine holds what it was made from until its host reports it gone.
+/// Time limit to delete a resource that is still in use. A deleted machine holds the resources that it was made from until its host
+/// reports it gone.
 const IN_USE: Duration = Duration::from_secs(60);
 /// Time limit for a controller to stop: a leader hands leadership over first.
 const POLITE: Duration = Duration::from_secs(10);
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 impl Heal {
-    /// Heals, and waits for what is still in use.
+    /// Carries out the repair, and waits if a resource is still in use.
     ///
     /// # Errors
     /// With one sentence.
@@ -115,8 +116,8 @@ impl Heal {
             Self::Plug(name) => act::plug(of_up(cloud)?, name).await,
             Self::Continue(_, process) => {
                 process.signal(Signal::SIGCONT)?;
-                // nsenter stops itself with its child. While it is stopped, nobody reaps the child, and the host could never be
-                // switched off.
+                // nsenter stops itself when its child stops. Resume it too: otherwise it cannot reap the child, and the host could
+                // never be switched off.
                 process.parent().map_or(Ok(()), |parent| parent.signal(Signal::SIGCONT))
             }
             Self::DeleteVm { tenant, vm } => {

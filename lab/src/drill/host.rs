@@ -25,23 +25,21 @@ pub enum Hurt {
     Agent,
 }
 
-/// Time limit for a host to be declared lost: leases end after five seconds, and a failover and a busy machine take less than
-/// the rest.
+/// Time limit for a host to be declared lost. A lease ends after five seconds; the rest allows for a failover and a busy machine.
 const LOST: Duration = Duration::from_secs(60);
 /// Time limit for machines to run elsewhere: an image may have to be fetched, and emulated machines start slowly.
 const ELSEWHERE: Duration = Duration::from_secs(180);
 /// Time limit for a host to be back: it boots, its agent joins, and it sets aside the guests that were re-created elsewhere.
 const BACK: Duration = Duration::from_secs(120);
-/// Target for declaring a host lost: a lease of five seconds that was renewed at the last moment, and five more (issue:
-/// "declared ≤ 5 s after the last renewal could have been valid").
+/// Target time for declaring a host lost: a lease of five seconds that was renewed at the last moment, plus five seconds.
 const LOST_TARGET: Duration = Duration::from_secs(10);
 const STARTED_TARGET: Duration = Duration::from_secs(15);
-/// Target for stopping a machine that may never run twice: lease and margin (ADR 0014).
+/// Target time for stopping a machine that must never run twice: the lease plus its margin (ADR 0014).
 const STOPPED_TARGET: Duration = Duration::from_millis(5_500);
 /// Time for data that was on the wire to arrive after the cable is pulled.
 const SETTLES: Duration = Duration::from_millis(200);
 
-/// The host that is hurt, and the machines on it.
+/// The host that the fault hits, and the machines on it.
 struct Scene {
     host: String,
     machines: Vec<Vm>,
@@ -97,7 +95,7 @@ async fn busiest(stage: &Stage) -> Result<Scene> {
 /// Measurements at the beginning of the fault, compared at its end.
 struct Proof {
     at: Micros,
-    /// Bytes that the port had carried when the fault had settled.
+    /// Byte counter of the switch port, read once the fault had settled.
     carried: u64,
     process: Option<ProcessId>,
 }
@@ -159,8 +157,8 @@ async fn lost(stage: &mut Stage, scene: &Scene, at: Micros) {
     }
 }
 
-/// Checks that a host without its agent is not lost: its guard answers for it. Its machines run on, those that must not run
-/// twice as well.
+/// Checks that a host without its agent is not declared lost, because its guard answers for it. All its machines keep running,
+/// including those that must not run twice.
 async fn spoken_for(stage: &mut Stage, scene: &Scene, at: Micros) {
     let host = scene.host.as_str();
     let what = format!("{host} is up without its agent");
@@ -183,7 +181,7 @@ async fn spoken_for(stage: &mut Stage, scene: &Scene, at: Micros) {
     stage.findings.broken.append(&mut broken);
 }
 
-/// Checks that each machine runs on another host, by that host's processes and by what the cloud reports.
+/// Checks that each machine runs on another host, according to both that host's processes and the cloud's reports.
 async fn elsewhere(stage: &mut Stage, scene: &Scene, at: Micros) {
     let host = scene.host.as_str();
     for vm in &scene.machines {

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use super::kind::Kind;
 
-/// Limits the results per drill: two years of weekly runs, or three months of daily ones; a page has up to some megabytes.
+/// Limits the results kept per drill, because a page can take a few megabytes. It covers two years of weekly runs, or three months
+/// of daily runs.
 const MOST: usize = 100;
 
 /// Writes the result and the page, and removes the oldest of this drill beyond the limit.
@@ -24,7 +25,7 @@ pub fn keep(folder: &Path, kind: Kind, at_millis: u64, result: &str, page: &str)
     write(folder, kind, at_millis, &[("html", page), ("json", result)])
 }
 
-/// Stores why a run did not start: nobody else would report it.
+/// Stores why an unattended run did not start, because nothing else would report it.
 ///
 /// # Errors
 /// When the disk refuses.

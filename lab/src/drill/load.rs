@@ -31,7 +31,7 @@ const EVERY: Duration = Duration::from_millis(20);
 /// Time limit of a request: longer than any failover on a healthy machine, and as long as a person waits.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Names the parameters that the client writes; whoever prepared the tenant removes them.
+/// Returns the keys of the parameters that the client writes. The code that prepared the tenant removes them.
 pub fn keys() -> impl Iterator<Item = String> {
     (0..PAIRS).map(|pair| format!("drill-client-{pair}"))
 }

@@ -29,14 +29,14 @@ use super::{
 };
 use crate::{act, rebuild};
 
-/// Time limit for a refusal: a controller waits five seconds for a majority first, and may not know the outcome of the first
+/// Time limit for a refusal. A controller first waits five seconds for a majority, and may report an unknown outcome for the first
 /// write.
 const REFUSED: Duration = Duration::from_secs(20);
 /// Time limit for the hosts to follow: agents try the controllers one by one, and each reports what it holds.
 const FOLLOWED: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The controller that survives and those that are killed, by name.
+/// The names of the controller that survives and of the controllers that are killed.
 struct Parts {
     survivor: String,
     survivor_id: u64,
@@ -113,7 +113,7 @@ struct Lost {
     without: Micros,
 }
 
-/// Kills the controllers in this order, and takes the data of each away.
+/// Kills the controllers in this order, and removes the data of each.
 async fn lose(stage: &mut Stage, parts: &Parts) -> Result<Lost> {
     for name in &parts.spare {
         kill(stage, name).await?;
@@ -208,7 +208,7 @@ async fn follow(stage: &mut Stage, parts: &Parts) -> Result<()> {
     Ok(())
 }
 
-/// Checks that an old voter, started from a kept copy, ends by itself, says why, and never starts again.
+/// Starts an old voter from a saved copy of its data. Checks that it exits by itself, says why, and never starts again.
 async fn shut_out(stage: &mut Stage, name: &str) -> Result<()> {
     rebuild::give_back(stage.cloud()?, name)?;
     let tries = [
@@ -220,7 +220,7 @@ async fn shut_out(stage: &mut Stage, name: &str) -> Result<()> {
         let before = fs::metadata(&log).map_or(0, |log| log.len());
         stage.say(&format!("the old {name} is started from a kept copy of its data"));
         let from = stage.record.now();
-        // A controller that ends at once may be gone before it can be observed; its log tells.
+        // A controller that exits at once may be gone before it can be observed. Its log then shows what happened.
         let started = act::start_controller(stage.cloud()?, name, &[]).await;
         let process = process_of(stage.cloud()?, name).ok().filter(|_| started.is_ok());
         let asked = Instant::now();
@@ -250,7 +250,7 @@ async fn shut_out(stage: &mut Stage, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Joins new controllers in the places of the lost ones, under ids that no voter ever had.
+/// Replaces the lost controllers with new ones, under ids that no voter ever had.
 async fn join(stage: &mut Stage, parts: &Parts) -> Result<()> {
     stage.heals.retain(|heal| !matches!(heal, Heal::Rebuild(_)));
     for name in parts.lost() {

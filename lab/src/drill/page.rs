@@ -18,7 +18,7 @@ mod lanes;
 
 const STYLE: &str = include_str!("page/style.css");
 
-/// Renders one run, or several: then their distribution comes first, and the slowest run is open.
+/// Renders one run or several. With several, their distribution comes first, and the slowest run is expanded.
 pub fn render(runs: &[Report], distributions: &[Distribution]) -> String {
     let name = runs.first().map(|run| run.drill.name()).unwrap_or_default();
     let verdict = overall(runs);
@@ -53,7 +53,7 @@ pub fn render(runs: &[Report], distributions: &[Distribution]) -> String {
     page
 }
 
-/// Returns the longest measure with a target, by which runs are ranked.
+/// Returns the longest of the measures that have a target. Runs are ranked by it.
 fn weight(run: &Report) -> u64 {
     run.measures
         .iter()

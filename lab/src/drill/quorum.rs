@@ -17,7 +17,7 @@ use crate::{
     process::{ProcessId, run},
 };
 
-/// Time limit for an election: it is enough for many, so a quorum without a leader by then will not get one.
+/// Time limit for an election. It allows many attempts, so a quorum without a leader by then will not get one.
 pub const ELECTION: Duration = Duration::from_secs(60);
 /// Time limit to notice a full disk: a controller finds out at its next log entry.
 const NOTICE: Duration = Duration::from_secs(30);

@@ -38,7 +38,7 @@ impl Record {
         Micros::try_from(moment.saturating_duration_since(self.began).as_micros()).unwrap_or(Micros::MAX)
     }
 
-    /// Locks the timeline. Each change to it is complete, so a panic elsewhere does not spoil it.
+    /// Locks the timeline. No change leaves it half-updated, so a panic in another thread does not corrupt it.
     pub fn see(&self) -> MutexGuard<'_, Timeline> {
         self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -49,7 +49,7 @@ impl Record {
         from_micros
     }
 
-    /// Starts the phase before the fault now: until here, connections were being made.
+    /// Starts the phase before the fault. The time until now was spent opening connections.
     pub fn ready(&self) {
         let now = self.now();
         if let Some(before) = self.see().phases.first_mut() {
@@ -70,7 +70,7 @@ impl Record {
         }
     }
 
-    /// Makes observers end at their next look.
+    /// Makes the observers stop at their next poll.
     pub fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
     }

@@ -16,7 +16,7 @@ use super::{
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     Passed,
-    /// Undecided: the fault is not proved, or the observers did not look well enough.
+    /// Undecided: the fault is not proved, or the observations were not good enough.
     Unknown,
     Failed,
 }
@@ -34,12 +34,12 @@ impl fmt::Display for Verdict {
 /// Findings of a drill, a sentence each.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Findings {
-    /// Proof that the fault really happened, from another source than the drill.
+    /// Proof that the fault really happened, from a source other than the drill.
     pub evidence: Vec<String>,
     pub doubts: Vec<String>,
-    /// Rules that must always hold, and did not.
+    /// Rules that must always hold and were broken.
     pub broken: Vec<String>,
-    /// Things that should have come back, and did not.
+    /// Things that should have recovered and did not.
     pub unrecovered: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct ClientSeen {
     /// Latency of writes from the fault until it was healed.
     pub writes_during: Latency,
     pub reads_during: Latency,
-    /// The longest time from the fault to the end without an acknowledged write.
+    /// The longest gap between acknowledged writes, from the fault to the end of the drill.
     pub write_gap_micros: Micros,
 }
 
@@ -102,7 +102,7 @@ pub struct Report {
     pub losses: Vec<LossSeen>,
     pub client: ClientSeen,
     pub overlaps: Vec<Overlap>,
-    /// True if the hosts' own processes showed where the machines ran.
+    /// True if the hosts' own processes were observed, to see where the machines really ran.
     pub truth: bool,
     pub timeline: Timeline,
 }
@@ -124,7 +124,7 @@ pub struct Observed {
     pub timeline: Timeline,
 }
 
-/// Least looks per second: what a guest does in less than a tenth of a second is not proved either way.
+/// Minimum polls per second. Anything that a guest does in less than a tenth of a second may go unseen.
 const LOOKS_PER_SECOND: u64 = 20;
 
 impl Report {
@@ -225,7 +225,7 @@ pub fn distributions(reports: &[Report]) -> Vec<Distribution> {
     }
     let distribution = |(name, target_micros, mut values): (_, _, Vec<Micros>)| {
         values.sort_unstable();
-        // Nearest rank: every figure is one that was measured.
+        // Use the nearest-rank method, so that every percentile is a measured value.
         let rank = |percent: usize| values[(values.len() * percent).div_ceil(100).max(1) - 1];
         let (p50_micros, p95_micros, max_micros) = (rank(50), rank(95), rank(100));
         Distribution { name, count: values.len(), p50_micros, p95_micros, max_micros, target_micros }
@@ -254,7 +254,7 @@ pub mod tests {
         *,
     };
 
-    /// A host's power cut as it should be seen: a second before, two of fault, one after.
+    /// Returns the ideal observations of a host's power cut: one second before the fault, two seconds of fault, one second after.
     pub fn observed() -> Observed {
         let phase = |from_micros, kind| Phase { from_micros, kind };
         let home = |at_micros, host: &str, run| HomeChange { at_micros, vm: "vm-1".into(), host: host.into(), run };

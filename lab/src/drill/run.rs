@@ -38,12 +38,12 @@ const BEFORE: Duration = Duration::from_secs(3);
 const WARM: Duration = Duration::from_secs(60);
 /// Time after the healing, so that late effects are seen too.
 const AFTER: Duration = Duration::from_secs(2);
-/// Time limit for observers to end: they end at their next look, but a request may be under way.
+/// Time limit for observers to stop. They stop at their next poll, but a request may be in flight.
 const LAST_LOOK: Duration = Duration::from_secs(5);
 /// Time limit between two runs, for the effects of the last one to settle.
 const SETTLE: Duration = Duration::from_secs(120);
 
-/// Runs the drill as often as asked; returns the reports, and what could not be removed of what was made for it.
+/// Runs the drill as often as asked. Returns the reports, and the drill's own resources that could not be removed.
 ///
 /// # Errors
 /// When it may not run: then nothing was done to the cloud that is not removed again.
@@ -137,7 +137,7 @@ async fn settled(kind: Kind, client: &Client) -> Result<()> {
 /// Runs the drill once; returns the report, and whether a person stopped it.
 async fn one(args: &RunArgs, client: &Client, tenant: &str, only: Option<&Vm>) -> Result<(Report, bool)> {
     let (began_at_millis, record) = (now_millis(), Arc::new(Record::begin()));
-    // Read the cloud's record again: the run before this one has started processes.
+    // Reload the cloud's record, because the previous run has started processes.
     let cloud = if args.how.live { None } else { Some(Cloud::load(&args.how.placement.dir)?) };
     let (surroundings, exclusive) = look_around(args, cloud.as_ref(), client).await?;
     let eyes = cloud.as_ref().map(|cloud| truth::watch(cloud, record.clone())).transpose()?;

@@ -33,7 +33,7 @@ pub struct Own<'a> {
     pub recovery: &'a str,
 }
 
-/// Makes the drill's tenant; what was made is in `undo`, also when this fails half-way.
+/// Creates the drill's tenant. Adds each created resource to `undo`, even if a later step fails.
 ///
 /// # Errors
 /// With one sentence.

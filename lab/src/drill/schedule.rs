@@ -41,7 +41,7 @@ pub struct ScheduleArgs {
     /// Directory for the result (JSON) and page of each run; the newest hundred of each drill stay
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/trefoil/drills")]
     keep: PathBuf,
-    /// Directory for the units; in any other than the default they are written and not started
+    /// Directory for the units; outside the default directory they are only written, not started
     #[arg(long, value_name = "DIRECTORY", default_value = SYSTEM_UNITS)]
     units: PathBuf,
     /// Only show what would be written
@@ -56,7 +56,7 @@ pub struct ScheduleArgs {
 }
 
 const SYSTEM_UNITS: &str = "/etc/systemd/system";
-/// Exists when systemd runs this machine.
+/// Path that exists only if systemd manages this machine.
 const SYSTEMD_RUNS: &str = "/run/systemd/system";
 
 /// A schedule, as written or found.
@@ -163,7 +163,7 @@ fn paths(units: &Path, kind: Kind) -> (PathBuf, PathBuf) {
     (units.join(name(kind, "service")), units.join(name(kind, "timer")))
 }
 
-/// Checks the expression with systemd where it is installed; always refuses text that would be another line of the unit.
+/// Validates the calendar expression with systemd, if that is installed. Always refuses text that would add a line to the unit.
 fn valid(calendar: &str) -> Result<(), ApiError> {
     let refused =
         |why: &str| ApiError::invalid(format!("'{}' is no calendar expression: {why}", calendar.escape_default()));
@@ -176,7 +176,7 @@ fn valid(calendar: &str) -> Result<(), ApiError> {
             let said = String::from_utf8_lossy(&output.stderr);
             Err(refused(said.lines().next().unwrap_or("systemd refuses it")))
         }
-        // Without systemd here the units are for another machine, whose systemd will check them.
+        // If systemd is not installed here, the units are for another machine, whose systemd will check them.
         _ => Ok(()),
     }
 }
@@ -215,7 +215,7 @@ fn command(kind: Kind, args: &ScheduleArgs, global: &Global) -> Result<String> {
     Ok(words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))
 }
 
-/// systemd.service(5), 'Command Lines': `%` and `$` are doubled, and what has more than plain characters is put in quotes.
+/// Quotes a word as in systemd.service(5), 'Command Lines'. Doubles `%` and `$`, and puts a word with special characters in quotes.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
     let text = word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
@@ -231,7 +231,7 @@ fn service_unit(kind: Kind, command: &str) -> String {
     )
 }
 
-/// Returns the timer. A missed run is not made up for: when a machine comes up again, nobody wants a drill.
+/// Returns the timer unit. A missed run is skipped, because nobody wants a drill right after a machine has booted.
 fn timer_unit(kind: Kind, calendar: &str) -> String {
     let name = kind.name();
     format!(

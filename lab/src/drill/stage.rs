@@ -14,7 +14,7 @@ use super::{
 };
 use crate::Cloud;
 
-/// Interval at which the record is looked at again; no request is sent for it.
+/// Interval for polling the record. A poll sends no request.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 pub struct Stage {
@@ -50,7 +50,7 @@ impl Stage {
         self.cloud.as_mut().context("only the processes of a cloud of `trefoil up` can be reached")
     }
 
-    /// Announces the fault, which begins now. Returns its time, and false in a rehearsal: then nothing may be done.
+    /// Announces that the fault begins now. Returns the time, and whether to inject the fault: false in a rehearsal.
     pub fn begin_fault(&mut self, target: &str, fault: &str) -> (Micros, bool) {
         (self.target, self.fault) = (target.to_owned(), fault.to_owned());
         let only = if self.rehearsal { "rehearsal, nothing is done: " } else { "" };
@@ -63,11 +63,11 @@ impl Stage {
         self.measures.push(Measure { name, micros, of: of.to_owned(), target_micros });
     }
 
-    /// Waits until `look` finds something in the record. After `limit` it counts as not recovered, and the drill goes on.
+    /// Waits until `look` finds something in the record. After `limit`, `what` counts as not recovered, and the drill continues.
     pub async fn expect<T>(&mut self, what: &str, limit: Duration, look: impl Fn(&Timeline) -> Option<T>) -> Option<T> {
         let asked = Instant::now();
         loop {
-            // Not in the condition, so that the record is unlocked before the message.
+            // Call `look` outside the `if`, so that the record is unlocked before the message is recorded.
             let seen = look(&self.record.see());
             if let Some(seen) = seen {
                 self.say(what);
@@ -83,7 +83,7 @@ impl Stage {
         }
     }
 
-    /// Asks until the answer is true. After `limit` it counts as not recovered.
+    /// Polls until the answer is true. After `limit`, the awaited condition counts as not recovered.
     pub async fn reach(
         &mut self,
         what: &str,

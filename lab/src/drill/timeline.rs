@@ -84,7 +84,7 @@ pub struct HomeChange {
     pub run: Run,
 }
 
-/// Number of looks, and the longest time between two.
+/// Number of polls, and the longest time between two polls.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Looks {
     pub count: u64,
@@ -95,7 +95,7 @@ pub struct Looks {
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     Done,
-    /// Proved not to have been carried out.
+    /// The request is proved not to have been carried out.
     Refused,
     /// No answer in time: the outcome of a write is unknown.
     Unanswered,
@@ -109,7 +109,7 @@ pub struct Answer {
     pub outcome: Outcome,
 }
 
-/// A span in which a machine did one thing on one host.
+/// A time span in which a machine stayed in one state on one host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stay {
     pub vm: String,
@@ -138,8 +138,8 @@ pub struct Latency {
     pub max_micros: Micros,
 }
 
-/// Largest latency that is recorded: nothing above the clients' time limit is measured. Three digits are more than a busy
-/// machine repeats.
+/// Largest latency that is recorded; nothing above the clients' time limit is measured. Three significant digits are enough,
+/// because measurements on a busy machine vary more.
 const MOST_MICROS: Micros = 60_000_000;
 
 impl Timeline {
@@ -185,7 +185,7 @@ impl Timeline {
         found
     }
 
-    /// Returns when the machine began to run on another host than `than`.
+    /// Returns when the machine began to run on a host other than `than`.
     pub fn ran_elsewhere(&self, vm: &str, than: &str, since: Micros) -> Option<Micros> {
         let elsewhere = |change: &&HomeChange| change.vm == vm && change.host != than && change.run == Run::Running;
         self.homes.iter().filter(elsewhere).map(|change| change.at_micros).find(|at| *at >= since)
@@ -203,7 +203,7 @@ impl Timeline {
         self.nodes.iter().filter(changed).map(|change| change.at_micros).find(|at| *at >= since)
     }
 
-    /// Returns the first change to another leader than `than`, in a newer term.
+    /// Returns the first change to a leader other than `than`, in a newer term.
     pub fn led_by_another(&self, than: u64, term: u64, since: Micros) -> Option<&LeaderChange> {
         let newer = |change: &&LeaderChange| change.leader != 0 && change.leader != than && change.term > term;
         self.leaders.iter().filter(newer).find(|change| change.at_micros >= since)
@@ -215,7 +215,7 @@ impl Timeline {
         self.answers.iter().filter(fresh).map(|a| a.began + a.took).min()
     }
 
-    /// Returns the longest time in the span without an acknowledged write, the ends of the span included.
+    /// Returns the longest time in the span without an acknowledged write. The gaps at the span's start and end count too.
     pub fn longest_write_gap(&self, from: Micros, to: Micros) -> Micros {
         let done = self.answers.iter().filter(|a| a.write && a.outcome == Outcome::Done).map(|a| a.began + a.took);
         let mut times: Vec<Micros> = done.filter(|at| (from..=to).contains(at)).collect();

@@ -44,8 +44,8 @@ pub fn watch(cloud: &Cloud, record: Arc<Record>) -> std::io::Result<JoinHandle<(
     })
 }
 
-/// Raises the thread's priority, so that it does not wait for the processes that it watches. Without the right to do that it
-/// looks as often as the machine allows, and the report says how often that was.
+/// Raises the thread's priority, so that the processes that it watches do not delay it. Without permission for that, the thread
+/// polls as often as it can, and the report states the rate.
 fn look_first() {
     let thread = nix::unistd::gettid().to_string();
     let mut renice = Command::new("renice");

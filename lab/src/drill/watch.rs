@@ -16,7 +16,7 @@ use super::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Time limit of one question; the next one is asked anyway.
+/// Timeout of one request. The next request is sent in any case.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Watches until the record ends.

@@ -14,10 +14,10 @@ use crate::{
     setting,
 };
 
-/// Backups more often than this would only wait for each other.
+/// Shortest backup interval. More frequent backups would only wait for each other.
 const LEAST_EVERY_MILLIS: u64 = 60_000;
 const MOST_EVERY_MILLIS: u64 = 366 * 24 * 3_600_000;
-/// Limits the backups kept of one VM: this is no archive.
+/// Limits the backups kept of one VM. Backups are not meant as an archive.
 const MOST_KEPT: u64 = 1_000;
 
 pub(super) struct Schedule {
@@ -50,7 +50,7 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
-    /// Asks for the backup that is due by the VM's schedule. A refused one is skipped; the next is due as planned.
+    /// Requests the backup that is due by the VM's schedule. A refused backup is skipped, and the schedule stays unchanged.
     pub(super) fn back_up_due_vm(&mut self, m: Moment, id: VmId) -> Applied {
         let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
         if vm.backups.due_at.is_none_or(|at| at > m.now) {
@@ -213,8 +213,8 @@ impl State {
         }
     }
 
-    /// Returns the oldest safe backups beyond the number that the VM keeps, except those in use: as the base of a VM, in a
-    /// rehearsal, or as the parent of a backup that stays. None unless the VM runs or is suspended.
+    /// Returns the oldest safe backups beyond the number that the VM keeps. Skips backups in use: as the base of a VM, in a
+    /// rehearsal, or as the parent of a backup that stays. The result is empty unless the VM runs or is suspended.
     fn superfluous_backups(&self, id: VmId) -> BTreeSet<ImageId> {
         let runs = |vm: &&Vm| matches!(vm.phase, Some(Phase::Running | Phase::Suspended));
         let Some(vm) = self.vms.get(&id).filter(|vm| vm.backups.keep > 0).filter(runs) else { return BTreeSet::new() };
@@ -234,7 +234,8 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        // A recovery neither undoes a return to a snapshot, nor makes one unasked. Nor does it leave a data disk in the backup.
+        // A recovery must not undo a revert, nor revert to a snapshot unasked. It also must not drop a data disk that is in the
+        // backup.
         let counts = |image: &Image| {
             vm.lacks(&image.parts).is_none()
                 && !image.is_snapshot()

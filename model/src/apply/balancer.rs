@@ -9,11 +9,11 @@ use crate::{
 };
 
 const MOST_PORTS: u64 = 16;
-/// A director has a thread for each server.
+/// Limits the servers of a load balancer, because a director has a thread for each server.
 const MOST_SERVERS: u64 = 250;
 const MOST_WEIGHT: u64 = 100;
 const MOST_DRAIN_MILLIS: u64 = 3_600_000;
-/// Leaves room in the names of its machines for what is added to its own.
+/// Limits a load balancer's name. The names of its VMs add a suffix to it and must still be valid.
 const MOST_NAME_CHARS: usize = 48;
 
 impl Listener {
@@ -31,7 +31,7 @@ impl Listener {
             };
             return Err(check::invalid("port", format!("{port}:{to}"), allowed));
         }
-        // Parse it again: a check from the log can hold what the parser refuses.
+        // Parse the health check again: a value from the log can hold what the parser refuses.
         if self.check.to_string().parse().as_ref() != Ok(&self.check) {
             return Err(check::invalid("check", &self.check, Check::ALLOWED));
         }
@@ -46,7 +46,8 @@ impl Listener {
 }
 
 impl Balancer {
-    /// Counts a server of its own that leaves. Failures are in a row unless a good server was created between them.
+    /// Updates `failed` when a server that the load balancer created leaves. Failures are consecutive unless a good server was
+    /// created between them.
     fn count_failure(&mut self, vm: VmId, failed: bool) {
         let stays = |(id, server): (&VmId, &Server)| (server.made && server.leaves_at.is_none()).then_some(*id);
         let good = if failed { self.servers.range(..vm).rev().find_map(stays) } else { Some(vm) };
@@ -93,7 +94,7 @@ impl State {
         if !self.knows_addresses(network) {
             return Err(check::invalid("network", &own.name, "one whose addresses the cloud gives out"));
         }
-        // The directors take the addresses before it.
+        // The VIP is the last of these addresses; the directors get the ones before it.
         let vip = self.free_addresses(own, 2 + usize::from(pair)).ok().and_then(|mut free| free.pop());
         let vip = vip.ok_or_else(|| Rejection::NoAddress { network: format!("network '{}'", own.name) })?;
         let image = self.cluster().director_image.filter(|image| self.images.contains(image));
@@ -146,7 +147,7 @@ impl State {
         Ok(Reply::Balancer(id))
     }
 
-    /// Checks that no other load balancer leads to the same port of the VM: its replies can come from one VIP only.
+    /// Checks that no other load balancer forwards to the same port of the VM. Replies from a port can carry only one VIP.
     pub(crate) fn has_ports_for(&self, vm: VmId, row: &Balancer) -> Result<(), Rejection> {
         for other in self.balancers_of(vm).filter(|other| other.id != row.id) {
             let is_taken = |port: &&u16| other.listener.ports.values().any(|taken| taken == *port);
@@ -229,7 +230,7 @@ impl State {
                 Load::CpuPercent(percent) => check::between("cpu_percent", percent.into(), 5, 95)?,
                 Load::Connections(count) => check::between("connections", count.into(), 1, 1_000_000)?,
             }
-            // An image that is not shared would be found or not, depending on who asks for the growth.
+            // The tenant itself must be able to use the image. Otherwise the lookup would depend on who asks for more servers.
             if self.images.get(&scaling.image).is_none_or(|image| !image.is_usable_by(row.tenant)) {
                 return Err(check::missing(Noun::Image, scaling.image));
             }
@@ -277,7 +278,7 @@ impl State {
                 anti_affinity_group: "",
                 extras: &Default::default(),
             };
-            // What was made before a refusal stays: all servers are as many as there is room for.
+            // Keep the servers that were created before a refusal: the load balancer grows as far as there is room.
             match self.create_vm(m, row.tenant, order) {
                 Ok(Reply::Vm(vm)) => drop(row.servers.insert(vm, Server { weight: 1, leaves_at: None, made: true })),
                 Ok(_) => {}
@@ -297,7 +298,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Names the load balancer that creates servers with what `uses` finds, as a reason to keep it.
+    /// Finds a load balancer whose scaling rule matches `uses`. Returns a sentence that names it, as the reason to refuse a
+    /// deletion.
     pub(super) fn scaled_by(&self, uses: impl Fn(&Scaling) -> bool) -> Option<String> {
         let mut rows = self.balancers().values();
         let row = rows.find(|row| row.scaling.as_ref().is_some_and(&uses))?;
@@ -312,7 +314,7 @@ impl State {
         Ok(Reply::Image(image))
     }
 
-    /// Refuses for a director what would leave its load balancer without one.
+    /// Fails if the VM is the director of a load balancer. Guards operations that would leave the load balancer without a director.
     pub(super) fn directs_nothing(&self, vm: &Vm) -> Result<(), Rejection> {
         let by = self.directed_by(vm.id).map(|row| format!("it directs load balancer '{}'", row.name));
         by.map_or(Ok(()), |by| Err(check::in_use(Noun::Vm, &vm.name, by)))
@@ -327,7 +329,8 @@ impl State {
         }
     }
 
-    /// Leads the floating IP of a director whose host is lost to the other one of its pair, if that runs and has none.
+    /// Moves the floating IP of a director on a lost host to the other director of its pair, if that director runs and has no
+    /// floating IP.
     pub(super) fn pass_on_floating_ip(&mut self, m: Moment, from: VmId) {
         let is_free = |vm: &VmId| {
             self.floating_ip_of(*vm).is_none() && self.vms.get(vm).is_some_and(|vm| vm.status() == Status::Running)
@@ -338,7 +341,7 @@ impl State {
         }
     }
 
-    /// Stores a load balancer whose servers have changed. Its director is charged by their number.
+    /// Stores a load balancer whose servers have changed. The charge for its director depends on the number of servers.
     fn change_servers(&mut self, now: Timestamp, row: Balancer) {
         let director = row.director;
         self.put_balancer(row);

@@ -15,7 +15,7 @@ impl State {
         iter::successors(Some(image), |image| self.images.get(&image.backup?.parent?))
     }
 
-    /// Iterates over the increments that stand directly on the image.
+    /// Iterates over the increments whose direct parent is the image.
     pub fn increments_of(&self, image: ImageId) -> impl Iterator<Item = &Image> {
         self.index.increments.get(&image).into_iter().flatten().filter_map(|id| self.images.get(id))
     }
@@ -33,12 +33,12 @@ impl State {
         (may_grow && self.holds_chain(host, newest)).then_some(newest)
     }
 
-    /// Returns whether the host has a good copy of the image and of everything that it stands on.
+    /// Returns whether the host has a good copy of the image and of all its parents.
     pub(crate) fn holds_chain(&self, node: NodeId, image: &Image) -> bool {
         self.chain(image).all(|link| link.replicas.get(&node) == Some(&ReplicaState::Good))
     }
 
-    /// Finds the VM's backup with this digest, for a new increment to stand on.
+    /// Finds the VM's backup with this digest, as the parent for a new increment.
     pub(super) fn parent_of(&self, vm: &Vm, digest: Digest, virtual_bytes: u64) -> Result<&Image, Rejection> {
         let stale = |why: &str| Rejection::Stale(why.into());
         let found = self.backups_of(vm.id).rev().find(|image| image.digest == digest);
@@ -52,12 +52,13 @@ impl State {
         Ok(parent)
     }
 
-    /// Returns why the image may not be deleted, if an increment stands on it.
+    /// Returns why the image may not be deleted, if it is the parent of an increment.
     pub(super) fn stood_upon(&self, image: ImageId) -> Option<String> {
         self.increments_of(image).next().map(|child| format!("backup {} stands on it", child.name))
     }
 
-    /// Selects from `beyond` (oldest first) the backups that nothing else needs. A parent goes only with all its increments.
+    /// Selects from `beyond` (oldest first) the backups that nothing else needs. A parent is selected only if all its increments
+    /// are.
     pub(super) fn dispensable(&self, beyond: &[ImageId]) -> BTreeSet<ImageId> {
         let mut gone = BTreeSet::new();
         // Newest first, because an increment is younger than its parent.
@@ -70,7 +71,7 @@ impl State {
         gone
     }
 
-    /// Collects the image and all increments above it.
+    /// Collects the image and all increments that depend on it.
     pub(super) fn with_increments(&self, image: ImageId) -> BTreeSet<ImageId> {
         let (mut all, mut open) = (BTreeSet::new(), vec![image]);
         while let Some(id) = open.pop() {

@@ -85,7 +85,7 @@ fn invalid_secret(field: impl Into<String>, allowed: impl Into<String>) -> Rejec
     Rejection::Invalid { field: field.into(), value: "(not repeated)".into(), allowed: allowed.into() }
 }
 
-/// Shortens a value for a refusal and replaces control characters, because it ends on somebody's terminal.
+/// Shortens a value for a refusal and replaces control characters, because the refusal is printed on a terminal.
 fn shown(value: impl ToString) -> String {
     value.to_string().chars().take(SHOWN).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
@@ -173,7 +173,7 @@ pub(super) fn secret_line(field: &str, text: &str, most: usize) -> Result<(), Re
 }
 
 fn is_line(text: &str, most: usize) -> bool {
-    // Most text is printable ASCII. Without an early end, the compiler checks many bytes at once.
+    // Fast path: most text is printable ASCII. Without an early exit, the compiler vectorizes the loop.
     let is_plain = || text.bytes().fold(true, |plain, byte| plain & (b' '..=b'~').contains(&byte));
     !text.is_empty() && text.len() <= most && (is_plain() || !text.chars().any(char::is_control))
 }
@@ -193,14 +193,15 @@ pub(super) fn lasts(field: &str, millis: u64, min: u64, max: u64) -> Result<(), 
         .map_err(|_| invalid(field, text(millis), format!("{} to {}", text(min), text(max))))
 }
 
-/// Checks a size that a host could have; the upper bounds keep every sum far from overflow.
+/// Checks that a size is plausible for a host. The upper bounds keep every sum far from overflow.
 pub(super) fn size(size: Capacity, least_memory: u64) -> Result<(), Rejection> {
     between("vcpus", size.vcpus, 1, 1024)?;
     between("memory", size.memory_bytes, least_memory, 64 << 40)?;
     between("disk", size.disk_bytes, 0, 1 << 50)
 }
 
-/// Checks public keys in the form of `authorized_keys`. Also called before a proposal, because the log keeps what it once got.
+/// Checks public keys in the form of `authorized_keys`. Also called before a proposal, because nothing can be taken back out of the
+/// log.
 ///
 /// # Errors
 /// Names the position of the invalid key without repeating it: people give the private key by mistake.
@@ -217,7 +218,8 @@ pub fn ssh_keys(keys: &[String]) -> Result<(), Rejection> {
 
 fn is_public_key(text: &str) -> bool {
     let words: Vec<&str> = text.split(' ').filter(|word| !word.is_empty()).collect();
-    // A key begins with the length of its type's name, which is below 2^8: three bytes of 0, or AAAA.
+    // An encoded key begins with the 32-bit length of its type's name. That length is below 2^8, so the first three bytes are 0,
+    // which is `AAAA` in base64.
     let names_a_key = words.windows(2).any(|pair| pair[0].contains('-') && pair[1].starts_with("AAAA"));
     names_a_key && is_line(text, 16 << 10) && !text.contains("PRIVATE KEY")
 }

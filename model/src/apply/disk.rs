@@ -63,7 +63,7 @@ impl State {
     }
 }
 
-/// Refuses to make a VM anew from an image whose data disks differ from the VM's: data would be left behind unasked.
+/// Refuses to rebuild a VM from an image whose data disks differ from the VM's, because data would be dropped silently.
 pub(super) fn must_have_same_disks(vm: &Vm, image: &Image) -> Result<(), Rejection> {
     if let Some(part) = vm.lacks(&image.parts) {
         return Err(Rejection::Stale(format!(

@@ -66,7 +66,7 @@ impl State {
             let shown: Vec<String> = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
             return Err(check::invalid("ranges", shown.join(" "), allowed));
         }
-        // A range is far smaller than these blocks, so it has an end in each that it touches.
+        // A range is far smaller than these reserved blocks. If it overlaps one, its first or last address is inside that block.
         let odd = |ip: &Ipv4Addr| matches!(ip.octets()[0], 0 | 127 | 224..);
         if let Some((first, last)) = ranges.iter().find(|(first, last)| odd(first) || odd(last)) {
             return Err(check::invalid("ranges", format!("{first}-{last}"), "addresses that a machine may have"));

@@ -83,9 +83,10 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Lets the host that has led the VM out so far linger, and gives the VM's floating IP a new epoch.
+    /// Makes the host that did NAT for the VM linger, so that open connections survive the move. Gives the VM's floating IP a new
+    /// epoch.
     pub(super) fn hand_over_traffic(&mut self, m: Moment, vm: &Vm, source: NodeId) {
-        // The new placement's epoch is from the beginning of the move, and the address may have got a later one since.
+        // The new placement's epoch dates from the start of the move. The floating IP may have got a later epoch since.
         self.raise_address_epoch(m, vm.id);
         let Some(network) = vm.nics.first().map(|nic| nic.network) else { return };
         if let Some(node) = self.exit_of(network, source).filter(|_| vm.phase != Some(Phase::Stopped)) {

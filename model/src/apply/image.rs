@@ -17,7 +17,7 @@ pub(super) struct File {
     pub parts: crate::ImageParts,
 }
 
-/// Larger than any disk a host has; keeps sums far from overflow.
+/// Largest image size. It exceeds any host's disk and keeps sums far from overflow.
 pub(super) const MOST_BYTES: u64 = 1 << 50;
 
 impl ImageNeeds {
@@ -52,7 +52,7 @@ impl Image {
 }
 
 impl State {
-    /// Returns what a copy of the VM's disk needs.
+    /// Returns the requirements that an image made from the VM's disk has.
     pub fn needs_of(&self, vm: &Vm) -> ImageNeeds {
         self.images.get(&vm.base()).map(|image| ImageNeeds { warm: false, ..image.needs.clone() }).unwrap_or_default()
     }
@@ -108,8 +108,8 @@ impl State {
         Ok(Reply::Image(id))
     }
 
-    /// Checks an upload before its first byte is sent, and again when the image is recorded. `request`: the upload whose own
-    /// reserved bytes do not count against it.
+    /// Checks an upload before its first byte is sent, and again when the image is recorded. `request` identifies the upload, so
+    /// that its own reservation is not counted against the quota.
     pub(super) fn may_import(
         &self,
         m: Moment,
@@ -173,7 +173,7 @@ impl State {
         if self.cluster().director_image == Some(id) {
             return Err(check::in_use(Noun::Image, &image.name, "load balancers are made from it".into()));
         }
-        // A scaling rule of another tenant does not hold the image.
+        // Only the owner's scaling rules block the deletion of the image, not those of other tenants.
         let uses_it = |row: &&crate::Balancer| row.scaling.as_ref().is_some_and(|scaling| scaling.image == id);
         if let Some(row) = self.owned::<crate::Balancer>(image.tenant).find(uses_it) {
             return Err(check::in_use(
@@ -190,7 +190,7 @@ impl State {
         }
         let nodes: Vec<_> = image.replicas.keys().copied().collect();
         if let Some(of) = image.backup.filter(|of| self.backups_of(of.vm).all(|other| other.id <= id)) {
-            // An older backup does not equal the disk.
+            // The newest backup is being deleted, and no older backup equals the disk.
             self.vms.update(&of.vm, |vm| vm.backups.current = false);
         }
         self.stop_meter(m.now, Resource::Image(id));
@@ -199,7 +199,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Sends the new sources to hosts that still have to fetch the image or an increment on it, after its holders changed.
+    /// Sends the new sources of an image, after its replicas changed, to the hosts that still have to fetch it or one of its
+    /// increments.
     pub(super) fn renumber_fetchers(&mut self, id: ImageId) {
         let mut nodes = self.fetchers(id);
         for increment in self.with_increments(id) {

@@ -4,8 +4,8 @@ use crate::{FloatingIp, Image, Line, Meter, Phase, Resource, State, Timestamp, V
 
 const GIB: u64 = 1 << 30;
 const DAY_MILLIS: u64 = 24 * 3_600_000;
-/// Limits the bill lines of one resource a day; its further uses share a line for each status and weight. People and
-/// schedules stay far below.
+/// Limits the bill lines of one resource per day. Further usage is merged into one line per status and weight. People and schedules
+/// stay far below this limit.
 const LINES_A_DAY: u32 = 256;
 
 impl State {
@@ -79,8 +79,8 @@ impl State {
         }
     }
 
-    /// Weighs every meter anew after a billing setting has changed, so that use is charged by it from now on. One entry
-    /// visits every meter; that is seldom enough.
+    /// Recomputes the weight of every meter after a billing setting has changed, so that the new value applies from now on. One
+    /// entry visits every meter, which is acceptable because such changes are rare.
     pub(super) fn weigh_anew(&mut self, now: Timestamp) {
         for row in self.floating_ips.values().cloned().collect::<Vec<_>>() {
             self.meter_floating_ip(now, &row);
@@ -125,7 +125,8 @@ impl State {
         if since >= now {
             return (lines_today, together);
         }
-        // Share a line: a VM that its owner switches all the time would otherwise fill every controller's memory.
+        // Merge into an existing line. Otherwise a VM that is switched on and off all the time would fill every controller's
+        // memory.
         let alike = |number: &&u64| {
             let line = self.lines.get(&(tenant, **number));
             line.is_some_and(|line| line.status == status && line.weight_milli == weight_milli)

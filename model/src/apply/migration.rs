@@ -47,7 +47,7 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
-    /// Returns the VM's placement if the VM may be moved now, wherever to; otherwise the reason against it.
+    /// Returns the VM's placement if the VM may be moved now, whatever the destination. Otherwise returns the refusal.
     pub(crate) fn may_leave(&self, vm: &Vm) -> Result<Placement, Rejection> {
         let refuse = |why: String| Err(Rejection::Stale(why));
         let Some(placement) = vm.placement else { return refuse(format!("{} has no node", vm.name)) };
@@ -74,7 +74,7 @@ impl State {
         }
     }
 
-    /// Checks that the VM may move to this host. `extra`: what else is about to be promised there.
+    /// Checks that the VM may move to this host. `extra` is what the current plan is about to reserve there.
     pub(crate) fn may_move_to(&self, vm: &Vm, to: NodeId, extra: &Planned) -> Result<(), Rejection> {
         self.may_leave(vm)?;
         let host = self.nodes.get(&to).ok_or_else(|| check::missing(Noun::Node, to))?;
@@ -93,7 +93,7 @@ impl State {
             MoveOutcome::Arrived if node == to.node => migration.arrived = true,
             // Nothing was ever made on the source, so there is nothing to copy.
             MoveOutcome::Nothing if node == source.node => (migration.left, migration.arrived) = (true, true),
-            // The source may just not have reached the destination, which may hold the VM by now.
+            // Ignore the failure: the source may only have lost contact with the destination, which may hold the VM by now.
             MoveOutcome::Failed(_) if node == source.node && self.hand_over_may_be_unknown(&vm) => return,
             MoveOutcome::Failed(reason) if node == source.node || node == to.node => {
                 let why = format!("{}: {reason}", self.node_name(node));
@@ -107,7 +107,7 @@ impl State {
             self.hand_over_traffic(m, &vm, source.node);
             self.hand_over(m.now, &mut vm, source, to);
         } else {
-            // The other host's report is due within seconds, or something is wrong.
+            // The other host should report within seconds, so shorten the deadline.
             let soon = m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE));
             vm.deadline = vm.deadline.map(|deadline| deadline.min(soon));
         }
@@ -148,7 +148,7 @@ impl State {
         note_failure(now, vm, why);
     }
 
-    /// Ends a move that no longer fits what the machine is or should be.
+    /// Ends a move that conflicts with the VM's current or desired state.
     pub(super) fn settle_move(&self, now: Timestamp, vm: &mut Vm) {
         let fits = matches!(
             (vm.wanted, vm.phase),
@@ -159,13 +159,13 @@ impl State {
         if !fits && vm.is_moving() {
             let reason = vm.reason.clone();
             self.give_up_move(now, vm, "it did not stay as it was");
-            // The deadline was the move's; the reason to show is the VM's own.
+            // Clear the move's deadline, and restore the VM's own reason.
             (vm.reason, vm.deadline) = (reason, None);
         }
     }
 
-    /// Returns whether the VM may already belong to the other host of its move, because the quorum was rebuilt and that host
-    /// has not reported yet. To give up the move could then let the VM run on both hosts.
+    /// Returns whether the VM may already have been handed over to the other host of its move. That is possible after a rebuilding
+    /// of the quorum, until that host has reported. Aborting the move could then let the VM run on both hosts.
     pub(super) fn hand_over_may_be_unknown(&self, vm: &Vm) -> bool {
         vm.migration.is_some_and(|migration| self.awaits(migration.other.node))
     }
@@ -187,7 +187,8 @@ impl State {
         }
     }
 
-    /// Handles the end of a deleted VM on its host. Removes the VM unless the other host of a move may still have something of it.
+    /// Handles a deleted VM after its host has removed it. Removes the VM's row unless the other host of a move may still hold a
+    /// copy.
     pub(super) fn gone_from_its_host(&mut self, mut vm: Vm) {
         match vm.migration.take() {
             Some(migration) => {

@@ -73,8 +73,8 @@ impl State {
         Ok(Reply::Network(id))
     }
 
-    /// Returns the largest packet that the tunnels of all hosts carry, in bytes; 0 when no host has told it. A host below what
-    /// IPv6 needs does not lower it for all.
+    /// Returns the lowest tunnel MTU of all hosts, in bytes; 0 when no host has reported one. Ignores hosts below the IPv6 minimum
+    /// of 1280.
     fn common_mtu(&self) -> u32 {
         self.nodes.values().map(|node| node.mtu).filter(|mtu| *mtu >= 1280).min().unwrap_or(0)
     }
@@ -95,7 +95,7 @@ impl State {
         }
     }
 
-    /// Checks that the range hides nothing that its VMs or their hosts must reach.
+    /// Checks that the range overlaps no address that its VMs or their hosts must reach.
     fn check_range(&self, range: Cidr, outside: &Outside) -> Result<(), Rejection> {
         let link_local = Cidr { first: Ipv4Addr::new(169, 254, 0, 0), prefix: 16 };
         if matches!(range.first.octets()[0], 0 | 127 | 224..) || range.overlaps(link_local) {
@@ -128,7 +128,7 @@ impl State {
         }
     }
 
-    /// Checks that no other network has the same frames of a physical interface.
+    /// Checks that no other network uses the same VLAN, or the untagged traffic, of a physical interface.
     fn check_attachment(&self, new: &HostBridge) -> Result<(), Rejection> {
         if let Some(id) = new.vlan().filter(|id| !(1..=4094).contains(id)) {
             return Err(check::invalid("vlan", id, "1 to 4094"));
@@ -146,7 +146,7 @@ impl State {
         }
     }
 
-    /// Checks that VMs get no address of the bridge's network that is somebody else's.
+    /// Checks that the address pool of a bridged network contains no address that is otherwise in use.
     fn check_bridge(&self, range: Cidr, bridge: &HostBridge) -> Result<(), Rejection> {
         let HostBridge { device, router, pool, attachment, external_dhcp } = bridge;
         if !check::is_device(device) {
@@ -160,7 +160,7 @@ impl State {
         if let Some(router) = router.filter(|router| !usable(*router)) {
             return Err(check::invalid("router", router, format!("an address of {range}")));
         }
-        // With external DHCP a guest may send from any address of the range, so the pool is all of it.
+        // With external DHCP a guest may send from any address of the range, so the pool covers the whole range.
         let refuse = |allowed| match external_dhcp {
             true => Err(check::invalid("range", range, allowed)),
             false => Err(check::invalid("pool", format!("{}-{}", pool.0, pool.1), allowed)),
@@ -212,7 +212,7 @@ impl State {
     }
 }
 
-/// Returns whether two ranges, each from its first to its last address, have one in common.
+/// Returns whether two inclusive address ranges, each `(first, last)`, overlap.
 pub(super) fn overlap(a: (Ipv4Addr, Ipv4Addr), b: (Ipv4Addr, Ipv4Addr)) -> bool {
     a.0 <= b.1 && b.0 <= a.1
 }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl State {
-    /// Checks the cards of `count` new VMs. Returns for each card so many addresses.
+    /// Checks the network cards of `count` new VMs. Returns `count` addresses for each card.
     pub(super) fn addresses_for(
         &self,
         tenant: TenantId,
@@ -60,7 +60,7 @@ impl State {
         if let Some(node) = vm.placement.and_then(|placement| self.nodes.get(&placement.node)) {
             let mut need = Need { mtu: network.mtu, ..Need::default() };
             need.bridges[0] = network.outside.bridge();
-            // Checks that fail for any VM, such as a cordon, do not concern one that is there already.
+            // Ignore checks that fail for every VM, such as a cordon: this VM is on the host already.
             let anyway = self.failed_checks(node, Need::default());
             if let Some(failed) = self.failed_checks(node, need).into_iter().find(|it| !anyway.contains(it)) {
                 return Err(Rejection::NoRoom { node: node.name.clone(), reason: failed.reason });
@@ -88,7 +88,7 @@ impl State {
         self.put_rewired(m, vm, network)
     }
 
-    /// Returns a VM whose `devices` may change: no guest runs with the present ones.
+    /// Returns the VM if it is stopped, so that its devices may change. `devices` names them for the refusal.
     pub(super) fn stopped_vm(&self, m: Moment, id: VmId, devices: &str) -> Result<&Vm, Rejection> {
         let vm = self.owned_vm(m, id)?;
         self.directs_nothing(vm)?;
@@ -99,7 +99,8 @@ impl State {
         Ok(vm)
     }
 
-    /// Stores a VM that joined or left the network. Its other hosts get new names, tunnels and group members.
+    /// Stores a VM that joined or left the network. The network's other hosts get updated names, tunnels and security group
+    /// members.
     fn put_rewired(&mut self, m: Moment, vm: Vm, network: NetworkId) -> Applied {
         let id = vm.id;
         self.put_vm(Vm { request: m.request, ..vm });
@@ -146,7 +147,8 @@ impl State {
         let (first, last) = (u32::from(first), u32::from(last));
         let none = BTreeMap::new();
         let used = self.index.addresses.get(&network.id).unwrap_or(&none);
-        // Skip all used addresses when they have no gap, as in a network from which nothing was deleted.
+        // Fast path: if the used addresses have no gap, skip them all at once. That holds in a network from which nothing was
+        // deleted.
         let dense = used.last_key_value().filter(|(last, _)| (**last - first) as usize + 1 == used.len());
         let from = dense.map_or(first, |(last, _)| *last + 1);
         let mut used = used.range(from..).map(|(address, _)| *address).peekable();

@@ -8,9 +8,9 @@ use crate::{
     Reply, State, Wanted, Wiring,
 };
 
-/// Most bridges that are kept of one host.
+/// Limits the bridges that are stored per host.
 const MOST_BRIDGES: usize = 256;
-/// Most subnets and name servers that are kept of one host: it has one subnet and a few servers.
+/// Limits the subnets and name servers that are stored per host. A usual host has one subnet and a few servers.
 const MOST_NEARBY: usize = 16;
 
 pub(super) struct Host<'a> {
@@ -82,7 +82,7 @@ impl State {
         if host.capacity.vcpus > 1 << 16 || host.capacity.memory_bytes > 1 << 50 || host.capacity.disk_bytes > 1 << 60 {
             return Err(check::invalid("capacity", format!("{:?}", host.capacity), "what a host can have"));
         }
-        // Leaves out what no network can name: a host is not refused because of a strange device.
+        // Skip bridges with invalid device names instead of refusing the host. No network could refer to them.
         let bridges = host.bridges.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
         let interfaces =
             host.wiring.interfaces.iter().filter(|name| check::is_device(name)).take(MOST_BRIDGES).cloned().collect();
@@ -100,7 +100,8 @@ impl State {
             wiring: Wiring { interfaces, lacks: host.wiring.lacks.clone(), nearby },
             mtu: host.mtu,
             level: host.level,
-            // A lost host starts as silent until it is heard: if only its beats are cut off, it would be lost again at once.
+            // A lost host counts as silent until a heartbeat arrives. If only its heartbeats are blocked, it would otherwise be
+            // declared lost again at once.
             state: if before.state == NodeState::Lost { NodeState::Silent } else { NodeState::Up },
             changed_at: m.now,
             incarnation,

@@ -6,12 +6,12 @@ use crate::{
     setting,
 };
 
-/// Less memory boots nothing.
+/// Smallest memory size of a flavor. No guest boots with less.
 const LEAST_MEMORY_BYTES: u64 = 16 << 20;
 const MOST_TOKEN_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
-/// 10^15 nano-units are a million units an hour.
+/// Highest price: 10^15 nano-units, which is a million units an hour.
 const MOST_PRICE_NANO: u64 = 1_000_000_000_000_000;
-/// Caps quotas above what all hosts of the world have. Sums below it never saturate, so they do not depend on their order.
+/// Upper bound of a quota, far above any real capacity. Sums below it never saturate, so they do not depend on their order.
 const MOST_PROMISED: u64 = 1 << 62;
 
 impl State {
@@ -83,7 +83,7 @@ impl State {
     pub(super) fn set_setting(&mut self, m: Moment, name: &str, value: u64) -> Applied {
         let setting = setting::find(name).ok_or_else(|| check::missing(Noun::Setting, name))?;
         check::between(setting.name, value, setting.min, setting.max)?;
-        // Hosts would change over one by one, and not hear each other meanwhile.
+        // Refuse a new port while networks exist: hosts would switch one by one, and their tunnels would be down meanwhile.
         if name == setting::TUNNEL_PORT && value != self.setting(name) && !self.networks.is_empty() {
             return Err(check::invalid(
                 setting.name,

@@ -4,8 +4,8 @@ use super::{Moment, check};
 use crate::{Owned, Rejection, State, TenantId};
 
 impl State {
-    /// Checks that the tenant may have one more of this kind, under this name, and returns its id. `limit`: how many it may
-    /// have, and the plural for a refusal.
+    /// Checks that the tenant may create one more resource of this kind under this name, and returns the new id. `limit` holds the
+    /// maximum count, and the plural noun for a refusal.
     pub(super) fn may_create<T: Owned>(
         &self,
         m: Moment,
@@ -26,7 +26,7 @@ impl State {
         Ok(self.next_id::<T>())
     }
 
-    /// Finds a row. That of a tenant whom the sender may not see does not exist.
+    /// Finds a row. Rows of a tenant that the sender may not see are reported as missing.
     pub(super) fn visible<T: Owned>(&self, m: Moment, id: T::Id) -> Result<&T, Rejection> {
         T::table(self).get(&id).filter(|row| m.may_see(row.tenant())).ok_or_else(|| check::missing(T::NOUN, id))
     }

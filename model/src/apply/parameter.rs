@@ -20,7 +20,7 @@ impl State {
         let (used, more) = (usage.parameter_bytes - before.unwrap_or(0), parameter_bytes(&key.1, value));
         let rows = [
             ("parameters", setting::TENANT_PARAMETERS, usage.parameters, u64::from(before.is_none())),
-            // A value that does not grow passes, even above a lowered limit.
+            // Accept a value that does not grow, even if the tenant is above a limit that was lowered.
             ("bytes of parameters", setting::TENANT_PARAMETER_BYTES, used, if Some(more) <= before { 0 } else { more }),
         ];
         for (what, limit, used, asked) in rows.into_iter().filter(|(.., asked)| *asked > 0) {

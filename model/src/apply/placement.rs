@@ -69,7 +69,7 @@ impl State {
         }
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         if !vm.is_moving() && host.is_some_and(|node| node.shut_down) {
-            // Nothing is late on a host that is shut down as planned, until it is back.
+            // Extend the deadline while the host is in a planned shutdown.
             vm.deadline = Some(m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE)));
             self.put_vm(vm);
             return Ok(Reply::Done);

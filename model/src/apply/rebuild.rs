@@ -13,13 +13,13 @@ use crate::{
     Rebuilding, Rejection, Reply, Role, State, User, Vm, VmId, Wanted, setting,
 };
 
-/// Ids, MAC addresses and VNIs that are left out: more than any cloud makes between two backups. A quorum that was rebuilt
-/// twice from one backup may still mint an id again; the epochs then tell the two placements apart, as always.
+/// Numbers of ids, MAC addresses and VNIs that a rebuilding skips: more than any cloud allocates between two backups. A quorum that
+/// was rebuilt twice from one backup may still allocate an id again. The epochs then tell the two placements apart, as always.
 const IDS_LEFT_OUT: u64 = 1_000_000;
 const MACS_LEFT_OUT: u32 = 1_000_000;
 const VNIS_LEFT_OUT: u32 = 65_536;
-/// Host and controller ids go on at the next hundred or ten, because they are few and people type them. A reused number
-/// admits nobody: identity is the certificate, or the cluster epoch.
+/// Host ids continue at the next multiple of 100 and controller ids at the next multiple of 10, because they are few and people
+/// type them. A reused id grants no access: the certificate or the cluster epoch decides identity.
 const NODES_ROUNDED_TO: u64 = 100;
 const CONTROLLERS_ROUNDED_TO: u64 = 10;
 
@@ -47,7 +47,7 @@ impl State {
             return Err(check::invalid("level", to, format!("{now} or higher: a level is never lowered")));
         }
         if to > now {
-            // A lost host does not hold the cloud back. Its next session is refused until it runs a newer version.
+            // A lost host does not block a higher feature level. Its next session is refused until it runs a newer version.
             let is_behind =
                 |node: &&Node| node.level < to && !matches!(node.state, NodeState::Joined | NodeState::Lost);
             if let Some(node) = self.nodes.iter().map(|(_, node)| node).find(is_behind) {
@@ -167,9 +167,9 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Strands the VMs that the state has on this host and the host does not hold: they were deleted, moved or recovered
-    /// elsewhere since. The host would make them anew from their first image, beside the copy that another host may hold. So
-    /// they have no host until another one reports them, or their owner asks for them.
+    /// Strands the VMs that the state places on this host but that the host did not report. They were deleted, moved or recovered
+    /// elsewhere since. The host would re-create them from their first image, while another host may hold a copy. So they have no
+    /// host until another host reports them or their owner asks for them.
     fn miss_guests(&mut self, m: Moment, node: NodeId, guests: &[(VmId, Held)]) {
         let held: BTreeSet<(VmId, u64)> = guests.iter().map(|(vm, held)| (*vm, held.epoch)).collect();
         // Skip VMs in a move: either host may have them, and a guest that has arrived is not reported.
@@ -230,13 +230,13 @@ impl State {
         nodes.into_iter().for_each(|id| self.renumber_node(id));
     }
 
-    /// Returns why nothing may be decided yet about VMs from before a rebuilding, while hosts have still to report.
+    /// Returns why decisions about VMs from before a rebuilding must wait, as long as some hosts have not reported.
     pub(crate) fn rebuilding_is_open(&self) -> Option<String> {
         let waits = self.quorum().rebuilding.as_ref().map_or(0, |open| open.awaited.len());
         (waits > 0).then(|| format!("the quorum was rebuilt, and {waits} nodes have not said yet what they hold"))
     }
 
-    /// Returns why this VM may not be placed yet, while it may be on a host that has not reported.
+    /// Returns why this VM may not be placed yet, if it may be on a host that has not reported.
     pub(crate) fn may_be_elsewhere(&self, vm: VmId) -> Option<String> {
         let of_before = self.quorum().rebuilding.as_ref().is_some_and(|open| vm <= open.floor);
         self.rebuilding_is_open().filter(|_| of_before)

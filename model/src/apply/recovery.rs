@@ -22,7 +22,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Pauses automatic recovery when so many hosts are lost at once that a cut between them and the quorum is more likely.
+    /// Pauses automatic recovery when so many hosts are lost at once that a network partition is the more likely cause.
     fn pause_when_many_are_lost(&mut self, m: Moment) {
         let window = self.setting(setting::PAUSE_WINDOW);
         let fresh = |node: &Node| m.now.millis_since(node.changed_at) <= window && !node.may_be_away();
@@ -51,7 +51,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Frees a VM on a lost host for another host, if its policy allows that; otherwise marks it as lost, to wait for its own.
+    /// Releases a VM on a lost host for placement elsewhere, if its recovery policy allows that. Otherwise marks the VM as lost, so
+    /// that it waits for its host.
     pub(super) fn recover_vm(&mut self, m: Moment, id: VmId, epoch: u64) -> Applied {
         let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
         let placement = vm.placement.filter(|placement| placement.epoch == epoch);
@@ -114,7 +115,7 @@ impl State {
 
     /// Returns whether a VM on a lost host still needs a `Recover`: to mark it as lost, or to free it for another host.
     pub(crate) fn is_recoverable(&self, node: &Node, vm: &Vm) -> bool {
-        // A VM that has left in a move is not on the lost host any more; its destination is waited for.
+        // A migrating VM that has already left the lost host needs no recovery. It waits for its destination's report.
         let left = vm.is_moving() && vm.migration.is_some_and(|migration| migration.left);
         let moves = || self.machines_stay(node).is_none() && self.may_move(vm);
         vm.wanted != Wanted::Deleted && !vm.ghost && !left && (vm.phase != Some(Phase::Lost) || moves())
@@ -125,12 +126,12 @@ impl State {
         matches!(vm.wanted, Wanted::Running | Wanted::Suspended) && self.may_part_from_disk(vm)
     }
 
-    /// Returns whether the VM's disk may be given up without anybody's request.
+    /// Returns whether the VM's disk may be discarded automatically, without a user's request.
     pub(super) fn may_part_from_disk(&self, vm: &Vm) -> bool {
         !vm.existed || (vm.recovery.moves() && (vm.disposable || self.safe_backup(vm).is_some()))
     }
 
-    /// Gives the VM's disk up, where [`Self::may_part_from_disk`] allows it.
+    /// Discards the VM's disk. Call it only if [`Self::may_part_from_disk`] allows that.
     pub(super) fn part_from_disk(&self, m: Moment, vm: &mut Vm) {
         if vm.existed {
             give_disk_up(m, vm, self.safe_backup(vm).filter(|_| !vm.disposable));
@@ -146,8 +147,8 @@ impl State {
         format!("waits for its host {host}, which was lost{way_out}")
     }
 
-    /// Replaces the VM's disk at a user's request. A VM on a lost host, or on none, is placed anew. A stopped or failed one
-    /// keeps its host, which sets the old disk aside before it makes the new one, so that two copies never run.
+    /// Replaces the VM's disk at a user's request. A VM on a lost host, or without a host, is placed again. A stopped or failed VM
+    /// keeps its host. That host sets the old disk aside before it creates the new disk, so that two copies never run.
     pub(super) fn replace_disk(&mut self, m: Moment, id: VmId, from: DiskSource) -> Applied {
         let mut vm = self.owned_vm(m, id)?.clone();
         let stale = |why: &str| Err(Rejection::Stale(format!("{} {why}", vm.name)));

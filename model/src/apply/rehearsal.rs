@@ -9,7 +9,8 @@ use crate::{
     setting,
 };
 
-/// An emulated guest on a busy host takes half a minute, a large one that checks its file systems some more.
+/// Shortest timeout of a rehearsal. An emulated guest on a busy host boots in half a minute. A large guest that checks its file
+/// systems takes longer.
 const LEAST_LIMIT_MILLIS: u64 = 10_000;
 const MOST_LIMIT_MILLIS: u64 = 3_600_000;
 /// Limits a tenant's rehearsals at once, because they are not charged. They count against its quota, as VMs do.
@@ -107,7 +108,7 @@ impl State {
         let of = image.backup;
         self.put_image(image);
         placement.iter().for_each(|placement| self.renumber_node(placement.node));
-        // The backup could not be removed during its rehearsal.
+        // Apply the retention limit now: the backup could not be removed during its rehearsal.
         of.iter().for_each(|of| self.drop_superfluous_backups(m, of.vm));
     }
 
@@ -129,7 +130,7 @@ impl State {
         self.index.rehearsing_by_node.get(&node).into_iter().flatten().filter_map(|id| self.images.get(id))
     }
 
-    /// Returns whether the rehearsal has no host, or a lost one.
+    /// Returns whether the rehearsal has no host, or its host is lost.
     pub(crate) fn wants_place(&self, rehearsal: &Rehearsal) -> bool {
         let host = rehearsal.placement.and_then(|placement| self.nodes.get(&placement.node));
         host.is_none_or(|host: &Node| host.state == NodeState::Lost)

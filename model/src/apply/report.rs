@@ -7,7 +7,7 @@ use crate::{
     setting,
 };
 
-/// First pause before a failed machine is tried again; it doubles with each attempt up to the longest.
+/// First back-off before a failed VM is retried. It doubles with each attempt, up to a maximum.
 const FIRST_PAUSE_MILLIS: u64 = 5_000;
 const LONGEST_PAUSE_MILLIS: u64 = 10 * 60_000;
 
@@ -54,7 +54,8 @@ impl State {
                 vm.reason =
                     if report.reason.is_empty() { "switched off from inside".into() } else { report.reason.clone() };
             }
-            // The guest suspended itself. Like a guest's own power-off, this becomes the owner's wish until they say otherwise.
+            // The guest suspended itself. As with a guest's own power-off, that becomes the desired state until the owner changes
+            // it.
             Phase::Suspended if vm.phase == Some(Phase::Running) && vm.wanted == Wanted::Running && !report.retry => {
                 vm.wanted = Wanted::Suspended;
                 vm.reason.clone_from(&report.reason);
@@ -81,7 +82,7 @@ impl State {
             vm.deadline = None;
             vm.attempts = 0;
         } else if vm.deadline.is_none() {
-            // The VM changed by itself: a crash, or somebody's hand on the host.
+            // The VM's phase changed without a request: it crashed, or somebody intervened on the host.
             let millis = self.setting(setting::CHANGE_DEADLINE) + vm.stop_grace_millis;
             vm.deadline = Some(now.plus_millis(millis));
         }
@@ -90,7 +91,8 @@ impl State {
         self.put_vm(vm);
     }
 
-    /// Records a failed transition. `evidence`: the host itself reported it, and has nothing left of a failed creation.
+    /// Records a failed transition. `evidence` is true if the host itself reported the failure, and so has cleaned up after a
+    /// failed creation.
     pub(super) fn fail_vm(&mut self, m: Moment, mut vm: Vm, reason: &str, retry: bool, evidence: bool) {
         // A failure that is reported again, as in a new session, is still one failure.
         if vm.phase != Some(Phase::Failed) {
@@ -132,13 +134,13 @@ impl State {
             self.renumber_node(node);
             self.renumber_fetchers(id);
             if let Some(of) = backup {
-                // An older backup may go when a newer one is safe.
+                // An older backup may be deleted once a newer one is safe.
                 self.drop_superfluous_backups(m, of.vm);
             }
         }
     }
 
-    /// Changes a VM without a new time of change, for a field that no host has to know.
+    /// Changes a VM without updating its modification time. Use it for fields that no host needs.
     fn quiet(&mut self, mut vm: Vm, change: impl FnOnce(&mut Vm)) {
         change(&mut vm);
         if self.vms.get(&vm.id) != Some(&vm) {

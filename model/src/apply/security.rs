@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Applied, Moment, check};
 use crate::{Noun, Rejection, Reply, Rule, SecurityGroup, SecurityGroupId, Sender, State, TenantId, Vm, VmId, setting};
 
-/// Limits what a packet passes on its way to a VM: all rules of all its groups.
+/// Limits the rules that a packet to a VM is checked against, which are all rules of all the VM's groups.
 const MOST_RULES: usize = 100;
 const MOST_GROUPS: usize = 5;
 
@@ -64,7 +64,7 @@ impl State {
     pub(super) fn set_vm_groups(&mut self, m: Moment, id: VmId, groups: &[SecurityGroupId]) -> Applied {
         let vm = self.owned_vm(m, id)?;
         self.check_groups(vm.tenant, groups)?;
-        // Both directors of a pair let in the same callers.
+        // Both directors of a pair get the same security groups.
         let alike: Vec<VmId> = self.directed_by(id).map_or(vec![id], |row| row.directors().collect());
         for vm in alike.iter().filter_map(|id| self.vms.get(id)).cloned().collect::<Vec<_>>() {
             self.put_vm(Vm { groups: groups.to_vec(), request: m.request, ..vm });
@@ -83,7 +83,7 @@ impl State {
         row.map(|_| ()).ok_or_else(|| check::missing(Noun::SecurityGroup, id))
     }
 
-    /// Checks the rules of the group `own`, which may not be there yet.
+    /// Checks the rules of the group `own`, which may not exist yet.
     fn checked(&self, tenant: TenantId, own: SecurityGroupId, rules: BTreeSet<Rule>) -> Result<Vec<Rule>, Rejection> {
         check::between("rules", rules.len() as u64, 0, MOST_RULES as u64)?;
         for rule in &rules {

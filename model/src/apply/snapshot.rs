@@ -21,7 +21,7 @@ impl State {
                 vm.status()
             )));
         }
-        // A copy under way shows the disk as it was before this request.
+        // A copy that is in progress would hold the disk's contents from before this request.
         must_not_be_copied(&vm)?;
         self.ask(&mut vm, true, Some((kind, name.into())))?;
         vm.request = m.request;

@@ -3,10 +3,9 @@
 use super::{Applied, Moment, check};
 use crate::{Digest, NodeId, Rejection, Reply, RequestId, State, TenantId, Upload};
 
-/// Ends an upload that was not renewed for this long. Its controller renews it several times within that, but cannot without
-/// a quorum.
+/// Timeout of an upload that is not renewed. Its controller renews it several times within this time, but cannot without a quorum.
 const SILENCE_MILLIS: u64 = 600_000;
-/// The same for a resumable upload: a person notices the break, and runs the command again.
+/// Timeout of a resumable upload. It leaves a person time to notice the interruption and run the command again.
 const RESUMABLE_MILLIS: u64 = 3_600_000;
 /// Limits a tenant's resumable uploads: each check of a quota reads all of them.
 const MOST_RESUMABLE: u64 = 32;

@@ -8,19 +8,19 @@ use crate::{Actor, Digest, Noun, Rejection, Reply, Role, Scope, State, Timestamp
 
 /// Limits what a tenant's admin can put into every controller's memory.
 const USERS_OF_A_TENANT: usize = 200;
-/// Limits the tokens of a user, and as many sessions of each scope: each call looks through them.
+/// Limits a user's tokens, and separately the sessions of each scope, because each call searches them.
 const MOST_TOKENS: usize = 32;
 /// A session lasts a working day.
 const SESSION_MILLIS: u64 = 12 * 3_600_000;
-/// Begins the name of each session, and of no other token.
+/// Prefix of the name of each session. No other token name has it.
 const SESSION: &str = "session-";
-/// Ends the name of a token that was renewed. No other name has this sign.
+/// Suffix of the name under which a renewed token's old secret is kept. No other name contains `~`.
 const OLD: &str = "~old";
 /// Time to give programs the new secret of a renewed token.
 const OVERLAP_MILLIS: u64 = 3_600_000;
 /// Names the token that single sign-on makes.
 const SIGN_ON: &str = "single-sign-on";
-/// A century: more is a mistake.
+/// Longest validity: a century. A longer one is taken for a mistake.
 const LONGEST_MILLIS: u64 = 36_525 * 86_400_000;
 
 impl State {
@@ -108,7 +108,7 @@ impl State {
         user.tokens.retain(|token| {
             token.name != name && token.name != old.name && token.session_of.as_ref() != Some(&old.name)
         });
-        // Sessions belong to the secret that began them, and end with it.
+        // A session is tied to the secret that signed in, and expires with that secret.
         for session in user.tokens.iter_mut().filter(|token| token.session_of.as_deref() == Some(name)) {
             (session.session_of, session.expires_at) = (Some(old.name.clone()), session.expires_at.min(expires_at));
         }
@@ -117,7 +117,8 @@ impl State {
         Ok(Reply::Token(m.index))
     }
 
-    /// Lets the user last as long as a session, so that a person whom the provider no longer knows keeps no token.
+    /// Signs a user on through single sign-on. The user expires with the session, so that a person who was removed at the provider
+    /// keeps no token.
     fn sign_on(&mut self, m: Moment, identity: Digest, name: &str, role: Role, token: Digest) -> Applied {
         let known = self.users.values().find(|user| user.identity == Some(identity));
         let name = known.map_or(name, |user| &user.name);
@@ -175,7 +176,7 @@ impl State {
         let (scope, limit) = if is_link { (Scope::All, user.expires_at) } else { (by.scope, by.expires_at) };
         let mut user = user.clone();
         user.tokens.retain(|token| !(token.has_expired(m.now) || (is_link && token.digest == by.digest)));
-        // A token that only reads must not push out sessions with all rights.
+        // Count sessions per scope: a read-only token must not evict sessions that have all rights.
         let is_session = |token: &Token| token.session_of.is_some() && token.scope == scope;
         if user.tokens.iter().filter(|token| is_session(token)).count() >= MOST_TOKENS
             && let Some(oldest) = user.tokens.iter().position(is_session)
@@ -194,7 +195,7 @@ impl State {
         Ok(Reply::Token(m.index))
     }
 
-    /// Refuses a token that only reads: it must not make one that writes.
+    /// Returns the requesting user. Refuses a read-only token, because it must not create a token that can write.
     fn asking_with_all_rights(&self, m: Moment) -> Result<User, Rejection> {
         let unnarrowed = |user: &&User| matches!(m.actor, Actor::User { role, .. } if *role == user.role);
         self.asking(m).filter(unnarrowed).cloned().ok_or_else(|| m.actor.forbidden())
@@ -204,7 +205,7 @@ impl State {
         if let Actor::User { name, .. } = m.actor { self.users.get(name) } else { None }
     }
 
-    /// Finds the user who asks, or one that the user who asks manages.
+    /// Finds the named user, who must be the requesting user or be managed by the requesting user.
     fn managed(&self, m: Moment, name: &str) -> Result<&User, Rejection> {
         let user = self.users.get(name).filter(|user| is_asking(m, name) || manages(m, user.role));
         user.ok_or_else(|| check::missing(Noun::User, name))
@@ -217,7 +218,7 @@ impl State {
         Ok(valid_millis.map(|millis| m.now.plus_millis(millis)).into_iter().chain(own).min())
     }
 
-    /// Refuses a change after which the operators would be locked out one day.
+    /// Refuses a change that would eventually lock all operators out.
     fn leaves_a_way_in(&self, changed: &User) -> Result<(), Rejection> {
         let lasts = |token: &Token| token.scope == Scope::All && token.expires_at.is_none();
         let mut users = self.users.values().filter(|user| user.name != changed.name).chain([changed]);

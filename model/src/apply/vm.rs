@@ -58,7 +58,7 @@ impl AfterLoss {
 
 /// Longest time that a guest may be given to shut down.
 const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
-/// Limits the machines of one entry, and their keys and user data together: no other entry is applied meanwhile.
+/// Limit the VMs that one entry creates, and the total bytes of their keys and user data. No other entry is applied meanwhile.
 const MOST_AT_ONCE: u64 = 1000;
 const MOST_BYTES_AT_ONCE: usize = 8 << 20;
 
@@ -77,7 +77,7 @@ impl State {
         self.create_vms(m, tenant, order, None)
     }
 
-    /// Checks everything for all machines before it makes the first. Replies with that one.
+    /// Creates the VMs, after all checks have passed for all of them. Replies with the first VM.
     pub(super) fn create_vms(&mut self, m: Moment, tenant: TenantId, order: Order, count: Option<u32>) -> Applied {
         let names = order.names(count)?;
         check::seed(order.ssh_keys, order.user_data)?;
@@ -189,7 +189,7 @@ impl State {
             let allowed = "a running machine can get more vCPUs and memory, but only a stopped machine any other size";
             return Err(Rejection::Stale(format!("{} is {}; {allowed}", vm.name, vm.status())));
         }
-        // The other host of a move reserves the VM's size until it has cleared up.
+        // The other host of a move reserves the VM's size until it has cleaned up.
         if grows && vm.migration.is_some() {
             return Err(Rejection::Stale(format!("{} can grow when its last move is cleared away", vm.name)));
         }
@@ -254,7 +254,7 @@ impl State {
             let mut vm = Vm { ssh_keys: keys.into(), user_data: data.into(), request: m.request, ..vm.clone() };
             vm.seed_revision += 1;
             if vm.existed {
-                // cloud-init would bring the first password back.
+                // Drop the initial password, or cloud-init would set it again.
                 vm.password_hash.clear();
             }
             self.put_vm(vm);
@@ -296,7 +296,7 @@ impl State {
         let mut vm = self.owned_vm(m, id)?.clone();
         self.directs_nothing(&vm)?;
         let becomes_exclusive = recovery == Recovery::Exclusive && vm.recovery != recovery;
-        // A host that does not hear of the change would let the guest run beyond its lease, beside a second copy.
+        // A host that misses this change would let the guest run beyond its lease, while a second copy runs elsewhere.
         if becomes_exclusive && vm.placement.is_some() && vm.status() != Status::Stopped {
             return Err(Rejection::Stale(format!(
                 "{} is {}; a machine can be made exclusive only while it is stopped or has no host",
@@ -312,8 +312,8 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
-    /// Refuses to make a VM exclusive while an old copy may still run, without a lease, on a lost host; or while its own
-    /// host's clock drifts, because a lease cannot be counted there.
+    /// Refuses to make a VM exclusive while an old copy may still run, without a lease, on a lost host. Also refuses while the
+    /// clock of the VM's host drifts, because a lease cannot be timed there.
     fn may_be_exclusive(&self, vm: &Vm) -> Result<(), Rejection> {
         let lost = vm.loss.and_then(|loss| self.nodes.get(&loss.node?)).filter(|node| node.state == NodeState::Lost);
         if let Some(node) = lost {
@@ -375,8 +375,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Refuses a request that would end a move off a draining host, if an earlier move has failed already. Otherwise the
-    /// owner's request ends the move.
+    /// Refuses a request that would abort a move off a draining host, if an earlier move has failed already. In all other cases the
+    /// owner's request aborts the move.
     fn may_be_held_up(&self, vm: &Vm) -> Result<(), Rejection> {
         let from = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         match from.filter(|node| node.draining && vm.is_moving() && vm.move_failure.is_some()) {
@@ -442,7 +442,7 @@ impl State {
         Ok(vm)
     }
 
-    /// Checks that the tenant may have so many machines more, and so much more for them.
+    /// Checks that the tenant's quota allows `vms` more VMs and `asked` more capacity.
     pub(super) fn within_quota(&self, tenant: &Tenant, vms: u64, asked: Capacity) -> Result<(), Rejection> {
         let (used, quota) = (self.usage(tenant.id), tenant.quota);
         let rows = [

@@ -13,22 +13,22 @@ pub struct DirectorWish {
     /// The other director of a pair.
     pub peer: Option<Ipv4Addr>,
     pub listener: Listener,
-    /// Weight by address; 0: no new connections.
+    /// Maps each server's address to its weight. Weight 0 means no new connections.
     pub servers: BTreeMap<Ipv4Addr, u16>,
 }
 
-/// The part that a card has in the traffic of a VIP.
+/// The role of a network card in the traffic of a VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum VipWish {
-    /// The guest answers ARP for the VIP, and sends on what others have sent to it.
+    /// The guest answers ARP for the VIP, and forwards the packets that clients send to the VIP.
     Directs { vip: Ipv4Addr },
-    /// The guest gets packets for the VIP from these directors, and replies to the callers themselves.
+    /// The guest gets packets for the VIP from these directors, and replies directly to the clients.
     Serves {
         vip: Ipv4Addr,
         directors: Vec<(Mac, Ipv4Addr)>,
-        /// Ports at the VIP, each with the guest's own.
+        /// Maps each port of the VIP to the guest's port.
         ports: BTreeMap<u16, u16>,
-        /// The host translates, and the guest sees its own address.
+        /// True if the host translates the VIP, so that the guest sees its own address.
         translated: bool,
     },
 }
@@ -67,7 +67,8 @@ impl State {
         self.balancers_of(vm).filter(|row| self.nic_at(row, vm) == Some(nic)).filter_map(wish).collect()
     }
 
-    /// Names an address that stands under this VM. A VIP has the name of its load balancer, unless a VM of its network has that.
+    /// Returns the DNS name of an address that is indexed under this VM. A VIP has the name of its load balancer, unless a VM in
+    /// the same network has that name.
     pub(crate) fn name_at<'a>(&'a self, ip: Ipv4Addr, vm: &'a Vm) -> Option<&'a str> {
         let Some(row) = self.directed_by(vm.id).filter(|row| row.vip == ip) else { return Some(&vm.name) };
         let namesake = self.named::<Vm>(row.tenant, &row.name).and_then(|vm| self.nic_at(row, vm.id));

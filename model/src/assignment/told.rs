@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::*;
 
-/// A line for the host, then one for each thing that it should have.
+/// Prints one line for the host, then one line for each resource that the host should have.
 impl fmt::Display for Assignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} incarnation {} generation {}", self.node, self.incarnation, self.generation)?;

@@ -27,7 +27,7 @@ pub(crate) struct Subject {
     pub token: String,
 }
 
-/// Describes a command of `user`: before it is applied without a `reply`, and after it with one.
+/// Describes the resource that a command of `user` is about. `reply` is `None` before the command is applied, and set afterwards.
 ///
 /// `model/tests/golden.rs` fails when a command that users may ask for is missing here.
 pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Reply>) -> Option<Subject> {
@@ -129,7 +129,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Cloud(C::PauseRecovery { paused: false }) => ("recovery resume", see.cloud()),
         Of::Cloud(C::RaiseLevel { .. }) => ("quorum upgrade", see.cloud()),
         Of::Cloud(C::EndRebuilding) => ("recovery settle", see.cloud()),
-        // Hosts and controllers ask for the rest. Parameters change too often for the trail.
+        // The remaining commands are not audited: hosts and controllers send them, and parameters change too often.
         Of::Vm(_)
         | Of::Balancer(_)
         | Of::Image(_)
@@ -309,7 +309,8 @@ fn of_image(_: &State, image: &Image) -> Facts {
     vec![("size", size_text(image.size_bytes)), ("digest", image.digest.to_string())]
 }
 
-/// Adds facts for the owner alone: an export is recorded in the trail of the tenant that made it.
+/// Returns the image's facts plus the tenants that it is shared with. Only the owner may see these, and an export is recorded in
+/// the exporting tenant's trail.
 fn of_sharing(state: &State, image: &Image) -> Facts {
     let mut facts = of_image(state, image);
     facts.extend(image.sharing.tenants.iter().filter_map(|id| Some(("shared with", state.customer(*id)?.clone()))));

@@ -12,47 +12,48 @@ pub enum BalancerCommand {
         tenant: TenantId,
         name: String,
         network: NetworkId,
-        /// Size of the director.
+        /// The flavor of the director VM.
         flavor: String,
         listener: Listener,
-        /// Two directors, on different nodes.
+        /// True to create two directors, on different nodes.
         pair: bool,
     },
     Set {
         balancer: BalancerId,
         listener: Listener,
     },
-    /// Make the VMs servers, or give them another weight.
+    /// Add the VMs as servers, or change their weight.
     Join {
         balancer: BalancerId,
         vms: Vec<VmId>,
         weight: u16,
     },
-    /// Send the servers no more connections. `now`: open ones end at once.
+    /// Stop sending new connections to the servers. With `now`, open connections end at once.
     Leave {
         balancer: BalancerId,
         vms: Vec<VmId>,
         now: bool,
-        /// They never passed their check.
+        /// True if the servers are removed because they never passed their health check.
         failed: bool,
     },
-    /// End a server's time to finish its connections.
+    /// End the drain time of a server that is leaving.
     Release {
         balancer: BalancerId,
         vm: VmId,
     },
-    /// Have servers created and deleted by their load, or no more.
+    /// Turn autoscaling of the servers on or off.
     SetScaling {
         balancer: BalancerId,
         scaling: Option<Scaling>,
     },
-    /// Create servers. Refused unless there are `present` ones: two that ask for the same then get it once.
+    /// Create `by` more servers. Refused unless there are exactly `present` servers, so that two identical requests take effect
+    /// once.
     Grow {
         balancer: BalancerId,
         present: u16,
         by: u16,
     },
-    /// Delete the load balancer with its director and the servers that it created. The others stay.
+    /// Delete the load balancer with its director and the servers that it created. Servers that were added to it stay.
     Delete {
         balancer: BalancerId,
     },

@@ -12,7 +12,7 @@ pub enum CloudCommand {
         name: String,
         value: u64,
     },
-    /// Set the price of weight 1 for an hour, in nano-units, from a time that has not passed.
+    /// Set the hourly price of weight 1, in nano-units. The start time must not be in the past.
     SetPrice {
         nano_per_hour: u64,
         from: Timestamp,
@@ -50,12 +50,13 @@ pub enum CloudCommand {
     RetireController {
         controller: ControllerId,
     },
-    /// Record a key that was certified for a controller or a host. The first is valid at once, a newer one beside the present one.
+    /// Record a key that was certified for a controller or a host. The first key is valid at once. A later key is valid alongside
+    /// the current key.
     BindKey {
         part: Part,
         key: Digest,
     },
-    /// Drop a host's older key, after the host has shown its newer one.
+    /// Drop a host's old key, after the host has authenticated with its new key.
     SettleKey {
         node: NodeId,
         key: Digest,
@@ -64,7 +65,7 @@ pub enum CloudCommand {
     NoteAuthority {
         number: u64,
     },
-    /// The first entry of a quorum that was made from a backup, or from what one controller had left.
+    /// The first entry of a quorum that was rebuilt from a backup, or from the data of one surviving controller.
     Rebuild {
         epoch: u64,
         controller: ControllerId,

@@ -16,7 +16,7 @@ pub enum ImageCommand {
         size_bytes: u64,
         digest: Digest,
         nodes: Vec<NodeId>,
-        /// The upload continues an earlier one of the same name and bytes, and may be continued itself.
+        /// True if the upload may resume an earlier upload with the same name and bytes, and may itself be resumed.
         resumable: bool,
     },
     /// Forget an upload that broke off.
@@ -31,13 +31,13 @@ pub enum ImageCommand {
         digest: Digest,
         replicas: Vec<NodeId>,
         needs: ImageNeeds,
-        /// Empty for an upload: hosts trust what this names.
+        /// The image's contents besides the root disk. Must be empty for an upload, because hosts trust this field.
         parts: crate::ImageParts,
     },
-    /// Refused while a VM, a rehearsal or an increment needs the image.
+    /// Delete an image. Refused while a VM, a rehearsal or an increment needs it.
     Delete { image: ImageId },
-    /// Boot a backup in isolation, to see whether it comes up. `expect`: the console text that shows it; empty: its guest
-    /// agent answers, or it asks for a login.
+    /// Boot a backup in isolation, to test it. `expect` is the console text that proves the boot. If it is empty, a reply from the
+    /// guest agent or a login prompt counts as proof.
     Rehearse { image: ImageId, limit_millis: u64, expect: String },
     /// End a rehearsal that is under way.
     EndRehearsal { image: ImageId },
@@ -47,7 +47,7 @@ pub enum ImageCommand {
     PlaceRehearsal { image: ImageId, node: NodeId },
     /// Give up a rehearsal that has no result by its deadline.
     ExpireRehearsal { image: ImageId },
-    /// Share the image with tenants, or end that. `all`: `None` leaves it as it is.
+    /// Share the image with tenants, or stop sharing it. `all` sets sharing with every tenant; `None` leaves that unchanged.
     Share { image: ImageId, add: Vec<TenantId>, remove: Vec<TenantId>, all: Option<bool> },
     /// Give up the resumable uploads of this name.
     AbortUpload { tenant: TenantId, name: String },

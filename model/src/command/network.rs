@@ -16,7 +16,7 @@ pub enum NetworkCommand {
         outside: Outside,
         range6: Option<Range6>,
     },
-    /// Refused while a machine is in it.
+    /// Delete a network. Refused while a VM is in it.
     Delete {
         network: NetworkId,
     },
@@ -25,7 +25,7 @@ pub enum NetworkCommand {
 /// Floating IPs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FloatingIpCommand {
-    /// Reserve an address of the outside, for a VM or for later.
+    /// Reserve an external address, for a VM or for later use.
     Create {
         tenant: TenantId,
         vm: Option<VmId>,
@@ -38,7 +38,7 @@ pub enum FloatingIpCommand {
     Delete {
         floating_ip: FloatingIpId,
     },
-    /// Set the ranges of outside addresses that floating IPs are given from, each by its first and last address.
+    /// Set the pool of external addresses that floating IPs are allocated from. Each range is `(first, last)`.
     SetPool {
         ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
     },
@@ -52,13 +52,13 @@ pub enum SecurityGroupCommand {
         name: String,
         rules: Vec<Rule>,
     },
-    /// Remove these rules, then add those.
+    /// Change a group's rules. Removals are applied before additions.
     Change {
         group: SecurityGroupId,
         add: Vec<Rule>,
         remove: Vec<Rule>,
     },
-    /// Refused while a machine or another group's rule names it.
+    /// Delete a group. Refused while a VM or another group's rule refers to it.
     Delete {
         group: SecurityGroupId,
     },

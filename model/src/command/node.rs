@@ -18,7 +18,7 @@ pub enum NodeCommand {
     Drain {
         node: NodeId,
     },
-    /// Let the host be away: its VMs wait for it, and it takes no new ones.
+    /// Turn maintenance mode on or off. In that mode the host may be offline, its VMs wait for it, and it takes no new VMs.
     Maintain {
         node: NodeId,
         maintenance: bool,
@@ -33,13 +33,15 @@ pub enum NodeCommand {
         token: Digest,
         name: String,
     },
-    /// Record which part of a host is heard: its agent (`Up`), only its guard (`AgentAway`), or nothing for too long (`Silent`).
+    /// Record which process of a host sends heartbeats: its agent (`Up`), only its guard (`AgentAway`), or neither for too long
+    /// (`Silent`).
     SetState {
         node: NodeId,
         incarnation: u64,
         state: NodeState,
     },
-    /// Declare a host lost whose lease has ended without a word: see `lease`. The proposer has stopped answering its beats before.
+    /// Declare a host lost after its lease expired without a heartbeat: see `lease`. The proposer has already stopped answering the
+    /// host's heartbeats.
     DeclareLost {
         node: NodeId,
         incarnation: u64,
@@ -49,7 +51,8 @@ pub enum NodeCommand {
         node: NodeId,
         drifts: bool,
     },
-    /// Free the VNIs of networks that were gone at this generation of the host's assignment: the host has nothing left of them.
+    /// Free the VNIs of networks that were already deleted at this generation of the host's assignment. The host has cleaned those
+    /// networks up.
     FreeVnis {
         node: NodeId,
         generation: u64,
@@ -72,7 +75,7 @@ pub enum HostCommand {
         hypervisor: HypervisorKind,
         capacity: Capacity,
         bridges: Vec<String>,
-        /// The largest IP packet, in bytes, that the host's tunnels carry.
+        /// The MTU of the host's tunnels, in bytes.
         mtu: u32,
         wiring: crate::Wiring,
         /// The highest feature level that the agent knows. It must not be below the cloud's.
@@ -80,7 +83,7 @@ pub enum HostCommand {
     },
     /// Report what became of the assignment. An old incarnation is refused as stale; a report at an old epoch is ignored.
     Report { node: NodeId, incarnation: u64, reports: Vec<Report> },
-    /// Record the summary of a period.
+    /// Record the summary of the host's load over one period.
     Summarise { node: NodeId, incarnation: u64, summary: NodeSummary },
     /// Report every guest that the host holds, once after a rebuilding.
     TakeStock { node: NodeId, incarnation: u64, guests: Vec<(VmId, Held)> },

@@ -47,13 +47,13 @@ nouns! {
 }
 
 impl Noun {
-    /// Returns whether the key of such a row tells its tenant, also when the row is gone.
+    /// Returns whether the key of a row of this kind identifies its tenant, even after the row is deleted.
     pub const fn names_its_owner(self) -> bool {
         matches!(self, Self::Parameter | Self::Tenant)
     }
 
-    /// Returns whether people choose the names of this kind, so that a missing one may come to exist. The other kinds have
-    /// ids that the state mints: a missing id stays missing.
+    /// Returns whether users choose the names of this kind, so that a missing name may exist later. The other kinds have ids that
+    /// the state allocates, and a missing id stays missing.
     pub(crate) const fn may_come_to_exist(self) -> bool {
         matches!(self, Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token)
     }

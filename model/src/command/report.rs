@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Consistency, Digest, ImageId, Phase, Verdict, VmId};
 
-/// A report of any kind. All kinds take one way: step, outbox, frame, log entry.
+/// A report of any kind. All kinds take the same path: step, outbox, frame, log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
     Vm(VmReport),
@@ -78,17 +78,17 @@ impl fmt::Display for Report {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmReport {
     pub vm: VmId,
-    /// The placement that the report is about.
+    /// Epoch of the placement that the report is about.
     pub epoch: u64,
     /// The attempt that the report answers; a failure of an earlier attempt is ignored.
     pub attempt: u32,
     pub phase: Phase,
-    /// The last requested reboot that was carried out.
+    /// Number of the last requested reboot that was carried out.
     pub rebooted: u32,
     /// The reason for a failure or a stop.
     pub reason: String,
-    /// The machine should be tried again. For `Phase::Failed`, another attempt could help, here or on another host.
-    /// For `Phase::Stopped`, the guest did not switch itself off.
+    /// True if the VM should be retried. With `Phase::Failed` it means that another attempt could help, here or on another host.
+    /// With `Phase::Stopped` it means that the guest did not switch itself off.
     pub retry: bool,
 }
 
@@ -111,7 +111,7 @@ pub struct BackupMade {
     /// Age of the disk's contents in the backup, when the report was written.
     pub age_millis: u64,
     pub consistency: Consistency,
-    /// Digest of the backup that an increment stands on.
+    /// Digest of the parent backup, if this backup is an increment.
     pub parent: Option<Digest>,
     pub parts: crate::ImageParts,
 }
@@ -152,6 +152,6 @@ pub enum MoveOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageReport {
     pub digest: Digest,
-    /// Held, synced and verified; or lost.
+    /// True if the host holds the image, synced and verified. False if the host lost it.
     pub good: bool,
 }

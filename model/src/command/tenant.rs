@@ -15,7 +15,7 @@ pub enum TenantCommand {
         tenant: TenantId,
         quota: Quota,
     },
-    /// Refused while it holds anything.
+    /// Delete a tenant. Refused while it owns anything.
     Delete {
         tenant: TenantId,
     },
@@ -24,12 +24,12 @@ pub enum TenantCommand {
 /// Users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserCommand {
-    /// `token`: the digest of the secret; with the index of this entry it becomes the token.
+    /// Create a user. `token` is the digest of the secret. The token is made from that secret and the index of this entry.
     Create {
         name: String,
         role: Role,
         token: Digest,
-        /// `None`: as long as the user who asks.
+        /// Validity of the new user. With `None` it expires when the requesting user does.
         valid_millis: Option<u64>,
     },
     Delete {
@@ -52,12 +52,12 @@ pub enum UserCommand {
         by: Digest,
         token: Digest,
     },
-    /// Give a token of the user who asks a new secret and its whole lifetime again. The old secret works for another hour.
+    /// Give a token of the requesting user a new secret, and restart its lifetime. The old secret works for another hour.
     RenewToken {
         name: String,
         token: Digest,
     },
-    /// Give a token to a person whom the OpenID provider has confirmed. `name` counts only for a new user.
+    /// Give a token to a person whom the OpenID provider has authenticated. `name` is used only for a new user.
     SignOn {
         identity: Digest,
         name: String,
@@ -78,7 +78,7 @@ pub enum UserCommand {
 /// Invoices.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvoiceCommand {
-    /// The currency cannot change after the first invoice.
+    /// Set the issuer of invoices. The currency cannot change after the first invoice.
     SetSeller { seller: Seller },
     /// Turn a tenant's use before `until` (`None`: now) and its credits into an invoice.
     Close { tenant: TenantId, until: Option<Timestamp> },
@@ -96,7 +96,8 @@ pub enum FlavorCommand {
 /// Parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ParameterCommand {
-    /// Write a parameter; with `expected` only when its version is that (0: it does not exist).
+    /// Write a parameter. If `expected` is set, write only when the current version equals it; 0 means that the parameter must not
+    /// exist.
     Set {
         tenant: TenantId,
         key: String,

@@ -7,7 +7,7 @@ use crate::{DiskSource, ImageId, NetworkId, NewNic, NodeId, Recovery, SecurityGr
 /// Machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VmCommand {
-    /// A new machine; replies with its id before it has a host.
+    /// Create a VM. The reply has its id and is sent before the VM has a host.
     Create {
         tenant: TenantId,
         name: String,
@@ -20,21 +20,22 @@ pub enum VmCommand {
         recovery: Recovery,
         disposable: bool,
         priority: u8,
-        /// None: the tenant's group `default`.
+        /// The VM's security groups. If empty, the VM gets the tenant's group `default`.
         groups: Vec<SecurityGroupId>,
         /// Hash of root's password; empty: none.
         password_hash: String,
-        /// The tenant's VMs with the same name here never share a host; empty: none.
+        /// The tenant's VMs with the same group name never share a host. Empty means no group.
         anti_affinity_group: String,
-        /// Make so many, `NAME-1` and on, or none. Their ids follow that of the reply.
+        /// Number of VMs to create, named `NAME-1` and so on. All are created or none. Their ids are consecutive, starting with the
+        /// id in the reply.
         count: Option<u32>,
         extras: Box<crate::VmExtras>,
     },
-    /// Give a stopped VM another size, or a running one a larger one. Its disk stays as it is.
+    /// Change the flavor of a VM. A running VM can only grow. The disk is not resized.
     Resize { vm: VmId, flavor: String },
     /// Set the VM's security groups.
     SetGroups { vm: VmId, groups: Vec<SecurityGroupId> },
-    /// What becomes of it when its host is lost.
+    /// Set what happens to the VM when its host is lost.
     SetRecovery { vm: VmId, recovery: Recovery, disposable: bool, priority: u8 },
     /// Give up the disk of a VM that is stopped, failed or lost, and make it anew.
     ReplaceDisk { vm: VmId, from: DiskSource },
@@ -42,11 +43,11 @@ pub enum VmCommand {
     SetPower { vm: VmId, wanted: Wanted, stop_grace_millis: u64 },
     /// Copy the VM's disk into an image, while it runs or is off. `full`: copy all of it, even where an increment would do.
     BackUp { vm: VmId, full: bool },
-    /// Set the backup schedule: the interval (0: on demand only), how many backups are kept (0: all), and how many of them
-    /// in a row have one full one (0: as the cloud's setting says).
+    /// Set the backup schedule. `every_millis` is the interval (0: on demand only). `keep` is the number of backups to keep (0:
+    /// all). One in `full_every` backups is a full one (0: the cloud's setting applies).
     SetBackup { vm: VmId, every_millis: u64, keep: u32, full_every: u32 },
-    /// Shut the guest down by its power button and boot it again. It is reset when it is not off within its grace, or at
-    /// once if that is 0.
+    /// Shut the guest down by its power button and boot it again. The guest is reset if it is not off within `stop_grace_millis`,
+    /// or at once if that is 0.
     Reboot { vm: VmId, stop_grace_millis: u64 },
     /// Remove the VM. With `force` it is gone for its owner at once, even when its host cannot be reached.
     Delete { vm: VmId, force: bool },
@@ -54,7 +55,7 @@ pub enum VmCommand {
     Migrate { vm: VmId, to: NodeId },
     /// Give up a move that was not handed over yet; the VM stays where it is.
     CancelMigration { vm: VmId },
-    /// Give a machine to a host; capacity is checked again here.
+    /// Place a VM on a host. Capacity is checked again when the command is applied.
     Place { vm: VmId, node: NodeId },
     /// Record why no host has room. The VM keeps its place in the queue, and is looked at again whenever planners run.
     Defer { vm: VmId, reason: String },
@@ -74,7 +75,7 @@ pub enum VmCommand {
     SetRates { vm: VmId, network: NetworkId, in_mbit: Option<u32>, out_mbit: Option<u32> },
     /// Copy the VM's whole disk into a snapshot or an image of this name.
     CopyDisk { vm: VmId, kind: crate::CopyKind, name: String },
-    /// Make the disk of a stopped VM anew from its snapshot. `discard`: also when no backup has the present disk.
+    /// Revert the disk of a stopped VM to a snapshot. `discard` allows that even when the current disk has no backup.
     Revert { vm: VmId, snapshot: ImageId, discard: bool },
     /// Give a stopped VM another network card.
     AddNic { vm: VmId, nic: NewNic },

@@ -8,15 +8,15 @@ use super::FormatError;
 
 pub(super) struct Reader<'de> {
     rest: &'de [u8],
-    /// `rest` ends where a structure ends: the fields that are missing there are empty.
+    /// True if the end of `rest` is the end of a structure. Fields that are missing there are read as empty.
     in_structure: bool,
-    /// Passes over fields that this version does not know.
+    /// True to skip fields that this version does not know.
     only_known: bool,
-    /// Bytes of memory that elements of lists may still take. An empty structure takes one byte of the input, and many in memory.
+    /// Remaining memory budget for list elements, in bytes. An empty structure takes one byte of input but many bytes of memory.
     room: usize,
 }
 
-/// Memory allowed for each byte of input, and for any input.
+/// The memory budget is `ROOM_A_BYTE` bytes per byte of input, plus the fixed `ROOM_FOR_ANY`.
 const ROOM_A_BYTE: usize = 32;
 const ROOM_FOR_ANY: usize = 1 << 20;
 
@@ -72,7 +72,7 @@ impl<'de> Reader<'de> {
         T::try_from(number).map_err(|_| FormatError::Invalid("a number is too large".into()))
     }
 
-    /// Reads the number of elements or bytes. Each takes at least one of the bytes that are left.
+    /// Reads the number of elements or bytes that follow. Each element takes at least one byte of the remaining input.
     fn length(&mut self) -> Result<usize, FormatError> {
         let length = self.number()?;
         if length <= self.rest.len() { Ok(length) } else { Err(FormatError::Short) }

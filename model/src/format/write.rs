@@ -16,7 +16,7 @@ impl ser::Error for FormatError {
     }
 }
 
-/// Seven bits a byte, the lowest first; the highest bit says that more follow.
+/// Writes a varint: seven bits per byte, lowest first. The highest bit is set when more bytes follow.
 #[inline]
 fn push_number(out: &mut Vec<u8>, mut number: u128) {
     while number > 0x7f {
@@ -26,7 +26,7 @@ fn push_number(out: &mut Vec<u8>, mut number: u128) {
     out.push(number as u8);
 }
 
-/// Maps small numbers of either sign to small unsigned ones.
+/// Applies zigzag encoding, which maps small numbers of either sign to small unsigned numbers.
 fn folded(number: i128) -> u128 {
     ((number << 1) ^ (number >> 127)) as u128
 }
@@ -143,7 +143,7 @@ impl<'a> ser::Serializer for &'a mut Writer {
         self.serialize_seq(length)
     }
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Fields<'a>, FormatError> {
-        // Room for a length below 128, which most have.
+        // Reserve one byte for the length. That is enough below 128, the usual case.
         self.out.push(0);
         let start = self.out.len();
         Ok(Fields { writer: self, start, end: start })
@@ -167,7 +167,7 @@ fn no_fractions() -> FormatError {
     FormatError::Invalid("numbers are whole, so that every machine computes the same".into())
 }
 
-/// The fields of a structure, from `start`; `end` is behind the last that is not empty.
+/// Writes the fields of a structure. `start` is the offset of the first field, and `end` the offset after the last non-empty field.
 pub(super) struct Fields<'a> {
     writer: &'a mut Writer,
     start: usize,

@@ -5,24 +5,25 @@ use std::collections::VecDeque;
 
 use super::{Grant, LEASE_NANOS};
 
-/// Limits the beats that wait for an answer. A lease is ten ticks, and each tick sends a datagram for every dozen VMs or so.
-/// A host that sends more gets its grant by the last ones.
+/// Limits the heartbeats that wait for an ack. A lease lasts ten ticks, and each tick sends about one datagram per dozen VMs. A
+/// host that sends more gets its grant from the acks of the newest datagrams.
 const MOST_SENT: usize = 1024;
 
-/// All times are nanoseconds of the host's CLOCK_BOOTTIME.
+/// Tracks the heartbeats to one controller. All times are nanoseconds of the host's CLOCK_BOOTTIME.
 #[derive(Clone, Debug, Default)]
 pub struct Pulse {
     /// Nonce of the controller's process, from its last answer; 0 before the first.
     nonce: u64,
     /// Number of the highest beat that was answered: an older answer is late or replayed.
     answered: u64,
-    /// When the last beat was sent that the controller answered within a lease's time; before that, when the first beat was
-    /// sent. The arrival of the answer does not count: one too late for a lease must not look like one in time.
+    /// Send time of the last heartbeat that the controller answered within a lease's duration. Until then, the send time of the
+    /// first heartbeat. The ack's arrival time is not used: an ack that is too late for a lease must not look timely.
     answered_at: Option<u64>,
     sent: VecDeque<Sent>,
 }
 
-/// A beat as this process sent it. An answer is believed by this record, not by what it repeats.
+/// The record of a heartbeat that this process sent. An ack is checked against this record; the values that it echoes are not
+/// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
     pub seq: u64,
@@ -33,7 +34,7 @@ pub struct Sent {
 /// The contents of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Number of the answered beat, and when that was sent.
+    /// Sequence number of the answered heartbeat. `sent_at` is its send time.
     pub seq: u64,
     pub sent_at: u64,
     pub nonce: u64,
@@ -41,7 +42,8 @@ pub struct Answer {
 }
 
 impl Pulse {
-    /// Records a beat that is being sent. Returns the nonce that the beat must repeat, and how long the controller has not answered.
+    /// Records a heartbeat that is being sent. Returns the nonce that it must echo, and the nanoseconds for which the controller
+    /// has not answered.
     pub fn send(&mut self, sent: Sent) -> (u64, u64) {
         let old = |old: &Sent| sent.at.saturating_sub(old.at) > LEASE_NANOS;
         while self.sent.len() >= MOST_SENT || self.sent.front().is_some_and(old) {
@@ -51,8 +53,8 @@ impl Pulse {
         (self.nonce, sent.at.saturating_sub(*self.answered_at.get_or_insert(sent.at)))
     }
 
-    /// Returns until when the host may go on by this answer. The answer must repeat exactly a beat that was sent in the
-    /// host's `current` incarnation.
+    /// Returns the end of the lease that this ack grants. The ack must exactly echo a heartbeat that was sent in the host's
+    /// `current` incarnation.
     pub fn granted(&self, answer: &Answer, current: u64) -> Option<u64> {
         let grant = answer.grant?;
         let sent = self.sent.iter().find(|sent| (sent.seq, sent.at) == (answer.seq, answer.sent_at))?;

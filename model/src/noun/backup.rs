@@ -12,9 +12,9 @@ pub struct BackupOf {
     pub vm: VmId,
     pub taken_at: Timestamp,
     pub consistency: Consistency,
-    /// The earlier backup that an increment stands on: the increment holds only what was written since. `None`: a full backup.
+    /// The parent of an incremental backup, which holds only what was written since the parent. `None` for a full backup.
     pub parent: Option<ImageId>,
-    /// A snapshot is a full backup that only its owner deletes. No increment stands on it.
+    /// True for a snapshot: a full backup that only its owner deletes. A snapshot is never the parent of an increment.
     pub snapshot: bool,
 }
 
@@ -25,7 +25,7 @@ pub enum Consistency {
     Off,
     /// The file systems were frozen at that moment.
     Frozen,
-    /// The disk is as after a power failure at that moment: all that was synced, and a journal to replay.
+    /// Crash-consistent: the disk is as after a power failure. It has all synced data, and a journal to replay.
     Crash,
 }
 
@@ -39,20 +39,20 @@ impl fmt::Display for Consistency {
     }
 }
 
-/// The result that a named copy of a disk is to have.
+/// The kind of a named copy of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyKind {
     Snapshot,
-    /// An image like an imported one, of the root disk.
+    /// An ordinary image, like an imported one. It holds only the root disk.
     Image,
-    /// A snapshot from which the guest goes on without a boot.
+    /// A snapshot that includes memory, so that the guest resumes without a boot.
     MemorySnapshot,
 }
 
-/// A VM's return to a snapshot.
+/// The record that a VM was reverted to a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reverted {
     pub snapshot: ImageId,
-    /// The cloud's newest image at that time.
+    /// Id of the cloud's newest image at the time of the revert.
     pub last_image: ImageId,
 }

@@ -12,7 +12,7 @@ pub struct Balancer {
     pub tenant: TenantId,
     pub name: String,
     pub network: NetworkId,
-    /// The address that callers use. It is no VM's own.
+    /// The address that clients connect to. It belongs to no VM.
     pub vip: Ipv4Addr,
     /// The VM that spreads the connections.
     pub director: VmId,
@@ -21,16 +21,16 @@ pub struct Balancer {
     pub listener: Listener,
     pub servers: BTreeMap<VmId, Server>,
     pub created_at: Timestamp,
-    /// Servers are created and deleted by their load.
+    /// The autoscaling rule, if servers are created and deleted according to load.
     pub scaling: Option<Scaling>,
-    /// The last servers in a row that it created and that never passed their check.
+    /// The most recent consecutive servers that the load balancer created and that never passed their health check.
     pub failed: Vec<VmId>,
 }
 
 impl Balancer {
     /// Priority of directors.
     pub(crate) const PRIORITY: u8 = u8::MAX;
-    /// Limits failed servers in a row. No more are created after that, because each one is paid for.
+    /// Limits consecutive failed servers. The load balancer then creates no more, because each server is charged.
     pub const MOST_FAILED: usize = 3;
 
     pub fn directors(&self) -> impl Iterator<Item = VmId> + use<> {
@@ -41,7 +41,7 @@ impl Balancer {
         self.director == vm || self.partner == Some(vm)
     }
 
-    /// Returns why it creates no more servers, if that is so.
+    /// Returns why the load balancer has stopped creating servers, if it has.
     pub fn halted(&self) -> Option<String> {
         let why = "new servers in a row never passed their check; 'lb scale' or 'lb set' lets it grow again";
         (self.failed.len() >= Self::MOST_FAILED).then(|| format!("{} {why}", self.failed.len()))
@@ -51,7 +51,7 @@ impl Balancer {
 /// The settings by which a load balancer handles connections. Its owner may change all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Listener {
-    /// TCP ports of the load balancer, each with that of its servers.
+    /// Maps each TCP port of the load balancer to the port of its servers.
     pub ports: BTreeMap<u16, u16>,
     pub forwarding: Forwarding,
     pub check: Check,
@@ -59,11 +59,11 @@ pub struct Listener {
     pub check_port: Option<u16>,
     pub check_interval_millis: u64,
     pub check_timeout_millis: u64,
-    /// Passes in a row that take a server in again. A new server needs one.
+    /// Consecutive passed health checks after which a server gets connections again. A new server needs only one.
     pub rise: u32,
-    /// Failures in a row that take a server out.
+    /// Consecutive failed health checks after which a server gets no new connections.
     pub fall: u32,
-    /// The least number of healthy servers. Below it, all servers get connections.
+    /// Fail-open threshold. With fewer healthy servers than this, all servers get connections.
     pub min_healthy: u32,
     /// Time for which a server that leaves keeps its open connections.
     pub drain_millis: u64,
@@ -93,7 +93,7 @@ pub enum Forwarding {
     Host,
     /// Classic direct routing: the server has the VIP on its loopback device.
     Direct,
-    /// The director calls the server under its own address, and replies pass through it.
+    /// The director connects to the server from its own address, so replies pass through the director.
     Nat,
 }
 
@@ -109,7 +109,7 @@ impl Forwarding {
     }
 }
 
-/// The mean load of a server that scaling aims at.
+/// The target of autoscaling: the mean load per server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Load {
     CpuPercent(u32),
@@ -118,7 +118,7 @@ pub enum Load {
 }
 
 impl Load {
-    /// Reads the two fields of the API: `connections` counts unless it is 0.
+    /// Converts the two fields of the API. `connections` takes precedence unless it is 0.
     pub fn of(cpu_percent: u32, connections: u32) -> Self {
         if connections == 0 { Self::CpuPercent(cpu_percent) } else { Self::Connections(connections) }
     }
@@ -133,7 +133,7 @@ impl fmt::Display for Load {
     }
 }
 
-/// Bounds for the number of servers, and what new ones are made of.
+/// The minimum and maximum number of servers, and the template for new servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scaling {
     pub min: u32,
@@ -149,9 +149,9 @@ pub struct Scaling {
 /// A VM behind a load balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
-    /// Share of new connections, beside the other servers' weights.
+    /// The server's share of new connections, relative to the other servers' weights.
     pub weight: u16,
-    /// Set while it gets no new connections; then it is no server any more.
+    /// Set while the server drains and gets no new connections. At this time it is removed from the load balancer.
     pub leaves_at: Option<Timestamp>,
     /// The load balancer created the VM, and deletes it when it has left.
     pub made: bool,
@@ -160,10 +160,10 @@ pub struct Server {
 /// The health check by which a director finds out whether a server works.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Check {
-    /// It accepts a connection.
+    /// The server must accept a TCP connection.
     #[default]
     Tcp,
-    /// It answers a GET of this path with a status from 200 to 399.
+    /// The server must answer a GET of this path with a status from 200 to 399.
     Http(String),
 }
 
@@ -187,7 +187,7 @@ impl FromStr for Check {
         let good = |b: u8| b.is_ascii_alphanumeric() || b"-._~/?=&%".contains(&b);
         match text.strip_prefix("http:") {
             None if text == "tcp" => Ok(Self::Tcp),
-            // The path becomes a word in the wish of a director.
+            // Restrict the characters, because the path is written as one word into the director's desired state.
             Some(path) if path.starts_with('/') && path.len() <= 200 && path.bytes().all(good) => {
                 Ok(Self::Http(path.into()))
             }

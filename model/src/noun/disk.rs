@@ -15,9 +15,9 @@ pub struct DataDisk {
 /// The data disks of one VM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DataDisks {
-    /// Each disk with its number, which is the revision that added it.
+    /// The disks, each as `(number, disk)`. A disk's number is the `revision` that added it.
     pub list: Vec<(u64, DataDisk)>,
-    /// Rises to the log index of each change, so that even a rebuilt quorum gives no number twice.
+    /// Rises to the log index of each change, so that even a rebuilt quorum never reuses a disk number.
     pub revision: u64,
     /// Numbers of the disks that were removed last. A host deletes no other disk.
     pub removed: Vec<u64>,
@@ -26,9 +26,9 @@ pub struct DataDisks {
 }
 
 impl DataDisks {
-    /// Each disk takes a PCI slot.
+    /// Limits the data disks of a VM, because each takes a PCI slot.
     pub const MOST: usize = 8;
-    /// The length of a virtio disk's serial number.
+    /// Longest disk name, which is the length of a virtio disk's serial number.
     pub const MOST_NAME_BYTES: usize = 20;
 
     /// Iterates over the disks, oldest first.
@@ -63,7 +63,7 @@ pub enum DiskChange {
     Remove,
 }
 
-/// The contents of an image beside the root disk. Only a copy that a host made has any.
+/// The contents of an image besides the root disk. Only images that a host copied from a VM have such contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ImageParts {
     pub disks: Vec<DataDisk>,
@@ -88,7 +88,7 @@ pub enum Extent {
 }
 
 impl Vm {
-    /// Returns a data disk of an image for which the VM has none.
+    /// Returns a data disk in `parts` for which the VM has no disk of the same name and at least the same size.
     pub(crate) fn lacks<'a>(&self, parts: &'a ImageParts) -> Option<&'a DataDisk> {
         parts
             .disks

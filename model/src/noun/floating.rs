@@ -14,8 +14,9 @@ pub struct FloatingIp {
     pub ip: Ipv4Addr,
     pub vm: Option<VmId>,
     pub created_at: Timestamp,
-    /// The network that goes out under this address. It leads to no VM then.
+    /// The network that uses this address for its outbound traffic. If set, the address points to no VM.
     pub network: Option<NetworkId>,
-    /// Log index of the last change of its owner that no placement records. See `State::owner_of`.
+    /// Log index of the last change of the host that answers for the address, apart from changes that a placement records. See
+    /// `State::owner_of`.
     pub epoch: u64,
 }

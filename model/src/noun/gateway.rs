@@ -14,12 +14,12 @@ pub struct Lingering {
 /// Gateways.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayCommand {
-    /// Let the network go out under this floating IP, or under the addresses of hosts again.
+    /// Set the floating IP that the network's outbound traffic uses. With `None` it uses the addresses of hosts again.
     SetAddress { network: NetworkId, floating_ip: Option<FloatingIpId> },
     /// Record whether a host reaches the outside.
     SetUplink { node: NodeId, uplink: bool },
-    /// Give the network's gateway to this host, or to none.
+    /// Place the network's gateway on this host, or on none.
     Place { network: NetworkId, node: Option<NodeId> },
-    /// End a lingering whose time is over.
+    /// Stop a host's lingering for a VM, after its time has expired.
     EndLingering { vm: VmId, node: NodeId },
 }

@@ -41,7 +41,8 @@ pub struct Invoice {
 }
 
 impl Invoice {
-    /// Returns use minus credits in 10^-9 units, rounded half up to the seller's decimals. Negative: the seller owes it.
+    /// Returns usage minus credits in 10^-9 units, rounded half up to the seller's decimals. A negative amount is owed by the
+    /// seller.
     pub fn payable_nano(&self) -> i128 {
         let (unit, per_nano) = (10_i128.pow(9_u32.saturating_sub(self.seller.decimals)), EXACT_PER_NANO.cast_signed());
         let credits: i128 = self.credits.iter().map(|credit| i128::from(credit.nano)).sum();

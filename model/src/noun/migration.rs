@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Placement, Timestamp};
 
-/// The second host that has something of a VM, beside the one that the VM is placed on. Both keep room for it.
+/// A VM's migration. It names the second host, which is not the host of the VM's placement. Both hosts reserve capacity for the VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
     pub stage: MigrationStage,
@@ -18,11 +18,12 @@ pub struct Migration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationStage {
-    /// The VM is placed where it was; `other` is its destination. Ends with both reports, or is given up.
+    /// The VM is still placed on the source, and `other` is its destination. This stage ends when both hosts have reported, or when
+    /// the move is aborted.
     Moving,
-    /// The VM stays where it was; `other` has still to report that nothing of it is left there.
+    /// The move was aborted, and the VM stays on the source. `other` has not yet reported that it has cleaned up.
     GivenUp,
-    /// The VM is placed on its destination; `other`, the host that it left, has still to report that nothing of it is left there.
+    /// The VM is placed on its destination. `other` is the source, which has not yet reported that it has cleaned up.
     HandedOver,
 }
 

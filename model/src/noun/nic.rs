@@ -50,25 +50,26 @@ impl Rates {
     /// The highest limit, in Mbit/s. The kernel's counter of a limit overflows at about 147,000.
     pub const MOST_MBIT: u64 = 100_000;
 
-    /// Returns the limits that hold when the cloud allows each card `most_mbit`; 0: any.
+    /// Returns these limits, capped at the cloud's per-card limit `most_mbit`. 0 means no cap.
     pub fn within(self, most_mbit: u32) -> Self {
         let lower = |own: u32| [own, most_mbit].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0);
         Self { in_mbit: lower(self.in_mbit), out_mbit: lower(self.out_mbit) }
     }
 }
 
-/// An IPv6 range with a prefix of 64, by its first 64 bits.
+/// An IPv6 /64 range, stored as its first 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Range6(pub u64);
 
 impl Range6 {
-    /// Makes a unique local range (RFC 4193) from a text that no other network has.
+    /// Derives a unique local range (RFC 4193) from `seed`, which must differ between networks.
     pub fn local(seed: &str) -> Self {
         let [a, b, c, d, e, f, g, ..] = Digest::of(seed.as_bytes()).0;
         Self(u64::from_be_bytes([0xfd, a, b, c, d, e, f, g]))
     }
 
-    /// Returns the IPv6 address of the card with this IPv4 address. It ends with those 32 bits, so it is as unique.
+    /// Returns the IPv6 address of the card with this IPv4 address. The IPv4 address forms its last 32 bits, so it is equally
+    /// unique.
     pub fn address(self, ip: Ipv4Addr) -> Ipv6Addr {
         (u128::from(self.0) << 64 | u128::from(u32::from(ip))).into()
     }

@@ -12,9 +12,9 @@ pub enum Attachment {
     /// The device is a bridge that operators have set up.
     #[default]
     Bridge,
-    /// The device is a physical interface, and the network has its untagged frames.
+    /// The device is a physical interface, and the network uses its untagged frames.
     Flat,
-    /// The network has the frames of a physical interface with this 802.1Q tag, 1 to 4094.
+    /// The device is a physical interface, and the network uses the VLAN with this 802.1Q tag, 1 to 4094.
     Vlan(u16),
 }
 
@@ -28,7 +28,7 @@ pub struct Wiring {
     pub nearby: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
 }
 
-/// A part of the kernel that networks use. A host gets no VM without all of them, but for `Vlan`.
+/// A kernel feature that networks use. A host gets VMs only if it has all of them; only `Vlan` is optional.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KernelFeature {
     Vxlan,

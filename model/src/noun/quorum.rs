@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, Phase, Timestamp, VmId, format::decode_known};
 
-/// Log indices that belong to one second of the wall clock: far more than any log grows in one. A quorum that was
-/// rebuilt in second `E` begins its log at `E` times this, and so above every index that an earlier one gave out.
+/// Log indices reserved per second of wall-clock time, far more than any log grows in a second. A quorum that was rebuilt in Unix
+/// second `E` starts its log at `E` times this. That is above every index of an earlier quorum.
 pub const INDICES_PER_SECOND: u64 = 1 << 20;
 
-/// The only row of its table; absent until an entry changes it.
+/// The quorum's own row, the only one in its table. It is absent until an entry changes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quorum {
-    /// The Unix second in which this quorum was made from the remains of another; 0 when it is the first.
+    /// The cluster epoch: the Unix second in which this quorum was rebuilt from an earlier one. 0 for the first quorum.
     pub epoch: u64,
     /// Highest feature level of the commands that may be proposed: see [`crate::level`].
     pub level: u32,
-    /// Number of the authority that signs certificates in this epoch. 0: the first, which was never exchanged.
+    /// Number of the authority that signs certificates in this cluster epoch. It is 0 until the authority is first replaced.
     pub authority: u64,
     pub rebuilding: Option<Rebuilding>,
 }
@@ -26,7 +26,8 @@ impl Quorum {
     /// Number of the row's table, whose only key is 0.
     pub const TABLE: u8 = 16;
 
-    /// Reads the feature level from an encoded row, even from one of a later version: such a row begins the same.
+    /// Reads the feature level from an encoded row. This also works for rows of later versions, because they begin with the same
+    /// fields.
     pub fn level_of(row: &[u8]) -> Option<u32> {
         #[derive(Deserialize)]
         struct Beginning {
@@ -46,9 +47,9 @@ pub struct Rebuilding {
     pub at: Timestamp,
     /// The log index of the rebuilding: every epoch that a host holds from before is lower.
     pub index: u64,
-    /// VMs up to this one may run on hosts where the quorum does not know of them.
+    /// VMs with an id up to this one may run on hosts without the quorum's knowledge.
     pub floor: VmId,
-    /// Hosts that have not said yet what they hold.
+    /// Hosts that have not reported their guests yet.
     pub awaited: BTreeSet<NodeId>,
     /// Machines that were found on hosts and that the quorum does not know: left as they are, and listed.
     pub orphans: BTreeMap<NodeId, BTreeMap<VmId, Held>>,
@@ -57,7 +58,7 @@ pub struct Rebuilding {
 /// A machine as its host holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Epoch of the placement by which the VM is there.
+    /// Epoch of the placement under which the host holds the VM.
     pub epoch: u64,
     /// `Running`, `Suspended` or `Stopped`.
     pub phase: Phase,

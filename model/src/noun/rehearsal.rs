@@ -10,11 +10,12 @@ use crate::{Capacity, Placement, RequestId, Timestamp};
 /// A rehearsal that is under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rehearsal {
-    /// Room that the host sets aside: the size of the VM that the backup is of.
+    /// Capacity that the host reserves. It is the size of the VM that was backed up.
     pub size: Capacity,
     /// Limits the time that the guest may take to come up.
     pub limit_millis: u64,
-    /// The console text that shows that the guest is up; empty: its guest agent or a login prompt does.
+    /// Console text that proves that the guest has booted. If empty, a reply from its guest agent or a login prompt counts as
+    /// proof.
     pub expect: String,
     /// `None` while no host has room. The epoch is the log index of the placement: reports of an earlier host are ignored.
     pub placement: Option<Placement>,
@@ -42,7 +43,7 @@ pub enum Verdict {
     Booted,
     /// The guest was seen to fail.
     Failed,
-    /// Neither was seen.
+    /// Neither a boot nor a failure was observed.
     Unknown,
 }
 

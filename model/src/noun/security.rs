@@ -21,7 +21,7 @@ pub struct SecurityGroup {
     pub id: SecurityGroupId,
     pub tenant: TenantId,
     pub name: String,
-    /// Sorted, and none twice.
+    /// The rules, sorted and without duplicates.
     pub rules: Vec<Rule>,
     pub created_at: Timestamp,
 }
@@ -29,7 +29,7 @@ pub struct SecurityGroup {
 impl SecurityGroup {
     /// Name of the group that a VM has when it was given none.
     pub const DEFAULT: &str = "default";
-    /// The group itself, in the rules of one that is being created.
+    /// Placeholder id by which the rules of a new group refer to that group itself.
     pub const ITSELF: SecurityGroupId = SecurityGroupId(0);
 }
 
@@ -73,7 +73,7 @@ impl Sender {
         (prefix <= 32 && u32::from(first) & !mask(prefix) == 0).then_some(range)
     }
 
-    /// Returns whether the address is in the range; always true for anyone, and false for a group.
+    /// Returns whether this sender matches the address. A rule for anyone always matches, and a rule for a group never does.
     pub fn has(&self, ip: Ipv4Addr) -> bool {
         match self {
             Self::Anyone => true,
@@ -99,7 +99,7 @@ pub enum Traffic {
 impl Traffic {
     pub const ALLOWED: &str = "all, icmp, or a port from 1 to 65535 such as tcp/22, udp/53 or tcp/8000-8010";
 
-    /// Returns whether all of the `other` traffic is of this kind.
+    /// Returns whether this traffic includes all of the `other` traffic.
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::All, _) | (Self::Icmp, Self::Icmp) => true,

@@ -32,7 +32,7 @@ impl Role {
         }
     }
 
-    /// Returns whether rows of `tenant` exist for this role.
+    /// Returns whether this role may see the rows of `tenant`.
     pub fn sees(self, tenant: TenantId) -> bool {
         self.tenant().is_none_or(|own| own == tenant)
     }
@@ -42,7 +42,7 @@ impl Role {
         self == Self::Operator || other.tenant().is_some_and(|tenant| self == Self::Admin(tenant))
     }
 
-    /// Returns the role that a token of this scope acts in.
+    /// Returns the effective role of a token with this scope.
     #[must_use]
     pub fn within(self, scope: Scope) -> Self {
         match scope {
@@ -102,7 +102,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// Tells this token from the others of its user, in fewer bytes than its name.
+    /// Returns a short number that distinguishes this token from its user's other tokens. It takes fewer bytes than the name.
     pub fn fingerprint(&self) -> u64 {
         u64::from_le_bytes(std::array::from_fn(|at| self.digest.0[at]))
     }

@@ -24,13 +24,13 @@ pub enum Phase {
     Running,
     Suspended,
     Stopped,
-    /// The VM stands still through nobody's wish, and goes on by itself when its host can. The reason is beside it.
+    /// The VM is paused without a request, and resumes by itself when its host can run it. The VM's `reason` says why.
     Interrupted,
     /// Neither a domain nor a disk of it is left on the host.
     Absent,
     /// Unknown: the host is lost, and the VM waits for it.
     Lost,
-    /// The host could not do what was asked; the reason is beside it.
+    /// The host could not do what was asked. The VM's `reason` says why.
     Failed,
 }
 
@@ -41,13 +41,14 @@ pub struct Placement {
     pub epoch: u64,
 }
 
-/// The loss when a VM's disk was last given up.
+/// The data loss from the last time that a VM's disk was discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// The host that had the disk; `None` when that was removed before.
+    /// The host that had the disk; `None` if that host had been removed already.
     pub node: Option<NodeId>,
     pub at: Timestamp,
-    /// The time of the backup that the next disk is made from. `None` means another image: all that the VM wrote is lost.
+    /// The time of the backup that the next disk is made from. `None` if the disk is made from another image, so that all the VM's
+    /// data is lost.
     pub data_from: Option<Timestamp>,
 }
 
@@ -58,7 +59,7 @@ pub enum DiskSource {
     NewestBackup,
     /// The VM's first image: all that the VM wrote is lost.
     FirstImage,
-    /// This image: a backup, or any other.
+    /// The given image, which may be a backup or any other image.
     Image(ImageId),
 }
 
@@ -94,18 +95,19 @@ pub struct Vm {
     /// The second host, which the VM goes to or went from.
     pub migration: Option<Migration>,
     pub move_failure: Option<MoveFailure>,
-    /// The last report of the current placement's host; `None` while the VM is being created there, and after a failure
-    /// until the host has reported again.
+    /// The phase that the VM's current host last reported. `None` while the VM is being created there, and after a failure until
+    /// the host reports again.
     pub phase: Option<Phase>,
-    /// The VM has a disk that holds data, so it may not simply be made anew. Without a placement, that disk is gone.
+    /// True if the VM has a disk that holds data, so it may not simply be re-created. If the VM also has no placement, that disk is
+    /// lost.
     pub existed: bool,
     /// The value of `reboots` that the host has carried out.
     pub rebooted: u32,
     /// The reason why the VM is pending, failed or stopped.
     pub reason: String,
-    /// Failures since the last success or request of the owner.
+    /// Failures since the last success or the owner's last request.
     pub attempts: u32,
-    /// Rises each time the host should try again what failed; never falls.
+    /// Rises each time the host should retry a failed step. Unlike `attempts`, it is never reset.
     pub tries: u32,
     /// The time at which a failed or unplaced machine is tried again.
     pub retry_at: Option<Timestamp>,
@@ -117,16 +119,16 @@ pub struct Vm {
     pub ghost: bool,
     pub created_at: Timestamp,
     pub changed_at: Timestamp,
-    /// Empty: the tenant's group `default`, if there is one.
+    /// The VM's security groups. If empty, the tenant's group `default` applies, if it exists.
     pub groups: Vec<SecurityGroupId>,
     /// Hash of root's password at the first boot, as in /etc/shadow; empty: none.
     pub password_hash: String,
     /// Deletion is refused, also with `force`.
     pub protected: bool,
-    /// The tenant's VMs with the same name here never share a host; empty: none.
+    /// The tenant's VMs with the same group name never share a host. Empty means no group.
     pub anti_affinity_group: String,
     pub disks: crate::DataDisks,
-    /// The tenant's VMs with the same name here share a host; empty: none.
+    /// The tenant's VMs with the same group name share a host. Empty means no group.
     pub affinity_group: String,
     /// The label that the VM's host must have; empty: any host will do.
     pub node_label: String,
@@ -137,24 +139,24 @@ pub struct Vm {
 /// The rarer options of a new VM, as in [`Vm`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmExtras {
-    /// Empty disks, after those of the image.
+    /// Empty data disks to add after the data disks of the image.
     pub disks: Vec<crate::DataDisk>,
     pub affinity_group: String,
     pub node_label: String,
 }
 
-/// The policy for a VM whose host is lost, or whose host no leader answers any more.
+/// The policy for a VM whose host is lost, or gets no more answers from a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Recovery {
-    /// Paused by its host when the lease ends, then made again elsewhere from its backup: never two run.
+    /// The host pauses the VM when its lease ends. The VM is then re-created elsewhere from its backup. Two copies never run.
     Exclusive,
-    /// Goes on while its host is cut off, because a lost quorum must not stop a cloud. Made again elsewhere from its backup,
-    /// where its addresses then are. The stale copy is switched off and kept aside when the host is back.
+    /// The VM keeps running while its host is cut off, because a lost quorum must not stop a cloud. It is re-created elsewhere from
+    /// its backup, and its addresses move there. When the old host is back, it switches the stale copy off and sets it aside.
     Available,
-    /// Stays with its host, which starts it again when it is back.
+    /// The VM stays on its host. The host restarts it after coming back.
     #[default]
     RestartInPlace,
-    /// Stays with its host, and stays off when it went down with it.
+    /// The VM stays on its host. If it went down with the host, it stays off.
     None,
 }
 
@@ -202,15 +204,16 @@ pub struct Backups {
     pub due_at: Option<Timestamp>,
     /// The reason why the last backup failed; empty when it did not.
     pub reason: String,
-    /// Number of backups in a row that have one full one; 0: as the cloud's setting says.
+    /// One in this many consecutive backups is a full backup. With 0, the cloud's setting applies.
     pub full_every: u32,
     /// The backup under way is to be a full one.
     pub full: bool,
-    /// The VM has been off, as wished, since the last backup was asked for.
+    /// True if the VM has been stopped, as desired, since the last backup was requested.
     pub off_since: bool,
     /// The newest backup equals the disk: the VM was off when it was made, and has been off since.
     pub current: bool,
-    /// Sizes of the last full copy and of the last increment, even if the quota refused it. The next is expected to take as much.
+    /// Size of the last full backup, even if the quota refused it. `increment_bytes` is the same for the last increment. They
+    /// estimate the size of the next backup.
     pub full_bytes: u64,
     pub increment_bytes: u64,
     /// Quota bytes reserved for the backup under way.
@@ -231,7 +234,7 @@ impl Backups {
         self.pending().and(self.named.as_ref()).map(|(kind, _)| *kind)
     }
 
-    /// Returns how much the copy under way takes.
+    /// Returns which parts of the VM the copy in progress includes.
     pub(crate) fn extent(&self) -> crate::Extent {
         match self.pending_kind() {
             Some(crate::CopyKind::Image) => crate::Extent::RootDisk,
@@ -245,7 +248,7 @@ impl Backups {
         self.pending().map_or(0, |_| self.room_bytes)
     }
 
-    /// Marks the newest backup as outdated: the VM may write from here on, or has another disk.
+    /// Marks the newest backup as outdated, because the VM may write from now on or has another disk.
     pub(crate) fn outdate(&mut self) {
         (self.off_since, self.current) = (false, false);
     }
@@ -254,7 +257,7 @@ impl Backups {
 /// The status that people read. Derived, never stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Status {
-    /// No host yet; the reason is beside it.
+    /// The VM has no host yet. Its `reason` says why.
     Pending,
     Creating,
     Running,
@@ -265,14 +268,14 @@ pub enum Status {
     Stopped,
     Starting,
     Rebooting,
-    /// On its way to another host; a running VM goes on meanwhile.
+    /// The VM is moving to another host. A running VM keeps running meanwhile.
     Migrating,
     Deleting,
-    /// Given up for now or for good; the reason is beside it, and it can always be deleted.
+    /// The last transition failed, and may or may not be retried. The VM's `reason` says why. A failed VM can always be deleted.
     Failed,
     /// The host is lost, and the VM waits for it.
     Lost,
-    /// The VM goes on by itself when its host can; the reason is beside it.
+    /// The VM is paused, and resumes by itself when its host can run it. Its `reason` says why.
     Interrupted,
 }
 
@@ -360,7 +363,7 @@ impl Vm {
         self.placement.is_none() && self.existed
     }
 
-    /// Iterates over the hosts that have something of the VM, or are to have.
+    /// Iterates over the hosts that hold a part of the VM, or are about to.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = NodeId> {
         let other = self.migration.map(|migration| migration.other);
         self.placement.into_iter().chain(other).map(|placement| placement.node)

@@ -10,7 +10,7 @@ pub struct Verdict<'a> {
     pub is_here: bool,
     /// The VM would go to this node if it were placed or moved now.
     pub is_best: bool,
-    /// Empty for the VM's own node, and for one that would take it.
+    /// The checks that the node fails. Empty for the VM's own node, and for a node that would accept the VM.
     pub failed: Vec<Failed>,
     pub free: Capacity,
     /// The weighted load by which nodes are ranked, in thousandths; `None` for a node that takes no VM.

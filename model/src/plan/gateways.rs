@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::BATCH;
 use crate::{Command, GatewayCommand, NetworkId, NodeId, State, Timestamp, routing::takes_gateways};
 
-/// Gives each gateway that wants a host to the one that routes least for others, and removes those that nobody needs.
+/// Places each gateway that needs a host on the host that routes least for others. Removes gateways that are not needed.
 pub(super) fn place(state: &State) -> Vec<Command> {
     let cut_off = state.nodes().values().filter(|node| node.no_uplink).flat_map(|node| state.wished_vms(node.id));
     let mut networks: BTreeSet<NetworkId> = cut_off.flat_map(|vm| &vm.nics).map(|nic| nic.network).collect();

@@ -16,11 +16,11 @@ use crate::{
     telemetry::Heard,
 };
 
-/// Difference in load, for each unit of weight, below which nodes count as equally idle. The one with fewest VMs is then
-/// taken: samples of use vary by as much on an idle host, and following them would pile VMs up.
+/// Load difference, per unit of weight, below which nodes count as equally idle. Among those, the node with the fewest VMs is
+/// chosen. Usage samples vary by this much on an idle host, and following that noise would pile VMs up.
 const NOISE_PERMILLE: u64 = 50;
 
-/// The load of the nodes, with what this plan has promised besides.
+/// The load of the nodes, including what this plan has reserved.
 pub(super) struct Idlest<'a> {
     state: &'a State,
     telemetry: &'a Telemetry,
@@ -33,32 +33,32 @@ pub(super) struct Idlest<'a> {
 struct Ranked<'a> {
     weights: [u64; 3],
     noise: u64,
-    /// Sorted by node id, so that the first of equal nodes comes first.
+    /// The candidate nodes, sorted by id, so that the lowest id wins a tie.
     seats: Vec<Seat<'a>>,
     order: Option<Order>,
 }
 
-/// The seats, sorted by load. Made only once a VM finds room: otherwise one walk along the seats is enough.
+/// The seats, sorted by load. Built only after a VM has found room; until then one linear scan of the seats is enough.
 struct Order {
     by_load: BTreeSet<(u64, Place)>,
-    /// Seats by load in steps of the noise; within a step by VMs, then load.
+    /// Seats grouped into load bands as wide as the noise. Each is `(number of VMs, load, index)` and sorted in that order.
     bands: BTreeMap<u64, BTreeSet<(usize, u64, Place)>>,
 }
 
 /// Index into `Ranked::seats`.
 type Place = usize;
 
-/// A node that may be given machines at all.
+/// A node that accepts VMs, as a candidate for placement.
 struct Seat<'a> {
     node: &'a Node,
-    /// Capacity that may be promised on the node, and that is promised.
+    /// The node's capacity including overcommit. `promised` is the part that is reserved.
     room: Capacity,
     promised: Capacity,
     /// Used CPU, memory and disk, in thousandths.
     used: [u64; 3],
     /// Capacity of VMs that are being created, as in `Index::coming`.
     soon: Capacity,
-    /// The promises of this plan.
+    /// What this plan has reserved on the node.
     extra: Planned,
     machines: usize,
     load: u64,
@@ -69,7 +69,7 @@ impl<'a> Idlest<'a> {
         Self { state, telemetry, ranked: None, promised: false, rehomed: BTreeSet::new() }
     }
 
-    /// Returns whether this plan has given something to a node.
+    /// Returns whether this plan has reserved capacity on any node.
     pub fn has_promised(&self) -> bool {
         self.promised
     }
@@ -79,8 +79,8 @@ impl<'a> Idlest<'a> {
         need.affinity.is_some_and(|group| self.rehomed.contains(&group))
     }
 
-    /// Returns the idlest node on which `size` fits and that `room` does not refuse. `room` gets the node and what this plan
-    /// has promised there.
+    /// Returns the least loaded node on which `size` fits and that the check `room` accepts. `room` is called with the node and
+    /// with what this plan has reserved there.
     ///
     /// # Errors
     /// One sentence that says why no node has room.
@@ -94,7 +94,7 @@ impl<'a> Idlest<'a> {
         found.ok_or_else(|| ranked.map_or_else(String::new, |ranked| ranked.why_none(self.state, &room)))
     }
 
-    /// Like [`Self::with_room`], but without reasons: to find them, each node is asked.
+    /// Like [`Self::with_room`], but returns no reasons, because finding them means checking every node.
     pub fn if_room(
         &mut self,
         size: Capacity,
@@ -219,7 +219,8 @@ impl Order {
     }
 }
 
-/// Reads a map for rising node ids in one walk: a search from its top for each would cost more than all the rest of ranking.
+/// Looks up ascending node ids in a map in one pass. A separate tree search for each id would cost more than all the rest of
+/// ranking.
 struct Beside<'a, T>(Peekable<btree_map::Iter<'a, NodeId, T>>);
 
 impl<'a, T> Beside<'a, T> {
@@ -234,8 +235,8 @@ impl<'a, T> Beside<'a, T> {
 }
 
 impl Seat<'_> {
-    /// Returns the weighted load, in thousandths. Each resource counts by what is used and about to be used, or by what is
-    /// promised, whichever is more.
+    /// Returns the weighted load, in thousandths. Each resource counts by the larger of two values: its actual plus imminent usage,
+    /// or its reserved share.
     fn weigh(&self, weights: [u64; 3]) -> u64 {
         let of = |size: Capacity| [size.vcpus, size.memory_bytes, size.disk_bytes];
         let (soon, promised, room) = (of(self.soon), of(self.promised), of(self.room));
@@ -245,7 +246,7 @@ impl Seat<'_> {
 }
 
 fn used_permille(heard: Option<&Heard>) -> [u64; 3] {
-    // A node that has not told its use yet counts as busy: it must not draw everything to itself.
+    // A node that has not reported its usage yet counts as busy, so that it does not attract all VMs.
     let told = heard.map(|heard| &heard.status).filter(|status| status.memory_total_bytes > 0);
     told.map_or([1000; 3], |used| {
         let memory = share(used.memory_used_bytes, used.memory_total_bytes);

@@ -12,27 +12,27 @@ use crate::{
     setting,
 };
 
-/// A move that failed is tried again after this time, twice as long after each further failure: whatever ailed it is
-/// mostly over by then, and nobody is served by a guest that is copied over and over.
+/// First back-off after a failed move. It doubles with each further failure. The cause has usually passed by then, and copying a
+/// guest over and over helps nobody.
 const FIRST_PAUSE_MILLIS: u64 = 15_000;
 const LONGEST_PAUSE_MILLIS: u64 = 10 * 60_000;
-/// A move has to even out at least this much, in thousandths of a node, to be worth its copying. So what was evened out
-/// is left alone, and nothing goes to and fro.
+/// Smallest gain for which a rebalancing move is worth its copying, in thousandths of a node's capacity. It leaves balanced nodes
+/// alone and keeps VMs from moving back and forth.
 const LEAST_GAIN_PERMILLE: u64 = 50;
-/// Limits the moves that are suggested at once: after them there is a new state to judge by.
+/// Limits the moves that are suggested at once. Further moves should be judged by the state after these.
 const MOST_SUGGESTED: usize = 16;
 
-/// The way in which somebody wants a VM to be moved.
+/// The requested kind of migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// While it runs, or is suspended with its memory.
+    /// Move the VM with its memory, while it runs or is suspended.
     Live,
-    /// While it is stopped: only its disk is moved.
+    /// Move only the disk, while the VM is stopped.
     Offline,
 }
 
-/// Checks that the VM's present state fits the manner in which somebody wants to move it. The VM is not stopped or started
-/// for that, which is for its owner to decide.
+/// Checks that the VM's current state allows the requested kind of migration. The VM is never stopped or started for a migration;
+/// only its owner decides that.
 ///
 /// # Errors
 /// Says what would have to be done first.
@@ -68,7 +68,7 @@ pub(super) fn due(state: &State, now: Timestamp, idlest: &mut Idlest) -> Vec<Com
     let sends = |node: &&Node| node.draining || strays.contains_key(&node.id);
     for node in state.nodes().values().filter(|node| sends(node) && node.state == NodeState::Up) {
         let mut under_way = state.vms_on_node(node.id).filter(|vm| vm.is_moving()).count();
-        // A VM that found no room in this plan shows that its like find none later in it: room only shrinks.
+        // Cache refusals: free capacity only shrinks during a plan, so later VMs with the same requirements would be refused too.
         let mut refused: BTreeSet<Need> = BTreeSet::new();
         for vm in state.vms_on_node(node.id).filter(|vm| node.draining || strays[&node.id].contains(&vm.id)) {
             if under_way >= most {
@@ -130,9 +130,9 @@ pub struct Left<'a> {
 pub enum Goes {
     /// The VM is on its way.
     Now,
-    /// The VM goes by itself, when this is over.
+    /// The VM will be moved automatically, once the given obstacle has passed.
     Later(String),
-    /// The VM does not go before a person has done something about it.
+    /// The VM will not be moved until a person removes the given obstacle.
     Never(String),
 }
 
@@ -165,18 +165,18 @@ fn goes(state: &State, idlest: &mut Idlest, vm: &Vm, now: Timestamp) -> Goes {
     }
 }
 
-/// A move that would even out what two nodes are promised.
+/// A move that would balance the reserved capacity of two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suggestion {
     pub vm: crate::VmId,
     pub from: NodeId,
     pub to: NodeId,
-    /// Relief of the fuller of the two nodes, in thousandths of a node.
+    /// Reduction of the fuller node's reserved share, in thousandths of a node.
     pub gain_permille: u64,
 }
 
-/// Suggests the best moves first, each judged as if those before it had been made. Promised capacity counts, not present
-/// use: that changes from one moment to the next, and a copy takes minutes.
+/// Suggests moves, best first. Each is judged as if the earlier ones had been made. Reserved capacity counts, not current usage,
+/// because usage changes quickly and a move takes minutes.
 pub fn rebalance(state: &State) -> Vec<Suggestion> {
     let taking_part = state.nodes().values().filter(|node| takes_machines(node));
     let mut held: BTreeMap<NodeId, Capacity> = taking_part.map(|node| (node.id, will_hold(state, node.id))).collect();
@@ -190,7 +190,7 @@ pub fn rebalance(state: &State) -> Vec<Suggestion> {
     suggested
 }
 
-/// Returns what the node is promised once all moves under way are done: otherwise the same relief would be sought twice.
+/// Returns the node's reserved capacity after all moves in progress are done, so that the same imbalance is not corrected twice.
 fn will_hold(state: &State, node: NodeId) -> Capacity {
     let leaving = state.vms_on_node(node).filter(|vm| vm.is_moving());
     let left = state.others_on_node(node).filter(|vm| !vm.is_moving());

@@ -8,7 +8,7 @@ use crate::{
     placement::{Need, Planned},
 };
 
-/// Places one rehearsal a plan: only the next plan knows what room it took.
+/// Places at most one rehearsal per plan, because only the next plan sees the capacity that it took.
 pub(super) fn rehearse(state: &State, telemetry: &Telemetry, now: Timestamp, mut may_place: bool) -> Vec<Command> {
     let mut commands = Vec::new();
     let under_way = state.rehearsing().filter_map(|image| Some((image, image.rehearsal.as_ref()?)));
@@ -26,7 +26,8 @@ pub(super) fn rehearse(state: &State, telemetry: &Telemetry, now: Timestamp, mut
     commands
 }
 
-/// Chooses among the nodes with room: rather one that has the bytes, then not the VM's own host, then one with little load.
+/// Chooses among the nodes with room. Prefers a node that has the backup, then a node other than the VM's own host, then a node
+/// with little load.
 fn place(state: &State, telemetry: &Telemetry, image: &Image, rehearsal: &Rehearsal) -> Option<NodeId> {
     let of = image.backup.and_then(|of| state.vms().get(&of.vm)).and_then(|vm| vm.placement);
     let rank = |node: &Node| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{State, forget};
 use crate::{NodeId, Vm, VmId, Wanted, placement::Group};
 
-/// A VM with the epoch and node of its placement, or of the one that it moves to.
+/// A group member as `(epoch, node, VM)`. Epoch and node are those of the VM's placement, or of its destination during a move.
 type Member = (u64, NodeId, VmId);
 
 /// The placed VMs of each affinity group.
@@ -42,7 +42,7 @@ impl Affinity {
 }
 
 impl State {
-    /// Returns the node that an affinity group belongs on; `None` when it has no VM but on lost nodes.
+    /// Returns the node that an affinity group belongs on. Returns `None` when the group has no VM outside lost nodes.
     pub(crate) fn home(&self, group: Group) -> Option<NodeId> {
         self.index.affinity.members(group).map(|(node, _)| node).find(|node| !self.index.lost_nodes.contains(node))
     }

@@ -25,7 +25,7 @@ pub enum Owner {
     Gone,
 }
 
-/// The id and the owner of a thing, by its key and its row, which is `None` when it is gone.
+/// Returns the id and the owner of a resource, from its key and its row. `row` is `None` when the resource was deleted.
 pub(super) fn owner<T: Owned>(id: &T::Id, row: Option<&T>) -> (String, Owner) {
     (id.to_string(), row.map_or(Owner::Gone, |row| Owner::Tenant(row.tenant())))
 }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::{Parameter, State};
 
-    /// The number of their table.
+    /// The table number of parameters.
     const PARAMETERS: u8 = 10;
 
     #[test]

@@ -11,21 +11,21 @@ impl State {
         self.index.network_nodes.get(&network).into_iter().flatten().map(|(node, _)| *node)
     }
 
-    /// Returns for each of these networks whether each of these hosts is in it.
+    /// Returns one flag per network and host, grouped by network. A flag is true if the host is in the network.
     pub(super) fn members_of(&self, hosts: &[NodeId], networks: &[NetworkId]) -> Vec<bool> {
         let nodes = |network| self.index.network_nodes.get(network);
         let is_in = |network, host| nodes(network).is_some_and(|nodes| nodes.contains_key(host));
         networks.iter().flat_map(|network| hosts.iter().map(move |host| is_in(network, host))).collect()
     }
 
-    /// Returns the hosts whose tunnels, or names that they answer for, changed since the last call. Their rows do not change
-    /// for that: in a network of a hundred hosts, each new host causes a hundred such changes.
+    /// Returns the hosts whose tunnels or DNS names changed since the last call. Such a change does not touch their rows, because
+    /// in a network of a hundred hosts each new host would change a hundred rows.
     pub fn take_woken(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.woken)
     }
 
-    /// A machine's own hosts are told of every change of it; the other hosts of its networks only when one of its own
-    /// joined or left the network, because then their tunnels change.
+    /// Gives a new generation to the hosts of a changed VM (`own`). Wakes the other hosts of its networks only if a host in `own`
+    /// joined or left the network, because only then do their tunnels change.
     pub(super) fn renumber(&mut self, own: &[NodeId], networks: &[NetworkId], before: &[bool]) {
         let mut others = BTreeSet::new();
         let after = self.members_of(own, networks);
@@ -48,7 +48,7 @@ impl State {
         self.woken.extend(members);
     }
 
-    /// Wakes the hosts that share a network with this one's VMs.
+    /// Wakes the hosts that share a network with this host's VMs.
     pub(crate) fn renumber_neighbours(&mut self, node: NodeId) {
         let networks: BTreeSet<NetworkId> = self
             .vms_on_node(node)

@@ -13,7 +13,7 @@ use crate::{
     news, owned::Owned, placement::Group,
 };
 
-/// Derived from the rows; equal indexes follow from equal rows.
+/// Lookup tables that are derived from the rows. Equal rows give equal indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Index {
     pub(crate) tenant_by_name: BTreeMap<String, TenantId>,
@@ -24,17 +24,17 @@ pub struct Index {
     pub(crate) floating_ips: BTreeMap<Ipv4Addr, FloatingIpId>,
     pub(crate) floating_by_vm: BTreeMap<VmId, FloatingIpId>,
     pub(crate) floating_by_network: BTreeMap<NetworkId, FloatingIpId>,
-    /// Hosts that hold a network's gateway (`None`), or linger for a VM in it.
+    /// The networks that each host routes for. The VM is `None` for a gateway, and otherwise the VM that the host lingers for.
     pub(crate) routers: BTreeMap<NodeId, BTreeSet<(NetworkId, Option<VmId>)>>,
     pub(crate) lingering_ends: BTreeSet<(Timestamp, VmId, NodeId)>,
     /// Load balancers by their director and their servers.
     pub(crate) balancers_by_vm: BTreeMap<VmId, BTreeSet<BalancerId>>,
-    /// Servers that get no new connections, by the end of their time.
+    /// Draining servers of load balancers, sorted by the end of their drain time.
     pub(crate) leaving_servers: BTreeSet<(Timestamp, BalancerId, VmId)>,
     /// VNIs of all networks.
     pub(crate) vnis: BTreeSet<u32>,
-    /// VNIs of deleted networks, by the hosts that may still have something of them. Each has the first generation of the
-    /// host's assignment under which the host can say that nothing is left.
+    /// VNIs of deleted networks that each host may not have cleaned up yet, as `(generation, VNI)`. The generation is the first of
+    /// the host's assignment under which the host can confirm the cleanup.
     pub(crate) left_vnis: BTreeMap<NodeId, BTreeSet<(u64, u32)>>,
     pub(crate) images_by_digest: BTreeMap<Digest, BTreeSet<ImageId>>,
     pub(crate) images_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
@@ -44,12 +44,12 @@ pub struct Index {
     pub(crate) others_by_node: BTreeMap<NodeId, BTreeSet<VmId>>,
     pub(crate) vms_by_image: BTreeMap<ImageId, BTreeSet<VmId>>,
     pub(crate) backups_by_vm: BTreeMap<VmId, BTreeSet<ImageId>>,
-    /// Increments by the backup that they stand on.
+    /// Increments by their parent backup.
     pub(crate) increments: BTreeMap<ImageId, BTreeSet<ImageId>>,
-    /// The backups that are being rehearsed; those that have a host, by host.
+    /// The backups that are being rehearsed. `rehearsing_by_node` lists the placed ones by host.
     pub(crate) rehearsing: BTreeSet<ImageId>,
     pub(crate) rehearsing_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
-    /// A load balancer's VIP stands under its first director.
+    /// The VM of each used address, by network. A load balancer's VIP is listed under its first director.
     pub(crate) addresses: BTreeMap<NetworkId, BTreeMap<u32, VmId>>,
     /// Number of a network's VMs, gateways and lingerings on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
@@ -57,22 +57,24 @@ pub struct Index {
     pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) reserved: BTreeMap<NodeId, Capacity>,
-    /// Capacity of VMs that are being created on each node: promised already, and not yet in the use that it reports.
+    /// Capacity of the VMs that are being created on each node. It is reserved already, but not yet part of the node's reported
+    /// usage.
     pub(crate) coming: BTreeMap<NodeId, Capacity>,
     pub(crate) usage: BTreeMap<TenantId, Usage>,
     pub(crate) meters_by_tenant: BTreeMap<TenantId, BTreeSet<Resource>>,
     /// Machines that want a host and may have one now.
     pub(crate) unplaced: Queue,
     pub(crate) lost_nodes: BTreeSet<NodeId>,
-    /// Tunnel ends of all nodes that are not lost. Looked up by the hundred for each host that joins or leaves a large network.
+    /// Underlay addresses of all nodes that are not lost. Hundreds are looked up for each host that joins or leaves a large
+    /// network.
     pub(crate) underlays: BTreeMap<NodeId, IpAddr>,
-    /// Hash of all `underlays`, in any order.
+    /// Hash of all `underlays`, independent of their order.
     pub(crate) underlays_hash: u64,
     /// Times at which a VM's deadline passes, its back-off ends or its backup is due.
     pub(crate) due: BTreeSet<(Timestamp, VmId)>,
     pub(crate) requests_by_age: BTreeSet<(Timestamp, RequestId)>,
     pub(crate) requests_by_tenant: BTreeMap<Option<TenantId>, BTreeSet<(Timestamp, RequestId)>>,
-    /// Images with fewer replicas, wanted ones counted, than they should have.
+    /// Images with too few replicas. Replicas that are still being fetched count as present.
     pub(crate) thin_images: BTreeSet<ImageId>,
 }
 
@@ -86,7 +88,7 @@ impl State {
     }
 }
 
-/// Usage of a tenant that its quota counts. Ghosts are VMs until their hosts have let go of them, and so are rehearsals.
+/// The usage that counts against a tenant's quota. Rehearsals count as VMs. So do ghosts, until their hosts have removed them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub vms: u64,

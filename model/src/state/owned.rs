@@ -17,7 +17,7 @@ impl State {
         id
     }
 
-    /// Stores a row that is indexed only by its name. A new one has the next id, which is given out by this.
+    /// Stores a row that is indexed only by its name. A new row must have the next id, and storing it allocates that id.
     pub(crate) fn put_owned<T: Stored>(&mut self, row: T) {
         if row.id() == self.next_id::<T>() {
             self.take_id::<T>();

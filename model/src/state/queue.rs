@@ -43,7 +43,7 @@ impl Queue {
         }
     }
 
-    /// Starts to serve the queue, when `last` had the last turn.
+    /// Starts to serve the queue round-robin. `last` is the tenant that was served last.
     pub(crate) fn served(&self, last: TenantId) -> Served<'_> {
         let later = self.tenants.range((Bound::Excluded(last), Bound::Unbounded));
         Served { first_round: later.chain(self.tenants.range(..=last)), next: VecDeque::new(), closed: BTreeSet::new() }
@@ -67,7 +67,7 @@ pub(crate) struct Served<'a> {
 /// The VMs of one tenant that still wait.
 #[derive(Default)]
 struct Waiting<'a> {
-    /// The first VM of each line that is not at its end.
+    /// The first VM of each non-empty queue in `lines`.
     first: BTreeSet<(Turn, &'a Kind)>,
     lines: BTreeMap<&'a Kind, btree_set::Iter<'a, Turn>>,
 }

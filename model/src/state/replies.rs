@@ -3,10 +3,10 @@
 use super::{State, forget};
 use crate::{Remembered, RequestId, Timestamp, setting};
 
-/// Each reply is kept for at least this long, even beyond its tenant's share: a retry must never be carried out twice. A
-/// client asks again for thirty seconds, and its last message may be under way for some more.
+/// Each reply is cached for at least this long, even beyond its tenant's limit, because a retry must never be carried out twice. A
+/// client retries for thirty seconds, and its last message may be in flight for some seconds more.
 const RETRIED_FOR_MILLIS: u64 = 40_000;
-/// Limits the replies that are forgotten with one new one, so that no entry pays for many.
+/// Limits the cached replies that are evicted per new reply, so that no single entry is slow to apply.
 const AT_ONCE: usize = 4;
 
 impl State {

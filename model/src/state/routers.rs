@@ -4,7 +4,7 @@ use super::{Index, State, forget};
 use crate::{FloatingIp, Lingering, NetworkId, NodeId, Placement, VmId};
 
 impl State {
-    /// Returns the floating IP that the network goes out under.
+    /// Returns the floating IP that the network's outbound traffic uses.
     pub fn egress_of(&self, network: NetworkId) -> Option<&FloatingIp> {
         self.floating_ips.get(self.index.floating_by_network.get(&network)?)
     }
@@ -35,7 +35,7 @@ impl State {
         self.renumber_node(row.node);
     }
 
-    /// Removes the gateway of a network that goes. Its floating IP stays the tenant's.
+    /// Removes the gateway of a network that is being deleted. The tenant keeps the gateway's floating IP.
     pub(super) fn remove_gateway_of(&mut self, network: NetworkId) {
         self.put_gateway(network, None);
         if let Some(row) = self.egress_of(network).cloned() {
@@ -62,7 +62,7 @@ impl State {
         nodes.into_iter().for_each(|node| self.remove_lingering(vm, node));
     }
 
-    /// Ends all that a host does for VMs on other hosts.
+    /// Removes the host's gateways and lingerings.
     pub(crate) fn remove_routers_on(&mut self, node: NodeId) {
         for (network, vm) in self.index.routers.get(&node).cloned().unwrap_or_default() {
             match vm {
@@ -79,7 +79,7 @@ impl State {
         nodes.into_iter().for_each(|node| self.renumber_node(node));
     }
 
-    /// Does the same for what a floating IP leads to.
+    /// Gives a new generation to the hosts that may route for the VM or network that a floating IP points to.
     pub(super) fn renumber_routers_of(&mut self, row: &FloatingIp) {
         row.network.into_iter().for_each(|network| self.renumber_members(network));
         if let Some((vm, network)) = row.vm.and_then(|vm| Some((vm, self.vms.get(&vm)?.nics.first()?.network))) {

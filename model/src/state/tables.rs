@@ -46,7 +46,7 @@ macro_rules! index_names {
     ($whose:ident, $index:ident, $table:expr) => {};
 }
 
-/// `number table: Key, Row => reader told as Noun: whose;`
+/// Declares the tables of the state. Each line has the form `number table: Key, Row => reader told as Noun: whose;`.
 ///
 /// The number is the table's on disk, for ever. `whose` is a function of `change.rs`, for things that watchers hear of.
 macro_rules! tables {
@@ -54,7 +54,7 @@ macro_rules! tables {
         $(#[$doc:meta])*
         $number:literal $table:ident: $Key:ty, $Row:ty $(=> $read:ident $(told as $Noun:ident: $whose:ident)?)?;
     )*) => {
-        /// Equal on every replica at the same log index.
+        /// The replicated state of the cloud. It is equal on every replica at the same log index.
         #[derive(Clone, Debug)]
         pub struct State {
             $($(#[$doc])* pub(crate) $table: Table<$Key, $Row>,)*
@@ -83,7 +83,7 @@ macro_rules! tables {
             }
         }
 
-        /// Reading.
+        /// Read access to the tables.
         impl State {
             $($(pub fn $read(&self) -> &Table<$Key, $Row> {
                 &self.$table
@@ -100,7 +100,7 @@ macro_rules! tables {
                 })*
             }
 
-            /// Iterates over kind, id and tenant of the things whose tenant only their row knows.
+            /// Iterates over kind, id and tenant of the resources whose key does not identify their tenant.
             pub fn owners(&self) -> impl Iterator<Item = ((Noun, String), TenantId)> {
                 let mut owners = Vec::new();
                 $($($(for (key, row) in self.$table.iter().take_while(|_| !Noun::$Noun.names_its_owner()) {
@@ -123,9 +123,10 @@ macro_rules! tables {
             }
         }
 
-        /// Persistence: changed rows out, all rows in.
+        /// Persistence: exports changed rows, and loads all rows.
         impl State {
-            /// The rows that changed since the last call, as they are now; from here on the hash covers them.
+            /// Returns the current contents of the rows that changed since the last call. From then on the state's hash includes
+            /// them.
             pub fn drain_changes(&mut self) -> Vec<RowChange> {
                 let mut changes = Vec::new();
                 $(self.$table.drain(&mut changes, &mut self.hash);)*

@@ -13,11 +13,11 @@ use std::ops::RangeInclusive;
 use super::State;
 use crate::{Network, NodeId, Vm, setting};
 
-/// VNIs below are left to operators' own networks.
+/// The lowest VNI that the cloud allocates. Lower VNIs are left to operators' own networks.
 pub(crate) const FIRST_VNI: u32 = 4096;
-/// The field has 24 bits.
+/// The highest VNI. The field in the VXLAN header has 24 bits.
 pub(crate) const LAST_VNI: u32 = (1 << 24) - 1;
-/// Limits the VNIs that a host lets go of in one entry: a host that was away for long must not hold up the log.
+/// Limits the VNIs that one entry frees for a host, so that a host that was away for long does not stall the log.
 const MOST_AT_ONCE: usize = 1024;
 
 impl State {
@@ -26,7 +26,8 @@ impl State {
         FIRST_VNI..=u32::try_from(self.setting(setting::VNI_LAST)).unwrap_or(LAST_VNI)
     }
 
-    /// Returns the next free VNI after the last one given: round and round, so that each rests for as long as can be.
+    /// Returns the next free VNI after the last one allocated. The search wraps around, so that a freed VNI is reused as late as
+    /// possible.
     pub(crate) fn next_vni(&self) -> Option<u32> {
         let all = self.vnis();
         let later = (self.cluster().last_vni + 1).max(FIRST_VNI)..=*all.end();
@@ -34,7 +35,7 @@ impl State {
         later.chain(all).find(|vni| !self.index.vnis.contains(vni) && !carried(*vni))
     }
 
-    /// Returns the last VNI given, if `more` were given after the one that is known.
+    /// Returns what the last allocated VNI would be after `more` further allocations.
     pub(crate) fn last_vni_after(&self, more: u32) -> u32 {
         let all = self.vnis();
         let last = self.cluster().last_vni.max(FIRST_VNI - 1);
@@ -76,15 +77,16 @@ impl State {
         self.carriers.put((vni, node), Some(generation));
     }
 
-    /// Asks the hosts anew after a rebuilding. Only reports under an assignment of the new quorum count: before, a host may
-    /// have had the VNI for a network that this quorum does not know.
+    /// Asks the hosts again, after a rebuilding, to confirm that they have cleaned up deleted networks. Only reports under an
+    /// assignment of the new quorum count. Before that, a host may have used the VNI for a network that this quorum does not know.
     pub(crate) fn ask_anew_for_vnis(&mut self, generation: u64) {
         for (node, left) in std::mem::take(&mut self.index.left_vnis) {
             left.into_iter().for_each(|(_, vni)| self.put_left_vni(vni, node, generation));
         }
     }
 
-    /// Frees the VNIs of networks that were gone at this generation of the host's assignment. Returns how many that were.
+    /// Frees the VNIs of networks that were already deleted at this generation of the host's assignment. Returns the number of VNIs
+    /// freed.
     pub(crate) fn let_go_of_vnis(&mut self, node: NodeId, generation: u64) -> usize {
         let left = self.index.left_vnis.get(&node).into_iter().flatten();
         let gone: Vec<(u64, u32)> =
@@ -96,7 +98,7 @@ impl State {
         gone.len()
     }
 
-    /// Frees what a removed node has not let go of: no host lets in what it sends.
+    /// Frees the VNIs that a removed node still holds. That is safe because no host accepts packets from a removed node.
     pub(crate) fn forget_carrier(&mut self, node: NodeId) {
         while self.let_go_of_vnis(node, u64::MAX) > 0 {}
     }

@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, mem::discriminant};
 use super::{Step, Subject};
 use crate::{Assignment, ImageWish};
 
-/// Steps at once. A host's disk and libvirtd serve no more than a few at a time anyway.
+/// Limits concurrent steps. A host's disk and libvirtd serve only a few at a time anyway.
 const MOST_BUSY: usize = 16;
 /// Limits image transfers: each uses the network and the disk to the full.
 const MOST_FETCHES: usize = 3;
 /// Limits transfers of images that no machine here waits for: there may be any number of backups to copy.
 const MOST_COPIES: usize = 2;
-/// Backups: each reads a disk to its end, which may take hours.
+/// Limits concurrent backups. Each reads a whole disk, which may take hours.
 const MOST_BACKUPS: usize = 3;
-/// Rehearsals: each is a guest that boots, beside those that are paid for.
+/// Limits concurrent rehearsals. Each boots a guest that competes with paying guests.
 const MOST_REHEARSALS: usize = 2;
 
 /// Returns whether the step may begin beside those that are under way.
@@ -22,7 +22,7 @@ pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: 
         Step::FetchImage(image) if !is_waited_for(image, assignment) => MOST_COPIES,
         Step::FetchImage(_) => MOST_FETCHES,
         Step::BackUp { .. } => MOST_BACKUPS,
-        // This copies data disks out of a backup.
+        // This step copies data disks out of a backup, so it has the same limit as backups.
         Step::MakeDisk(vm) if assignment.vms.iter().any(|it| it.vm == *vm && !it.image.parts.disks.is_empty()) => {
             MOST_BACKUPS
         }

@@ -31,9 +31,9 @@ pub(super) fn image_reports(wish: &Assignment, found: &Observed, out: &mut Vec<S
         let told = found.told.get(&Topic::Image(image.digest)).map(|told| matches!(told, Report::Image(it) if it.good));
         let given_up = |digest| found.failures.get(&Subject::Image(digest)).is_some_and(Failure::is_news);
         let news = match found.has_replica(image.digest) {
-            // An image is of use once everything that it stands on is here as well. A lost parent is reported for itself.
+            // An image is usable only when all its parents are here too. A lost parent gets a report of its own.
             true => (told != Some(true) && image.digests().all(|digest| found.has_replica(digest))).then_some(true),
-            // Report an image that was lost or cannot be had, but not one that is still to come.
+            // Report an image that was lost or cannot be fetched, but not one whose fetch is still pending.
             false => (told == Some(true) || (told.is_none() && image.digests().any(given_up))).then_some(false),
         };
         if let Some(good) = news {

@@ -29,27 +29,27 @@ mod finish;
 
 /// A guest that ran this long since it crashed has recovered.
 const RECOVERED_MILLIS: u64 = 60_000;
-/// Forgets a failure this long after its pause has ended.
+/// Time after which a failure is forgotten, counted from the end of its back-off.
 const FORGET_MILLIS: u64 = 600_000;
 
-/// Everything that an executor knows: its assignment, its last look, and the steps that it began, failed at and reported.
+/// The state of an executor: its assignment, its last observation of the host, and its started, failed and reported steps.
 #[derive(Debug, Default)]
 pub struct Ledger {
     seen: Seen,
     assignment: Option<Arc<Assignment>>,
     found: Observed,
     busy: BTreeMap<Subject, Step>,
-    /// VMs whose backup is under way and was not told to end.
+    /// VMs whose backup is in progress and was not cancelled.
     copying: BTreeSet<VmId>,
-    /// The time of the disk's state in each backup that was made.
+    /// The point in time that each VM's finished backup captured.
     copied_at_millis: BTreeMap<VmId, u64>,
 }
 
-/// The result of a look at the host. The fields mean what they mean in [`Observed`].
+/// One observation of the host. The fields mean the same as in [`Observed`].
 #[derive(Clone, Debug, Default)]
 pub struct Look {
     pub guests: BTreeMap<VmId, FoundGuest>,
-    /// `None` when the networks were not looked at: they then count as the last look or step left them.
+    /// `None` when the networks were not inspected. They then keep the state from the last observation or step.
     pub networks: Option<BTreeMap<NetworkId, bool>>,
     pub images: BTreeMap<Digest, u64>,
     pub pinned_images: BTreeSet<Digest>,
@@ -57,12 +57,12 @@ pub struct Look {
     pub sizes: BTreeMap<VmId, Capacity>,
 }
 
-/// The work of an executor after a look.
+/// The work that an executor must do after an observation of the host.
 #[derive(Debug, Default)]
 pub struct Turn {
-    /// Steps to carry out, after the journal is written. Each but a report ends with [`Ledger::finish`].
+    /// Steps to carry out, after the journal is written. Call [`Ledger::finish`] when a step ends, except for reports.
     pub begin: Vec<Step>,
-    /// Subjects whose step is in the way, and is to be ended.
+    /// Subjects whose running step blocks other work and must be cancelled.
     pub cancel: Vec<Subject>,
     /// Steps that wait for an earlier one of their subject.
     pub blocked: Vec<Step>,
@@ -71,7 +71,7 @@ pub struct Turn {
 }
 
 impl Ledger {
-    /// Begins a process with what the last one wrote into its journal. The rest of a memory is found out again.
+    /// Restores the ledger from the journal of the previous agent process. The other fields of each `Memory` are observed again.
     pub fn resume(seen: Seen, mut memories: BTreeMap<VmId, Memory>) -> Self {
         for memory in memories.values_mut() {
             (memory.disk_made, memory.removed) = (false, false);
@@ -80,7 +80,7 @@ impl Ledger {
         Self { seen, found: Observed { memories, ..Observed::default() }, ..Self::default() }
     }
 
-    /// Returns the highest numbers that were obeyed.
+    /// Returns the highest assignment generation and VM epochs that were accepted.
     pub fn seen(&self) -> &Seen {
         &self.seen
     }
@@ -90,12 +90,12 @@ impl Ledger {
         self.assignment.as_ref()
     }
 
-    /// Returns the last look, with all that is remembered.
+    /// Returns the last observation of the host, with the agent's own records.
     pub fn found(&self) -> &Observed {
         &self.found
     }
 
-    /// Returns true while a step works on a network. A look leaves the networks out then.
+    /// Returns true while a step works on a network. Observations skip the networks during that time.
     pub fn works_on_networks(&self) -> bool {
         self.busy.keys().any(|subject| matches!(subject, Subject::Network(_)))
     }
@@ -106,7 +106,7 @@ impl Ledger {
         self.found.told.retain(|_, told| told.of_vm().is_some_and(|told| told.phase == Phase::Failed));
     }
 
-    /// Puts an assignment in force. Returns the subjects whose step it no longer wants, which are to be ended.
+    /// Puts an assignment in force. Returns the subjects whose running step is no longer wanted and must be cancelled.
     ///
     /// # Errors
     /// When it is older than one that this host has obeyed. Nothing changes then.
@@ -152,13 +152,13 @@ impl Ledger {
         }
     }
 
-    /// Takes in the replicas that the host's bucket has.
+    /// Records which replicas are in the host's bucket.
     pub fn see_bucket(&mut self, replicas: BTreeSet<Digest>) {
         self.found.in_bucket = replicas;
     }
 
-    /// Takes in a look that began `under` this assignment, and forgets what no longer matters. Returns the backups that the
-    /// quorum no longer asks about.
+    /// Records an observation of the host, and drops obsolete records. `under` is the assignment that was in force when the
+    /// observation began. Returns the backups that the quorum no longer asks about.
     pub fn see(&mut self, look: Look, under: Option<&Assignment>, now_millis: u64) -> Vec<BackupReport> {
         if let Some(networks) = look.networks {
             self.found.networks = networks;
@@ -172,7 +172,7 @@ impl Ledger {
         let wishes = Wishes::of(&assignment);
         self.tidy(&wishes);
         for wish in &assignment.vms {
-            // A VM that is off as wished has not switched itself off.
+            // A VM that is off on request does not count as having switched itself off.
             if wish.power == Power::Stopped {
                 self.memory(wish).wished_off = true;
             }
@@ -205,7 +205,8 @@ impl Ledger {
         }
     }
 
-    /// Chooses the steps that the last look calls for, and remembers them as begun. A host that `shuts_down` only reports.
+    /// Chooses the steps that the last observation calls for, and records them as started. If `shuts_down` is true, the host only
+    /// sends reports.
     pub fn turn(&mut self, shuts_down: bool) -> Turn {
         let Some(assignment) = self.assignment.clone() else { return Turn { calm: true, ..Turn::default() } };
         let todo = if shuts_down { last_words(&assignment, &self.found) } else { steps(&assignment, &self.found) };
@@ -215,8 +216,8 @@ impl Ledger {
             match (step.subject(), step) {
                 (_, Step::Report(report)) => turn.begin.push(Step::Report(self.note_report(&wishes, report))),
                 (Some(subject), step) if self.busy.contains_key(&subject) => turn.blocked.push(step),
-                // The disk of a guest that is off is locked while it is copied, and its owner should not wait hours for that.
-                // The start waits only once, because a backup locks nothing after the copying.
+                // Cancel the backup: it locks the disk of a stopped guest while it copies, and a start should not wait hours for
+                // that. The start waits only once, because a backup locks nothing after the copying.
                 (_, Step::Start { vm, .. }) if self.copying.remove(&vm) => turn.cancel.push(Subject::Backup(vm)),
                 (Some(subject), step) if has_room(&self.busy, &step, &assignment) => {
                     self.note_intent(&wishes, subject, &step);
@@ -236,7 +237,7 @@ impl Ledger {
             || found.memories.values().any(|memory| memory.pressed_first_millis.is_some())
     }
 
-    /// Remembers a report as told. Returns it as it is sent: that of a backup says the present age of the copy.
+    /// Records a report as sent, and returns it in the form to send. A backup report gets the current age of the copy.
     fn note_report(&mut self, wishes: &Wishes, mut report: Report) -> Report {
         self.found.told.insert(report.topic(), report.clone());
         if let Report::Vm(report) = &report
@@ -272,13 +273,13 @@ impl Ledger {
                 self.found.leaving.insert(vm);
             }
             Step::BackUp { .. } => drop(self.copying.insert(vm)),
-            // Creates the memory that is changed when the step is done.
+            // Create the VM's `Memory` now, because it is updated when the step finishes.
             Step::PressPower(_) | Step::Reset { .. } | Step::Remove(_) => drop(self.memory(wish)),
             _ => {}
         }
     }
 
-    /// Returns the memory of this placement, which replaces that of an earlier one.
+    /// Returns the `Memory` for this placement. It replaces the `Memory` of an earlier placement.
     fn memory(&mut self, wish: &VmWish) -> &mut Memory {
         let known = self.found.memory(wish);
         self.found.memories.entry(wish.vm).insert_entry(known).into_mut()

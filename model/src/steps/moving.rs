@@ -15,7 +15,7 @@ use crate::{
     command::{MoveOutcome, MoveReport, Report},
 };
 
-/// Returns whether a move must be brought to its end before anything else that the owner wants of the guest.
+/// Returns whether a move must be finished before any other change that the owner wants for the guest.
 pub(super) fn comes_first(wish: &VmWish, power: FoundPower, memory: Memory) -> bool {
     let midway = matches!(power, FoundPower::Arriving | FoundPower::Arrived | FoundPower::Moved);
     midway || (memory.leaving.is_some() && memory.leaving != end(wish))
@@ -30,9 +30,9 @@ pub(super) fn settle(wish: &VmWish, power: FoundPower, memory: Memory) -> Next {
     }
 }
 
-/// Returns whether the guest was sent away in the move that is still wished. Whatever is seen here (a host that lost its
-/// power may have forgotten why a guest is off), the guest may be complete at its destination, and be handed over at any
-/// moment. So it is not started here before the quorum has said whose it is.
+/// Returns whether the guest was sent away in the move that is still assigned. The guest may then be complete at its destination
+/// and be handed over at any moment. Its local state proves nothing, because a host that lost power may not know why a guest is
+/// off. So the guest is not started here until the quorum has decided which host owns it.
 pub(super) fn may_have_left(wish: &VmWish, memory: Memory) -> bool {
     memory.leaving.is_some() && memory.leaving == end(wish)
 }
@@ -41,7 +41,7 @@ fn end(wish: &VmWish) -> Option<u64> {
     wish.moves.as_ref().map(|end| end.epoch)
 }
 
-/// Handles the source's side: sends the guest away once it is as its owner wants it.
+/// Handles the source's side of a move. Sends the guest once it is in its desired power state.
 pub(super) fn departure(generation: u64, wish: &VmWish, found: &Observed, out: &mut Vec<Step>) {
     let Some(end) = wish.moves.as_ref().filter(|_| wish.power != Power::Arriving) else { return };
     let Some(guest) = found.guest(wish) else { return nothing_departs(generation, wish, end, found, out) };
@@ -71,9 +71,9 @@ pub(super) fn departure(generation: u64, wish: &VmWish, found: &Observed, out: &
     }
 }
 
-/// Handles the move of a stopped VM that has no guest here. If it never ran, anything begun of it is removed first: a start
-/// may still be under way. If it has run, what it wrote is gone, and the move fails, so that the VM does not come up blank
-/// elsewhere.
+/// Handles the move of a stopped VM that has no guest here. If the VM never ran, its partial resources are removed first, because a
+/// start may still be in progress. If it has run, its data is gone. The move then fails, so that the VM does not boot with a blank
+/// disk elsewhere.
 fn nothing_departs(generation: u64, wish: &VmWish, end: &MoveEnd, found: &Observed, out: &mut Vec<Step>) {
     let memory = found.memory(wish);
     if wish.power != Power::Stopped {

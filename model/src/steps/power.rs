@@ -6,14 +6,13 @@
 use super::{FoundPower, Memory, Next, Observed, PRESS_AGAIN_MILLIS, Step, report, rest, start};
 use crate::{Assignment, Phase, Power, Recovery, VmWish};
 
-/// The VM is off as wished. `retry`: the guest did not choose this itself, so the quorum starts it again if the owner has
-/// changed their mind by then.
+/// The VM is off, as desired. `retry` is set because the guest did not switch itself off, so the quorum starts it again if the
+/// owner wants that by then.
 pub(super) const OFF_AS_WISHED: Next = Next::Rest { phase: Phase::Stopped, reason: "", retry: true };
-/// The same for a suspended VM.
+/// The VM is suspended, as desired. `retry` is set for the same reason as in `OFF_AS_WISHED`.
 const SUSPENDED_AS_WISHED: Next = Next::Rest { phase: Phase::Suspended, reason: "", retry: true };
 
-/// Returns whether the guest is to go down, to stay off or to boot again. Until it has, the presses of its power button are
-/// remembered.
+/// Returns whether the guest has to shut down, for a stop or a reboot. Presses of its power button are remembered until it is down.
 pub(super) fn is_going_down(wish: &VmWish, memory: &Memory) -> bool {
     wish.power == Power::Stopped || wish.reboots > memory.rebooted
 }
@@ -30,7 +29,7 @@ pub(super) fn stop(wish: &VmWish, power: FoundPower, memory: Memory, now_millis:
         FoundPower::Running | FoundPower::Suspended | FoundPower::Asleep | FoundPower::Stalled => {
             match ask(wish, memory, now_millis) {
                 None => Next::Do(Step::PowerOff(wish.vm)),
-                // The guest cannot hear the button: wake it first.
+                // A suspended guest does not react to the power button, so wake it first.
                 Some(_) if matches!(power, FoundPower::Suspended | FoundPower::Asleep) => {
                     Next::Do(Step::Resume(wish.vm))
                 }
@@ -40,7 +39,7 @@ pub(super) fn stop(wish: &VmWish, power: FoundPower, memory: Memory, now_millis:
     }
 }
 
-/// Presses the power button, or waits for the guest to obey; `None` when it gets no time for that, or no more.
+/// Presses the power button, or waits for the guest to shut down. Returns `None` when the grace period is 0 or has expired.
 fn ask(wish: &VmWish, memory: Memory, now_millis: u64) -> Option<Next> {
     let since = |then: u64| now_millis.saturating_sub(then);
     let over = memory.pressed_first_millis.is_some_and(|at| since(at) >= wish.stop_grace_millis);
@@ -55,7 +54,8 @@ pub(super) fn keep_on(wish: &VmWish, power: FoundPower, found: &Observed, memory
     let reboot_due = wish.reboots > memory.rebooted;
     match (power, wish.power) {
         (FoundPower::Arriving | FoundPower::Arrived | FoundPower::Moved, _) => Next::Wait,
-        // If the VM was wished off meanwhile, the guest only obeyed an earlier press of the button, and is started again below.
+        // If a stop was requested meanwhile, the guest only reacted to that earlier press of the power button. It is started again
+        // below.
         (FoundPower::OffByGuest, _)
             if !memory.wished_off && !reboot_due && !found.asked_again(wish, Phase::Stopped) =>
         {
@@ -72,7 +72,7 @@ pub(super) fn keep_on(wish: &VmWish, power: FoundPower, found: &Observed, memory
             Next::Rest { phase: Phase::Suspended, reason: "the guest put itself to sleep", retry: false }
         }
         (FoundPower::Suspended | FoundPower::Asleep, _) => Next::Do(Step::Resume(wish.vm)),
-        // Resumed before there is room, it would stand still again at its next write.
+        // If the guest were resumed before there is disk space, it would pause again at its next write.
         (FoundPower::Stalled, _) => {
             let reason = "the disk of its host is full; it goes on when there is room";
             Next::Rest { phase: Phase::Interrupted, reason, retry: true }
@@ -88,7 +88,7 @@ pub(super) fn keep_on(wish: &VmWish, power: FoundPower, found: &Observed, memory
     }
 }
 
-/// Returns the only steps while the host is shut down: reports that VMs are off and wait for it.
+/// Returns the only steps that run during a host shutdown: reports that the VMs are off and wait for the host.
 pub(super) fn last_words(wish: &Assignment, found: &Observed) -> Vec<Step> {
     let off = |vm: &&VmWish| {
         let guest = found.guest(vm).filter(|guest| guest.epoch == vm.epoch).map(|guest| guest.power);

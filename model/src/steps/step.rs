@@ -11,15 +11,15 @@ pub enum Step {
     FetchImage(ImageWish),
     /// Delete a blob that nobody wants.
     DropImage(Digest),
-    /// Make the network as wished, or mend it.
+    /// Create the network in its desired state, or repair it.
     EnsureNetwork(NetworkWish),
     /// Remove a network that nobody wants.
     RemoveNetwork(NetworkId),
     /// Make the overlay and the seed.
     MakeDisk(VmId),
-    /// See that the disk of a machine that has run is there.
+    /// Check that the disk of a VM that has run still exists.
     CheckDisk(VmId),
-    /// Define it and switch it on; carries out all reboots up to `reboots`.
+    /// Define the domain and start it. This counts as all requested reboots up to `reboots`.
     Start {
         vm: VmId,
         reboots: u32,
@@ -29,48 +29,48 @@ pub enum Step {
     Resume(VmId),
     /// Ask the guest to switch itself off.
     PressPower(VmId),
-    /// Switch it off at once.
+    /// Switch the guest off at once.
     PowerOff(VmId),
-    /// Boot it again; carries out all reboots up to `reboots`.
+    /// Reset the guest. This counts as all requested reboots up to `reboots`.
     Reset {
         vm: VmId,
         reboots: u32,
     },
-    /// Leave neither domain nor disk.
+    /// Remove the VM's domain and disk.
     Remove(VmId),
     /// Switch off and undefine a guest that nobody wants here; keep its disk aside.
     Quarantine {
         vm: VmId,
         epoch: u64,
     },
-    /// Make what a guest needs that comes from another host, and let it in.
+    /// Prepare this host for an incoming migration, and allow the source to connect.
     PrepareMigration(VmId),
-    /// Send it to the other end of its move: as it runs, or its disk when it is off.
+    /// Send the guest to the destination of its move: live if it runs, or only its disk if it is off.
     Migrate {
         vm: VmId,
         epoch: u64,
     },
-    /// Take over what has arrived and was handed over to this host, and let it go on if it should run.
+    /// Take over a guest that has arrived and was handed over to this host. Resume it if it should run.
     FinishMigration {
         vm: VmId,
         run: bool,
     },
-    /// Keep the VM here after all.
+    /// Abort the migration and keep the VM on this host.
     CancelMigration(VmId),
-    /// Copy a machine's disk into an image; what was written since the parent is enough.
+    /// Copy a VM's disk into an image. With a parent, only the blocks written since the parent are needed.
     BackUp {
         vm: VmId,
         number: u32,
         parent: Option<Digest>,
     },
-    /// Boot a backup in isolation, see whether it comes up, and leave nothing of it.
+    /// Boot a backup in isolation, check whether it comes up, and clean up afterwards.
     Rehearse {
         image: ImageId,
         epoch: u64,
     },
-    /// Tell the quorum what became of something.
+    /// Send a report to the quorum.
     Report(Report),
-    /// Give a running guest as much of these vCPUs and this memory as it can take.
+    /// Grow a running guest towards these vCPUs and this memory, as far as it supports.
     Grow {
         vm: VmId,
         size: Capacity,
@@ -112,8 +112,8 @@ impl Step {
         }
     }
 
-    /// Returns the VM that must be permitted to run for this step, which starts its guest or talks to it. A guest without a
-    /// permit may still be switched off and set aside.
+    /// Returns the VM that needs a permit for this step, because the step starts its guest or talks to it. A guest without a permit
+    /// may still be switched off and set aside.
     pub fn needs_permit(&self) -> Option<VmId> {
         match self {
             Self::Suspend(vm)
@@ -127,7 +127,7 @@ impl Step {
         }
     }
 
-    /// Returns the VM that the step starts or lets go on.
+    /// Returns the VM that the step starts or resumes.
     pub fn sets_going(&self) -> Option<VmId> {
         match self {
             Self::Start { vm, .. } | Self::FinishMigration { vm, .. } | Self::Resume(vm) => Some(*vm),
@@ -171,13 +171,13 @@ impl fmt::Display for Step {
     }
 }
 
-/// The subject of a step. Each has one step at a time, and its own count of failures.
+/// The resource that a step works on. Each subject has one step at a time, and its own failure count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Vm(VmId),
     Network(NetworkId),
     Image(Digest),
-    /// Separate from `Vm`: the owner's wishes do not wait for a copy of the disk.
+    /// A VM's backup. It is separate from `Vm`, so that the owner's requests do not wait for a copy of the disk.
     Backup(VmId),
     Rehearsal(ImageId),
 }

@@ -94,13 +94,13 @@ pub(super) fn wish(vms: Vec<VmWish>) -> Assignment {
     }
 }
 
-/// The quorum's answer when the host asks about guests that are in no wish: they were deleted.
+/// Adds the quorum's answer to the assignment: all guests that are not in it were deleted.
 fn answered(wish: Assignment, found: &Observed) -> Assignment {
     let leave = |(vm, epoch)| (vm, Leaving { epoch, why: Why::Deleted });
     Assignment { leaving: strays(&wish, found).into_iter().map(leave).collect(), ..wish }
 }
 
-/// A host on which image and network are there.
+/// Returns a host that already has the image and the network.
 fn ready() -> Observed {
     Observed {
         now_millis: 1_000_000,
@@ -170,7 +170,7 @@ fn a_machine_that_has_run_never_gets_another_disk() {
     check(&wish, &with(ready(), 7, FoundPower::OffByAgent), &["check disk vm-1"]);
     let failed = failing(remembering(ready(), ran), Subject::Vm(VmId(1)), 1, true);
     check(&wish, &failed, &["report vm-1 epoch 7 Failed rebooted 0: no luck"]);
-    // A VM that was wished off before its first start came to be without a disk.
+    // A VM that was stopped before its first start counts as created, but has no disk yet.
     let never = Memory { ran: false, ..ran };
     check(&wish, &remembering(ready(), never), &["make disk vm-1"]);
 }

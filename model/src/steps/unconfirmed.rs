@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 
 use crate::command::{Report, Topic};
 
-/// Reports in one frame: far below the size that a frame may have, and one log entry that stays quick to apply.
+/// Limits the reports in one frame. The frame stays far below its size limit, and its log entry is quick to apply.
 const FRAME_REPORTS: usize = 256;
 
 /// The reports that wait, and the frame that is under way.
 #[derive(Debug, Default)]
 pub struct Unconfirmed {
-    /// Each report with the number of the last frame before its topic began to wait.
+    /// The waiting report of each topic, as `(frame number, report)`. The number is that of the last frame before the topic began
+    /// to wait, and gives its age.
     waiting: BTreeMap<Topic, (u64, Report)>,
     under_way: Option<(u64, Vec<Report>)>,
     /// The number of the last frame; rises over all sessions of a process.
@@ -40,7 +41,7 @@ impl Unconfirmed {
         self.under_way.clone()
     }
 
-    /// Takes a number for a frame. Other frames that the quorum confirms are counted with those of reports.
+    /// Allocates a frame number. Other frames that the quorum confirms share this sequence with report frames.
     pub fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number

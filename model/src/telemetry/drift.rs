@@ -18,19 +18,19 @@ use std::collections::VecDeque;
 
 use crate::lease::DRIFT_PPM;
 
-/// Beats of this time give one point: some twenty, of which the quickest counts.
+/// Length of a sampling window. It holds about twenty heartbeats, and the one with the least delay gives the window's point.
 const WINDOW_NANOS: u64 = 10_000_000_000;
-/// Least beats of a window that counts: half of them. With fewer, the host or its network stood still meanwhile, and all
-/// that came may have come late.
+/// Fewest heartbeats for a window to count: half of those expected. With fewer, the host or its network stalled, and all received
+/// heartbeats may have been late.
 const ENOUGH_BEATS: u32 = 10;
-/// The quickest beat of a window takes no longer. A network or a host on which it does holds no lease either.
+/// Assumed upper bound for the delay of a window's fastest heartbeat. A host or network that is slower cannot hold a lease either.
 const DELAY_NANOS: i64 = 500_000_000;
-/// Longest time between two points that are compared; once it has passed, they are at least seven eighths of it apart. Long
-/// enough for `DELAY_NANOS` to be little more than half of what the bound allows, and short enough to forget a clock that
-/// was mended.
+/// Longest time between two points that are compared. After this much measuring, the points are at least seven eighths of it apart.
+/// It is long enough that `DELAY_NANOS` is little more than half of the allowed drift, and short enough to forget the past of a
+/// repaired clock.
 const BASE_NANOS: u64 = 1_000_000_000_000;
-/// Time between two points that are kept for that. Older points are forgotten when the clock has gone at another rate since:
-/// it was mended, or broke.
+/// Time between two points that are kept for comparison. Older points are dropped when the clock's rate has changed since, because
+/// it was repaired or broke.
 const STEP_NANOS: u64 = BASE_NANOS / 8;
 
 const MILLION: i128 = 1_000_000;
@@ -43,7 +43,7 @@ pub struct Drift {
     /// The points that later ones are compared with, the oldest first: at most nine.
     anchors: VecDeque<Point>,
     latest: Option<Point>,
-    /// When the clock became unfit, on ours.
+    /// When the host's clock became unfit, on this controller's clock.
     unfit_since: Option<u64>,
 }
 
@@ -54,14 +54,15 @@ struct Window {
     beats: u32,
 }
 
-/// The host's clock less ours, less the delay, at a time on ours.
+/// One sample. `offset` is the host's clock minus this controller's, minus the network delay. `at` is the time on this controller's
+/// clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Point {
     at: u64,
     offset: i64,
 }
 
-/// The measured rate: parts in a million that the host's clock gains on ours, give or take the uncertainty.
+/// The measured drift: the parts per million that the host's clock gains on this controller's, with the uncertainty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
     pub ppm: i64,
@@ -69,12 +70,12 @@ pub struct Rate {
     pub span_nanos: u64,
 }
 
-/// The answer to whether a lease may be counted on a clock.
+/// Says whether a clock is accurate enough to time a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fitness {
-    /// Within the bound, whatever the delays were.
+    /// The drift is within the bound, whatever the network delays were.
     Fit,
-    /// Beyond it, whatever the delays were.
+    /// The drift exceeds the bound, whatever the network delays were.
     Unfit,
     /// Not measured for long enough to say.
     Open,
@@ -122,7 +123,7 @@ impl Drift {
         self.unfit_since = (self.fitness() == Fitness::Unfit).then(|| self.unfit_since.unwrap_or(point.at));
     }
 
-    /// Returns when the clock became unfit, in nanoseconds on ours; `None` when it is not.
+    /// Returns when the host's clock became unfit, in nanoseconds on this controller's clock. Returns `None` when it is not unfit.
     pub fn unfit_since(&self) -> Option<u64> {
         self.unfit_since
     }
@@ -146,14 +147,14 @@ impl Drift {
         }
     }
 
-    /// Returns whether this measurement speaks against the other: it covers the same time and saw clearly less change. A
-    /// host that was first heard after our own clock had jumped saw nothing of the jump.
+    /// Returns whether this measurement contradicts `other`: it covers the same time span and shows clearly less change of offset.
+    /// The span matters because a host that was first heard after this controller's clock jumped shows nothing of the jump.
     pub fn contradicts(&self, other: &Self) -> bool {
         let (Some((ours, span)), Some((theirs, longer))) = (self.change(), other.change()) else { return false };
         span.saturating_add(WINDOW_NANOS) >= longer && ours.abs() + i128::from(DELAY_NANOS) < theirs.abs()
     }
 
-    /// Returns by how much the offset changed, and over which time.
+    /// Returns the change of the offset and the time span of that change, both in nanoseconds.
     fn change(&self) -> Option<(i128, u64)> {
         let (change, span) = between(*self.anchors.front()?, self.latest?);
         (span > 0).then_some((change, span))
@@ -164,7 +165,8 @@ fn between(from: Point, to: Point) -> (i128, u64) {
     (i128::from(to.offset) - i128::from(from.offset), to.at.saturating_sub(from.at))
 }
 
-/// Returns whether no single rate explains both what was seen since `first` and since `recent`, whatever the delays were.
+/// Returns whether the rate from `first` to `last` differs from the rate from `recent` to `last`, by more than network delays can
+/// explain.
 fn apart(first: Point, recent: Point, last: Point) -> bool {
     let ((whole, long), (part, short)) = (between(first, last), between(recent, last));
     let (long, short) = (i128::from(long), i128::from(short));
@@ -181,13 +183,15 @@ mod tests {
     const SECOND: u64 = 1_000 * MILLI;
     const BEAT: u64 = crate::lease::BEAT_NANOS;
 
-    /// Nanoseconds on a clock that runs `ppm` parts in a million too fast, when `real` have passed in truth.
+    /// Returns the reading of a clock that began at `start` and runs `ppm` parts per million too fast, after `real` true
+    /// nanoseconds.
     fn on_clock(start: u64, real: u64, ppm: i64) -> u64 {
         let passed = i128::from(real) * (MILLION + i128::from(ppm)) / MILLION;
         start + u64::try_from(passed).unwrap()
     }
 
-    /// A stretch of beats, one each half second of truth from `from`; `delay` of each, `None` for one that is lost.
+    /// Feeds `drift` one heartbeat per half second of true time, starting at `from`. `clocks` holds the drift of the host and of
+    /// the controller, in ppm. `delay` returns each heartbeat's delay, or `None` if it is lost.
     fn hear(drift: &mut Drift, from: u64, seconds: u64, clocks: (i64, i64), delay: impl Fn(u64) -> Option<u64>) {
         for beat in 0..seconds * SECOND / BEAT {
             let sent = from + beat * BEAT;
@@ -198,7 +202,8 @@ mod tests {
         }
     }
 
-    /// Each beat's delay by a hash of its number: even ones, long ones, and some that are lost.
+    /// Returns a function that derives each heartbeat's delay, up to `most_millis`, from a hash of its number. One heartbeat in
+    /// five is lost.
     fn jitter(seed: u64, most_millis: u64) -> impl Fn(u64) -> Option<u64> {
         move |beat| {
             let mixed =
@@ -210,7 +215,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Delays of up to half a second, calm and rough by turns, and no beat of one in five.
+        /// Delays reach half a second, low and high jitter alternate, and one heartbeat in five is lost.
         #[test]
         fn a_clock_within_the_bound_is_never_called_unfit(
             host in -490_i64..=490,
@@ -276,7 +281,7 @@ mod tests {
         let (broke_at, mended_at) = (600 * SECOND, 620 * SECOND);
         for beat in 0..320 * SECOND / BEAT {
             let sent = broke_at + beat * BEAT;
-            // A tenth too fast for twenty seconds.
+            // The clock runs 10% too fast for twenty seconds.
             let ahead = (sent.min(mended_at) - broke_at) / 10;
             drift.note(7 * SECOND + sent + MILLI, 9_000 * SECOND + sent + ahead);
             let since = sent.saturating_sub(mended_at);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use model::{bill, *};
 
-/// Nano-units an hour × thousandths × milliseconds, by tenant.
+/// Expected charges by tenant, as price in nano-units an hour × weight in thousandths × milliseconds.
 #[derive(Default)]
 pub struct Ledger {
     sums: BTreeMap<TenantId, u128>,
@@ -33,7 +33,7 @@ impl Ledger {
             self.charge(vm.tenant, vm.weight_milli * permille / 1000, price_millis);
         }
         for image in state.images().values() {
-            // Below the tier, as all images of these tests are.
+            // All images of these tests are below the size at which the next price tier begins.
             let milli_gib = u128::from(image.size_bytes) * u128::from(state.setting(setting::BILL_IMAGE));
             self.charge(image.tenant, milli_gib.div_ceil(1 << 30) as u64, price_millis);
         }

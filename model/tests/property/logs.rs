@@ -23,7 +23,7 @@ mod reports;
 use choices::{recovery, rehearsal};
 use reports::{backup_report, vm_report};
 
-/// Eight numbers that decide one entry; a smaller one means a simpler entry, so that a failing log shrinks well.
+/// Eight random numbers that determine one entry. Smaller numbers give a simpler entry, so that a failing log shrinks well.
 pub type Dice = [u16; 8];
 
 pub fn dice(most: usize) -> impl Strategy<Value = Vec<Dice>> {
@@ -33,7 +33,7 @@ pub fn dice(most: usize) -> impl Strategy<Value = Vec<Dice>> {
 const NAMES: [&str; 7] = ["a", "b", "c", "web", "db", "mail", "dns"];
 const GIB: u64 = 1 << 30;
 
-/// Makes the next entry from a die and the state.
+/// Generates the next entry from one `Dice` value and the state.
 pub struct Source {
     /// The leader's wall clock; it may step back.
     pub clock: u64,
@@ -42,7 +42,7 @@ pub struct Source {
     pub telemetry: Telemetry,
 }
 
-/// Reads one die number by number.
+/// Reads the numbers of one `Dice` value in turn.
 struct Reader<'a> {
     dice: &'a Dice,
     at: usize,
@@ -51,7 +51,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn below(&mut self, n: usize) -> usize {
         let value = self.dice[self.at % self.dice.len()];
-        // A number that is read again is turned, so that it does not decide two things the same way.
+        // Rotate the bits of a number that is read again, so that two decisions are not correlated.
         let turned = value.rotate_left(5 * (self.at / self.dice.len()) as u32);
         self.at += 1;
         usize::from(turned) % n.max(1)
@@ -323,7 +323,7 @@ impl Source {
             };
             self.telemetry.clock = self.clock * 1_000_000;
             self.telemetry.nodes = state.nodes().values().map(|node| heard(node, r)).collect();
-            // A plan is carried out while other entries come between: by then parts of it are stale.
+            // Other entries are interleaved while a plan is carried out, so parts of the plan become stale.
             self.planned = plan::plan(state, &self.telemetry, Timestamp(self.clock)).into();
         }
         match self.planned.pop_front() {

@@ -31,14 +31,14 @@ impl Disk {
     }
 }
 
-/// Every row of the state but the cloud's own time.
+/// Returns every row of the state, without the cloud's time.
 pub fn rows_besides_time(state: &State) -> Vec<String> {
     let mut rows = rows_besides_memory(state);
     rows.extend(state.requests().iter().map(|row| format!("{row:?}")));
     rows
 }
 
-/// Every row of the state but the cloud's own time and what it remembers of requests.
+/// Returns every row of the state, without the cloud's time and the cached replies.
 pub fn rows_besides_memory(state: &State) -> Vec<String> {
     let cluster = Cluster { now: Timestamp(0), ..state.cluster().clone() };
     let mut rows = vec![format!("{cluster:?}")];
@@ -56,7 +56,7 @@ pub fn rows_besides_memory(state: &State) -> Vec<String> {
 /// An assignment without hints, and without the sources of images that the host needs no more.
 pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
     for wish in &mut assignment.vms {
-        // A hint: a host that follows an old one is told so when it reports.
+        // The parent is only a hint. A host that uses an outdated parent learns that when it reports.
         wish.backup.iter_mut().for_each(|backup| backup.parent = None);
         if state.vms().get(&wish.vm).is_none_or(|vm| vm.existed) {
             wish.image.sources.clear();
@@ -74,7 +74,7 @@ pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
     assignment
 }
 
-/// Rounds until planners and hosts have nothing more to say; each lets every back-off and deadline end.
+/// Limits the rounds until planners and hosts have nothing more to do. Each round lets every back-off and deadline expire.
 const ROUNDS: usize = 40;
 const ROUND_MILLIS: u64 = 20 * 60_000;
 
@@ -98,7 +98,7 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
     }
     let machines: Vec<VmId> = state.vms().iter().map(|(id, _)| *id).collect();
     for vm in machines {
-        // A schedule is never at rest.
+        // A backup schedule would keep the cloud from ever settling.
         index += 1;
         let command = Command::Vm(VmCommand::SetBackup { vm, every_millis: 0, keep: 0, full_every: 0 });
         let _ = state.apply(index, &Entry { at: state.now(), request: None, actor: Actor::System, command });

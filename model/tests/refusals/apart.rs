@@ -22,7 +22,7 @@ fn create(name: &str, group: &str, count: u32) -> Command {
     })
 }
 
-/// Applies one plan, none of which may be refused. Returns the hosts of the machines after the first.
+/// Applies one plan and asserts that no command is refused. Returns the hosts of all VMs except the first.
 fn planned(cloud: &mut Cloud) -> Vec<Option<u64>> {
     plan::work(&cloud.state, &Telemetry::default(), cloud.state.now()).into_iter().for_each(|it| cloud.done(it));
     cloud.state.vms().values().skip(1).map(|vm| Some(vm.placement?.node.0)).collect()

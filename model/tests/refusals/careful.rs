@@ -13,7 +13,7 @@ impl Cloud {
         self.apply(Command::Vm(VmCommand::SetRecovery { vm: VM, recovery, disposable: true, priority: 0 }))
     }
 
-    /// The machine is available; its host is cut off, lost, and it has none.
+    /// Gives the VM the recovery policy `Available` and loses its host, so that the VM has no host.
     fn cut_off(&mut self) {
         self.after_loss(Recovery::Available).unwrap();
         self.lose(1).unwrap();

@@ -13,7 +13,8 @@ const BETA: NodeId = NodeId(2);
 const MOST: u32 = 4;
 
 impl Cloud {
-    /// Asks for one, and has the host make what it is told, or less. The image, if it is one.
+    /// Requests a backup and reports it as made. Unless `obedient`, the host ignores the requested parent and makes a full backup.
+    /// Returns the new image, if one was recorded.
     pub fn back_up(&mut self, full: bool, obedient: bool) -> Option<ImageId> {
         self.apply(Command::Vm(VmCommand::BackUp { vm: VM, full })).unwrap();
         let wish = self.state.assignment(NODE).unwrap().vms[0].backup.expect("one is asked for");
@@ -65,7 +66,7 @@ impl Cloud {
         }
     }
 
-    /// The newest of which every link has a good copy on the other host.
+    /// Returns the newest backup whose whole chain has good copies on the other host.
     fn newest_that_opens(&self) -> Option<ImageId> {
         let elsewhere = |image: &Image| image.replicas.get(&BETA) == Some(&ReplicaState::Good);
         let opens = |image: &&Image| self.state.chain(image).all(elsewhere);

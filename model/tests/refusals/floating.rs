@@ -16,7 +16,7 @@ impl Cloud {
         self.apply(Command::FloatingIp(FloatingIpCommand::Create { tenant: TENANT, vm }))
     }
 
-    /// What the host of the machine answers for.
+    /// Returns the floating IPs that the VM's host answers for.
     fn answered(&self) -> Vec<String> {
         let networks = self.state.assignment(NODE).unwrap().networks;
         networks.iter().flat_map(|network| network.router.claims.keys()).map(|ip| ip.to_string()).collect()
@@ -36,7 +36,7 @@ fn a_floating_ip_is_answered_where_its_machine_is_and_is_free_when_that_is_gone(
     assert_eq!(cloud.floating_ip(None), Ok(Reply::FloatingIp(FloatingIpId(2))));
     let full = "the pool of floating IPs, which operators set with 'trefoil floating-ip pool', has no free address";
     assert_eq!(cloud.floating_ip(None).unwrap_err().to_string(), full);
-    // The second one takes the place of the first.
+    // The second floating IP replaces the first.
     let lead = |id, vm| Command::FloatingIp(FloatingIpCommand::Set { floating_ip: FloatingIpId(id), vm });
     cloud.done(lead(1, None));
     assert_eq!(cloud.answered(), [""; 0]);

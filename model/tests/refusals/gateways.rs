@@ -8,7 +8,7 @@ const LAN: NetworkId = NetworkId(1);
 const ADDRESS: FloatingIpId = FloatingIpId(1);
 
 impl Cloud {
-    /// Three hosts, and a floating IP that leads nowhere.
+    /// Returns a cloud with three hosts and an unassigned floating IP.
     fn of_three() -> Self {
         let mut cloud = Self::new();
         let (token, role) = (Digest([3; 32]), JoinRole::Agent);

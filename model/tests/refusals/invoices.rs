@@ -28,7 +28,7 @@ fn closing_periods_changes_no_sum_and_frees_the_memory() {
                 cloud.done(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: turn * 7919, from: Timestamp(0) }));
             }
         }
-        // These cut through meters, single uses, and uses that share a line.
+        // These invoices split running meters, single lines and merged lines.
         if [20, 150, 700, 900].contains(&turn) {
             closing.done(seller("EUR"));
             closing.done(close(Some(closing.index * 1000 - 7321)));

@@ -5,7 +5,7 @@ use super::*;
 const TO: NodeId = NodeId(2);
 
 impl Cloud {
-    /// The machine is on its way from the first host to the second; gives the epoch that it will have there.
+    /// Returns a cloud whose VM is moving from the first host to the second, and the epoch that the VM will have there.
     fn moving() -> (Self, u64) {
         let mut cloud = Self::new();
         cloud.done(migrate(TO));
@@ -14,7 +14,7 @@ impl Cloud {
         (cloud, epoch)
     }
 
-    /// The same with one that its owner has stopped.
+    /// Like `moving`, with a VM that its owner has stopped.
     fn moving_stopped() -> (Self, u64) {
         let mut cloud = Self::new();
         cloud.done(power(Wanted::Stopped));
@@ -25,7 +25,7 @@ impl Cloud {
         (cloud, epoch)
     }
 
-    /// What the first host should make of it: how, and whether it should send it away.
+    /// Returns the VM's desired power state on the first host, and whether that host should migrate it away.
     fn wish_of_source(&self) -> (Power, bool) {
         let assignment = self.state.assignment(NODE).unwrap();
         let wish = assignment.vms.iter().find(|wish| wish.vm == VM).unwrap();
@@ -95,7 +95,7 @@ fn of_what_was_never_made_its_source_alone_says_so() {
     assert_eq!((cloud.host(), cloud.vm().status()), (TO, Status::Stopped));
 }
 
-/// Nobody runs it, and its destination may have all of it; but what was not handed over is its source's.
+/// The VM runs nowhere, and its destination may have a full copy. But until the hand-over it belongs to its source.
 #[test]
 fn a_stopped_machine_whose_host_is_lost_waits_for_it_unless_it_had_left() {
     let (mut cloud, epoch) = Cloud::moving_stopped();
@@ -188,7 +188,7 @@ fn what_was_given_up_is_never_handed_over() {
     }
 }
 
-/// Its destination may have it as it was a moment before its host was lost, and it went on there after that.
+/// The destination's copy may be stale, because the VM kept running on the source until that host was lost.
 #[test]
 fn a_machine_whose_host_is_lost_before_it_left_is_recovered_and_never_handed_over() {
     let (mut cloud, epoch) = Cloud::moving();

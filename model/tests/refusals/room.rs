@@ -11,7 +11,7 @@ const GIB: u64 = 1 << 30;
 const ACME: TenantId = TenantId(1);
 
 impl Cloud {
-    /// Of which one GiB is used.
+    /// Sets the tenant's image quota. One GiB of it is used already.
     fn may_store(&mut self, image_bytes: u64) {
         let quota = Quota { image_bytes, ..self.state.tenants().get(&ACME).unwrap().quota };
         self.done(Command::Tenant(TenantCommand::SetQuota { tenant: ACME, quota }));
@@ -83,7 +83,7 @@ fn an_upload_counts_from_before_its_first_byte_until_it_ends() {
     let big = cloud.state.named::<Image>(ACME, "big").unwrap().id;
     cloud.done(Command::Image(ImageCommand::Delete { image: big }));
     assert_eq!(cloud.reserve(3, 6 * GIB), Ok(Reply::Done));
-    // Its controller died.
+    // The upload's controller died, so the reservation expires.
     cloud.index += 600;
     cloud.may_store(10 * GIB);
     assert_eq!(cloud.stored(), GIB);
@@ -140,7 +140,7 @@ fn a_backup_without_room_is_not_even_made() {
         cloud.index += 60;
         cloud.done(Command::Vm(VmCommand::BackUpDue { vm: VM }));
     };
-    // Nobody knows yet how large it will be; the next is as large as that one.
+    // The size of the first backup is not known in advance. The next backup is expected to be as large as the first.
     cloud.may_store(2 * GIB);
     due(&mut cloud);
     assert_eq!(wished(&cloud), Some(1));

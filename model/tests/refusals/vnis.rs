@@ -16,7 +16,7 @@ impl Cloud {
         cloud
     }
 
-    /// The VNI of a new network.
+    /// Creates a network and returns its VNI.
     fn vni(&mut self) -> Result<u32, Rejection> {
         let (name, range) = (format!("lan-{}", self.index), format!("10.0.{}.0/29", self.index % 250).parse().unwrap());
         match self.apply(Command::Network(NetworkCommand::Create {
@@ -31,7 +31,7 @@ impl Cloud {
         }
     }
 
-    /// What is planned when the host says that it was swept under this wish.
+    /// Returns the planned commands after the hosts report that they cleaned up their networks at generation `swept`.
     fn planned(&self, swept: u64) -> Vec<Command> {
         let status = telemetry::NodeStatus { swept, ..Default::default() };
         let heard = |node: &NodeId| (*node, Heard { at: 1, status: status.clone(), ..Heard::default() });

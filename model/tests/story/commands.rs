@@ -14,9 +14,9 @@ mod creations;
 mod names;
 
 const GIB: u64 = 1 << 30;
-/// When every story begins.
+/// The start time of every scenario.
 const START: Timestamp = Timestamp(1_700_000_000_000);
-/// What the leader's own clock says then, and since when it has led.
+/// The leader's boot-time clock at the start of a scenario, and the time since which it has led.
 const BOOTED_AGO_NANOS: u64 = 86_400 * 1_000_000_000;
 
 pub struct Story {
@@ -24,7 +24,7 @@ pub struct Story {
     index: u64,
     now: Timestamp,
     unheard: BTreeSet<String>,
-    /// Of these the guard alone is heard.
+    /// Hosts whose guard sends heartbeats, but whose agent does not.
     without_agent: BTreeSet<String>,
     telemetry: Telemetry,
 }
@@ -48,7 +48,7 @@ type Told = Result<String, String>;
 struct Line<'a> {
     words: Vec<&'a str>,
     values: BTreeMap<&'a str, &'a str>,
-    /// What stands after `: `.
+    /// The text after `: `.
     reason: String,
 }
 
@@ -77,12 +77,12 @@ impl<'a> Line<'a> {
 }
 
 impl Story {
-    /// Carries one command out; the reply, and what a person now reads anew.
+    /// Runs one command. Returns the reply and the lines of the cloud's description that changed.
     pub fn tell(&mut self, text: &str) -> Told {
         let before = told::picture(&self.state);
         let said = self.carry_out(text)?;
         invariant::check(&self.state)?;
-        // Waiting changes what is left of each time; that is no news.
+        // Waiting changes every remaining time in the description, so do not list those changes.
         let news = if text.starts_with("wait") { vec![] } else { told::news(&before, &told::picture(&self.state)) };
         Ok([said].into_iter().chain(news).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n"))
     }
@@ -222,7 +222,8 @@ impl Story {
         Ok(self.said(Actor::Node(node), None, Command::Host(command)))
     }
 
-    /// `alpha runs 10000 ppm for 300s`: its beats, heard until now for so long by a clock that is right. No other time passes.
+    /// Handles `alpha runs 10000 ppm for 300s`. Feeds in the host's heartbeats of that past period, as received on an exact clock.
+    /// The scenario's time does not advance.
     fn clock(&mut self, name: &str, line: &Line) -> Told {
         let ppm: i64 = line.word(2)?.parse().map_err(|_| "the rate is no number")?;
         let (node, length) = (self.host(name)?.id, millis(line.word(5)?)? * 1_000_000);
@@ -263,7 +264,7 @@ impl Story {
         Ok(if lines.is_empty() { "plan: nothing".into() } else { lines.join("\n") })
     }
 
-    /// `controllers restart: 2 of 3`: so many have begun just now, and one of them leads.
+    /// Handles `controllers restart: 2 of 3`. That many controllers have just started, and one of them leads.
     fn restart(&mut self, line: &Line) -> Told {
         let (new, all) = line.reason.split_once(" of ").ok_or("how many of how many?")?;
         let [new, all]: [usize; 2] = [new, all].map(|text| text.parse().unwrap_or_default());
@@ -275,7 +276,7 @@ impl Story {
 
     fn wait(&mut self, line: &Line) -> Told {
         self.now = self.now.plus_millis(millis(line.word(1)?)?);
-        // Time passes in the cloud with the next entry; a refused one is enough.
+        // The cloud's time advances only with an entry. A refused entry is enough.
         let nobody = Command::Vm(VmCommand::Retry { vm: VmId(0) });
         let _ = self.apply(Actor::System, None, nobody);
         Ok(String::new())

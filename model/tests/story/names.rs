@@ -11,12 +11,12 @@ impl Story {
     pub(super) fn host(&self, name: &str) -> Result<&Node, String> {
         self.state.node_named(name).ok_or_else(|| format!("no node '{name}'"))
     }
-    /// `acme/web`.
+    /// Splits a path such as `acme/web` into the tenant's id and the name.
     pub(super) fn owned<'a>(&self, path: &'a str) -> Result<(TenantId, &'a str), String> {
         let (tenant, name) = path.split_once('/').ok_or_else(|| format!("'{path}' names no tenant"))?;
         Ok((self.tenant(tenant)?, name))
     }
-    /// `acme/web`, or `vm-1`.
+    /// Finds a VM by a path such as `acme/web`, or by an id such as `vm-1`.
     pub(super) fn machine(&self, path: &str) -> Result<VmId, String> {
         if let Ok(id) = path.parse() {
             return Ok(id);
@@ -26,7 +26,7 @@ impl Story {
     }
 }
 
-/// With `request=N` the command is a request that may be retried; its body is what is asked.
+/// Builds the request for a line with `request=N`, so that the command can be retried. The command's text is the request's body.
 pub(super) fn request(text: &str, line: &Line) -> Result<Option<Request>, String> {
     let number = line.number("request", 0)?;
     let mut body = [0; 16];
@@ -34,7 +34,7 @@ pub(super) fn request(text: &str, line: &Line) -> Result<Option<Request>, String
     Ok((number > 0).then_some(Request { id: RequestId(number.into()), body, token: 0 }))
 }
 
-/// `30s`, `10m`, `2h`.
+/// Parses a duration such as `30s`, `10m` or `2h` into milliseconds.
 pub(super) fn millis(text: &str) -> Result<u64, String> {
     let wrong = || format!("'{text}' is no time");
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(wrong)?;

@@ -53,7 +53,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Both sides of a controller that an agent sees: the session, and the socket for heartbeats.
+/// A fake controller with the two endpoints that an agent uses: the session and the heartbeat socket.
 #[derive(Clone)]
 struct Controller(Arc<Played>);
 
@@ -63,7 +63,7 @@ struct Played {
     grants: AtomicBool,
     acknowledges: AtomicBool,
     incarnation: AtomicU64,
-    /// Address that it names as the leader when it does not lead.
+    /// The leader address that this controller returns when it is not the leader.
     leader: Mutex<String>,
     targets: Mutex<Vec<String>>,
     assignment: Mutex<Assignment>,
@@ -138,7 +138,7 @@ impl Controller {
     }
 }
 
-/// TCP and UDP at the same free port.
+/// Binds a TCP listener and a UDP socket to the same free port.
 async fn listen() -> (TcpListener, UdpSocket) {
     loop {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -235,7 +235,7 @@ fn assignment(sources: Vec<String>) -> Assignment {
     Assignment { generation: 3, vms: vec![vm], ..contract::assignment() }
 }
 
-/// A data server of another host that holds the base image, and its address.
+/// Starts the data server of another host that holds the base image. Returns the host and its address.
 async fn other_host(ca: &CertificateAuthority, dir: &std::path::Path, bytes: Option<&[u8]>) -> (Arc<Host>, String) {
     let images = ImageStore::open(dir, 0).unwrap();
     if let Some(bytes) = bytes
@@ -277,7 +277,7 @@ async fn other_host(ca: &CertificateAuthority, dir: &std::path::Path, bytes: Opt
     (host, address)
 }
 
-/// An agent that is member node-1 and knows these controllers.
+/// Starts an agent that has joined as node-1 and knows these controllers.
 fn start_agent(
     ca: &CertificateAuthority,
     dir: &std::path::Path,
@@ -343,7 +343,7 @@ async fn an_agent_finds_the_leader_fetches_runs_and_tells_again_what_was_not_ack
     agent.abort();
 }
 
-/// Simulates a leader whose machine lost power: nothing ends the stream.
+/// Simulates a leader whose machine lost power, so the stream is never closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_leaves_a_silent_leader_when_another_one_answers_its_heartbeats() {
     let ca = CertificateAuthority::create("c", &RecoveryKey::new([1; 32])).unwrap();

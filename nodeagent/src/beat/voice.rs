@@ -42,7 +42,7 @@ pub struct AgentVoice {
 pub struct GuardVoice {
     page: Page,
     force: Permit,
-    /// Never changes: only the agent attaches to a session.
+    /// Never changes, because only the agent attaches to a session.
     attached: watch::Sender<u64>,
     /// Called when the guard begins to send heartbeats, and when it stops.
     tell: Box<dyn Fn(bool) + Send>,
@@ -54,7 +54,7 @@ impl Voice {
         matches!(self, Self::Guard(_))
     }
 
-    /// Changes when the next beat is due at once.
+    /// Returns a channel that changes when the next heartbeat must be sent at once.
     pub fn attached(&self) -> watch::Receiver<u64> {
         match self {
             Self::Agent(agent) => agent.incarnation.clone(),
@@ -85,7 +85,7 @@ impl Voice {
         }
     }
 
-    /// A controller has answered; `leader`: its address, if it leads.
+    /// Records a controller's answer. `leader` is that controller's address if it is the leader.
     pub fn heard(&mut self, leader: Option<SocketAddr>) {
         if let Self::Agent(agent) = self {
             agent.contact.heard();
@@ -131,7 +131,7 @@ impl GuardVoice {
     fn parts(&mut self) -> Vec<Option<StatusPart>> {
         self.page.read(&mut self.force);
         let silent = clock::boottime_nanos().saturating_sub(self.page.beat_at()) >= VIGIL_NANOS;
-        // Without a permit from this boot there is no incarnation to speak for.
+        // Without a permit from this boot, the guard has no incarnation to send heartbeats for.
         let speaks = silent && self.force.incarnation != 0;
         if speaks != self.speaks {
             self.speaks = speaks;

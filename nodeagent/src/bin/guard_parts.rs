@@ -9,7 +9,7 @@ use nodeagent::{
     lease::{Permit, page::Page},
 };
 
-/// The same allocator as in the real program: it decides whether memory is missing when the guard acts.
+/// Uses the allocator of the real program, because the allocator decides whether the guard's memory is resident when it acts.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -27,7 +27,7 @@ fn main() -> anyhow::Result<()> {
     }
 }
 
-/// Prolongs what is permitted, ten times in each lease.
+/// Renews the permit ten times per lease duration.
 fn renew(data: &Path, lasts_nanos: u64) -> anyhow::Result<()> {
     let page = Page::open(data)?;
     let mut permit = Permit::default();

@@ -20,19 +20,19 @@ use crate::hypervisor::{
     access::{GuestProcess, Started},
 };
 
-/// Output in one reply: some screens full.
+/// Maximum console output in one reply: a few screens.
 const OUTPUT_BYTES: usize = 64 << 10;
 /// Longest wait for output. After it the controller checks the reader's token and the machine's host again.
 const OUTPUT_WAIT: Duration = Duration::from_secs(2);
-/// Interval between looks at a log that somebody follows: a person does not notice an echo that is this late.
+/// Polling interval for a console log that is being followed. A person does not notice this delay in the echo.
 const LOOK_EVERY: Duration = Duration::from_millis(30);
-/// Inputs whose request ids are kept. A retry comes within seconds, in which people type far fewer keys.
+/// Number of console inputs whose request ids are kept. A retry comes within seconds, and people type far fewer keys in that time.
 const REMEMBERED_INPUTS: usize = 1024;
-/// A console belongs to the user who types, until this long after the last key.
+/// A console stays reserved for the typing user for this long after the last key.
 const WRITER_KEEPS: Duration = Duration::from_secs(10);
 /// Limits calls to guests' agents at once. libvirtd serves five calls of a connection at a time, and the executor needs the rest.
 const MOST_AGENT_CALLS: usize = 2;
-/// Limits what is passed on of a guest's answer.
+/// Limits the characters that are passed on from a guest's answer.
 const MOST_FACT_CHARS: usize = 200;
 const MOST_ADDRESSES: usize = 32;
 
@@ -88,7 +88,7 @@ impl Access {
         .await
     }
 
-    /// Counts as a call to the guest's agent, because it waits for one that is under way.
+    /// Counts as a call to the guest agent, because opening the screen waits for any such call in progress.
     pub async fn open_screen(&self, asked: proto::ScreenInput) -> Result<std::os::unix::net::UnixStream, ApiError> {
         let vm = parse_vm(&asked.vm)?;
         self.call_agent(asked.tenant, move |h| h.open_screen(vm)).await
@@ -122,7 +122,7 @@ impl Access {
         Ok(proto::Done {})
     }
 
-    /// Keeps the places until the call has ended, even when its caller has given up.
+    /// Holds the concurrency slots until the call has ended, even if its caller has given up.
     async fn call_agent<T: Send + 'static>(
         &self,
         share: String,
@@ -159,7 +159,7 @@ fn told(GuestProcess { vcpus, memory_bytes, assigned, started }: GuestProcess) -
     proto::GuestProcess { vcpus, memory_bytes, assigned_vcpus, assigned_memory_bytes, warm_millis, cold_reason }
 }
 
-/// The user who types on each console, and until when it is theirs.
+/// The user who is typing on each console, and when that reservation expires.
 #[derive(Default)]
 struct Writers(Mutex<BTreeMap<VmId, (String, Instant)>>);
 

@@ -23,9 +23,9 @@ use crate::{
     },
 };
 
-/// A copy of a large disk over a slow one takes hours; one that takes a day will never be done.
+/// Timeout for a copy. Copying a large disk on slow storage takes hours, but a copy that takes a day will never finish.
 const LIMIT: Duration = Duration::from_secs(24 * 3600);
-/// Limits copies at once: guests use the same disks.
+/// Limits concurrent copies, because guests use the same storage.
 const MOST_COPIES: usize = 2;
 
 pub struct Salvage {
@@ -57,8 +57,8 @@ impl Salvage {
         Ok(ListQuarantineReply { entries: listed.into_iter().map(entry).collect() })
     }
 
-    /// Begins a copy, or returns its progress. Reports a failure once; the next call begins anew. So does a call that
-    /// finds the finished copy gone from the store.
+    /// Starts a copy, or returns its progress. A failure is reported once, and the next call starts again. A call also starts again
+    /// if the finished copy is no longer in the store.
     pub fn save(&self, name: &str) -> Result<SaveReply, ApiError> {
         let folder = quarantine::find(&self.host.data, name).ok_or_else(|| missing(name))?;
         let mut copies = self.copies();

@@ -22,7 +22,7 @@ pub(super) type Input = Streaming<ScreenInput>;
 pub(super) type Output = BoxStream<'static, Result<Chunk, Status>>;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// Longest silence. With each message the controller checks the viewer's token again.
+/// Longest interval between two messages. The controller checks the viewer's token again on each message.
 const SILENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn connect(access: &Access, mut input: Input) -> Result<Output, Status> {

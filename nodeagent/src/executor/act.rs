@@ -25,11 +25,10 @@ use crate::{
     images::{self, TransferError},
 };
 
-/// Longest reason that goes into the log of the quorum.
+/// Maximum length of a failure reason in the quorum's log.
 const REASON_CHARS: usize = 300;
 
-/// Carries out a step; a panic in it is a fault like another. `job` belongs to a step that takes long and can be
-/// cancelled.
+/// Runs a step. A panic in the step counts as an ordinary fault. `job` is set for a long step that can be cancelled.
 pub async fn act(
     host: Arc<Host>,
     assignment: Arc<Assignment>,
@@ -83,7 +82,7 @@ async fn perform(
         Step::PressPower(vm) => hypervisor(host, move |hypervisor| hypervisor.press_power(vm)).await,
         Step::PowerOff(vm) => hypervisor(host, move |hypervisor| hypervisor.power_off(vm)).await,
         Step::Reset { vm, .. } => hypervisor(host, move |hypervisor| hypervisor.reset(vm)).await,
-        // A machine that runs has not failed because it did not grow.
+        // A failed resize does not mark a running machine as failed.
         Step::Grow { vm, size } => {
             let grown = hypervisor(host, move |hypervisor| hypervisor.grow(vm, size)).await;
             grown.map_err(|failed| fault(FaultKind::NotNow, failed.reason))
@@ -111,7 +110,7 @@ async fn perform(
             with_spec(host, assignment, vm, move |hypervisor, spec| hypervisor.finish_migration(spec, run)).await
         }
         Step::CancelMigration(vm) => hypervisor(host, move |hypervisor| hypervisor.cancel_migration(vm)).await,
-        // The executor delivers these itself.
+        // The executor delivers reports itself.
         Step::Report(_) => Ok(()),
     };
     done.map(|()| Done::Nothing)
@@ -126,7 +125,7 @@ async fn back_up(
 ) -> Result<Done, Fault> {
     let copied = spawn_blocking(move || {
         let at_millis = clock::boottime_millis();
-        // Without an undamaged parent here, the copy is a full one.
+        // Makes a full backup if this host has no undamaged parent.
         let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
         let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
         let parent = parent.map(|digest| Parent { digest });
@@ -189,8 +188,8 @@ async fn rehearse(
     done.await.map_err(|_| cut_short())?
 }
 
-/// Refuses steps that start a guest or talk to it while it may not run. The guard has stopped its process, or is about
-/// to, and libvirt would wait for an answer.
+/// Refuses steps that start or talk to a guest that may not run. The guard has stopped its process, or is about to, so libvirt
+/// would wait for an answer.
 fn check_lease(host: &Host, assignment: &Assignment, step: &Step) -> Result<(), Fault> {
     let Some(vm) = step.needs_permit() else { return Ok(()) };
     let Some(wish) = assignment.vms.iter().find(|wish| wish.vm == vm) else { return Ok(()) };
@@ -208,8 +207,8 @@ async fn fetch(host: &Host, image: ImageWish) -> Result<(), Fault> {
     let store = host.images.clone();
     let looked = spawn_blocking(move || {
         let unfit = qcow2::stands_on(&file, Some(parent)).err();
-        // The bytes are right, but are no increment of the parent that the quorum names: no disk may come to build on
-        // them.
+        // The digest matches, but the image is not an increment of the parent that the quorum names. It is removed so that no disk
+        // is based on it.
         unfit.inspect(|_| drop(store.remove(digest, Duration::ZERO)))
     });
     let unfit = looked.await.map_err(|_| cut_short())?;
@@ -247,7 +246,7 @@ async fn hypervisor(
     spawn_blocking(move || work(&*host.hypervisor)).await.map_err(|_| cut_short())?.map_err(hypervisor_fault)
 }
 
-/// Builds the guest's spec. Blocks: verifies the base once more, so that no guest stands on damaged bytes.
+/// Builds the guest's spec. Blocks while it verifies the base image again, so that no guest uses a damaged base.
 pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec, Fault> {
     let wish = assignment.vms.iter().find(|wish| wish.vm == vm);
     let wish = wish.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer has it"))?;
@@ -302,10 +301,10 @@ pub fn cut_short() -> Fault {
     mistake("a panic")
 }
 
-/// Disks of one machine that a host keeps set aside.
+/// Number of quarantined disks that a host keeps per machine.
 const SET_ASIDE: usize = 3;
 
-/// Thins out the disks that were set aside: old ones would otherwise fill the host beyond any quota.
+/// Deletes a machine's quarantined disks except the newest `keep`. Otherwise they would fill the host, outside any quota.
 fn thin(host: &Host, vm: VmId, keep: usize) -> Result<(), Fault> {
     quarantine::thin(&host.data, vm, keep).map_err(|error| fault(FaultKind::Transient, error))
 }

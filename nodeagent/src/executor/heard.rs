@@ -18,7 +18,7 @@ use crate::hypervisor::HypervisorError;
 pub struct Heard {
     assignments: watch::Receiver<Option<Arc<Assignment>>>,
     incarnation: watch::Receiver<u64>,
-    /// Something was heard since the last look began: that look may be older than the desired state.
+    /// True if an update arrived since the last scan began. That scan may then be older than the desired state.
     pub since_look: bool,
 }
 
@@ -28,19 +28,18 @@ pub enum News {
 }
 
 impl Heard {
-    /// Counts what was heard before this call as news.
+    /// Treats an assignment received before this call as a new update.
     pub fn new(mut assignments: watch::Receiver<Option<Arc<Assignment>>>, incarnation: watch::Receiver<u64>) -> Self {
         assignments.mark_changed();
         Self { assignments, incarnation, since_look: false }
     }
 
-    /// Makes the last assignment news again, because it now has to be obeyed differently.
+    /// Marks the last assignment as new again, because it must now be applied differently.
     pub fn again(&mut self) {
         self.assignments.mark_changed();
     }
 
-    /// Returns the next news; `None` when the session has ended for good. Loses nothing when it is not polled to its
-    /// end.
+    /// Returns the next update; `None` when the session has ended for good. Cancel-safe.
     pub async fn next(&mut self) -> Option<News> {
         let news = loop {
             tokio::select! {
@@ -67,7 +66,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Looks at the host, and obeys news meanwhile. Returns `None` when the session has ended for good.
+    /// Scans the host, and applies updates that arrive meanwhile. Returns `None` when the session has ended for good.
     pub(super) async fn look(&mut self, heard: &mut Heard) -> io::Result<Option<Result<Looked, HypervisorError>>> {
         heard.since_look = false;
         let (host, under) = (self.host.clone(), self.ledger.assignment().cloned());

@@ -20,16 +20,15 @@ use crate::{
     relay::{self, Arrival, Departure},
 };
 
-/// Interval at which a move's progress is read, and whether the move must end.
+/// Interval for reading a migration's progress and checking whether it must be aborted.
 const GLANCE: Duration = Duration::from_millis(250);
-/// Closes the sockets of a move this long after it was told to end. libvirt ends it by itself within a second, when
-/// neither side hangs.
+/// Delay between aborting a migration and closing its sockets. libvirt ends the migration within a second if neither side hangs.
 const CLOSING_AFTER: Duration = Duration::from_secs(10);
-/// Stops waiting for the move this long after that. A guest that the guard has stopped keeps libvirt waiting for ever;
-/// it can be set aside only when this step no longer holds it.
+/// Time after closing the sockets at which the step stops waiting for the migration. A guest that the guard has stopped blocks
+/// libvirt for ever, and can be quarantined only after this step has ended.
 const ABANDONED_AFTER: Duration = Duration::from_secs(20);
 
-/// Prepares the destination: makes what the guest needs, and lets it in.
+/// Prepares the destination host: creates what the guest needs, and accepts its incoming migration.
 pub async fn prepare(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> Result<(), Fault> {
     let wish = assignment.vms.iter().find(|wish| wish.vm == vm);
     let source = wish.and_then(|wish| wish.moves.as_ref()).map(|end| end.node);

@@ -18,17 +18,16 @@ use crate::{
     view::{Machine, Stage},
 };
 
-/// Result of a look at the host.
+/// Result of a scan of the host.
 pub struct Looked {
     pub look: Look,
     /// The assignment that the networks were compared with.
     pub under: Option<Arc<Assignment>>,
-    /// True when the look has found all networks that there are.
+    /// True if the scan found every network on the host.
     pub all_networks: bool,
 }
 
-/// Looks at the host. Without `at_networks` the networks are left out: a look at them would wait for the end of a step on
-/// one of them.
+/// Scans the host. Skips the networks unless `at_networks` is set, because scanning them waits for any running network step.
 ///
 /// # Errors
 /// When the hypervisor does not say which guests there are. Then nothing is known, and nothing may be concluded.
@@ -45,7 +44,7 @@ pub async fn look(
         let pinned_images = pinned(&images, &*blocking.hypervisor)?;
         Ok((guests, images, pinned_images, blocking.hypervisor.sizes()?))
     });
-    // Both looks run side by side: a machine that is being made waits for a look after each of its steps.
+    // Both scans run concurrently, because a machine that is being created waits for a scan after each step.
     let networks = async {
         match wanted {
             Some(wanted) => Some(host.network.found(wanted).await),
@@ -59,7 +58,8 @@ pub async fn look(
     let networks = networks.map(|networks| match networks {
         Ok(found) => found.into_iter().map(|found| (found.network, found.complete)).collect(),
         Err(error) => {
-            // Goes on as if there were none: making a network that exists changes nothing, and none is removed.
+            // Continues as if there were no networks. That is safe: creating an existing network changes nothing, and none is
+            // removed.
             tracing::warn!(%error, "the networks of this host cannot be seen");
             BTreeMap::new()
         }
@@ -103,8 +103,8 @@ fn images(store: &ImageStore) -> BTreeMap<Digest, u64> {
     good
 }
 
-/// Returns the images that disks on this host stand on. Looked up only when an image could be dropped, because it reads
-/// every disk's header.
+/// Returns the base images of the disks on this host. It reads every disk's header, so it does that only when an image could be
+/// dropped.
 fn pinned(images: &BTreeMap<Digest, u64>, hypervisor: &dyn Hypervisor) -> Result<BTreeSet<Digest>, HypervisorError> {
     if images.values().all(|idle| *idle < IMAGE_IDLE_MILLIS) {
         return Ok(BTreeSet::new());

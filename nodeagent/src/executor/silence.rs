@@ -14,7 +14,7 @@ use super::Executor;
 use crate::clock;
 
 impl Executor {
-    /// Returns true when the set of machines that may not run has changed: then the assignment has to be obeyed anew.
+    /// Returns true if the set of machines that may not run has changed. The assignment must then be applied again.
     pub(super) fn heeds_permit(&mut self) -> bool {
         let Some(assignment) = self.ledger.assignment() else { return false };
         let (permit, now) = (self.host.leases.permit(), clock::boottime_nanos());

@@ -74,7 +74,7 @@ fn hypervisor(dir: &Path) -> Arc<Moody> {
     Arc::new(Moody::new(inner))
 }
 
-/// Into the host's image store.
+/// Writes the bytes into the host's image store, and returns their digest.
 fn store(dir: &Path, bytes: &[u8]) -> Digest {
     let store = ImageStore::open(dir, 0).unwrap();
     let digest = Digest::of(bytes);
@@ -150,7 +150,7 @@ impl World {
         }));
     }
 
-    /// Simulates `kill -9`: nothing is said or saved any more; the guests stay.
+    /// Simulates `kill -9` of the agent. It reports and saves nothing more, and the guests stay.
     async fn kill_agent(&mut self) {
         for task in self.tasks.drain(..) {
             task.abort();
@@ -309,8 +309,8 @@ async fn nothing_is_said_of_a_machine_while_it_is_being_started() {
     world.hypervisor.set(Mood::Starting(VmId(1)));
     world.wish(1, vec![vm(7, Power::Running)]);
     world.until("its start begins", |world| world.hypervisor.starts.load(Ordering::SeqCst) == 1).await;
-    // The machine is off, as it should be now, but will run. Once the other one runs, the host has been looked at
-    // again.
+    // The first machine is off, as now desired, but its start is still in progress. Once the second machine runs, the host has
+    // been scanned again.
     let other = VmWish { vm: VmId(2), nics: vec![], ..vm(8, Power::Running) };
     world.wish(2, vec![vm(7, Power::Stopped), other]);
     world.until_reported(8, Phase::Running).await;
@@ -412,7 +412,7 @@ async fn a_guest_that_went_down_by_itself_stays_down_and_one_that_crashed_comes_
     world.until_reported(7, Phase::Stopped).await;
     assert_eq!(world.last().map(|last| last.retry), Some(false));
     assert_eq!(world.power(), Some(GuestPower::Off(OffReason::ByGuest)));
-    // The quorum takes it as the owner's will; later the owner wants it back.
+    // The quorum treats the guest's shutdown as the owner's wish. Later the owner starts the machine again.
     world.wish(2, vec![vm(7, Power::Stopped)]);
     world
         .until("the stop was noted", |world| {
@@ -471,7 +471,7 @@ async fn a_look_that_hangs_keeps_no_permit_from_being_settled() {
     world.assignment.send_replace(Some(exclusive(1)));
     let looks = || world.hypervisor.hung.load(Ordering::SeqCst);
     world.until("the look hangs", |_| looks() == 1).await;
-    // Another leader takes over in the middle of the look.
+    // Another leader takes over in the middle of the scan.
     for incarnation in [2, 3] {
         world.incarnation.send_replace(incarnation);
         world.assignment.send_replace(Some(exclusive(incarnation)));

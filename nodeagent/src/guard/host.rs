@@ -9,20 +9,20 @@ use std::{
 
 use nix::libc;
 
-/// The smallest that a page is.
+/// The smallest size of a memory page.
 const PAGE_BYTES: usize = 4096;
-/// Three quarters of the stack of a thread of the guard: above it lie the frames of its start.
+/// Three quarters of a guard thread's stack. The rest is left for the frames that started the thread.
 const TOUCHED_STACK_BYTES: usize = super::STACK_BYTES / 4 * 3;
 
-/// Makes the kernel kill this process last when memory is short: it is small, and what it prevents is worse.
+/// Makes the OOM killer choose this process last. The guard is small, and a guest that runs twice is worse than a killed process.
 pub fn spare_from_memory_shortage() {
     if let Err(error) = fs::write("/proc/self/oom_score_adj", "-1000") {
         tracing::warn!(%error, "the kernel may end the guard when memory is short");
     }
 }
 
-/// Locks whatever this process has touched, now and later, so that it need not be read from a disk again. The rest of
-/// the program, which is most of it, is not loaded for that.
+/// Locks every page that this process touches, now or later, so that it is never read from disk again. The untouched pages, which
+/// are most of the program, are not loaded.
 pub fn keep_in_memory() {
     // SAFETY: no memory is passed.
     if unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) } != 0 {
@@ -50,7 +50,7 @@ pub fn prefer(priority: i32) {
     }
 }
 
-/// Something to wait for: a moment on CLOCK_BOOTTIME, or a ring by another thread.
+/// A file descriptor to wait on: either a timer on CLOCK_BOOTTIME, or an event that another thread signals.
 pub struct Timer(OwnedFd);
 
 impl Timer {
@@ -88,7 +88,7 @@ impl Timer {
         unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
     }
 
-    /// Waits for a ring, but no longer than `millis`.
+    /// Waits for a call of `ring`, for at most `millis`.
     pub fn heard_within(&self, millis: i32) {
         let mut wait = libc::pollfd { fd: self.0.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: `wait` is one pollfd, valid for the length of the call.

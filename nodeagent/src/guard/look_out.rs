@@ -22,14 +22,13 @@ use crate::{
     },
 };
 
-/// Interval between looks while the lease lasts: a guest that was started is known within it, or at the latest when the
-/// lease ends.
+/// Scan interval while the lease is valid. A newly started guest is found within this time, or at the latest when the lease ends.
 const LOOK_MILLIS: u64 = 1_000;
-/// Interval between looks once the lease has ended: a guest that is started all the same runs for no longer than this.
+/// Scan interval after the lease has ended. A guest that is started anyway runs for at most this long.
 const LAPSED_LOOK_MILLIS: u64 = 200;
-/// Interval at which the guard's sign is renewed.
+/// Interval at which the guard renews its status in the lease page.
 const SIGN_MILLIS: i32 = 200;
-/// Interval between looks until all stopped processes stand still: one with many threads takes a few milliseconds.
+/// Scan interval until all signalled processes have stopped. A process with many threads takes a few milliseconds.
 const UNSETTLED_MILLIS: i32 = 20;
 
 pub struct LookOut {
@@ -40,10 +39,10 @@ pub struct LookOut {
     wake: Timer,
     permit: Permit,
     build: u64,
-    /// Processes that an earlier guard stopped and that were not seen yet: (pid, start).
+    /// Processes that an earlier guard stopped and that this guard has not found yet, by pid and start time.
     inherited: Vec<Stopped>,
     listed: Vec<Stopped>,
-    /// Processes that were reported to stand still: (pid, start).
+    /// Processes that were already reported as stopped, as (pid, start time).
     told: BTreeSet<(u32, u64)>,
     looked_at: u64,
     blind: bool,
@@ -68,7 +67,7 @@ impl LookOut {
         }
     }
 
-    /// Works until the data directory's page is removed.
+    /// Runs until the lease page is removed from the data directory.
     pub fn run(mut self) {
         while self.page().is_linked() {
             let now = clock::boottime_nanos();
@@ -109,7 +108,7 @@ impl LookOut {
         self.blind = false;
         let known = self.shared.roster.snapshot();
         let held = |process: QemuProcess| {
-            // The placement may have been unreadable at the first look.
+            // Compares the epoch too, because it may have been unreadable at the first scan.
             let old = known.iter().find(|held| held.is(&process) && held.process.epoch == process.epoch);
             let stopped = || {
                 let before = known.iter().any(|held| held.is(&process) && held.is_stopped());
@@ -122,12 +121,12 @@ impl LookOut {
         let roster: Vec<Arc<Held>> = found.into_iter().map(held).collect();
         self.inherited.clear();
         self.shared.roster.replace(roster);
-        // Judges new guests at once, and not at the deadline thread's next glance.
+        // Enforces the permit on new guests at once, without waiting for the deadline thread.
         self.shared.page.read(&mut self.permit);
         self.shared.roster.enforce(&self.permit, clock::boottime_nanos());
     }
 
-    /// Lists what this guard has stopped, so that the next one can let it go on.
+    /// Records the processes that this guard has stopped, so that the next guard can resume them.
     fn list_stopped(&mut self) {
         let stopped: Vec<Stopped> = self
             .shared
@@ -144,7 +143,7 @@ impl LookOut {
         }
     }
 
-    /// Returns whether nothing runs that may not, and reports guests that were stopped or go on.
+    /// Returns true if no guest runs without permission. Also reports guests that were stopped or resumed.
     fn stands_still(&mut self) -> bool {
         let now = clock::boottime_nanos();
         let roster = self.shared.roster.snapshot();
@@ -153,7 +152,7 @@ impl LookOut {
             let process = &held.process;
             let key = (process.pid, process.start_time);
             match held.verdict(&self.permit, now) {
-                // A process that has ended stands still too.
+                // A process that has exited counts as stopped.
                 Verdict::Stop if !process.is_paused().unwrap_or(true) => still = false,
                 Verdict::Stop if self.told.insert(key) => {
                     let lapsed = now.checked_sub(self.permit.until).filter(|_| self.is_leased(process));

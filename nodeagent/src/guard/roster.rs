@@ -11,7 +11,7 @@ use crate::{
     lease::{Permit, Verdict},
 };
 
-/// A process that is held, and whether the guard has stopped it.
+/// A handle to a guest's process, and whether the guard has stopped that process.
 pub struct Held {
     pub process: QemuProcess,
     pub stopped: AtomicBool,
@@ -33,19 +33,18 @@ impl Held {
 
 #[derive(Default)]
 pub struct Roster {
-    /// Locked for as long as it takes to send the signals, or to exchange the list: nobody waits inside.
+    /// Locked only to send signals or to replace the list. No thread blocks while it holds the lock.
     held: Mutex<Vec<Arc<Held>>>,
 }
 
 impl Roster {
-    /// Stops processes that may not run, and lets those go on that were stopped here and may run again. Returns true
-    /// when something has changed. A process that may not run gets the signal at each look, in case somebody has let it
-    /// go on.
+    /// Stops processes that may not run, and resumes those that the guard stopped and that may run again. Returns true if anything
+    /// changed. A process that may not run is signalled on every call, in case somebody resumed it.
     pub fn enforce(&self, permit: &Permit, now: u64) -> bool {
         let mut changed = false;
         for held in self.list().iter() {
             match held.verdict(permit, now) {
-                // A process that has ended takes no signal, and needs none.
+                // A process that has exited cannot be signalled, and need not be.
                 Verdict::Stop => {
                     let sent = held.process.pause().is_ok();
                     changed |= sent && !held.stopped.swap(true, Ordering::AcqRel);
@@ -66,7 +65,7 @@ impl Roster {
     }
 
     pub fn replace(&self, new: Vec<Arc<Held>>) {
-        // The old ones are dropped after the lock is.
+        // The old entries are dropped after the lock is released.
         let _old = std::mem::replace(&mut *self.list(), new);
     }
 

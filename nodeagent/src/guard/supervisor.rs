@@ -18,11 +18,11 @@ use crate::{
     lease::{Leases, page::GuardSign},
 };
 
-/// Interval at which it is looked whether the guard works. The end of a guard that this agent started is heard at once.
+/// Interval between checks of the guard's health. The exit of a guard that this agent started is noticed at once.
 const LOOK: Duration = Duration::from_millis(200);
-/// Pause after a guard has ended: without it a guard that cannot start would be started without end.
+/// Pause after a guard has exited, so that a guard that cannot start is not restarted in a tight loop.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Time that a new guard has to sign: locking a program's memory takes up to a second on a busy host.
+/// Time for a new guard to write its first status. Locking a program's memory takes up to a second on a busy host.
 const START_NANOS: u64 = 5_000_000_000;
 /// An alert that is still true is repeated this often.
 const ALERT_NANOS: u64 = 60_000_000_000;
@@ -41,7 +41,7 @@ pub struct Supervisor {
     program: GuardProgram,
     leases: Arc<Leases>,
     child: Option<Child>,
-    /// Time since which a guard has held the lock without a fresh sign.
+    /// Time since which a guard has held the lock without renewing its status.
     unsigned_since: Option<u64>,
     alert_at: u64,
 }
@@ -51,7 +51,7 @@ impl Supervisor {
         Self { data, program, leases, child: None, unsigned_since: None, alert_at: 0 }
     }
 
-    /// Keeps a guard at work for as long as it is polled.
+    /// Keeps a guard running for as long as it is polled.
     ///
     /// # Errors
     /// When the guards' lock cannot be asked.
@@ -85,7 +85,7 @@ impl Supervisor {
         }
         // The guard locks each page that it touches: with huge pages a few bytes would lock two megabytes.
         command.env("MIMALLOC_ALLOW_THP", "0");
-        // A process group of its own: what ends the agent at a terminal does not end the guard.
+        // Uses a separate process group, so that a terminal's signal to the agent does not end the guard.
         command.stdin(Stdio::null()).process_group(0);
         match command.spawn() {
             Ok(child) => self.child = Some(child),
@@ -113,7 +113,7 @@ impl Supervisor {
         }
     }
 
-    /// Signals the guard that signed last, if that process is still a guard of this directory.
+    /// Signals the guard that last wrote its status, if that process is still a guard of this directory.
     fn end(&self, sign: Option<GuardSign>, signal: Signal) {
         let Some(pid) = sign.and_then(|sign| i32::try_from(sign.pid).ok()) else { return };
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

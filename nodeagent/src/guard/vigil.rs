@@ -27,8 +27,8 @@ use crate::{
 
 /// Interval at which the directory is read.
 const LOOK: Duration = Duration::from_secs(2);
-/// Limits a read of the directory: the agent may be silent because the disk hangs. The last known membership then
-/// counts.
+/// Timeout for reading the data directory, because a hung disk may be why the agent is silent. After a timeout the last known
+/// membership is used.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ struct Membership {
     controllers: Vec<String>,
 }
 
-/// Beats for as long as the process runs.
+/// Sends heartbeats for a silent agent for as long as the process runs.
 pub fn keep(data: PathBuf, tell: &Teller) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     match runtime {
@@ -63,7 +63,7 @@ async fn speak(data: PathBuf, tell: &Teller) {
     }
 }
 
-/// Beats until the directory names another node or key.
+/// Sends heartbeats as this member until the data directory has another node id or key.
 async fn speak_as(member: &Membership, data: &Path, tell: &Teller) -> Result<(), String> {
     let page = Page::open(data).map_err(|error| error.to_string())?;
     let teller = tell.clone();

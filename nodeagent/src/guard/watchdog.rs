@@ -23,11 +23,11 @@ use nix::libc;
 
 use crate::lease::Permit;
 
-/// Timeout that is asked of the device: a few times the period of feeding, and well below the lease.
+/// Timeout requested from the watchdog device. It is a few feeding periods long, and well below the lease.
 const PATIENCE_SECONDS: i32 = 2;
 /// Interval between two feedings.
 const PERIOD_NANOS: u64 = 500_000_000;
-/// Age at which an observation of the look-out is no proof any more.
+/// Maximum age at which the look-out's last observation still counts.
 const FRESH_NANOS: u64 = 1_000_000_000;
 /// `WDIOC_SETTIMEOUT`, `_IOWR('W', 6, int)`.
 const SET_TIMEOUT: libc::c_ulong = 0xc004_5706;
@@ -49,14 +49,14 @@ impl Watchdog {
             return Err(failed("set the patience of", std::io::Error::last_os_error().to_string()));
         }
         let patience_nanos = u64::try_from(seconds).unwrap_or(u64::MAX).saturating_mul(1_000_000_000);
-        // With so long a timeout the guard could not feed it between one answered beat and the next.
+        // With such a long timeout, the guard could not feed the watchdog between one answered heartbeat and the next.
         if patience_nanos >= LEASE_NANOS - 2 * PERIOD_NANOS {
             return Err(failed("use", format!("it waits {seconds} s at least, as long as a lease")));
         }
         Ok(Self { device, patience_nanos, fed_at: 0 })
     }
 
-    /// Called at each look of the deadline thread. A device's write does not block.
+    /// Called on each iteration of the deadline thread. Writing to the device does not block.
     pub fn feed_if(&mut self, now: u64, permit: &Permit, settled_at: u64) {
         let due = now.saturating_sub(self.fed_at) >= PERIOD_NANOS;
         if due && may_feed(now, permit, settled_at, self.patience_nanos) && self.device.write_all(b"\n").is_ok() {

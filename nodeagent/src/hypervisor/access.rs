@@ -45,13 +45,13 @@ pub enum Started {
     Cold { reason: String },
 }
 
-/// Calls block, some for as long as the guest makes them wait.
+/// All calls block. A guest can make some of them block for as long as it likes.
 pub trait GuestAccess {
     /// Connects to the guest's VNC server. Fails when the guest is off or has no screen.
     fn open_screen(&self, vm: VmId) -> Result<UnixStream> {
         Err(HypervisorError::Permanent(format!("{vm} is simulated, and has no screen")))
     }
-    /// Reads the serial console's log from `offset`, or its end. Never waits for the guest.
+    /// Reads the serial console's log from `offset`, or its tail without an offset. Never waits for the guest.
     fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput>;
     /// Types on the serial console. Fails when the guest is off, or does not read; a part may have been typed then.
     fn write_console(&self, vm: VmId, data: &[u8]) -> Result<()>;

@@ -25,8 +25,8 @@ const PRESS_AGAIN: Duration = Duration::from_secs(1);
 
 /// Implementation that the suite runs against.
 pub struct Subject<'a> {
-    /// Makes the implementation anew, as an agent does that starts again. Where an older one still lives, the new one
-    /// only looks: two agents on one folder are not promised anything.
+    /// Creates a new instance of the implementation, as a restarted agent does. While an older instance lives, the new one only
+    /// reads, because two agents on one folder are not supported.
     pub open: &'a dyn Fn() -> Box<dyn Hypervisor>,
     pub spec: GuestSpec,
     /// The implementation's folder.
@@ -53,7 +53,7 @@ pub fn run(subject: &Subject) {
     it_starts_once(subject, &*h);
     it_is_suspended_and_resumed(subject, &*h);
     drop(h);
-    // An agent that died while its guest ran.
+    // Simulates an agent restart while the guest runs.
     let h = (subject.open)();
     assert_eq!(power(&*h, subject), Some(GuestPower::Running), "another agent finds it running");
     usage_and_capacity_are_told(subject, &*h);
@@ -107,7 +107,7 @@ fn a_disk_alone_is_no_guest(subject: &Subject) {
     assert_eq!(h.guests().expect("guests"), vec![], "it was not started yet");
     assert!(h.bases().expect("bases").contains(&subject.spec.base), "its base is in use");
     drop(h);
-    // An agent that died before the first start.
+    // Simulates an agent restart before the guest's first start.
     let h = (subject.open)();
     assert_eq!(h.guests().expect("guests"), vec![]);
     assert!(!folder.exists(), "a disk that was never used is cleared away at the next start of the agent");

@@ -30,14 +30,14 @@ const TRANSLATION_CACHE_MIB: &str = "32";
 /// Interval at which the balloon asks the guest for its memory use: as often as a host's status is sent.
 const BALLOON_PERIOD_SECONDS: &str = "5";
 
-/// The UEFI firmware, and the variables that a machine begins with, from the package `ovmf`.
+/// Paths of the UEFI firmware and of the template for a machine's UEFI variables, from the package `ovmf`.
 const OVMF_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const OVMF_VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
 /// PCI slot of the first card. libvirt then gives all other devices the same slots with any number of cards.
 const CARD_SLOT: usize = 0x10;
 
-/// Names that libvirt has for the guest's own disk, and for the seed.
+/// libvirt's target names for the guest's root disk and for the seed.
 pub const DISK: &str = "vda";
 const SEED: &str = "vdb";
 /// Names of the root disk and the data disks.
@@ -72,8 +72,8 @@ pub struct Mark {
     pub tenant: String,
 }
 
-/// `trefoil-1a2b3c4d-vm-17`: unique on a host even when two clouds share it, and short enough for every socket path
-/// that libvirt makes from it.
+/// Returns a name such as `trefoil-1a2b3c4d-vm-17`. It is unique even on a host that two clouds share, and short enough for every
+/// socket path that libvirt derives from it.
 pub fn domain_name(cluster: &str, vm: VmId) -> String {
     format!("{}{vm}", name_prefix(cluster))
 }
@@ -88,7 +88,7 @@ pub fn domain_uuid(cluster: &str, vm: VmId) -> String {
     uuid_of("guest", cluster, &vm.to_string())
 }
 
-/// A UUID of version 8 (RFC 9562: contents of the maker's own choice) from what it names.
+/// Derives a version 8 UUID (RFC 9562: custom contents) from the arguments.
 pub(super) fn uuid_of(what: &str, cluster: &str, name: &str) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("trefoil 2026 domain uuid");
     for part in [what, cluster, name] {
@@ -115,7 +115,8 @@ pub fn rehearsal_xml(spec: &GuestSpec, image: ImageId, paths: &DomainPaths, kind
     guest_xml(spec, paths, kind, (rehearsal_name(&spec.cluster, image), uuid), |_| Ok(()))
 }
 
-/// Defines the machine that boots to be frozen: no mark, no card, nothing of `spec`'s identity. It is cleared away as a rehearsal.
+/// Defines the machine that boots to be frozen. It has no mark, no network card and no identity from `spec`. Its leftovers are
+/// cleaned up like those of a rehearsal.
 pub fn frozen_xml(spec: &GuestSpec, paths: &DomainPaths, kind: HypervisorKind) -> String {
     let nobody = GuestSpec { vm: VmId(0), epoch: 0, hostname: "frozen".into(), nics: vec![], ..spec.clone() };
     guest_xml(&nobody, paths, kind, (frozen_name(&spec.cluster), uuid_of("frozen", &spec.cluster, "")), |_| Ok(()))
@@ -163,7 +164,7 @@ fn guest_xml(
     })
 }
 
-/// Defines a machine that only runs its boot sector, to try a kind of hypervisor with.
+/// Defines a machine that only runs its boot sector, to test whether a kind of hypervisor works.
 pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, output: &Path) -> String {
     document(|w| {
         element(w, "domain", &[("type", type_of(kind))], |w| {
@@ -236,8 +237,8 @@ pub fn checkpoint_name(number: u128) -> String {
     format!("trefoil-{number}")
 }
 
-/// The mark in a domain's XML, or in what libvirt returns for [`MARK_NAMESPACE`]: that element alone, stripped of its
-/// namespace. `None` when there is none or it is not one that this version understands.
+/// Parses the mark from a domain's XML, or from the bare element without namespace that libvirt returns for [`MARK_NAMESPACE`].
+/// Returns `None` if there is no mark, or this version does not understand it.
 pub fn read_mark(xml: &str) -> Option<Mark> {
     let mut reader = NsReader::from_str(xml);
     loop {
@@ -332,7 +333,7 @@ fn machine(w: &mut Xml, kind: HypervisorKind, variables: Option<PathBuf>, cell: 
     leaf(w, "clock", &[("offset", "utc")])
 }
 
-/// A reboot inside stays inside; a crash switches the machine off, so that the agent sees it and reports it.
+/// A reboot by the guest restarts the same domain. A crash switches the machine off, so that the agent sees and reports it.
 fn lifecycle(w: &mut Xml) -> io::Result<()> {
     text(w, "on_poweroff", &[], "destroy")?;
     text(w, "on_reboot", &[], "restart")?;
@@ -367,8 +368,8 @@ fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()>
     element(w, "rng", &[("model", "virtio")], |w| text(w, "backend", &[("model", "random")], "/dev/urandom"))
 }
 
-/// Writeback: the guest's flushes reach the disk, the pages of a base that many guests share are cached once, and file
-/// systems without O_DIRECT work. Discard keeps the overlay as small as what the guest uses.
+/// Uses writeback caching: the guest's flushes reach the disk, a shared base image is cached once, and file systems without
+/// O_DIRECT work. Discard keeps the overlay as small as the data that the guest uses.
 fn file_disk(
     w: &mut Xml,
     format: &str,

@@ -25,13 +25,13 @@ use super::{
 const BOOT: &str = "boot";
 const DISK: &str = "disk.qcow2";
 const MEMORY: &str = "memory";
-/// Its time of modification is that of the last use.
+/// Name of a frozen machine's manifest. The file's modification time is the time of last use.
 const MANIFEST: &str = "frozen.json";
 
 /// The header of libvirt's save file: magic and version 2, then 32-bit numbers. The domain's XML and a cookie follow it.
 const MAGIC: &[u8] = b"LibvirtQemudSave\x02\0\0\0";
 const HEADER_BYTES: usize = 92;
-/// Places in the header: the length of XML and cookie together, and the offset of the cookie.
+/// Byte offsets of two header fields: the combined length of XML and cookie, and the offset of the cookie.
 const LENGTH_AT: usize = 20;
 const COOKIE_AT: usize = 32;
 /// libvirt pads the XML with 64 KiB.
@@ -53,7 +53,7 @@ struct Manifest {
 }
 
 impl FrozenStore {
-    /// Names the store in the agent's folder; makes nothing.
+    /// Returns the store in the agent's folder. Creates nothing on disk.
     pub fn new(root: &Path) -> Self {
         Self { dir: root.join("warm") }
     }
@@ -63,7 +63,7 @@ impl FrozenStore {
         self.dir.join(BOOT)
     }
 
-    /// Returns the files of that machine, and the one that its memory is saved to.
+    /// Returns the files of the machine that boots to be frozen, and the file that its memory is saved to.
     pub fn boot_paths(&self) -> (DomainPaths, PathBuf) {
         let [disk, seed, console, memory] =
             [DISK, "seed.img", "console.log", MEMORY].map(|it| self.boot_dir().join(it));
@@ -131,7 +131,7 @@ impl FrozenStore {
     }
 }
 
-/// Reads all that comes before the memory in a save file. Returns that, and the same with another XML.
+/// Reads the part of a save file that precedes the memory. Returns that part, and a copy of it with `xml` as the domain XML.
 fn heads(saved: &mut impl Read, xml: &str) -> io::Result<(Vec<u8>, Vec<u8>)> {
     let mut old = vec![0; HEADER_BYTES];
     saved.read_exact(&mut old)?;
@@ -149,7 +149,7 @@ fn heads(saved: &mut impl Read, xml: &str) -> io::Result<(Vec<u8>, Vec<u8>)> {
     Ok((old, new))
 }
 
-/// Writes `new` and the rest of a file, of which `old` was read already.
+/// Copies a file to `to`, with the head `new` in place of `old`, and verifies its digest. `rest` is the file after `old` was read.
 fn copy_verified(rest: File, (old, new): (&[u8], &[u8]), to: &Path, digest: [u8; 32]) -> io::Result<()> {
     let mut to = File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
     let (mut rest, mut hasher) = (BufReader::with_capacity(CHUNK_BYTES, rest), blake3::Hasher::new());

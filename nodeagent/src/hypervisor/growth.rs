@@ -8,13 +8,14 @@ pub const MEMORY_SLOTS: u64 = 8;
 const LEAST_MEMORY_BYTES: u64 = 512 << 20;
 /// Linux takes new memory in blocks of this size.
 const BLOCK_BYTES: u64 = 128 << 20;
-/// A guest's kernel keeps memory for each vCPU that may come, and needs some for each page that does.
+/// Limits growth to this multiple of the size at start. A guest's kernel reserves memory for each possible vCPU, and needs some for
+/// each added page.
 const FACTOR: u64 = 4;
-/// Keep vCPUs and addresses well within what every host's QEMU can have.
+/// These limits keep vCPUs and memory addresses well within what every host's QEMU supports.
 const MOST_VCPUS: u64 = 64;
 const MOST_MEMORY_BYTES: u64 = 256 << 30;
 
-/// Returns the size that a guest which starts with this one can grow to.
+/// Returns the largest size that a guest started with `size` can grow to.
 pub fn ceiling(size: Capacity) -> Capacity {
     if size.memory_bytes < LEAST_MEMORY_BYTES {
         return size;

@@ -21,7 +21,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{HypervisorError, Result, access::ConsoleOutput, domain_xml::DomainPaths};
 use crate::durable;
 
-/// A guest can write to its console for ever. Beyond this the older part is dropped.
+/// Maximum size of a console log, because a guest can write to it for ever. Beyond this size the older part is dropped.
 const MAX_CONSOLE_BYTES: u64 = 4 << 20;
 
 /// Size of the older part that is kept.
@@ -42,7 +42,7 @@ impl GuestDirs {
     /// When the folder cannot be made, or its path is not UTF-8 and so cannot be told to a hypervisor.
     pub fn open(root: &Path) -> Result<Self> {
         for dir in [root.join("vms"), root.join("quarantine")] {
-            // Others may pass, for hypervisors run guests as a user of their own; they may not look.
+            // Other users may traverse the folder, because hypervisors run guests as a separate user. They may not list it.
             DirBuilder::new().recursive(true).mode(0o711).create(&dir).map_err(|e| failed("make", &dir, e))?;
         }
         let root = root.canonicalize().map_err(|e| failed("find", root, e))?;
@@ -102,7 +102,7 @@ impl GuestDirs {
         Ok(vms.chain(self.quarantined()?.iter().map(|name| self.root.join("quarantine").join(name))).collect())
     }
 
-    /// `None` when there is no record, or only one that a power failure has torn.
+    /// Reads a guest's record. Returns `None` if there is none, or if a power failure left it half written.
     pub fn read<T: DeserializeOwned>(&self, vm: VmId) -> Result<Option<T>> {
         let path = self.record(vm);
         match fs::read(&path) {
@@ -116,7 +116,7 @@ impl GuestDirs {
 
     pub fn write<T: Serialize>(&self, vm: VmId, record: &T) -> Result<()> {
         let bytes = serde_json::to_vec(record).map_err(|e| HypervisorError::Permanent(e.to_string()))?;
-        // The record outlives a loss of power, because the quorum may have been told what it says.
+        // The record must survive a power failure, because its content may have been reported to the quorum.
         let path = self.record(vm);
         durable::replace(&path, &bytes).map_err(|e| failed("write", &path, e))
     }
@@ -146,13 +146,13 @@ impl GuestDirs {
         self.root.join("quarantine").join(format!("{vm}-{epoch}-{now}"))
     }
 
-    /// The end of the console's log, across the part that was dropped from it.
+    /// Returns the tail of the console log, including the older part that was rotated out.
     pub fn console_tail(&self, vm: VmId, max_bytes: usize) -> Result<Vec<u8>> {
         self.read_console(vm, None, max_bytes).map(|output| output.data)
     }
 
-    /// Reads the console's log from `offset`, or its end. An offset beyond the end means that the log was cut: it is read from
-    /// its start.
+    /// Reads the console log from `offset`, or its tail without an offset. An offset beyond the end means that the log was
+    /// truncated, so it is read from its start.
     pub fn read_console(&self, vm: VmId, offset: Option<u64>, max_bytes: usize) -> Result<ConsoleOutput> {
         let path = self.paths(vm).console;
         let mut output = read_log(&path, offset, max_bytes)?;
@@ -163,7 +163,7 @@ impl GuestDirs {
         Ok(output)
     }
 
-    /// Keep the console's log within its bound. Its writer appends, so it may be cut at any time; what is written in
+    /// Keeps the console log within its size limit. The writer appends, so the log can be truncated at any time. Output written at
     /// that moment may be lost.
     pub fn bound_console(&self, vm: VmId) -> Result<()> {
         let path = self.paths(vm).console;
@@ -199,7 +199,7 @@ pub fn data_disks(root: &Path) -> Result<Vec<u64>> {
     Ok(names(&root.with_file_name(""))?.iter().filter_map(|name| data_disk_number(name.as_ref())).collect())
 }
 
-/// Readers see the old file or the new one. Not synced: seeds are made anew, and a console's end is nobody's promise.
+/// Replaces a file atomically, without syncing it. Seeds can be recreated, and the tail of a console log need not be durable.
 pub(super) fn write_whole(path: &Path, bytes: &[u8]) -> Result<()> {
     let part = path.with_extension("part");
     // Seeds and consoles hold secrets of the owner.

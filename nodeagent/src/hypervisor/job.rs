@@ -17,7 +17,7 @@ pub struct Job {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub done_bytes: u64,
-    /// 0 while it is not known. A guest that goes on writing makes it grow.
+    /// Total bytes of the job; 0 while unknown. It grows if the guest keeps writing.
     pub total_bytes: u64,
 }
 
@@ -49,7 +49,7 @@ impl Job {
         self.done_bytes.store(done_bytes, Ordering::Relaxed);
     }
 
-    /// Returns the reason to end now, if there is one.
+    /// Returns the reason why the job must end now, if there is one.
     pub(crate) fn must_end(&self) -> Option<&'static str> {
         if self.cancelled.load(Ordering::Relaxed) {
             Some("it was cancelled")

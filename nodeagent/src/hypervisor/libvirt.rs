@@ -59,7 +59,7 @@ pub struct LibvirtConfig {
     /// Holds `vms` and `quarantine`; the user that guests run as must be able to pass through it.
     pub dir: PathBuf,
     pub cluster: String,
-    /// Offer at most this much, whatever the host has; several hosts on one machine share it so.
+    /// Caps the capacity that the host offers. This lets several hosts share one physical machine.
     pub limit: Option<Capacity>,
 }
 
@@ -70,17 +70,17 @@ pub struct Libvirt {
     connection: Connection,
     kind: OnceLock<HypervisorKind>,
     trial: Mutex<()>,
-    /// Held while a record and what libvirt says must agree: never across a call that can take long.
+    /// Held while a guest's record and libvirt's state must agree. Never held across a slow call.
     records: Mutex<()>,
     cpu: Mutex<host::CpuTicks>,
-    /// Folders that were there when this agent started; looked at once, when libvirt first answers.
+    /// Machines whose folders existed when this agent started. They are checked once, when libvirt first answers.
     found_at_start: Mutex<Vec<VmId>>,
     /// Set once the remains of earlier agents' rehearsals were looked for.
     rehearsals_cleared: AtomicBool,
     freezer: freeze::Freezer,
     /// Guests that this process is starting warm.
     waking: Mutex<BTreeSet<VmId>>,
-    /// Guests that are paused while their memory is saved, each with the power that it counts as having.
+    /// Guests that are paused while their memory is saved, each with the power state to report meanwhile.
     saving: Mutex<BTreeMap<VmId, GuestPower>>,
 }
 
@@ -108,7 +108,7 @@ impl Libvirt {
         })
     }
 
-    /// Does a guest of this kind make progress here? `Ok(Err(why))` when it does not. Takes 4 s at most.
+    /// Tests whether a guest of this kind makes progress here. Returns `Ok(Err(why))` if it does not. Takes at most 4 s.
     ///
     /// # Errors
     /// When libvirtd could not be asked, which says nothing about the kind.
@@ -116,8 +116,8 @@ impl Libvirt {
         probe::try_kind(&self.connection, &self.cluster, self.dirs.root(), kind)
     }
 
-    /// Tries KVM once in a boot of the machine, and again if libvirtd could not be asked. An agent that is started
-    /// again must have its session back within the lease, and the trial of a KVM that does not work takes most of it.
+    /// Tests KVM once per boot of the host, and again if libvirtd was unreachable. A restarted agent must get its session back
+    /// within the lease, and testing a broken KVM takes most of that time.
     fn proven_kind(&self) -> Result<HypervisorKind> {
         let _one_at_a_time = lock(&self.trial);
         if let Some(kind) = self.kind.get() {
@@ -147,7 +147,7 @@ impl Libvirt {
         }
     }
 
-    /// The domain of a guest that must be on, and all here.
+    /// Returns the domain of a guest. Fails if the guest is off or still arriving.
     fn running(&self, vm: VmId) -> Result<(Handle<'_>, Seen)> {
         memory::must_not_be_saving(self, vm)?;
         let off = || HypervisorError::Transient(format!("{vm} is not running here"));
@@ -185,7 +185,7 @@ impl Libvirt {
         Ok(marked)
     }
 
-    /// Returns a guest's power, and records it when it is news.
+    /// Returns a guest's power state, and records it if it has changed.
     fn observe(&self, vm: VmId, domain: &Handle) -> Result<GuestPower> {
         if let Some(power) = lock(&self.saving).get(&vm) {
             return Ok(*power);
@@ -215,16 +215,15 @@ impl Libvirt {
         Ok(power)
     }
 
-    /// Clears away what a killed agent left between making a disk and its first start, or between moving a folder and
-    /// forgetting it.
+    /// Cleans up after an agent that was killed between creating a disk and its first start, or between moving a folder and
+    /// forgetting the guest.
     fn sweep(&self, guests: &[Guest]) {
         rehearsal::clear_once(self);
         let found = std::mem::take(&mut *lock(&self.found_at_start));
         let stopped = if found.is_empty() { BTreeSet::new() } else { stopped::vms(self) };
         for vm in found {
             if guests.iter().any(|guest| guest.vm == vm) {
-                // A QEMU that the guard has stopped would keep this look waiting until it goes on: a later look clears
-                // up.
+                // A QEMU that the guard has stopped would block this scan until it resumes, so a later scan does the cleanup.
                 if stopped.contains(&vm) {
                     lock(&self.found_at_start).push(vm);
                 } else if let Err(e) = backup::clear(self, vm) {
@@ -244,7 +243,7 @@ impl Libvirt {
         }
     }
 
-    /// Switches the guest off, does `folder` to its folder, and undefines it.
+    /// Switches the guest off, calls `folder` to dispose of its folder, and undefines the guest.
     fn abolish(&self, vm: VmId, folder: impl FnOnce(&GuestDirs) -> Result<()>) -> Result<()> {
         let domain = self.domain(vm)?;
         if let Some(domain) = &domain {
@@ -264,7 +263,7 @@ impl Libvirt {
         }
     }
 
-    /// The record of this placement, made if there is none.
+    /// Creates the guest's record for this placement if there is none.
     fn claim(&self, spec: &GuestSpec) -> Result<()> {
         let _records = lock(&self.records);
         match self.dirs.read::<Record>(spec.vm)? {
@@ -401,8 +400,7 @@ impl Hypervisor for Libvirt {
 
     fn reset(&self, vm: VmId) -> Result<()> {
         let (domain, _) = self.running(vm)?;
-        // An earlier press of the power button no longer counts: from here on going off is the guest's own decision
-        // again.
+        // An earlier press of the power button no longer counts. From now on a shutdown is attributed to the guest again.
         self.amend(vm, |record| record.stopping = false)?;
         domain.call("resetting", |d| d.reset().map(drop))?;
         self.resume(vm)

@@ -54,8 +54,8 @@ pub struct Route {
 }
 
 impl Route {
-    /// `dir` must be the same on all hosts of a cloud, short (a socket's path has 107 bytes at most), and closed to
-    /// other users: who can open these sockets has the guest.
+    /// `dir` must be the same on all hosts of a cloud, and short, because a socket path has at most 107 bytes. It must be closed to
+    /// other users, because access to these sockets gives control of the guest.
     pub fn new(dir: &Path, vm: VmId) -> Self {
         let socket = |channel| dir.join(format!("{vm}.{channel}"));
         Self { control: socket("control"), memory: socket("memory"), disk: socket("disk") }

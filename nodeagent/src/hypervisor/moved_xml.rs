@@ -35,7 +35,7 @@ pub fn moved_xml(xml: &str, here: &DomainPaths, to: &Destination) -> Result<Stri
         let marked = matches!(namespace, ResolveResult::Bound(Namespace(MARK_NAMESPACE)));
         let written = match event {
             Event::Eof => break,
-            // libvirt finds what a disk stands on in its header. That may be another file there.
+            // Drops the backing store, which may be another file on the destination. libvirt reads it from the disk's header.
             Event::Start(element) if element.local_name().as_ref() == "backingStore" => {
                 reader.read_to_end(element.name()).map(drop).map_err(io::Error::other)
             }

@@ -16,10 +16,10 @@ use model::{Digest, setting};
 const MAGIC: &[u8] = b"QFI\xfb";
 /// QEMU writes at most 1023 bytes of name.
 const MOST_NAME_BYTES: u32 = 1023;
-/// The longest chain, and the guest's own disk on it.
+/// Maximum files in a backing chain: the longest backup chain plus the guest's own disk.
 const MOST_FILES: usize = setting::MOST_FULL_EVERY as usize + 1;
 
-/// Reasons not to open a file as what it is said to be.
+/// Reasons why a file must not be opened as the disk image that it claims to be.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfit {
     #[error("{0}")]
@@ -30,7 +30,7 @@ pub enum Unfit {
     Io(#[from] io::Error),
 }
 
-/// Checks that the file names its parent, by digest, as its only reference; or nothing, when it has none.
+/// Checks that the file refers to no other file than its parent, named by digest. Without a parent it must refer to none.
 ///
 /// # Errors
 /// When it is no qcow2 file of a known kind, or says anything else.
@@ -43,7 +43,7 @@ pub fn stands_on(file: &Path, parent: Option<Digest>) -> Result<(), Unfit> {
     }
 }
 
-/// Checks the same for an image and all that it stands on, which lie beside it.
+/// Runs the check of `stands_on` on an image and on all its parents, which are in the same folder.
 ///
 /// # Errors
 /// Same as for `stands_on`, for the first file that is not as it should be.
@@ -54,7 +54,7 @@ pub fn chain_is(image: &Path, parents: &[Digest]) -> Result<(), Unfit> {
     files.zip(named).try_for_each(|(file, parent)| stands_on(&file, parent))
 }
 
-/// Returns the files that a disk stands on, one below the other, by their own headers; empty when it stands alone.
+/// Returns a disk's backing chain, read from the files' headers. It is empty for a standalone disk.
 pub fn files_under(disk: &Path) -> Vec<PathBuf> {
     let below = |file: &Path| {
         let name = backing(file).ok()??;
@@ -69,7 +69,7 @@ pub fn files_under(disk: &Path) -> Vec<PathBuf> {
 /// When it is no qcow2 file of a known kind, or keeps its data elsewhere.
 pub fn backing(file: &Path) -> Result<Option<String>, Unfit> {
     let file = File::open(file)?;
-    // Version 2 headers end after 72 bytes; what follows in such a file are not features.
+    // A version 2 header ends after 72 bytes. The bytes that follow in such a file are not feature flags.
     let mut header = [0; 80];
     read_at_most(&file, &mut header)?;
     let Some((offset, length)) = name_in(&header).map_err(Unfit::Header)? else { return Ok(None) };

@@ -23,7 +23,7 @@ use serde::Deserialize;
 
 use super::domain_xml::{domain_uuid, name_prefix};
 
-/// A guest's process. Holding it keeps nothing alive; it only says which process is meant.
+/// A handle to a guest's process. The handle only identifies the process, and does not keep it alive.
 #[derive(Debug)]
 pub struct QemuProcess {
     pub vm: VmId,
@@ -31,7 +31,8 @@ pub struct QemuProcess {
     pub epoch: Option<u64>,
     /// Process id, as this process sees it. Signals do not use it.
     pub pid: u32,
-    /// Clock ticks between the start of the host and that of the process: with the pid they name one process for ever.
+    /// The start time of the process, in clock ticks since the host booted. Together with the pid it identifies the process
+    /// uniquely.
     pub start_time: u64,
     handle: OwnedFd,
 }
@@ -46,7 +47,8 @@ pub fn find_all(cluster: &str, dir: &Path) -> io::Result<Vec<QemuProcess>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // The first look spares a pidfd for each process of the host; only what is read while it is held counts.
+        // This first check avoids opening a pidfd for every process on the host. Only data read while the pidfd is open is
+        // trusted.
         if family.member(pid).is_some()
             && let Some(process) = family.hold(pid)
         {
@@ -58,7 +60,7 @@ pub fn find_all(cluster: &str, dir: &Path) -> io::Result<Vec<QemuProcess>> {
 }
 
 impl QemuProcess {
-    /// Makes a stand-in that is no process: signals to it take the same way to the kernel, which refuses them.
+    /// Creates a dummy handle without a process. Signals to it take the same code path to the kernel, which rejects them.
     ///
     /// # Errors
     /// When the kernel has no descriptor left.
@@ -101,7 +103,7 @@ impl QemuProcess {
         }
     }
 
-    /// True when no thread of it can run: each has met the stop, or has ended.
+    /// Returns true if every thread of the process has stopped or exited.
     ///
     /// # Errors
     /// `NotFound` when it has ended.
@@ -115,11 +117,11 @@ impl QemuProcess {
                 Err(e) => return Err(e),
             }
         }
-        // The process still has its pid now, so the threads were its own and not a successor's.
+        // The process still exists, so the threads belonged to it and not to a later process with the same pid.
         self.signal(0).map(|()| paused)
     }
 
-    /// Returns false when the process has ended, even if nobody has collected it yet.
+    /// Returns false if the process has exited, even if it was not reaped yet.
     pub fn is_alive(&self) -> bool {
         !self.ended_within(Duration::ZERO)
     }
@@ -191,8 +193,7 @@ impl Family<'_> {
             Some(record.epoch)
         });
         let process = QemuProcess { vm, epoch, pid, start_time, handle };
-        // The process still lives after all that was read, so all of it was its own: a pid is not given anew before its
-        // process is gone.
+        // The process is still alive, so everything read belongs to it. A pid is not reused before its process is gone.
         process.is_alive().then_some(process)
     }
 

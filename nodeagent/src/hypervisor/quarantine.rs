@@ -5,9 +5,9 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path, path::PathBuf};
 
 use model::VmId;
 
-/// Limits the entries that are listed: an answer stays well within one message, and nobody reads further.
+/// Limits the listed entries, so that a response fits well in one message. Nobody reads more.
 const MOST: usize = 10_000;
-/// `st_blocks` counts in these, whatever the file system's own are.
+/// The unit of `st_blocks`, whatever the file system's block size is.
 const BLOCK_BYTES: u64 = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct SetAside {
     /// Bytes that the entry takes on this host's disk.
     pub bytes: u64,
     pub path: PathBuf,
-    /// Unix time.
+    /// Time at which the disk was quarantined, in Unix seconds.
     pub since_seconds: u64,
 }
 
@@ -43,7 +43,7 @@ pub fn list(data: &Path) -> io::Result<Vec<SetAside>> {
     Ok(found)
 }
 
-/// Deletes what was set aside of this machine, the newest `keep` left out.
+/// Deletes this machine's quarantined disks, except the newest `keep`.
 ///
 /// # Errors
 /// When the disk refuses.
@@ -62,7 +62,8 @@ pub fn find(data: &Path, name: &str) -> Option<PathBuf> {
     Some(data.join("quarantine").join(name)).filter(|folder| folder.is_dir())
 }
 
-/// `vm-17-4242-1767225600`, and nothing else: no name leads out of the folder.
+/// Parses a name such as `vm-17-4242-1767225600` into machine, epoch and Unix time. Rejects any other form, so that no name can
+/// escape the folder.
 fn parse(name: &str) -> Option<(VmId, u64, u64)> {
     let (rest, since) = name.rsplit_once('-')?;
     let (vm, epoch) = rest.rsplit_once('-')?;
@@ -70,7 +71,7 @@ fn parse(name: &str) -> Option<(VmId, u64, u64)> {
     (format!("{}-{}-{}", found.0, found.1, found.2) == name).then_some(found)
 }
 
-/// The folder is flat. A file that goes away meanwhile takes nothing.
+/// Sums the sizes of the files in a folder without subfolders. A file that is deleted meanwhile counts as 0.
 fn size(folder: &Path) -> u64 {
     let files = fs::read_dir(folder).into_iter().flatten().flatten();
     files.filter_map(|file| Some(file.metadata().ok()?.blocks() * BLOCK_BYTES)).sum()

@@ -15,11 +15,11 @@ use model::{ImageId, Verdict};
 
 use super::GuestSpec;
 
-/// A boot loader and the smallest kernel are some mebibytes; a BIOS that finds nothing to boot reads a few sectors.
+/// Minimum bytes read for a boot. A boot loader and the smallest kernel take some mebibytes, while a BIOS that finds nothing to
+/// boot reads a few sectors.
 const LEAST_READ_BYTES: u64 = 1 << 20;
 
-/// Phrases on a console that mean that the boot has failed. Each is written by a kernel, a boot loader or an init to a
-/// person who must come.
+/// Console phrases that mean that the boot has failed. A kernel, boot loader or init prints them when it needs manual intervention.
 const LAST_WORDS: &[&str] = &[
     "Kernel panic",
     "You are in emergency mode",
@@ -36,9 +36,9 @@ const MOST_LINE_CHARS: usize = 120;
 /// Describes what to boot, and what to wait for.
 #[derive(Clone, Debug)]
 pub struct Rehearsal {
-    /// Names it on this host.
+    /// The backup's image id, which identifies the rehearsal on this host.
     pub image: ImageId,
-    /// Has no network, so that nobody can hear anything that the guest does.
+    /// The guest to boot. It has no network, so it cannot affect anything outside.
     pub spec: GuestSpec,
     /// Time that the guest has to come up.
     pub limit: Duration,
@@ -54,7 +54,7 @@ pub struct Rehearsed {
     pub reason: String,
 }
 
-/// A look at a guest.
+/// One observation of a rehearsed guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signs {
     pub on: bool,
@@ -104,7 +104,7 @@ fn kib(bytes: u64) -> String {
     format!("{} KiB", bytes.div_ceil(1024))
 }
 
-/// Cleans a console's line, because it ends on somebody's terminal.
+/// Sanitizes a console line, because it will be shown on a user's terminal.
 fn shown(line: &str) -> String {
     let plain = line.trim().chars().map(|c| if c.is_control() { ' ' } else { c });
     plain.take(MOST_LINE_CHARS).collect::<String>().trim().to_owned()

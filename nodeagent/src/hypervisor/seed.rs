@@ -21,7 +21,7 @@ const STEP_BYTES: usize = 1 << 20;
 const BLOCK_BYTES: usize = 4096;
 const RANDOM_BYTES: usize = 64;
 
-/// Far above what the API lets through, and far below what FAT16 could hold.
+/// Maximum size of the seed's texts. It is far above the API's limit, and far below what FAT16 can hold.
 const MAX_TEXT_BYTES: usize = 16 << 20;
 
 /// Builds the NoCloud seed disk that a guest's cloud-init reads.
@@ -43,7 +43,7 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
     write_volume(&files, text_bytes).map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
 }
 
-/// Builds the seed of a machine that boots to be frozen: no volume, only the sign for its wake program.
+/// Builds the seed of a machine that boots to be frozen. It has no file system, only a marker for the wake program.
 pub fn freeze_seed() -> Vec<u8> {
     with_last_block(vec![0; STEP_BYTES], b"TREFOIL-FREEZE\n")
 }
@@ -69,8 +69,8 @@ fn with_last_block(mut seed: Vec<u8>, block: &[u8]) -> Vec<u8> {
     seed
 }
 
-/// The instance id is the machine's, not the placement's: a guest that keeps its disk is not configured a second time.
-/// New keys or user data change it, because cloud-init reads those once for each id.
+/// The instance id depends on the machine, not on the placement, so a guest that keeps its disk is not configured twice. New keys
+/// or user data change the id, because cloud-init reads them once per id.
 fn meta_data(spec: &GuestSpec) -> String {
     let revision = if spec.seed_revision == 0 { String::new() } else { format!("-{}", spec.seed_revision) };
     let (instance, name) = (text(&(domain_name(&spec.cluster, spec.vm) + &revision)), text(&host_name(spec)));
@@ -81,7 +81,7 @@ fn meta_data(spec: &GuestSpec) -> String {
     lines
 }
 
-/// The owner's text as it is; without one, the keys once more for readers that look only here.
+/// Returns the owner's user data unchanged. Without any, repeats the SSH keys for guests that read only the user data.
 fn user_data(spec: &GuestSpec) -> String {
     match (spec.user_data.is_empty(), spec.ssh_keys.is_empty()) {
         (false, _) => spec.user_data.clone(),
@@ -109,8 +109,8 @@ fn texts(all: &[String]) -> String {
     format!("[{}]", all.iter().map(|one| text(one)).collect::<Vec<_>>().join(", "))
 }
 
-/// A value that every YAML reader takes for text. Without quotes `1234` and `007` are numbers, `on` is a truth value and
-/// `2026-12-17` a date, and cloud-init drops a seed in which it finds one; and PyYAML refuses a file with a control character.
+/// Quotes a value so that every YAML parser reads it as a string. Unquoted, `1234` and `007` are numbers, `on` is a boolean and
+/// `2026-12-17` is a date, and cloud-init drops a seed with such a value. PyYAML also refuses a file with a control character.
 fn text(value: &str) -> String {
     let escaped = value.chars().map(|c| match c {
         '"' | '\\' => format!("\\{c}"),
@@ -120,7 +120,7 @@ fn text(value: &str) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// Small guests read it with `sed`, so whatever cannot stand in a host name is replaced.
+/// Returns the host name with all invalid characters replaced, because small guests parse it with `sed`.
 fn host_name(spec: &GuestSpec) -> String {
     let legal = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '-' };
     let name: String = spec.hostname.chars().map(legal).take(253).collect();
@@ -131,7 +131,7 @@ fn host_name(spec: &GuestSpec) -> String {
 fn write_volume(files: &[(&str, &str)], text_bytes: usize) -> std::io::Result<Vec<u8>> {
     let size = (text_bytes + OVERHEAD_BYTES).next_multiple_of(STEP_BYTES);
     let mut volume = Cursor::new(vec![0; size]);
-    // The serial number is fixed, and fatfs without its clock writes 1980 everywhere: equal guests, equal bytes.
+    // The serial number is fixed, and fatfs without a clock writes 1980 as every date. So equal guests get identical seeds.
     format_volume(&mut volume, FormatVolumeOptions::new().volume_label(*b"CIDATA     ").volume_id(0x7472_6566))?;
     let system = FileSystem::new(&mut volume, FsOptions::new())?;
     for (name, text) in files {

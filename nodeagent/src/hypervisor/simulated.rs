@@ -42,7 +42,7 @@ mod rehearsal;
 use effect::{Effect, EffectLog};
 use record::{Power, SimGuest};
 
-/// Duration of each step at scale 1000 (thousandths): as measured with libvirt and software emulation on a busy host.
+/// Duration of each step when `delay_permille` is 1000, as measured with libvirt and software emulation on a busy host.
 const MAKE_DISK_MILLIS: u64 = 50;
 const START_MILLIS: u64 = 900;
 const SUSPEND_MILLIS: u64 = 50;
@@ -56,12 +56,12 @@ pub struct SimulatedConfig {
     /// Names this host in the effect log.
     pub host: String,
     pub capacity: Capacity,
-    /// Delays in thousandths of the realistic ones; 0 for unit tests.
+    /// Scales the realistic delays, in per mille. Unit tests use 0.
     pub delay_permille: u64,
-    /// Number of failures in a thousand disks made or guests started. Another attempt may succeed.
+    /// Failure rate of disk creations and guest starts, in per mille. A retry may succeed.
     pub failure_permille: u64,
     pub seed: u64,
-    /// File for a harness: one JSON line for each effect on a guest, what really happened.
+    /// File in which each effect on a guest is logged as one JSON line. A test harness reads it as the ground truth.
     pub effects: Option<PathBuf>,
 }
 
@@ -74,7 +74,7 @@ pub struct Simulated {
 
 struct State {
     guests: BTreeMap<VmId, SimGuest>,
-    /// End of the lease when guests were last held to it, on CLOCK_BOOTTIME; 0: never.
+    /// End of the lease when it was last enforced, on CLOCK_BOOTTIME; 0 if it never was.
     lease_end_nanos: u64,
     random: u64,
 }
@@ -93,7 +93,7 @@ impl Simulated {
                     backup::clear(&dirs, vm)?;
                     guests.insert(vm, guest);
                 }
-                // Made and never started, or torn: there is nothing in it.
+                // The guest was never started, or its record is half written. The folder holds no data.
                 _ => dirs.remove(vm)?,
             }
         }
@@ -137,7 +137,7 @@ impl Simulated {
         self.dirs.write(vm, guest)
     }
 
-    /// Brings all guests up to date: arrivals, buttons that were obeyed by now, and what the control file asks for.
+    /// Updates all guests: applies arrivals, shutdowns that are due by now, and requests in the control file.
     fn look(&self) -> Result<MutexGuard<'_, State>> {
         self.obey_control()?;
         let mut state = self.lock();
@@ -184,7 +184,7 @@ impl Simulated {
         Ok(())
     }
 
-    /// Fails as often as configured, by a sequence that the seed decides.
+    /// Fails at the configured rate, by a random sequence derived from the seed.
     fn chance(&self, doing: &str) -> Result<()> {
         let mut state = self.lock();
         state.random = state.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -273,7 +273,7 @@ impl Hypervisor for Simulated {
         Ok(())
     }
 
-    /// The record is all there is of a simulated disk.
+    /// A simulated disk consists only of its record.
     fn check_disk(&self, vm: VmId) -> Result<()> {
         if self.dirs.read::<SimGuest>(vm)?.is_some() {
             return Ok(());
@@ -318,7 +318,7 @@ impl Hypervisor for Simulated {
     }
 
     fn suspend(&self, vm: VmId) -> Result<()> {
-        // A guest that is asleep or without room stands still already.
+        // A guest that is asleep or stalled is already paused.
         let stands = |guest: &SimGuest| matches!(guest.power, Power::Asleep | Power::Stalled);
         if self.look()?.guests.get(&vm).is_some_and(stands) {
             return Ok(());

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{clock, durable};
 
-/// Pause after a failure: a server that is away is not asked for each image.
+/// Pause after a failure, so that an unreachable server is not tried once per image.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// This host's folder in a bucket.
@@ -45,11 +45,11 @@ pub struct Bucket {
     assignment: watch::Sender<Option<Arc<Assignment>>>,
 }
 
-/// An image of which objects may exist.
+/// A local note about an image that may have objects in the bucket.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Note {
     size_bytes: u64,
-    /// When all of it was last read back; `None`: it is no replica.
+    /// Time at which the whole image was last read back and verified. `None`: it does not count as a replica.
     verified_at: Option<Timestamp>,
 }
 
@@ -65,7 +65,7 @@ impl Bucket {
                 notes.insert(digest, note.with_context(|| format!("{} is damaged", path.display()))?);
             }
         }
-        // The notes would vouch for replicas that another bucket lacks.
+        // Refuses a changed bucket URL, because the notes would claim replicas that the new bucket lacks.
         let named = dir.join("url");
         if let Some(before) = durable::read(&named)?.filter(|_| !notes.is_empty()) {
             let (before, now, named) = (String::from_utf8_lossy(&before), &s3.url, named.display());
@@ -108,7 +108,7 @@ impl Bucket {
             let (s3, key) = (s3.clone(), key(&folder, number));
             async move {
                 let got = s3.get(&key).await.map_err(|error| ApiError::new("unavailable", format!("{error:#}")))?;
-                // A short object would spoil the file that the next source continues.
+                // Rejects a truncated object, which would corrupt the partial file that the next source resumes.
                 let got =
                     got.filter(|bytes| bytes.len() as u64 == OBJECT_BYTES.min(size_bytes - number * OBJECT_BYTES));
                 let bytes = Bytes::from(got.ok_or_else(|| ApiError::not_found(format!("the bucket lacks {key}")))?);
@@ -121,7 +121,7 @@ impl Bucket {
         stream::iter(offset / OBJECT_BYTES..size_bytes.div_ceil(OBJECT_BYTES)).then(object).try_flatten()
     }
 
-    /// Has this host's replica read back soon, because a transfer of it failed.
+    /// Schedules an early verification of this host's replica, because a transfer of it failed.
     pub(super) fn doubt(&self, digest: Digest) {
         lock(&self.notes).entry(digest).and_modify(|note| note.verified_at = note.verified_at.and(Some(Timestamp(0))));
     }

@@ -24,17 +24,17 @@ use tokio::{runtime::Handle, sync::watch, time::timeout};
 use super::{CHUNK_BYTES, IDLE_TIMEOUT, lock};
 use crate::trust::Trust;
 
-/// A smaller image is not worth the extra call.
+/// Minimum image size for a pipeline. A smaller image is not worth the extra call.
 const LEAST_BYTES: u64 = 8 << 20;
 /// A holder that has not answered by then is passed over.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Hosts that are tried before the holders. Each dead one costs a timeout.
+/// Number of hosts ahead in the pipeline that are tried before the holders. Each dead host costs a timeout.
 const MOST_AHEAD: usize = 2;
 /// Limits the hosts of one pipeline: the slowest sets the pace for all behind it.
 const MOST_HOSTS: usize = 16;
 /// Limits the fetches that a holder remembers, of all images together.
 const MOST_REMEMBERED: usize = 1024;
-/// A host keeps an unused image for this long.
+/// How long a holder remembers a fetch. It equals the time for which a host keeps an unused image.
 const REMEMBERED: Duration = Duration::from_millis(model::steps::IMAGE_IDLE_MILLIS);
 
 /// This host's part in pipelines, as a holder and as a receiver.
@@ -102,7 +102,8 @@ impl Pipelines {
     }
 }
 
-/// Sends the bytes of a fetch as they come. Just ends when the fetch does: the receiver knows what it lacks. Blocks.
+/// Forwards the bytes of a running fetch as they arrive. Ends without an error when the fetch ends, because the receiver knows what
+/// is missing. Blocks.
 pub(crate) fn pass_on(
     store: &ImageStore,
     digest: Digest,

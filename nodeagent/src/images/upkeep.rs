@@ -14,10 +14,10 @@ use crate::host::Host;
 /// Deletes partial transfers that nobody has resumed for this long.
 const SWEEP_IDLE: Duration = Duration::from_secs(3600);
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
-/// Pause between two readings of all copies. A day would keep the disks of a large store busy.
+/// Interval between two scrubs of all images. A daily scrub would keep the disks of a large store busy.
 pub(super) const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Works for as long as it is polled.
+/// Runs the background work for as long as it is polled.
 pub(crate) async fn run(host: Arc<Host>) -> Result<()> {
     let bucket = async {
         if let Some(bucket) = &host.bucket {
@@ -39,7 +39,7 @@ async fn sweep(store: ImageStore) -> Result<()> {
     }
 }
 
-/// Removes rotten copies; the executor then misses them. Sleeps first, because a new agent has just read all.
+/// Removes corrupt copies, which the executor then finds missing. Sleeps first, because a new agent has just verified all images.
 async fn scrub(store: &ImageStore) -> Result<()> {
     loop {
         sleep(SCRUB_PERIOD).await;

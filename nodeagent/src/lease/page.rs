@@ -33,10 +33,10 @@ use nix::libc;
 use super::{Machine, Permit, Standing};
 use crate::clock;
 
-/// Limits the machines that a permit names. A host with so many has no memory left for each to boot in.
+/// Limits the machines in a permit. A host with this many would not have enough memory to boot them.
 pub const MOST_MACHINES: usize = 2048;
 
-/// A guard looks five times a second; one that has not for so long is stuck, or gone.
+/// Age at which a guard's status is stale. A guard updates it five times a second, so after this long it is stuck or gone.
 const STALE_NANOS: u64 = 3_000_000_000;
 const FILE: &str = "guard.page";
 const SLOT_HEADER: usize = 4;
@@ -47,9 +47,9 @@ const WATCHDOG: usize = GUARD + GUARD_HEADER + 2 * MOST_MACHINES;
 const VIGIL: usize = WATCHDOG + 1;
 const WORDS: usize = VIGIL + 3;
 const _: () = assert!(GUARD == 12_297 && VIGIL == 16_398, "a guard of the version before reads these places");
-/// The smallest that a page of memory is.
+/// Number of words in the smallest memory page.
 const WORDS_OF_A_PAGE: usize = 4096 / size_of::<AtomicU64>();
-/// The writer comes by twice a second, so a reader is interrupted once at most, unless the file is nonsense.
+/// Limits the retries of a read. The writer writes twice a second, so a reader retries at most once unless the file is corrupt.
 const MOST_READS: usize = 100;
 
 pub struct Page {
@@ -78,7 +78,7 @@ impl GuardSign {
     }
 }
 
-/// Identifies a process for ever: by its id, and when it started.
+/// Identifies a process uniquely by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stopped {
     pub pid: u32,
@@ -110,18 +110,18 @@ impl Page {
         Ok(Self { words, file, boot: boot_number() })
     }
 
-    /// Returns whether the file is still in its directory; one that is not belongs to nobody any more.
+    /// Returns whether the file still exists in its directory. A deleted file belongs to no agent any more.
     pub fn is_linked(&self) -> bool {
         self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 
-    /// Puts a permit in force. Only the agent does, which holds the data directory's lock.
+    /// Puts a permit in force. Only the agent, which holds the data directory's lock, may call this.
     pub fn write(&self, permit: &Permit) {
         let count = self.words[0].load(Ordering::Relaxed).wrapping_add(1);
         if permit.machines.len() > MOST_MACHINES {
             tracing::error!(most = MOST_MACHINES, "more machines than the guard can be told of; the last are left out");
         }
-        // Keeps what is written next from being seen before the last count.
+        // Keeps the following writes from becoming visible before the previous update of the counter.
         fence(Ordering::Release);
         let slot = self.slot(count);
         let machines = permit.machines.iter().take(MOST_MACHINES);
@@ -174,9 +174,8 @@ impl Page {
         self.words[VIGIL].load(Ordering::Relaxed)
     }
 
-    /// Prolongs the permit of this incarnation by a lease that the guard was granted. Only the guard that holds the
-    /// guards' lock may call this. Incarnations are never given twice, so what is left of another boot prolongs
-    /// nothing.
+    /// Extends the permit of this incarnation by a lease that the guard was granted. Only the guard that holds the guards' lock may
+    /// call this. Incarnations are never reused, so a value left from another boot extends nothing.
     pub fn prolong(&self, incarnation: u64, until: u64) {
         let [of, end] = [&self.words[VIGIL + 1], &self.words[VIGIL + 2]];
         if of.load(Ordering::Relaxed) != incarnation {
@@ -262,7 +261,7 @@ fn standing_of(word: u64) -> Standing {
     [Standing::Leased, Standing::Free].into_iter().find(|s| *s as u64 == word).unwrap_or(Standing::Denied)
 }
 
-/// Returns this boot of the machine as a number; never 0, which an empty page has.
+/// Returns a number that identifies the host's current boot. It is never 0, the value in an empty page.
 fn boot_number() -> u64 {
     let digest = blake3::hash(clock::boot_id().as_bytes());
     u64::from_le_bytes(digest.as_bytes()[..8].try_into().unwrap_or_default()) | 1

@@ -14,8 +14,8 @@ use model::{
 
 use super::{FoundNetwork, Network};
 
-/// A network 10.0.0.0/24 with the machines `10.0.0.LAST` on this host, which answer pings. Two of them differ in nothing but id and VNI,
-/// as the networks of two tenants may.
+/// Returns a network 10.0.0.0/24 with the machines `10.0.0.LAST` on this host, which answer pings. Two such networks differ only in
+/// id and VNI, as those of two tenants may.
 pub fn wish(id: u32, lasts: &[u8], peers: &[IpAddr]) -> NetworkWish {
     let lease = |&last: &u8| NicWish {
         mac: mac(id, last),
@@ -115,7 +115,7 @@ pub fn mac(id: u32, last: u8) -> Mac {
     Mac([2, 0x54, 0, a, b, last])
 }
 
-/// `delete_bridge` is what an operator does by hand, behind the implementation's back.
+/// `delete_bridge` simulates an operator who deletes a bridge by hand, without the implementation's knowledge.
 pub async fn check(network: &dyn Network, local: IpAddr, delete_bridge: impl Fn(u64)) {
     let peer = IpAddr::from([10, 77, 0, 99]);
     let found = async |wanted: &[NetworkWish]| network.found(wanted).await.expect("a look at the networks");

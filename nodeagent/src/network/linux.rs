@@ -61,10 +61,11 @@ mod way_in;
 /// Ends an `ensure`, `remove` or `found` that hangs in a child process: each takes well under a second.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Files of the running DHCP servers, a directory a network. World-readable: dnsmasq gives up its rights.
+/// Holds the files of the running DHCP servers, one directory per network. It is world-readable, because dnsmasq drops its
+/// privileges.
 const RUN_DIR: &str = "/run/trefoil/network";
 
-/// Prefixes of a network's devices: bridge, tunnel, cable, gateway and exit.
+/// Name prefixes of a network's devices: bridge, tunnel, veth to a host bridge, gateway and exit.
 const DEVICES: [&str; 5] = ["tfb", "tfx", "tfw", "tfg", exit::PREFIX];
 
 /// Pause between two tries for the lock, which another agent holds for some tens of milliseconds.
@@ -76,13 +77,13 @@ pub struct LinuxNetwork {
     netlink: Netlink,
     local: IpAddr,
     mtu: u32,
-    /// Lets one caller work at a time: two at once would both find a part missing and make it twice.
+    /// Serializes callers. Two concurrent callers would both find a part missing, and create it twice.
     turn: Mutex<()>,
     lacks: OnceCell<BTreeSet<KernelFeature>>,
     recent: Mutex<recent::Recent>,
-    /// When other hosts were last reminded of the floating IPs that this one owns.
+    /// Time at which this host last repeated its floating IP claims to other hosts.
     reminded: Mutex<Option<Instant>>,
-    /// MTU of each network that has one of its own, or that of a bridge of this host.
+    /// The MTU of each network that sets its own MTU or takes it from a host bridge.
     mtus: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
 }
 
@@ -118,7 +119,7 @@ impl LinuxNetwork {
         let mtu = self.mtu_of(wish, &links);
         segment::Bridge { netlink: &self.netlink, names: &names, mtu }.ensure().await?;
         let outwards = async {
-            // The rules come before the tunnel, so that not one packet crosses it that must not.
+            // The rules are installed before the tunnel, so that no forbidden packet ever crosses it.
             guard::ensure(&names, wish).await?;
             match wish.outside.bridge() {
                 Some(to) if to.attachment != Attachment::Bridge => physical::ensure(&self.netlink, &names, to).await,
@@ -139,8 +140,8 @@ impl LinuxNetwork {
             }
             dhcp::Server { names: &names, mtu, wish }.ensure(&inside).await
         };
-        // Both run side by side: each starts a process, and a machine that is being made waits for both.
-        // A failure of one does not cancel the other, which may be between the stop of a server and its start.
+        // Both run concurrently, because each starts a process and a new machine waits for both. A failure of one does not cancel
+        // the other, which may be in the middle of restarting a server.
         let (outwards, inwards) = tokio::join!(outwards, inwards);
         outwards.and(inwards)?;
         segment::adopt_taps(&self.netlink, &names, wish).await
@@ -286,9 +287,9 @@ struct Names {
     cloud: CloudTag,
     network: NetworkId,
     bridge: String,
-    /// The port that leads to other hosts: a tunnel, or a cable to a bridge of the host.
+    /// The bridge port that leads to other hosts: a VXLAN device, or a veth to a bridge of the host.
     tunnel: String,
-    /// The other end of that cable.
+    /// The other end of that veth pair.
     cable: String,
     gateway: String,
     exit: String,
@@ -305,21 +306,21 @@ impl Names {
     fn devices(&self) -> [&str; 5] {
         [&self.bridge, &self.tunnel, &self.cable, &self.gateway, &self.exit]
     }
-    /// The gateway's address on Ethernet: the same on every host, so that a machine that moves keeps its neighbour.
-    /// Guests have `02:54:`, so it is nobody else's.
+    /// Returns the gateway's MAC address. It is the same on every host, so a migrated machine's ARP entry stays valid. It cannot
+    /// collide with guests' addresses, which begin with `02:54:`.
     fn gateway_mac(&self) -> [u8; 6] {
         let [.., a, b, c, d] = self.network.0.to_be_bytes();
         [0x0a, 0x54, a, b, c, d]
     }
-    /// Returns the MAC address of the other end of the gateway's cable, on the bridge.
+    /// Returns the MAC address of the bridge's end of the gateway's veth pair.
     fn gateway_port_mac(&self) -> [u8; 6] {
         let [.., a, b, c, d] = self.network.0.to_be_bytes();
         [0x0e, 0x54, a, b, c, d]
     }
 }
 
-/// Waits until no agent of another cloud changes this host's networks. They share the addresses of the ways out, and the
-/// switches for forwarding. The lock ends with the file.
+/// Takes a host-wide lock against agents of other clouds, which share the exit addresses and the forwarding sysctls. Closing the
+/// file releases the lock.
 async fn lock_host() -> io::Result<File> {
     fs::create_dir_all(RUN_DIR)?;
     let file = File::options().append(true).create(true).mode(0o600).open(PathBuf::from(RUN_DIR).join(".lock"))?;

@@ -11,7 +11,8 @@ pub const TAP_PREFIX: &str = "tfn";
 
 /// The first id of a network that has more than eight decimal digits.
 const FIRST_LONG: u64 = 100_000_000;
-/// Added to such an id before it is written in base 36, so that it begins with a letter. Two million million ids fit.
+/// Offset added to an id from `FIRST_LONG` on before it is written in base 36, so that it begins with a letter. Two million million
+/// ids fit.
 const LONG_OFFSET: u64 = 10 * 36_u64.pow(7);
 
 /// Four letters that follow from a cloud's id.
@@ -25,7 +26,8 @@ impl CloudTag {
         Self(std::array::from_fn(|at| b'a' + hash.as_bytes()[at] % 26))
     }
 
-    /// Names the tap of a guest's network card, before it is there. The first two bytes of all MACs are the same.
+    /// Returns the name for the tap of a guest's network card, which need not exist yet. Omits the first two bytes of the MAC,
+    /// which are the same for all guests.
     pub fn tap(self, Mac([_, _, a, b, c, d]): Mac) -> String {
         format!("{TAP_PREFIX}{self}{a:02x}{b:02x}{c:02x}{d:02x}")
     }
@@ -42,14 +44,14 @@ impl CloudTag {
         format!("{prefix}{self}{number}")
     }
 
-    /// Returns the network that [`Self::name`] gives exactly this name: a device of somebody else is never taken for ours.
+    /// Returns the network for which [`Self::name`] gives exactly this name, so that a foreign device is never taken for ours.
     pub(super) fn network(self, prefix: &str, name: &str) -> Option<NetworkId> {
         let number = name.strip_prefix(prefix)?.get(self.0.len()..)?;
         let long = || u64::from_str_radix(number, 36).ok()?.checked_sub(LONG_OFFSET);
         number.parse().ok().or_else(long).map(NetworkId).filter(|network| self.name(prefix, *network) == name)
     }
 
-    /// Returns the cloud that a name with this prefix is of.
+    /// Returns the cloud tag in a name that has this prefix.
     pub(super) fn in_name(prefix: &str, name: &str) -> Option<Self> {
         let tag = Self(*name.strip_prefix(prefix)?.as_bytes().first_chunk()?);
         tag.network(prefix, name).map(|_| tag)

@@ -32,7 +32,7 @@ use crate::{
     trust::Trust,
 };
 
-/// The destination answers from memory.
+/// Timeout for the destination's response, which it gives from memory.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,8 +47,8 @@ pub enum DepartureError {
     CutShort,
 }
 
-/// A guest's way out of this host, open for as long as this lives. When it is dropped while the guest is moving, the
-/// move fails and the guest stays.
+/// An outgoing migration's route, open for as long as this value lives. Dropping it during the migration makes the migration fail,
+/// and the guest stays here.
 pub struct Departure {
     pub route: Route,
     pub destination: Destination,
@@ -56,7 +56,7 @@ pub struct Departure {
 }
 
 impl Departure {
-    /// Asks the agent at the other end, and opens the sockets. `own` says whether guests move through any.
+    /// Queries the destination's agent, and opens the sockets. `own` says whether this host migrates through sockets at all.
     ///
     /// # Errors
     /// When the other agent cannot be reached or does not expect the guest, or a socket cannot be made.
@@ -96,8 +96,8 @@ impl Drop for Departure {
     }
 }
 
-/// Asks the agent at the other end what it has prepared for the guest. Returns that, and a client of that agent. No
-/// other host is given the guest, whoever answers at that address.
+/// Asks the destination's agent what it has prepared for the guest. Returns the answer, and a client for that agent. The client
+/// refuses any other host that answers at that address.
 ///
 /// # Errors
 /// When it cannot be reached, or does not expect the guest from here (yet).
@@ -155,7 +155,7 @@ async fn carry(near: UnixStream, mut client: NodeDataClient<Channel>, header: Re
 async fn join(near: UnixStream, client: &mut NodeDataClient<Channel>, header: RelayHeader) -> Result<(), Status> {
     let (send, requests) = mpsc::channel(CHUNKS_UNDER_WAY);
     let message = |part| RelayRequest { part: Some(part) };
-    // There is room: nothing else was sent yet.
+    // The channel has room, because nothing else was sent yet.
     let _ = send.send(message(Part::Header(header))).await;
     let (from_socket, to_socket) = near.into_split();
     let outward =

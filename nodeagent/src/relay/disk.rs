@@ -85,12 +85,12 @@ async fn send_one(
         read(&disk).map_err(|source| DepartureError::File { path: disk, source })
     });
     let answer = to.send_disk(ReceiverStream::new(stream)).await;
-    // A file that cannot be read is why the destination missed its end.
+    // Reports a read error first, because it explains why the destination got an incomplete disk.
     reader.await.map_err(|_| DepartureError::CutShort)??;
     answer.map(drop).map_err(|status| DepartureError::Destination(ApiError::from(status).to_string()))
 }
 
-/// Hands on all that the file holds, and its digest; ends early when nobody wants it.
+/// Passes the file's content and then its digest to `hand_on`. Stops early if `hand_on` returns false.
 fn read(file: &mut File, hand_on: impl Fn(Part, u64) -> bool) -> io::Result<()> {
     let (mut hasher, mut done) = (blake3::Hasher::new(), 0);
     loop {
@@ -122,7 +122,7 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
         return Err(ApiError::invalid("the first message must be the header").into());
     };
     let (vm, arrival) = host.arrivals.find(&header.vm, header.epoch, &peer)?;
-    // A name of its own: the disk that was prepared stays what it is until this one is whole.
+    // Writes to a temporary name, so that the prepared disk stays unchanged until the received disk is complete.
     let file = arrival.destination.disk.with_extension("coming");
     let (parts, arrived) = mpsc::channel(CHUNKS_UNDER_WAY);
     let (path, size_bytes) = (file.clone(), header.size_bytes);
@@ -176,7 +176,7 @@ async fn hand_over(stream: &mut Streaming<SendDiskRequest>, parts: mpsc::Sender<
     }
 }
 
-/// Writes what comes, and syncs it when it is what was sent. Runs of zeros become holes.
+/// Writes the received parts, and syncs the file if it matches what was sent. Runs of zeros become holes.
 fn write(path: &Path, size_bytes: u64, mut parts: mpsc::Receiver<Part>) -> Result<(), Status> {
     let failed = |error: io::Error| Status::from(ApiError::new("unavailable", format!("{}: {error}", path.display())));
     check_room(path, size_bytes)?;
@@ -216,7 +216,7 @@ fn write(path: &Path, size_bytes: u64, mut parts: mpsc::Receiver<Part>) -> Resul
     Err(ApiError::new("unavailable", "the sender broke off").into())
 }
 
-/// Checks that there is room: a disk that fills the host's would stop the guests that are here.
+/// Checks the free space, because filling the host's disk would stall the guests that run here.
 fn check_room(file: &Path, size_bytes: u64) -> Result<(), Status> {
     let dir = file.parent().unwrap_or(file);
     let found = statvfs(dir).map_err(|e| ApiError::new("unavailable", format!("{}: {}", dir.display(), e.desc())))?;

@@ -7,17 +7,17 @@ use std::{fs, path::Path};
 
 use api::tls::{Identity, TlsError};
 
-/// A year of renewals: nobody goes on from an older state.
+/// Number of former identities kept, which covers a year of renewals. Nobody restores an older state.
 const MOST: usize = 12;
 pub(super) const FOLDER: &str = "former";
 
-/// The newest first; what cannot be read is left out, as there may be others.
+/// Returns the former identities, the newest first. Skips unreadable ones, because the others may still work.
 pub(super) fn all(data: &Path) -> Vec<Identity> {
     let read = |number: &u64| Identity::load(&data.join(FOLDER).join(number.to_string())).ok().flatten();
     numbers(data).iter().rev().filter_map(read).collect()
 }
 
-/// Keeps one more, and forgets the oldest when there are too many.
+/// Saves an identity, and deletes the oldest if there are too many.
 ///
 /// # Errors
 /// When the disk fails.

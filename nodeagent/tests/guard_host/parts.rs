@@ -13,7 +13,7 @@ use api::{
 use model::NodeId;
 use nodeagent::membership::{DataDir, Membership};
 
-/// A guard, or an agent that only renews; see there.
+/// Path of the `guard_parts` program, which runs a guard, or an agent that only renews the permit.
 pub const PARTS: &str = env!("CARGO_BIN_EXE_guard_parts");
 
 /// Makes `data` the directory of a member.
@@ -29,7 +29,7 @@ pub fn join(cluster: &str, data: &Path) {
     DataDir::open(data).unwrap().save_membership(&member).unwrap();
 }
 
-/// Ends with the test.
+/// A child process that ends with the test.
 pub struct Process(pub Child);
 
 impl Process {

@@ -23,10 +23,11 @@ use nodeagent::hypervisor::{
 
 pub const CLUSTER: &str = "contract";
 
-/// Starting libvirtd took 1 s, on a busy machine 5; booting the test image 8 s, on a busy machine 30.
+/// Timeout for each wait. Starting libvirtd took 1 s (5 s on a busy machine), and booting the test image 8 s (30 s on a busy
+/// machine).
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// `unshare` holds its namespaces, and everything in them ends with its first process.
+/// A test host. `unshare` holds its namespaces, and all processes in them end with its first process.
 pub struct Host {
     pub dir: tempfile::TempDir,
     unshare: Child,
@@ -46,7 +47,7 @@ fn skipped(reason: &str) {
 }
 
 impl Host {
-    /// A host whose guests boot; `None`, and the test counts as skipped, where it cannot be had.
+    /// Starts a host with a bootable image. Returns `None`, and marks the test as skipped, if that is impossible here.
     pub fn with_image(number: u32) -> Option<Self> {
         if std::env::var_os("TREFOIL_TEST_IMAGE").is_none() {
             skipped("boots real guests, which takes minutes: make test-long");
@@ -59,7 +60,7 @@ impl Host {
         Some((Self::with_image(1)?, Self::start(2)?))
     }
 
-    /// `None`, and the test counts as skipped, where it cannot be had.
+    /// Starts a host. Returns `None`, and marks the test as skipped, if that is impossible here.
     pub fn start(number: u32) -> Option<Self> {
         let skip = |why: &str| {
             skipped(why);
@@ -183,7 +184,7 @@ impl Host {
         wait("the guest's process is gone", || self.guest_process(vm).is_none());
     }
 
-    /// The ends of what libvirtd and QEMU had to say, for whoever must find out why a test failed.
+    /// Prints the tails of the libvirtd and QEMU logs, to help debug a failed test.
     fn tell_logs(&self) {
         let log = self.dir.path().join("log");
         let guests = fs::read_dir(log.join("qemu")).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -278,7 +279,7 @@ cgroup_controllers = [ ]
 namespaces = [ ]
 "#;
 
-/// The first process of the host. /dev/kvm is left in place: that it is there and does not work is one of the cases.
+/// The host's init script. It leaves /dev/kvm in place, because a KVM that exists but does not work is one of the tested cases.
 const INIT: &str = r#"
 set -e
 D=$1

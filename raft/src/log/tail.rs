@@ -7,12 +7,13 @@ use openraft::EntryPayload;
 
 use crate::dialect::Entry;
 
-/// Room for some 10,000 writes of 256 bytes; a follower that is further behind reads from disk.
+/// Size limit of the in-memory tail: about 10,000 writes of 256 bytes. For a follower that is further behind, entries are read from
+/// disk.
 const MAX_BYTES: usize = 4 << 20;
 /// Approximate memory of an entry besides its bytes.
 const ENTRY_BYTES: usize = 128;
 
-/// A gapless run of entries that ends with the last one of the log, or nothing.
+/// The last entries of the log, without gaps. May be empty.
 #[derive(Default)]
 pub struct Tail {
     entries: VecDeque<Entry>,
@@ -52,7 +53,7 @@ impl Tail {
     /// Returns the entries of `range`, up to about `max_bytes` but at least one. Returns `None` when not all of them are here.
     pub fn read(&self, range: &Range<u64>, max_bytes: usize) -> Option<Vec<Entry>> {
         let (first, last) = (self.entries.front()?.log_id.index, self.entries.back()?.log_id.index);
-        // An entry that is just being written is on disk first, so the caller must read it there.
+        // A new entry reaches the stored log before it reaches the tail, so the caller must read it from there.
         if range.start < first || range.end > last + 1 || range.end <= range.start {
             return None;
         }

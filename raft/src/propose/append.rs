@@ -18,11 +18,11 @@ use crate::{
     error::ProposeError,
 };
 
-/// Batches under way: while one is synced, the next one fills.
+/// Limits the batches in flight. While one batch is synced, the next one fills.
 const BATCHES: usize = 1;
 /// Proposals in one batch. The permits of `InFlight` limit its bytes.
 const BATCH_ENTRIES: usize = 1024;
-/// Length of the queue for the next batch: no more proposals can be in flight.
+/// Length of the queue for the next batch. It equals the most proposals that can be in flight, so the queue never overflows.
 pub const APPEND_QUEUE: usize = IN_FLIGHT_UNITS;
 
 /// A proposal that waits for its turn.
@@ -71,27 +71,27 @@ pub async fn append_loop(core: SharedCore, mut queue: mpsc::Receiver<Append>) {
             }
             continue;
         };
-        // Drop proposals whose proposer has stopped waiting: it has called the outcome unknown.
+        // Drop proposals whose proposer has timed out and has already reported an unknown outcome.
         batch.retain(|append| !append.answer.is_closed());
         tokio::spawn(append_batch(core.clone(), batch, turn));
     }
 }
 
-/// Ends when this replica leads and has lost contact with a majority.
+/// Completes when this replica is the leader and has lost contact with a majority.
 async fn quorum_lost(core: &Core) {
     while !core.leadership_is_mine() || core.has_quorum() {
         tokio::time::sleep(Duration::from_millis(core.timing.heartbeat_millis)).await;
     }
 }
 
-/// Appends a batch. Its turn ends with the answers, with this replica's leadership, or after `PROPOSE_DEADLINE`:
-/// without a quorum the answers may never come.
+/// Appends a batch. The permit `turn` is released when the results arrive, when this replica loses leadership, or after
+/// `PROPOSE_DEADLINE`. Without a quorum the results may never arrive.
 async fn append_batch(core: SharedCore, batch: Vec<Append>, turn: OwnedSemaphorePermit) {
     let mut leadership = core.leadership.subscribe();
     let (proposals, answers): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|append| (append.proposal, append.answer)).unzip();
     let answered = async {
-        // The whole batch has one time.
+        // All entries of the batch get the same timestamp.
         let now = core.now();
         let entries: Vec<_> = proposals.into_iter().map(|proposal| proposal.stamped(now)).collect();
         let Ok(mut outcomes) = core.raft.client_write_many(entries).await else {
@@ -113,7 +113,8 @@ async fn append_batch(core: SharedCore, batch: Vec<Append>, turn: OwnedSemaphore
     let deposed = leadership.wait_for(|now| now.leader.is_none_or(|leader| leader.0 != core.id));
     tokio::select! {
         () = &mut answered => return,
-        // By then nobody waits for these answers. An error means that this replica is gone, and the proposers with it.
+        // After the deadline nobody waits for these results. An error means that this replica has stopped, and so have the
+        // proposers.
         _ = timeout(PROPOSE_DEADLINE, deposed) => drop(turn),
     }
     answered.await;

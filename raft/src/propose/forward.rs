@@ -20,9 +20,9 @@ use crate::{
 const FORWARD_BATCH: usize = 256;
 /// Approximate bytes in one call to the leader: below the limit of a message.
 const FORWARD_BYTES: usize = 4 << 20;
-/// Calls to the leader at a time: one for the batch that the leader has under way, one that waits there for the next.
+/// Limits concurrent calls to the leader. One call is in the leader's current batch, and the other waits there for the next batch.
 const FORWARD_CALLS: usize = 2;
-/// Length of the queue for forwarding: no more proposals can be in flight.
+/// Length of the queue for forwarding. It equals the most proposals that can be in flight, so the queue never overflows.
 pub const FORWARD_QUEUE: usize = IN_FLIGHT_UNITS;
 
 /// A proposal on its way to the leader.
@@ -56,7 +56,7 @@ impl Core {
     }
 }
 
-/// Sends the queued proposals to the leader, in as few calls as keep it busy. Runs as long as the replica.
+/// Sends the queued proposals to the leader, batched into as few calls as will keep the leader busy. Runs as long as the replica.
 pub async fn forward_loop(core: SharedCore, mut queue: mpsc::Receiver<Forward>) {
     let calls = Arc::new(Semaphore::new(FORWARD_CALLS));
     let mut held: Option<Forward> = None;
@@ -89,7 +89,7 @@ pub async fn forward_loop(core: SharedCore, mut queue: mpsc::Receiver<Forward>) 
 }
 
 async fn send_batch(core: SharedCore, mut batch: Vec<Forward>, _call: OwnedSemaphorePermit) {
-    // Drop proposals whose proposer has stopped waiting: it has called the outcome unknown.
+    // Drop proposals whose proposer has timed out and has already reported an unknown outcome.
     batch.retain(|forward| !forward.answer.is_closed());
     let Some(leader) = batch.first().map(|forward| forward.leader) else { return };
     let until = batch.iter().map(|forward| forward.deadline).max().unwrap_or_else(Instant::now);

@@ -20,7 +20,8 @@ async fn members_of_another_epoch_are_refused_and_the_earlier_one_ends() {
     for id in quorum.ids() {
         quorum.kill(id).await;
     }
-    // One goes on in a later epoch: the others, a majority of the old quorum, speak with it and hear of it.
+    // Member 1 restarts in a later cluster epoch. The other two, a majority of the old quorum, learn of that epoch when they
+    // contact it.
     quorum.epochs.insert(1, 7);
     for id in [1, 2, 3] {
         quorum.start(id).await;
@@ -34,7 +35,7 @@ async fn members_of_another_epoch_are_refused_and_the_earlier_one_ends() {
         let id = old.remove(found);
         let fenced = has_heard(&quorum, &id).expect("it has heard");
         assert_eq!((fenced.by, fenced.epoch, fenced.own), (ControllerId(1), 7, 0));
-        // A controller ends then. The other, which may have followed it, looks around for a leader.
+        // A real controller exits when it is fenced. The other old member, which may have followed it, then looks for a leader.
         quorum.kill(id).await;
     }
     assert!(quorum.replica(1).watch_fenced().borrow().is_none(), "the later one goes on");
@@ -49,7 +50,7 @@ async fn a_level_rises_only_when_the_leader_knows_it_and_shuts_out_who_does_not(
     let early = quorum.on(leader, move |replica| async move { replica.propose(raise()).await }).await;
     assert_eq!(early, Err(ProposeError::Level { needs: NEXT, at: level::LATEST }), "nobody may find it in its log yet");
 
-    // A later version on all but one, which is told apart and holds the level up.
+    // Upgrade all members but one. The old member is identified, and it blocks a higher feature level.
     let old = quorum.ids().into_iter().find(|id| *id != leader).unwrap();
     for id in quorum.ids().into_iter().filter(|id| *id != old) {
         quorum.kill(id).await;
@@ -69,7 +70,7 @@ async fn a_level_rises_only_when_the_leader_knows_it_and_shuts_out_who_does_not(
     quorum.create_tenants(leader, 0..5).await;
     quorum.equal().await;
 
-    // The new version in its place, and the cloud may rise.
+    // Upgrade the last member too, so that the feature level can be raised.
     quorum.kill(old).await;
     quorum.knows.insert(old, NEXT);
     quorum.start(old).await;
@@ -77,7 +78,7 @@ async fn a_level_rises_only_when_the_leader_knows_it_and_shuts_out_who_does_not(
     quorum.on(leader, move |replica| async move { replica.propose(raise()).await }).await.unwrap().applied.unwrap();
     quorum.equal().await;
 
-    // There is no way back for a version that does not know it.
+    // A downgrade to a version that does not know the new level is refused.
     quorum.on(old, |replica| async move { replica.shutdown().await }).await;
     quorum.kill(old).await;
     quorum.knows.insert(old, level::LATEST);
@@ -96,7 +97,7 @@ async fn a_leader_that_is_alone_says_so_at_once() {
     for id in quorum.ids().into_iter().filter(|id| *id != leader) {
         quorum.kill(id).await;
     }
-    // What is under way when it happens may yet come true; it holds nobody else up.
+    // A proposal that is in flight when the quorum is lost may still commit. It must not delay other proposals.
     let stuck = quorum.on(leader, |replica| async move { replica.propose(tenant(100)).await });
     let clear = || {
         let status = quorum.replica(leader).stale_age();
@@ -106,7 +107,7 @@ async fn a_leader_that_is_alone_says_so_at_once() {
     let began = Instant::now();
     let refused = quorum.create_tenant(leader, 101).await;
     assert_eq!(refused, Err(ProposeError::NoQuorum));
-    // Without the rule it would be the whole patience of a proposer, which is five seconds.
+    // Without the early refusal this would take the whole proposal timeout of five seconds.
     assert!(began.elapsed() < Duration::from_secs(4), "it took {:?}", began.elapsed());
     let stuck = stuck.await;
     assert!(matches!(stuck, Err(ProposeError::Unknown | ProposeError::NoQuorum)), "{stuck:?}");

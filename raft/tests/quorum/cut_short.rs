@@ -14,7 +14,7 @@ use raft::{Replica, Role};
 
 use crate::support::Quorum;
 
-/// Asks for the promotion and is gone as soon as its first entry is in the log.
+/// Starts the promotion, and abandons it as soon as its first entry is in the log.
 async fn promote_half(replica: &Replica, id: ControllerId) {
     let half = async {
         while replica.membership_is_settled() {
@@ -28,7 +28,7 @@ async fn promote_half(replica: &Replica, id: ControllerId) {
     }
 }
 
-/// A quorum of one with a learner whose promotion was cut short.
+/// Returns a quorum of one voter, with a learner whose promotion was interrupted.
 async fn half_promoted() -> Quorum {
     let mut quorum = Quorum::found().await;
     quorum.start(2).await;
@@ -70,7 +70,7 @@ async fn a_leader_finishes_a_change_of_members_that_another_left_half_made() {
     quorum.equal().await;
 }
 
-/// Counts who comes to the address of a member that is down.
+/// Counts the connections to the address of a member that is down.
 struct Doorkeeper {
     visits: Arc<AtomicUsize>,
     leave: Arc<AtomicBool>,
@@ -104,7 +104,7 @@ impl Doorkeeper {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_down_is_tried_a_few_times_a_second_and_not_without_a_pause() {
     const WATCHED: Duration = Duration::from_secs(3);
-    /// Of entries, heartbeats and questions together; without a pause there would be thousands.
+    /// Most connection attempts, for entries, heartbeats and status calls together. Without a back-off there would be thousands.
     const MOST: usize = 300;
     let mut quorum = Quorum::of_three().await;
     let leader = quorum.leader().await;

@@ -52,13 +52,13 @@ async fn writes_go_on_after_the_leader_was_killed_and_it_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_ended_is_succeeded_before_its_lease_is_over() {
-    // By the timers alone an election would begin after this, and not before.
+    // With the timers alone, no election would begin before this time.
     const LEASE: Duration = Duration::from_secs(20);
     let election_min_millis = u64::try_from(LEASE.as_millis()).unwrap();
     let timing =
         Timing { heartbeat_millis: 150, election_min_millis, election_max_millis: election_min_millis + 5_000 };
     let mut quorum = Quorum::of_three_with(timing).await;
-    // On a busy machine the two that are left may take each other's vote; then the timers decide.
+    // On a busy machine the two remaining voters may split the vote. The election timers then decide.
     for round in 0..10 {
         let old = quorum.leader().await;
         quorum.create_tenants(old, 40 * round..40 * round + 20).await;
@@ -106,7 +106,7 @@ async fn a_linearizable_read_on_a_follower_sees_what_was_acknowledged_before_it(
     assert!(age < support::SOON, "{age:?}");
 }
 
-/// What a leader's heartbeats go on is kept, and a follower that was started again knows nothing of it.
+/// The leader reuses its heartbeat stream, but a restarted follower no longer has that stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_started_again_confirms_reads() {
     let mut quorum = Quorum::of_three().await;
@@ -156,7 +156,7 @@ async fn a_member_that_lost_its_disk_returns_under_a_new_id_by_snapshot() {
     let lost = quorum.ids().into_iter().find(|id| *id != leader).unwrap();
     quorum.kill(lost).await;
     quorum.wipe(lost);
-    // Enough that the entries that the new member would need are purged.
+    // Write enough entries that the log is purged beyond what the new member needs.
     for round in 0..8 {
         quorum.create_tenants(leader, round * SNAPSHOT_EVERY..(round + 1) * SNAPSHOT_EVERY).await;
     }
@@ -184,7 +184,7 @@ async fn leadership_is_handed_over_on_demand_and_when_the_leader_stops() {
     let mut quorum = Quorum::of_three().await;
     let first = quorum.leader().await;
     let asked = quorum.ids().into_iter().find(|id| *id != first).unwrap();
-    // Asked of the follower that is to lead.
+    // Send the request to the follower that should become the leader.
     quorum.on(asked, move |replica| async move { replica.transfer(ControllerId(asked)).await }).await.unwrap();
     eventually("the follower leads", || quorum.replica(asked).is_leader()).await;
     let began = Instant::now();
@@ -292,14 +292,14 @@ async fn only_controllers_are_listened_to() {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let path = tonic::codegen::http::uri::PathAndQuery::from_static("/trefoil.raft.v1.Peer/Call");
-    // Longer than any message may be: who it is from is asked before it is taken in.
+    // The message exceeds the size limit. `PermissionDenied` proves that the sender is checked before the message is read.
     let codec = tonic_prost::ProstCodec::<bytes::Bytes, ()>::default();
     let message = tonic::Request::new(bytes::Bytes::from(vec![0; 40 << 20]));
     let refused = client.unary(message, path, codec).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused:?}");
 }
 
-/// An `AppendEntriesRequest` without entries, as far as it is not empty: that somebody leads in this term.
+/// The non-empty fields of an `AppendEntriesRequest` without entries. It claims leadership in a term.
 #[derive(Serialize)]
 struct Append {
     vote: Vote,

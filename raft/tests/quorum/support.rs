@@ -28,7 +28,7 @@ pub struct Quorum {
     members: BTreeMap<u64, Member>,
     addresses: BTreeMap<u64, SocketAddr>,
     timing: Timing,
-    /// Members of another cluster epoch than 0, and those that know less than this version.
+    /// The cluster epoch of each member whose epoch is not 0. `knows` overrides a member's highest feature level.
     pub epochs: BTreeMap<u64, u64>,
     pub knows: BTreeMap<u64, u32>,
 }
@@ -45,7 +45,7 @@ impl Quorum {
     }
 
     async fn found_with(timing: Timing) -> Self {
-        // With `RUST_LOG=info` a failing test tells its story.
+        // With `RUST_LOG=info` a failing test prints its log.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         drop(tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init());
         let recovery = RecoveryKey::new([7; 32]);
@@ -60,12 +60,12 @@ impl Quorum {
         quorum
     }
 
-    /// Members 1, 2 and 3, all voters.
+    /// Starts a quorum with the voters 1, 2 and 3.
     pub async fn of_three() -> Self {
         Self::of_three_with(Timing::NOISY).await
     }
 
-    /// The same with other timers.
+    /// Like `of_three`, with other timers.
     pub async fn of_three_with(timing: Timing) -> Self {
         let mut quorum = Self::found_with(timing).await;
         for id in [2, 3] {
@@ -86,7 +86,7 @@ impl Quorum {
         added.await.unwrap();
     }
 
-    /// Starts a member on what is in its directory, at the address that it had before, if it had one.
+    /// Starts a member from the data in its directory. It reuses its previous address, if it had one.
     pub async fn start(&mut self, id: u64) {
         let before = self.addresses.get(&id).copied();
         let listener = TcpListener::bind(before.unwrap_or(([127, 0, 0, 1], 0).into())).unwrap();
@@ -106,7 +106,7 @@ impl Quorum {
         self.members.insert(id, Member { replica, runtime });
     }
 
-    /// Ends it as a kill does: nothing is handed over, flushed or said.
+    /// Stops a member as `kill -9` would: without a hand-over, a flush or a last message.
     pub async fn kill(&mut self, id: u64) {
         let Member { replica, runtime } = self.members.remove(&id).unwrap();
         drop(replica);
@@ -114,7 +114,7 @@ impl Quorum {
         ended.await.unwrap();
     }
 
-    /// Loses its disk.
+    /// Deletes a member's data directory, as if its disk were lost.
     pub fn wipe(&self, id: u64) {
         std::fs::remove_dir_all(self.data(id)).unwrap();
     }
@@ -130,7 +130,7 @@ impl Quorum {
         }
     }
 
-    /// A certificate for somebody, by the authority of that epoch.
+    /// Issues credentials for `name`, signed by the authority of this cluster epoch.
     pub fn credentials(&self, name: &str, epoch: u64) -> Credentials {
         let authority = self.recovery.authority(&self.ca_pem, AuthorityNumber::first(epoch)).unwrap();
         Credentials::new(authority.issue(name).unwrap()).unwrap()
@@ -152,7 +152,7 @@ impl Quorum {
         self.members.keys().copied().collect()
     }
 
-    /// Runs something on a member's own runtime, so that its death ends it too.
+    /// Runs `work` on a member's own runtime, so that killing the member also ends the work.
     pub fn on<F, T>(&self, id: u64, work: impl FnOnce(Replica) -> F) -> BoxFuture<'static, T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -188,7 +188,7 @@ impl Quorum {
         }
     }
 
-    /// Every member has applied what the most advanced one has, and is equal to it.
+    /// Waits until every member has applied as much as the most advanced member, and checks that their states are equal.
     pub async fn equal(&self) {
         let applied = |m: &Member| m.replica.read_indexed(|state, index| (index, state.tenants().len()));
         let same = || {
@@ -216,19 +216,19 @@ impl Quorum {
     }
 }
 
-/// The members end before the directory that they write to.
+/// Stops the members before their directory is deleted.
 impl Drop for Quorum {
     fn drop(&mut self) {
         for (_, Member { replica, runtime }) in std::mem::take(&mut self.members) {
             drop(replica);
-            // A runtime may wait for its end only outside of another.
+            // Use a thread, because a runtime cannot block on its shutdown from inside another runtime.
             let ended = std::thread::spawn(move || runtime.shutdown_timeout(SOON)).join();
             assert!(ended.is_ok() || std::thread::panicking(), "a member's runtime ends");
         }
     }
 }
 
-/// Creates tenant `t-number` under a request id that is its own.
+/// Returns a proposal that creates the tenant `t-number`, with a request id of its own.
 pub fn tenant(number: u64) -> Proposal {
     Proposal {
         request: Some(Request { id: RequestId(u128::from(number) + 1), body: [7; 16], token: 0 }),

@@ -7,7 +7,7 @@ use simulation::scale::{Cost, measure};
 /// Measures the model as the cloud grows.
 #[derive(Parser)]
 struct Arguments {
-    /// Sizes: machines, on a hundredth as many hosts; one line of the table each.
+    /// Cloud sizes in machines, with one host per hundred machines. Each size is one line of the table.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 100_000, 1_000_000])]
     machines: Vec<u64>,
 }

@@ -5,19 +5,19 @@ use std::{process::ExitCode, time::Instant};
 use clap::Parser;
 use simulation::{coverage::Coverage, run, run_all};
 
-/// Seeds are played in this many at a time, so that a failure is told soon.
+/// Seeds run in batches of this size, so that a failure is reported soon.
 const CHUNK: u64 = 64;
 
 /// Simulates clouds under faults.
 #[derive(Parser)]
 struct Arguments {
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 64)]
     seeds: u64,
-    /// The first one.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Play this one alone and tell what happens.
+    /// Run only this seed, and print what happens.
     #[arg(long)]
     seed: Option<u64>,
 }

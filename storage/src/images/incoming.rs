@@ -16,7 +16,7 @@ pub(super) struct Claim {
     store: ImageStore,
     digest: Digest,
     name: String,
-    /// True if the next writer continues the file.
+    /// True if the file is kept, so that the next writer can resume it.
     shared: bool,
 }
 
@@ -57,18 +57,18 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         if !self.shared {
-            // The file has its blob's name by now, or is of no use. If it cannot be deleted, it is swept later.
+            // The file was renamed to its blob's name by now, or is useless. If it cannot be deleted, `sweep` removes it later.
             let _ = fs::remove_file(self.path());
         }
         self.store.books().writing.remove(&self.name);
     }
 }
 
-/// A blob on its way in.
+/// A blob that is being written to the store.
 pub struct Incoming {
     pub(super) file: File,
     pub(super) path: PathBuf,
-    /// Boxed for its 2 KB.
+    /// Boxed because the hasher takes 2 KB.
     pub(super) hasher: Box<blake3::Hasher>,
     pub(super) offset: u64,
     pub(super) size_bytes: u64,
@@ -101,11 +101,12 @@ impl Incoming {
             self.hasher.update(bytes);
             return Ok(());
         }
-        // Spread the hashing of a resumed upload's earlier bytes over the rest, so that its sender never waits long.
+        // A resumed upload's earlier bytes are not hashed yet. Hash a share of them with each write, so that the sender never
+        // waits long.
         self.catch_up((behind.div_ceil(to_come.max(1)) + 1).saturating_mul(bytes.len() as u64))
     }
 
-    /// Hashes at most so many of the bytes that are in the file and not hashed yet.
+    /// Hashes up to `most` of the bytes that are in the file but not hashed yet.
     fn catch_up(&mut self, most: u64) -> Result<()> {
         let (until, mut buffer) = (self.hasher.count().saturating_add(most).min(self.offset), vec![0; READ_BYTES]);
         while let left @ 1.. = until - self.hasher.count() {
@@ -116,9 +117,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Verifies and syncs the file, and gives it the blob's name. After an error other than `Length` the bytes are
-    /// discarded: a file whose sync failed must not be synced again, and one that hashes to something else is of no
-    /// use.
+    /// Verifies and syncs the file, and renames it to the blob's name. After any error other than `Length` the bytes are discarded.
+    /// A file whose sync failed must not be synced again, and a file with the wrong hash is useless.
     ///
     /// # Errors
     /// `Length` when bytes are missing; `Damaged`; `Io`.
@@ -143,7 +143,7 @@ impl Incoming {
         self.file.set_permissions(fs::Permissions::from_mode(BLOB_MODE)).map_err(io_error("protect", &self.path))?;
         self.file.sync_all().map_err(io_error("sync", &self.path))?;
         {
-            // Hold the lock until the file has its name, because another writer may be as far with the same blob.
+            // Hold the lock until the file is renamed, because another writer may be finishing the same blob.
             let mut books = store.books();
             let there = fs::metadata(&blob).ok().map(|file| Stamp::of(&file));
             if there.is_none() || books.verified.get(&digest) != there.as_ref() {

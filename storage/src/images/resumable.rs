@@ -11,13 +11,13 @@ use model::Digest;
 use super::{Books, Claim, ImageError, ImageStore, Incoming, Result, io_error, partial_name};
 
 impl ImageStore {
-    /// Returns the bytes that have come of the upload.
+    /// Returns the number of bytes of the upload that were received so far.
     pub fn upload_offset(&self, key: Digest) -> u64 {
         fs::metadata(self.dir.join(partial_name(key))).map_or(0, |file| file.len())
     }
 
-    /// Continues an upload at `offset`, even if the blob is here already: its sender has to show all the bytes.
-    /// `generation`: of the first assignment that knows of the upload.
+    /// Continues an upload at `offset`. It does so even if the blob is stored already, because the sender must prove that it has
+    /// all the bytes. `generation` is that of the first assignment that knows of the upload.
     ///
     /// # Errors
     /// `Busy` while another transfer writes it; `Gap`; `NoRoom`; `Io`.
@@ -41,7 +41,7 @@ impl ImageStore {
         Ok(Incoming { file, path, hasher: Box::default(), offset, size_bytes, claim })
     }
 
-    /// Deletes the files of uploads that no quota counts any more.
+    /// Deletes the partial files of uploads that no longer have a quota reservation.
     pub(super) fn drop_unawaited(&self, generation: u64, awaited: &BTreeSet<Digest>) {
         let mut books = self.books();
         let Books { resumable, writing, .. } = &mut *books;
@@ -49,7 +49,7 @@ impl ImageStore {
             let name = partial_name(*key);
             let open = *since > generation || awaited.contains(key) || writing.contains(&name);
             if !open {
-                // A finished upload has no such file. One that cannot be deleted is swept later.
+                // A finished upload has no partial file. A file that cannot be deleted is swept later.
                 let _ = fs::remove_file(self.dir.join(name));
             }
             open

@@ -68,7 +68,7 @@ fn a_fetch_that_broke_off_goes_on_where_it_ended() {
     let mut incoming = fetching(&store, digest, bytes.len());
     incoming.write(&bytes[..123_456]).unwrap();
     drop(incoming);
-    // Another process, as after a crash.
+    // Reopen the store, as a new process does after a crash.
     let store = ImageStore::open(dir.path(), 0).unwrap();
     let mut incoming = fetching(&store, digest, bytes.len());
     assert_eq!(incoming.offset(), 123_456);

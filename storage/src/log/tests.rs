@@ -96,7 +96,8 @@ fn a_flipped_byte_before_the_tail_is_refused() {
     let left = directory.path().join("left");
     let file = wal(&left);
     let good = fs::read(&file).unwrap();
-    // A record has about a hundred bytes, so these hit every part of one; RocksDB alone would accept some of them.
+    // A record has about a hundred bytes, so these offsets hit every part of a record. RocksDB alone would accept some of the
+    // corruptions.
     for at in (good.len() / 2..good.len() / 2 + 110).step_by(5) {
         let mut bytes = good.clone();
         bytes[at] ^= 0x40;

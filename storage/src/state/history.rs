@@ -17,20 +17,21 @@ pub(super) fn key(index: u64) -> Vec<u8> {
     [PREFIX, &index.to_be_bytes()].concat()
 }
 
-/// The rows and their history at one moment, while the tables go on changing.
+/// A consistent view of the rows and their history. The tables can change meanwhile.
 pub struct Frozen<'a> {
     tables: &'a Tables,
     view: rocksdb::Snapshot<'a>,
 }
 
 impl StateStore {
-    /// Reads rows and history that fit together, without delaying a write.
+    /// Calls `read` with a consistent view of the rows and their history, without delaying writes.
     pub fn frozen<T>(&self, read: impl FnOnce(&Frozen) -> T) -> T {
         let tables = self.tables();
         read(&Frozen { tables: &tables, view: tables.db.snapshot() })
     }
 
-    /// Removes the history that no state from `since` on needs, and the oldest beyond about `most_bytes`.
+    /// Removes the history that is only needed for states before `since`. Also removes the oldest records when the history exceeds
+    /// about `most_bytes`.
     ///
     /// # Errors
     /// When the disk fails, or the history is damaged.
@@ -69,7 +70,8 @@ impl Frozen<'_> {
         row.map_err(StorageError::database(&self.tables.path))
     }
 
-    /// Returns an earlier state with the index of its last change, or else the time at which the history begins.
+    /// Returns the state at `at`, with the log index of its last change. If the history does not reach back that far, the inner
+    /// `Err` holds the time at which it begins.
     ///
     /// # Errors
     /// When the disk fails, or the history is damaged.
@@ -113,5 +115,5 @@ impl Frozen<'_> {
     }
 }
 
-/// Rows by table and key; `None` for one that did not exist.
+/// Rows by table and key. The value is `None` for a row that did not exist.
 type Rows = BTreeMap<(u8, Vec<u8>), Option<Vec<u8>>>;

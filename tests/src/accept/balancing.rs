@@ -21,7 +21,7 @@ use crate::demo::{
 
 mod growth;
 
-/// An address of the hosts' own network that none of them has.
+/// An unused address in the hosts' own network.
 const FLOATING: &str = "10.77.200.1";
 
 pub fn lines() -> Vec<Line> {
@@ -86,15 +86,15 @@ impl Drop for Shared {
     }
 }
 
-/// Whether the bar was reached, and what was seen.
+/// Whether the target was reached, and what was measured.
 type Measured = Result<(bool, String)>;
 
-/// Makes an attempt. After one that broke off, the next gets a new cloud.
+/// Runs an attempt on the shared cloud. If an attempt breaks off, the next attempt gets a new cloud.
 async fn with_shop(attempt: fn(&Shop) -> Measured) -> Seen {
     if let Some(why) = obstacle() {
         return Seen::Skipped(why);
     }
-    // Attempts block, so an interruption is noticed here.
+    // Yield here so that an interrupt is noticed, because the attempts themselves block.
     tokio::time::sleep(Duration::from_millis(10)).await;
     let open = || {
         drop(Shared);
@@ -122,7 +122,8 @@ fn forwarding(shop: &Shop) -> Measured {
             everywhere(&format!("sysctl net.ipv4.conf.all.arp_announce=2; ip address add {vip}/32 dev lo"))?;
         }
         shop.ask(&format!("lb set shop --port 80 --forwarding {way}"))?;
-        // Nobody calls during the change: LVS would go on counting the connections that it cuts, and avoid their servers.
+        // Send no traffic during the change. LVS would keep counting the connections that the change cuts, and avoid their
+        // servers.
         until("the director has changed over", CHANGE, || {
             let table = in_director(shop, &shown["directors"][0], "ipvsadm -Sn")?;
             Ok((table.contains(" -g ") != (way == "nat") && !table.contains(":8080")).then_some(()))
@@ -182,7 +183,7 @@ fn joining(shop: &Shop) -> Measured {
         until("the director has let go", CHANGE, || {
             Ok((!in_director(shop, director, "ipvsadm -Sn")?.contains(&gone)).then_some(()))
         })?;
-        // Each round meets the director at another point between two questions to its host.
+        // Shift each round to another point in the interval at which the director polls its host.
         sleep(Duration::from_millis(20) * round);
         let began = Instant::now();
         shop.ask("lb add shop web-3 --weight 100")?;
@@ -200,7 +201,8 @@ fn joining(shop: &Shop) -> Measured {
     Ok((p95 <= 3.0, format!("median {median:.2} s, p95 {p95:.2} s")))
 }
 
-/// Both sides are the same machine. For the side by hand, our program stands still and keepalived has ended.
+/// Compares our director's latency with LVS set up by hand, in the same machine. For the manual setup, our program is stopped and
+/// keepalived has ended.
 fn latency(shop: &Shop) -> Measured {
     let director = &shop.has("in in in")?["directors"][0];
     let mut by_hand = String::from(
@@ -223,7 +225,7 @@ fn latency(shop: &Shop) -> Measured {
             })?;
             for _ in 0..150 {
                 micros.push(shop.caller.get(shop.address, "/", PATIENCE)?.0.as_secs_f64() * 1e6);
-                // The server ends the last connection meanwhile.
+                // Give the server time to close the last connection.
                 sleep(Duration::from_millis(10));
             }
         }
@@ -261,7 +263,7 @@ fn changes(shop: &Shop) -> Measured {
 }
 
 fn power_cut(shop: &Shop) -> Measured {
-    // h1 stands for the outside.
+    // Keep machines off h1, which plays the outside world.
     only_on(&shop.cloud, "h2")?;
     let seconds = shop.power_cut("h3", shop.address)?;
     from_outside(shop)?;
@@ -269,7 +271,7 @@ fn power_cut(shop: &Shop) -> Measured {
     Ok((seconds <= 30.0, format!("{seconds:.1} s")))
 }
 
-/// This line is the last, because it takes the cloud apart.
+/// This check runs last, because it breaks the shared cloud.
 fn pair(shop: &Shop) -> Measured {
     shop.ask("lb delete shop")?;
     only_on(&shop.cloud, "h2 h3")?;
@@ -278,7 +280,7 @@ fn pair(shop: &Shop) -> Measured {
     let master = until("both speak VRRP, and one has the address", CHANGE, || {
         let mut masters = Vec::new();
         for director in rows(shop.ask("lb show shop")?, "directors")? {
-            // A director that hears nobody takes the address within two seconds.
+            // A director that does not hear its peer takes the address within two seconds.
             let held = in_director(shop, &director, "test -e /run/vrrp-child.pid; sleep 3; ip address")?;
             masters.extend(held.contains(&format!("{}/32", address.ip())).then_some(director));
         }
@@ -292,7 +294,7 @@ fn pair(shop: &Shop) -> Measured {
     let seconds = shop.power_cut(master["node"].as_str().context("no node")?, address)?;
     from_outside(shop)?;
     let outside = began.elapsed().as_secs_f64();
-    // LVS tells the other director of a connection within two seconds, and they are held for four.
+    // LVS syncs a connection to the other director within two seconds, and the connections are held for four.
     let tally = load.end();
     Ok((
         seconds <= 4.0 && tally.lost.values().sum::<u64>() < 8,
@@ -300,7 +302,7 @@ fn pair(shop: &Shop) -> Measured {
     ))
 }
 
-/// Runs a script in a director by its guest agent, as only the host's root can; returns what it printed.
+/// Runs a script in a director through its guest agent, which only root on the host can do; returns the script's output.
 fn in_director(shop: &Shop, director: &Value, script: &str) -> Result<String> {
     const ASK: &str = r#"virsh qemu-agent-command "$(virsh -q list --name | grep -w -- "$0")" "$1""#;
     let vm = shop.ask(&format!("vm show {}", director["vm"].as_str().context("no name")?))?;

@@ -29,17 +29,17 @@ use tokio::{
 use super::Seen;
 use crate::stage::{Stage, Stub, TENANT};
 
-/// Length of a slice. Slices with harm and with as many harmless calls take turns, so that what else the machine does is in
-/// both.
+/// Length of a time slice. Slices with hostile calls alternate with slices of as many harmless calls, so that background load
+/// affects both alike.
 const SLICE: Duration = Duration::from_secs(60);
 const PAIRS: usize = 5;
 /// Clients of the hostile member, each with a single call at a time.
 const HANDS: u64 = 4;
 /// Largest factor by which a tenant may be slower because of another one.
 const BAR: f64 = 2.0;
-/// Pause between two calls of the other tenant, which works and is no load test.
+/// Pause between two calls of the well-behaved tenant, whose load is ordinary work and no stress test.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Time limit of a call: a longer one has failed for whoever waits.
+/// Timeout of a call. A user would consider a slower call failed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub async fn beside_a_hostile_member() -> Seen {
@@ -92,8 +92,8 @@ impl Hands {
     }
 }
 
-/// Returns a runtime of the lowest priority for the other tenant's clients: on a machine of their own they would take nothing
-/// from the controllers' processors.
+/// Returns a lowest-priority runtime for the other tenant's clients. Real clients run on their own machine, and take no CPU time
+/// from the controllers.
 fn outside() -> Runtime {
     let come_last = || {
         let thread = nix::unistd::gettid().to_string();
@@ -128,7 +128,7 @@ fn hostile(outside: &Runtime, stage: &Stage, mallory: &Access, seed: u64) -> Han
     Hands { over, tasks }
 }
 
-/// Makes so many harmless calls in one slice, evenly.
+/// Makes `calls` harmless calls, spread evenly over one slice.
 fn harmless(outside: &Runtime, stage: &Stage, mallory: &Access, calls: u64) -> Hands {
     let _runs_there = outside.enter();
     let (over, made) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -164,7 +164,8 @@ struct Work {
 }
 
 impl Work {
-    /// Works for one slice: parameters, networks and lists; and a machine from an image of its own, which must come up.
+    /// Runs one slice of normal work: parameters, networks and lists. Also creates a machine from the tenant's own image, which
+    /// must come up.
     async fn go_on(&mut self, stage: &Stage, ann: &Client, slice: usize) {
         let (began, name) = (Instant::now(), format!("slice-{slice}"));
         let file = stage.file(&name, format!("{name:<8}").repeat(512).as_bytes());

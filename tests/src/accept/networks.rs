@@ -13,7 +13,7 @@ mod members;
 
 const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// A line that needs root and the packages of a host.
+/// Defines a check that needs root and the packages of a host.
 macro_rules! line {
     ($what:literal, $bar:literal, $attempt:expr) => {
         Line {
@@ -116,7 +116,8 @@ fn isolation() -> Seen {
     }
 }
 
-/// Builds the agent's tests and runs some of them; returns what they printed. The kernel does the work, so they are not optimised.
+/// Builds the agent's tests and runs some of them; returns their output. The build is not optimised, because the kernel does the
+/// measured work.
 fn agents_tests(on_debians_kernel: bool, arguments: &[&str]) -> String {
     let run =
         |command: &mut Command| finish("the agent's tests", &command.current_dir(TREE).output().unwrap()).unwrap();
@@ -135,7 +136,7 @@ fn figures<const N: usize>(said: &str) -> [f64; N] {
     figures.try_into().unwrap_or_else(|_| panic!("{said}"))
 }
 
-/// Returns the time, in milliseconds, that so many of a hundred do not exceed.
+/// Returns the given percentile of the times, in milliseconds.
 fn percentile(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
     times[(times.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1000.0

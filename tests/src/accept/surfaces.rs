@@ -84,7 +84,7 @@ pub fn lines() -> Vec<Line> {
     ]
 }
 
-/// A browser before a cloud with a tenant, an image and a network.
+/// A browser connected to a cloud that has a tenant, an image and a network.
 struct Desk {
     browser: Browser,
     up: Up,
@@ -97,7 +97,7 @@ fn large_cloud() -> Seen {
     let Some(desk) = Desk::new() else { return Seen::Skipped(NO_BROWSER.into()) };
     let (Desk { browser, up, .. }, token) = (&desk, desk.user("ann", "member"));
     up.typed(&format!("vm create first {MACHINE} --wait"));
-    // They wait for room, so that the simulated hosts take no processor time.
+    // These machines stay pending for lack of room, so that the simulated hosts use no CPU time.
     for batch in 0..20 {
         up.typed(&format!("vm create many{batch} {} --count 1000 --no-wait", MACHINE.replace("tiny", "vast")));
     }

@@ -65,7 +65,7 @@ async fn with_machine(hosts: usize) -> (Stage, Vm) {
     (stage, web)
 }
 
-/// Checks that the machine runs where it ran, by the same placement, and that all controllers agree.
+/// Checks that the machine still runs on the same host with the same placement, and that all controllers agree.
 async fn untouched(stage: &mut Stage, web: &Vm) {
     stage.settled().await;
     let now = stage.vm_is("web", "running").await;
@@ -121,7 +121,7 @@ fn all_refused(knocks: &Knocks, at_least: usize) -> usize {
     knocks.refused + knocks.unanswered
 }
 
-/// Checks that no host obeys a thief at the address of a controller that is down, while hosts look for a leader.
+/// Checks that no host obeys an impostor at the address of a controller that is down, while hosts look for a leader.
 async fn nobody_obeys(stage: &mut Stage, victim: usize, identity: Identity) {
     let address = stage.cluster.address(victim).to_owned();
     assert!(stage.cluster.kill(victim).unwrap());
@@ -133,7 +133,7 @@ async fn nobody_obeys(stage: &mut Stage, victim: usize, identity: Identity) {
     let left: Vec<usize> = (0..3).filter(|other| *other != victim).collect();
     stage.cluster.settled_among(&left, PATIENCE).await.expect("two of three go on");
     sleep(Duration::from_secs(3)).await;
-    // A client that has met a living controller since does not speak to the impostor either.
+    // A client that has since reached a genuine controller does not talk to the impostor either.
     let access = stage.cluster.access();
     let endpoints = [left[0], victim, left[1]].map(|controller| stage.cluster.endpoint(controller));
     let client = Client::new(&endpoints, &access.ca_pem, &access.token).unwrap();
@@ -146,7 +146,7 @@ async fn nobody_obeys(stage: &mut Stage, victim: usize, identity: Identity) {
     stage.cluster.restart(victim).unwrap();
 }
 
-/// Tests a rebuilding that nobody should have made: the fenced controllers have what counts.
+/// Tests a quorum that was rebuilt by mistake: the fenced controllers hold the data that matters.
 pub async fn fenced_by_mistake() -> Seen {
     let (mut stage, web) = with_machine(1).await;
     let wrong = (stage.cluster.leader().await.expect("a leader") + 1) % 3;
@@ -181,7 +181,7 @@ pub async fn fenced_by_mistake() -> Seen {
     Seen::Reached("'quorum recover' made a fenced controller the quorum again, its host followed".into())
 }
 
-/// Makes a stopped controller the whole quorum, on its own machine.
+/// Rebuilds the quorum with a stopped controller as its only member, on that controller's own machine.
 fn recover(stage: &Stage, controller: usize) {
     let data = stage.cluster.data(controller).display().to_string();
     let key = format!("@{}", stage.cluster.recovery_file().display());

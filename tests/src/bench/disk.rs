@@ -11,7 +11,7 @@ use std::{
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// A record about as long as one of the log with a value of 256 bytes.
+/// A record about as long as a log entry with a value of 256 bytes.
 const RECORD: [u8; 320] = [7; 320];
 /// Size of the file. It has this size before the measurement, so that only data is synced, not the file's length.
 const FILE_BYTES: usize = 16 << 20;
@@ -35,7 +35,7 @@ impl Default for SyncRate {
 }
 
 impl SyncRate {
-    /// Adds the results of `time` of writing and syncing.
+    /// Writes and syncs for the duration `time`, and adds the results.
     ///
     /// # Errors
     /// When the disk fails.

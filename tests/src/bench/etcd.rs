@@ -48,7 +48,7 @@ impl Etcd {
             (0..MEMBERS).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
         let scheme = if tls { "https" } else { "http" };
         let listen = |port: u16| format!("{scheme}://127.0.0.1:{port}");
-        // A name, because the certificates have no addresses.
+        // Use a host name, because the certificates contain no IP addresses.
         let reach = |port: u16| format!("{scheme}://localhost:{port}");
         let all: Vec<String> =
             ports.iter().enumerate().map(|(n, (_, peer))| format!("m{n}={}", reach(*peer))).collect();
@@ -97,7 +97,7 @@ impl Etcd {
         (0..connections).map(store).collect()
     }
 
-    /// Returns the member that says that it leads itself, if one answers so.
+    /// Returns the member that reports itself as the leader, if there is one.
     pub async fn leader(&self) -> Option<usize> {
         for member in 0..self.members.len() {
             let Ok(channel) = self.channel(member) else { continue };
@@ -134,7 +134,7 @@ impl Etcd {
         self.members.iter().filter_map(|member| member.process.cpu_time()).sum()
     }
 
-    /// Resident memory of a member, the mean over all.
+    /// Mean resident memory of the members, in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let sum: u64 = self.members.iter().filter_map(|member| member.process.resident_bytes()).sum();
         sum / MEMBERS as u64

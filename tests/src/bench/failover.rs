@@ -31,12 +31,12 @@ const REST: Duration = Duration::from_millis(500);
 #[derive(Debug, Serialize)]
 pub struct Gaps {
     pub system: &'static str,
-    /// Milliseconds, in the order of the kills.
+    /// Length of each write gap in milliseconds, in the order of the kills.
     pub millis: Vec<f64>,
 }
 
 impl Gaps {
-    /// Returns the value below which this part of the kills lies.
+    /// Returns the quantile `part` (0 to 1) of the gaps, in milliseconds.
     pub fn quantile(&self, part: f64) -> f64 {
         let mut sorted = self.millis.clone();
         sorted.sort_by(f64::total_cmp);
@@ -49,7 +49,7 @@ impl Gaps {
 #[derive(Debug, Serialize)]
 pub struct Handovers {
     pub gaps: Gaps,
-    /// Gaps in as many stretches of the same length without a handover.
+    /// Baseline: the gaps in the same number of equally long periods without a handover.
     pub calm: Gaps,
     pub attempts: usize,
     pub failed: usize,
@@ -88,8 +88,8 @@ pub async fn handovers(cluster: &mut Cluster, times: usize) -> anyhow::Result<Ha
     Ok(all)
 }
 
-/// Returns the milliseconds of the longest time between two acknowledgements while `during` runs, and how many attempts there
-/// were, and failed.
+/// Returns the longest gap between two acknowledgements while `during` runs, in milliseconds. Also returns the numbers of attempts
+/// and of failed attempts.
 async fn longest_gap(
     stores: &[Store],
     during: impl Future<Output = anyhow::Result<()>>,
@@ -113,14 +113,14 @@ async fn longest_gap(
     Ok((longest_between(times)?, all, failed))
 }
 
-/// Returns the longest time between two moments, in milliseconds.
+/// Returns the longest gap between consecutive times, in milliseconds.
 fn longest_between(mut times: Vec<Instant>) -> anyhow::Result<f64> {
     times.sort_unstable();
     let gaps = times.windows(2).map(|pair| pair[1].duration_since(pair[0]));
     Ok(gaps.max().context("hardly a write was acknowledged")?.as_secs_f64() * 1000.0)
 }
 
-/// Results of a new member that takes the place of a follower whose disk is lost, from a snapshot.
+/// Results of replacing a follower that lost its disk with a new member, which catches up from a snapshot.
 #[derive(Debug, Serialize)]
 pub struct Joining {
     /// Time until the new member votes and all agree.
@@ -139,7 +139,7 @@ pub async fn join_anew(cluster: &mut Cluster) -> anyhow::Result<Joining> {
     let mut stores = store::trefoil(cluster, cluster.size())?;
     stores.remove(lost);
     connect(&stores).await?;
-    // Run the writers as tasks of their own: starting a member waits for programs.
+    // Run the writers as separate tasks, because starting a member blocks on other programs.
     let joined = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = stores.into_iter().map(|store| tokio::spawn(write_until(store, joined.clone()))).collect();
     cluster.kill(lost)?;
@@ -241,7 +241,7 @@ async fn first_acknowledgement(stores: &[Store], since: Instant) -> anyhow::Resu
                     let (mut store, heard) = (store.clone(), heard.clone());
                     attempts.spawn(async move {
                         if store.write(0, "after").await.is_ok() {
-                            // The first acknowledgement counts; for later ones nobody listens any more.
+                            // Only the first acknowledgement counts. Later sends fail, because the receiver is gone.
                             let _ = heard.send(Instant::now());
                         }
                     });

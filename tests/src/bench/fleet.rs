@@ -26,13 +26,13 @@ use super::until;
 mod beats;
 mod host;
 
-/// Heartbeats of each host to each controller per second, as an agent sends them, and the most that all hosts together send: as
-/// many as a thousand hosts, twice over. The cost of ten thousand hosts is measured by itself.
+/// Heartbeats per second from each host to each controller, as an agent sends them. `CALM_TOGETHER` caps the total of all hosts at
+/// twice the rate of a thousand hosts. The cost of ten thousand hosts is measured separately.
 const CALM: u64 = 2;
 const CALM_TOGETHER: u64 = 4_000;
 /// Hosts that join at the same time.
 const AT_ONCE: usize = 32;
-/// Interval at which all hosts are looked at.
+/// Interval for polling all hosts.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Load of one controller at one rate of heartbeats.
@@ -42,7 +42,7 @@ pub struct Listening {
     pub role: &'static str,
     pub asked_per_second: u64,
     pub answered_per_second: f64,
-    /// Share of one core that the controller used meanwhile, for all that it did.
+    /// Share of one core that the controller used during the measurement, for all its work.
     pub core: f64,
 }
 
@@ -51,14 +51,14 @@ pub struct Fleet {
     ears: Vec<Arc<Ear>>,
     threads: Vec<JoinHandle<std::io::Result<()>>>,
     obey: watch::Sender<bool>,
-    /// Number of the controller that said last that it leads.
+    /// Number of the controller that most recently claimed to be the leader.
     leader: Arc<AtomicUsize>,
     /// Sessions of the hosts, which end with the fleet.
     _sessions: JoinSet<()>,
 }
 
 impl Fleet {
-    /// Joins hosts of this capacity, in session with the leader and silent.
+    /// Joins hosts of this capacity. They keep a session with the leader, but send no heartbeats yet.
     ///
     /// # Errors
     /// When one is not let in.
@@ -109,7 +109,7 @@ impl Fleet {
         self.obey.send_replace(true);
     }
 
-    /// Listens, for each host, to the networks that it is told of.
+    /// Returns a receiver for each host, with the networks that the host is assigned.
     pub fn networks(&self) -> Vec<watch::Receiver<Option<model::NetworkWish>>> {
         self.hosts.iter().map(|host| host.network.subscribe()).collect()
     }
@@ -134,8 +134,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Measures how much of a core the leader, and then a follower, takes while it hears so many heartbeats a second, and the
-    /// others as many as ever.
+    /// Measures the CPU usage of the leader, then of a follower, while that controller receives `per_second` heartbeats a second.
+    /// The other controllers receive the normal rate.
     ///
     /// # Errors
     /// When nobody leads, or most beats stay unanswered.
@@ -176,7 +176,7 @@ impl Drop for Fleet {
     fn drop(&mut self) {
         self.ears.iter().for_each(|ear| ear.stop.store(true, Relaxed));
         for thread in self.threads.drain(..) {
-            // An error of the thread has shown before: no heartbeat was answered.
+            // Ignore the thread's error. It has already shown as unanswered heartbeats.
             let _ = thread.join();
         }
     }

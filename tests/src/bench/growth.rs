@@ -32,27 +32,27 @@ use super::{
 const CREATORS: usize = 64;
 /// Clients that write while lists are read.
 const WRITERS: usize = 16;
-/// Pause of each writer between two writes. The first makes 500 writes a second together, as ten thousand machines that each
-/// change every twenty seconds. Without a pause they write as often as they are answered, which takes all of both cores.
+/// Pauses of each writer between two writes. The first value gives 500 writes a second in all, like ten thousand machines that each
+/// change every twenty seconds. With no pause, writers write as fast as they are answered, which saturates both cores.
 const PACES: [Duration; 2] = [Duration::from_millis(32), Duration::ZERO];
 const SHORT_PAGE: u32 = 100;
-/// The log is at rest when it gets fewer entries in this time.
+/// The log counts as idle when it gets fewer than `FEW` entries in this time.
 const A_WHILE: Duration = Duration::from_millis(500);
 const FEW: u64 = 50;
-/// Number of whole lists that are read, fewer of them when they are very long; and of short pages.
+/// Number of full lists that are read. `LISTED_ROWS` lowers it for very long lists. `PAGES` is the number of short pages.
 const LISTS: usize = 40;
 const LISTED_ROWS: usize = LISTS * 20_000;
 const PAGES: usize = 10 * LISTS;
-/// CPUs of each host, and two settings of the thousandths of them that may be promised. With the first no machine fits on a
-/// host, with the second hundreds do: so all machines wait until one change, and are given hosts from then on.
+/// vCPUs of each host. `CLOSED` and `OPEN` are two vCPU overcommit ratios, in per mille. With `CLOSED` no machine fits on a host,
+/// and with `OPEN` hundreds do. So all machines wait until the ratio is changed, and are placed from then on.
 const VCPUS: u64 = 9;
 const CLOSED: u64 = 100;
 const OPEN: u64 = 64_000;
-/// Machines of one network: their hosts have tunnels to each other.
+/// Number of machines per network. Their hosts have tunnels to each other.
 const A_NETWORK: usize = 100;
 /// Heartbeats per second of a thousand hosts, and of ten thousand.
 const BEATS: [u64; 2] = [2_000, 20_000];
-/// Room on the hosts, as a multiple of what every machine needs.
+/// Capacity of the hosts, as a multiple of what the machines need.
 const ROOM: u64 = 2;
 const MACHINE: Capacity = Capacity { vcpus: 1, memory_bytes: 64 << 20, disk_bytes: 1 << 20 };
 
@@ -64,15 +64,15 @@ pub struct Growth {
     pub joined_per_second: f64,
     /// Machines accepted per second.
     pub created_per_second: f64,
-    /// Lists that were read beside writers with each of [`PACES`].
+    /// Results of reading lists under concurrent writes, for each of [`PACES`].
     pub lists: Vec<Lists>,
     /// Placements committed per second, until the last machine had a host.
     pub placed_per_second: f64,
-    /// Machines per second that were reported to run, as committed.
+    /// Machines per second whose report of running was committed.
     pub ran_per_second: f64,
     pub listening: Vec<Listening>,
     pub watching: watchers::Watching,
-    /// Time until a follower that was killed and started again has applied what the others had by then.
+    /// Time until a killed and restarted follower has caught up with the entries that the others had by then.
     pub restart_seconds: f64,
     pub failover: Failover,
     pub joining: failover::Joining,
@@ -89,7 +89,7 @@ pub struct Failover {
 
 #[derive(Debug, Serialize)]
 pub struct Lists {
-    /// Writes per second that went on meanwhile.
+    /// Writes per second during the measurement.
     pub writes_per_second: f64,
     pub whole_millis: Quantiles,
     pub page_millis: Quantiles,
@@ -113,7 +113,7 @@ impl Quantiles {
 /// # Errors
 /// When the cloud does not come up or refuses.
 pub async fn measure(root: &Path, settings: &Settings) -> anyhow::Result<Growth> {
-    // One host takes the image and has no room for a machine.
+    // One real agent stores the image. Its host is too small for any machine.
     let options =
         Options { controllers: 3, agents: 1, offer: Some((1, 1 << 20)), isolated: false, snapshot_every: None };
     let mut cluster = Cluster::start(root, options).await?;
@@ -190,7 +190,7 @@ pub fn client(cluster: &Cluster, number: usize) -> anyhow::Result<Client> {
     Ok(Client::new(&[cluster.endpoint(number % cluster.size())], &access.ca_pem, &access.token)?)
 }
 
-/// Creates a tenant with room for all machines, and what they are made of.
+/// Creates a tenant with quota for all machines, and the resources that the machines are created from.
 fn prepare(cluster: &Cluster, root: &Path, machines: usize) -> anyhow::Result<()> {
     let image = root.join("disk.raw");
     std::fs::write(&image, vec![7; 64 << 10])?;
@@ -217,10 +217,10 @@ fn prepare(cluster: &Cluster, root: &Path, machines: usize) -> anyhow::Result<()
         ],
         &["image", "import", &image, "--name", "disk", "--format", "raw", "--tenant", TENANT],
         &["flavor", "create", "small", "--vcpus", &vcpus, "--memory", &memory, "--disk", &disk],
-        // Pause recovery at the first silent host: the hosts of this cloud are silent together at its end.
+        // Pause recovery at the first silent host, because all hosts go silent together at the end of the benchmark.
         &["setting", "set", "recovery-pause-count", "1"],
         &["setting", "set", OVERCOMMIT_CPU, &closed],
-        // Thousands of hosts that share two cores with the controllers beat less often, and are late.
+        // Allow a long silence: thousands of hosts share two cores with the controllers, so their heartbeats are fewer and late.
         &["setting", "set", "node-silence-millis", "60000"],
     ];
     for command in commands {
@@ -314,8 +314,8 @@ async fn read_lists(cluster: &Cluster, clients: &[Client], machines: usize, ever
     Ok(Lists { writes_per_second, whole_millis: Quantiles::of(&whole), page_millis: Quantiles::of(&short) })
 }
 
-/// Waits until the log is at rest. Every machine that was created gets an entry of its own that there is no room for it, and
-/// these are not to be measured.
+/// Waits until the log is idle. Each created machine gets a log entry saying that there is no room for it, and these entries must
+/// not be measured.
 async fn at_rest(cluster: &Cluster) -> anyhow::Result<()> {
     let quiet = async || {
         let before = applied(cluster).await;
@@ -330,7 +330,7 @@ async fn applied(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(status.controllers.iter().map(|member| member.applied_index).max().unwrap_or(0))
 }
 
-/// Makes room for the machines; returns how many were given a host per second, from that change to the last.
+/// Makes room for the machines; returns how many were placed per second, from that change to the last placement.
 async fn place(client: &Client, machines: usize) -> anyhow::Result<f64> {
     let mut watch = client.watch(TENANT, None).await?;
     watch.next().await?;
@@ -369,12 +369,12 @@ async fn run(fleet: &Fleet, machines: usize) -> anyhow::Result<f64> {
     Ok(machines as f64 / began.elapsed().as_secs_f64())
 }
 
-/// Returns a time limit by the number of machines: a thousand a second are few.
+/// Returns a time limit that grows with the number of machines. It assumes a low rate of a thousand machines a second.
 fn patience(machines: usize) -> Duration {
     4 * PATIENCE + Duration::from_millis(machines as u64)
 }
 
-/// Kills a follower and starts it again; returns the seconds from its start until it is where the others are.
+/// Kills a follower and starts it again; returns the seconds from its start until it has caught up.
 async fn restart(cluster: &mut Cluster) -> anyhow::Result<f64> {
     let leader = cluster.leader().await.context("nobody leads")?;
     let follower = (leader + 1) % cluster.size();
@@ -398,8 +398,7 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
     fleet.in_new_session(4 * PATIENCE, &before).await?;
     let sessions_seconds = began.elapsed().as_secs_f64();
     cluster.settled(4 * PATIENCE).await?;
-    // Wait until the killed controller has all that was written meanwhile, or the next member that goes down would take the
-    // quorum along.
+    // Wait until the killed controller has caught up. Otherwise the quorum would be lost when the next member goes down.
     let leader = cluster.leader().await.context("nobody leads")?;
     let reached = applied_by(cluster, leader).await?;
     for controller in 0..cluster.size() {

@@ -17,7 +17,8 @@ use super::{KEYS, VALUE_BYTES, store::Store};
 pub enum Operation {
     Write,
     Read,
-    /// Reads what the asked member has, at once: the cost of a call and no more. Nothing that asks others can be faster.
+    /// Reads the member's local state at once, which costs only the call itself. No operation that involves other members can be
+    /// faster.
     Stale,
 }
 
@@ -42,7 +43,7 @@ pub struct Cell {
     pub p50_micros: u64,
     pub p99_micros: u64,
     pub p999_micros: u64,
-    /// CPU time of all members together, for each operation.
+    /// CPU time per operation in microseconds, summed over all members.
     pub server_cpu_micros: f64,
     pub operations: u64,
     pub errors: u64,
@@ -57,7 +58,7 @@ pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000, 3).expect("the bounds are constant")
 }
 
-/// Returns another value each time, because a compressor would notice equal ones.
+/// Returns a different value each time, because equal values would compress well.
 fn value(chance: &mut Chance) -> String {
     let mut text = String::with_capacity(VALUE_BYTES + 16);
     while text.len() < VALUE_BYTES {
@@ -146,7 +147,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Difference between the slowest and the fastest round, in hundredths of the median.
+    /// Difference between the slowest and the fastest round, in percent of the median.
     pub fn spread_percent(&self) -> f64 {
         let most = self.per_second.iter().copied().fold(0.0, f64::max);
         let least = self.per_second.iter().copied().fold(most, f64::min);
@@ -170,7 +171,7 @@ pub async fn one_client(store: Store, operation: Operation, end: Instant, chance
     paced_client(store, operation, end, chance, Duration::ZERO).await
 }
 
-/// Does the same, with no request sooner than `every` after the one before.
+/// Does the same as `one_client`, with at least `every` between two requests.
 pub async fn paced_client(
     mut store: Store,
     operation: Operation,

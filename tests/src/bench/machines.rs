@@ -25,20 +25,21 @@ use tonic::transport::Channel;
 use super::TENANT;
 use crate::demo::cloud::Cloud;
 
-/// The machine that keeps the network on the host and whose definition plain libvirt is given.
+/// Name of the template machine. It keeps the network present on the host, and plain libvirt gets a copy of its definition.
 const PATTERN: &str = "pattern";
 const HOST: &str = "h1";
-/// Size of the image, which boots into nothing: how far a guest comes is not measured here.
+/// Size of the image. The image boots nothing, because the guest's boot is not measured here.
 const IMAGE_BYTES: usize = 1 << 20;
 /// Time limit for a machine to start: an emulated one on a busy host starts within seconds.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Printed by the shell in the host at the end of each answer.
+/// Marker that the shell in the host prints after each command's output.
 const END: &str = "-- end of answer";
 
 #[derive(Debug, Serialize)]
 pub struct Creation {
     pub trefoil: Times,
-    /// Time from the acceptance until libvirtd began to start the domain, by its own log, to the millisecond.
+    /// Time from the acceptance of the request until libvirtd began to start the domain. It comes from libvirtd's log, with
+    /// millisecond precision.
     pub issued: Times,
     pub libvirt: Times,
     pub ratio_of_medians: f64,
@@ -53,7 +54,7 @@ pub struct Times {
     pub p99_micros: u64,
 }
 
-/// The parts that are needed here of the file that `trefoil up` wrote for the operator.
+/// The fields that are needed here from the operator's file, which `trefoil up` wrote.
 #[derive(Deserialize)]
 struct ClientFile {
     endpoints: Vec<String>,
@@ -92,7 +93,7 @@ async fn in_cloud(cloud: &Cloud, pairs: usize) -> Result<Creation> {
     let (mut ours, mut issued, mut plain) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..pairs {
         let name = format!("pair-{pair}");
-        // The first system changes from pair to pair.
+        // Alternate which system goes first in each pair.
         if pair % 2 == 1 {
             plain.push(pattern.start(&mut host, &name)?);
         }
@@ -110,7 +111,7 @@ async fn in_cloud(cloud: &Cloud, pairs: usize) -> Result<Creation> {
     Ok(Creation { trefoil, issued, libvirt, ratio_of_medians })
 }
 
-/// Creates a tenant with an image and a network, both on the host already because a machine uses them.
+/// Creates a tenant with an image and a network. One machine uses both, so that they are already on the host.
 fn furnish(cloud: &Cloud) -> Result<()> {
     let image = cloud.dir().join("image.raw");
     std::fs::write(&image, vec![7; IMAGE_BYTES])?;
@@ -124,9 +125,9 @@ fn furnish(cloud: &Cloud) -> Result<()> {
 
 struct Created {
     id: String,
-    /// Time at which the answer to `vm create` came, by the wall clock, as the host's logs have it.
+    /// Time at which the answer to `vm create` arrived. It is wall clock time, as in the host's logs.
     accepted: SystemTime,
-    /// Time from then until the machine is known to run.
+    /// Time from `accepted` until the machine is known to run.
     until_running: Duration,
 }
 
@@ -172,7 +173,7 @@ impl Times {
     }
 }
 
-/// A shell among the host's processes and files.
+/// A shell inside the host, which sees the host's processes and files.
 struct Shell {
     child: Child,
     input: ChildStdin,
@@ -222,7 +223,7 @@ impl Drop for Shell {
     }
 }
 
-/// The definition of a machine of the cloud, for making the same without the cloud.
+/// The definition of one of the cloud's machines, used to create an identical machine without the cloud.
 struct Pattern {
     xml: String,
     disk: String,
@@ -252,8 +253,8 @@ impl Pattern {
         })
     }
 
-    /// Returns the same domain under another name: without the mark, so that the agent leaves it alone, and without what must
-    /// be unique.
+    /// Returns the same domain under another name. Removes the cloud's mark, so that the agent leaves the domain alone, and all
+    /// values that must be unique.
     fn renamed(&self, name: &str) -> String {
         let mut kept = String::new();
         let mut in_mark = false;

@@ -17,9 +17,9 @@ use super::{
     store::Store,
 };
 
-/// Clients that write meanwhile.
+/// Number of clients that write during profiling.
 pub const WRITERS: usize = 64;
-/// Samples per second: not a round number, so that it beats with no clock of the program.
+/// Samples per second. It is not a round number, so that sampling is not in step with any timer of the program.
 const HERTZ: &str = "499";
 /// Number of functions that are reported.
 const MOST: usize = 16;

@@ -14,7 +14,7 @@ use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
 use super::{TENANT, etcd::proto};
 
-/// Time limit of a request: nobody waits longer for a page.
+/// Timeout of a request. No user waits longer for a page.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub enum Store {
     },
 }
 
-/// Returns clients, each of which begins with another member.
+/// Returns clients that each start at a different member.
 ///
 /// # Errors
 /// When an endpoint or the token is malformed.
@@ -98,7 +98,7 @@ impl Store {
         outcome.map_err(|status| anyhow!("{}", status.message()))
     }
 
-    /// Reads a value: linearizable, or what that member has.
+    /// Reads a value. The read is linearizable, or from the member's local state if `stale` is set.
     ///
     /// # Errors
     /// With what the server or the transport said, or when the key is not there.

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::{KEYS, TENANT, growth, load, store};
 
-/// Watchers that share a connection: a server takes a bounded number of streams on each.
+/// Number of watchers that share a connection. A server limits the streams per connection.
 const A_CONNECTION: usize = 50;
 /// Number of changes, each made after the one before has reached everybody.
 const CHANGES: usize = 50;
@@ -21,10 +21,10 @@ const CHANGES: usize = 50;
 pub struct Watching {
     pub watchers: usize,
     pub changes: usize,
-    /// Time from the request that makes the change to a watcher's knowledge of it, the median.
+    /// Median time from the request that makes a change until a watcher receives the change.
     pub p50_millis: f64,
     pub p99_millis: f64,
-    /// Time until the last watcher knows, the median of the changes.
+    /// Time until the last watcher receives a change, as the median over all changes.
     pub all_millis: f64,
 }
 

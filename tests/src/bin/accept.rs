@@ -6,7 +6,7 @@ use clap::{Parser, ValueEnum};
 use jepsen::interrupt::asked_to_end;
 use tests::accept::{self, Part};
 
-/// Tries what the product promises, on clouds that it makes and removes
+/// Tests what the product promises, on clouds that it creates and removes
 ///
 /// No running cloud is touched. The exit status is 0 when every bar was reached, 1 when one was missed, and 2 when something
 /// could not be tried on this machine.

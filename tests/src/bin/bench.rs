@@ -6,7 +6,7 @@ use clap::Parser;
 use jepsen::interrupt::asked_to_end;
 use tests::bench::{self, Settings, table};
 
-/// The allocator of the client program: clients here shall cost what they cost their users.
+/// The same allocator as in the client program, so that clients cost the same here as for real users.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -38,6 +38,6 @@ async fn main() -> ExitCode {
         () = asked_to_end() => demo::interrupted(),
     };
     let clean = (arguments.keep && verified) || demo::clean_up(&cloud);
-    // An interrupted story may still wait for something; do not wait for it.
+    // Exit at once, because an interrupted story may still be waiting for something.
     std::process::exit(i32::from(!(verified && clean)));
 }

@@ -32,14 +32,14 @@ struct Sabotage {
     file: String,
     from: String,
     to: String,
-    /// `simulation`, or package, target (`lib` or a test's file) and the test's name.
+    /// The test that must fail: `simulation`, or a package, a target (`lib` or a test's file) and the test's name.
     caught_by: String,
 }
 
 enum Verdict {
     Caught(String),
     Survived,
-    /// The list is wrong: nothing can be said.
+    /// The entry in the list is invalid, so there is no verdict.
     Void(String),
 }
 
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<bool> {
     let (root, tree) = places()?;
     let mut list: Sabotages = toml::from_str(&fs::read_to_string(root.join("tests/sabotages.toml"))?)?;
-    // Neighbours then need the same crates, so less is built anew.
+    // Sort by test, so that consecutive sabotages need the same crates and less is rebuilt.
     list.sabotage.sort_by(|a, b| a.caught_by.cmp(&b.caught_by));
     copy(root, &tree)?;
     let (mut caught, mut others) = (0, 0);

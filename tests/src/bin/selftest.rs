@@ -17,7 +17,7 @@ use clap::Parser;
 use serde::Deserialize;
 use tests::tree::{cargo, copy, last_error, places, replace};
 
-/// Placeholder of the switch in the list.
+/// Placeholder in the list of bugs for the switch that turns a bug on.
 const SWITCH: &str = "{{bug}}";
 const VARIABLE: &str = "TREFOIL_SEEDED_BUG";
 /// Exit statuses of `trefoil-jepsen`.
@@ -29,7 +29,7 @@ struct Arguments {
     /// Run only bugs whose name contains this
     #[arg(long)]
     only: Option<String>,
-    /// Number of seeds that a bug must survive; not each run meets the one moment that some need
+    /// Number of seeds to try before a bug counts as missed; some bugs need a timing that not every run hits
     #[arg(long, default_value_t = 3)]
     seeds: u64,
     /// Build optimised: slower to build, faster to run.
@@ -56,7 +56,8 @@ struct Bug {
     place: Vec<Place>,
 }
 
-/// A replacement. The same place may have several bugs: a later one finds what an earlier one has left.
+/// A replacement in a source file. Several bugs may change the same place; a later replacement applies to the result of the earlier
+/// ones.
 #[derive(Deserialize)]
 struct Place {
     file: String,
@@ -80,7 +81,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
     let list: Bugs = toml::from_str(&fs::read_to_string(root.join("tests/seeded-bugs.toml"))?)?;
     copy(root, &tree)?;
     let built = build(&tree, &list, arguments.release);
-    // Make the copy sound again, whatever came of the run.
+    // Restore the copy of the source tree, whatever the outcome of the run.
     copy(root, &tree)?;
     let binary = built?;
 
@@ -133,7 +134,7 @@ fn build(tree: &Path, list: &Bugs, release: bool) -> Result<PathBuf> {
     Ok(tree.with_file_name("target").join(profile).join("trefoil"))
 }
 
-/// Returns what was found, if it was found by the checker that the list names.
+/// Runs the tests against a bug. Returns the finding, if the checker that the list names reported it.
 fn notice(binary: &Path, bug: &Bug, seed: u64) -> Result<Option<String>> {
     let (status, said) = jepsen(binary, &bug.run, seed, Some(&bug.name))?;
     let found = said.lines().find(|line| line.starts_with(&bug.caught_by) && line.contains("BROKEN"));

@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     }
     println!("building the later version");
     let built = cargo(&tree, &["build", "-p", "trefoil", "--bin", "trefoil", "--quiet"], false)?;
-    // Make the copy sound again, whatever came of the build.
+    // Restore the copy of the source tree, whatever the outcome of the build.
     copy(root, &tree)?;
     ensure!(built.status.success(), "the later version does not compile: {}", last_error(&built.stderr));
 

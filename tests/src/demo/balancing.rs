@@ -16,7 +16,7 @@ use super::{
 
 const REQUESTS: usize = 8;
 
-/// The first two guests serve, the third asks.
+/// Runs the load balancer demonstration. The first two guests are the servers, and the third is the client.
 ///
 /// # Errors
 /// When it cannot be made, or somebody answers who should not.

@@ -26,18 +26,19 @@ use super::{
     guest::Guest,
 };
 
-/// A connection is lost after this silence.
+/// A connection counts as lost after this time without data.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// A held connection sends so many lines, with a pause after each, before it asks for its answer: four seconds.
+/// Number of lines that a held connection sends before it asks for its answer. With a pause after each line, that takes four
+/// seconds.
 const HELD_LINES: u32 = 16;
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The namespace has no name afterwards, and ends with the last clone of this.
+/// Handle of the client's network namespace. The namespace is unnamed after its setup, and ends when the last clone is dropped.
 #[derive(Clone)]
 pub struct Caller(Arc<File>);
 
 impl Caller {
-    /// Takes the place of a stopped machine, whose network is the only one of its host.
+    /// Takes over the network connection of a stopped machine. Its network must be the only one on its host.
     pub fn instead_of(cloud: &Cloud, guest: &Guest) -> Result<Self> {
         const PLUG: &str = r#"
             bridge=$(nsenter -n$host ip -br link show type bridge | grep -o '^tfb[^ ]*')
@@ -77,7 +78,7 @@ impl Caller {
         self.spawn(move || get(to, path, 0, patience)).join().expect("a request does not panic")
     }
 
-    /// Opens `rate` connections a second, whatever becomes of earlier ones, and keeps `held` long ones open.
+    /// Opens `rate` connections a second, without waiting for earlier ones, and keeps `held` long connections open.
     pub fn load(&self, to: SocketAddr, rate: u32, held: u32) -> Load {
         let shared = Arc::new(Shared::default());
         let it = shared.clone();
@@ -147,7 +148,7 @@ impl Shared {
     }
 }
 
-/// Connections by the server that answered, and by what went wrong.
+/// Connection counts: served connections by server, and lost connections by error.
 #[derive(Clone, Default)]
 pub struct Tally {
     pub served: BTreeMap<String, u64>,
@@ -167,7 +168,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Connections that are made until this is ended or dropped.
+/// A load generator that opens connections until it is ended or dropped.
 pub struct Load {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -178,7 +179,7 @@ impl Load {
         self.shared.tally.lock().expect("nobody panics with it").clone()
     }
 
-    /// Waits for the connections that are open, and counts all.
+    /// Waits for the open connections to finish, and returns the final counts.
     pub fn end(mut self) -> Tally {
         self.shared.over.store(true, Ordering::Relaxed);
         self.thread.take().into_iter().for_each(|thread| thread.join().expect("a request does not panic"));

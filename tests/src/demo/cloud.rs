@@ -19,7 +19,7 @@ pub struct Cloud {
 
 /// Directory with the names of network namespaces.
 const NAMED: &str = "/run/netns";
-/// Interval between two looks at something that is waited for.
+/// Polling interval while waiting for a condition.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 impl Cloud {
@@ -40,12 +40,13 @@ impl Cloud {
         &self.dir
     }
 
-    /// Returns the file with the operator's access.
+    /// Returns the path of the operator's client configuration.
     pub fn config(&self) -> PathBuf {
         self.dir.join("client.toml")
     }
 
-    /// Returns the prefix of this cloud's network namespaces, by those in which its processes run; `None` when there are none.
+    /// Returns the prefix of this cloud's network namespaces, taken from the namespaces in which its processes run; `None` when
+    /// there are none.
     ///
     /// # Errors
     /// When processes or namespaces cannot be listed.
@@ -97,7 +98,7 @@ impl Cloud {
         Ok(self.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
     }
 
-    /// Starts a shell among the processes and files of a host, to be written to and read from.
+    /// Starts a shell inside a host, with pipes for its input and output.
     ///
     /// # Errors
     /// When it does not start.
@@ -133,7 +134,7 @@ impl Cloud {
     }
 }
 
-/// Returns the output of a command that ended well.
+/// Returns the output of a command, or an error if the command failed.
 ///
 /// # Errors
 /// With what it said when it did not.
@@ -144,7 +145,7 @@ pub fn finish(what: &str, output: &Output) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Asks until there is an answer.
+/// Polls `ask` until it returns a value.
 ///
 /// # Errors
 /// With the name of what was waited for, and with the last trouble, when the patience is over.
@@ -185,7 +186,7 @@ pub fn processes_of(dir: &Path) -> Result<Vec<u32>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        // A process that ends while it is looked at is not left.
+        // A process that exits during this scan does not count as left over.
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
         if pid != std::process::id() && line.windows(needle.len()).any(|part| part == needle) {
             found.push(pid);

@@ -132,7 +132,7 @@ impl Guest {
         Ok(info)
     }
 
-    /// Returns the name of the guest that answers this one at an address of its network; `None` when nobody does.
+    /// Makes this guest send a request to `ip` in its network. Returns the name of the guest that answers; `None` when nobody does.
     ///
     /// # Errors
     /// When the guest itself does not answer: then nothing is known.

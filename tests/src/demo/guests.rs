@@ -20,7 +20,7 @@ use super::{
     teller::Teller,
 };
 
-/// The host of all these machines: each host has frozen machines of its own.
+/// The host for all these machines. They use one host, because each host keeps its own frozen machines.
 pub const HOST: &str = "h1";
 /// Interval between the attempts to reach a machine that is timed.
 const KNOCK: Duration = Duration::from_millis(20);
@@ -34,7 +34,7 @@ pub(super) fn story(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
     steps(cloud, teller)
 }
 
-/// Runs the steps on a cloud that is up, and leaves no machine.
+/// Runs the steps on a running cloud, and leaves no machine behind.
 pub(super) fn steps(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
     let owner = Owner::new(cloud, &build_image(&[])?)?;
     teller.step("a warm image: its first machine boots, the next starts from a frozen one", || {
@@ -78,7 +78,7 @@ impl<'a> Owner<'a> {
         others.try_for_each(|name| self.ask(&format!("node {verb} {name}")).map(drop))
     }
 
-    /// Times the image's first machine, and waits until its host has frozen one like it.
+    /// Times the start of the image's first machine, and waits until its host has a frozen machine of the same kind.
     pub fn first(&self, name: &str, flavor: &str) -> Result<Duration> {
         let took = self.timed(name, &format!("--image warm --flavor {flavor} --network blue"), None)?;
         until("the host has frozen a machine", BOOT, || Ok(self.frozen()))?;
@@ -122,7 +122,7 @@ impl<'a> Owner<'a> {
         asking.join().map_err(|_| anyhow!("the client panicked"))?
     }
 
-    /// Waits for the end of a machine's boot; returns what its host says of it.
+    /// Waits for the end of a machine's boot; returns its host's report about it.
     pub fn booted(&self, name: &str) -> Result<Value> {
         until(&format!("{name} has finished its boot"), BOOT, || {
             let guest = &self.ask(&format!("vm show {name}"))?["guest"];
@@ -130,7 +130,7 @@ impl<'a> Owner<'a> {
         })
     }
 
-    /// Does the same as [`Self::booted`], and fails after a cold boot.
+    /// Does the same as [`Self::booted`], but fails if the machine had a cold boot.
     pub fn must_be_warm(&self, name: &str) -> Result<()> {
         let process = self.booted(name)?;
         ensure!(process["warm_millis"].as_u64() > Some(0), "{name} did not start warm: {process}");
@@ -147,7 +147,7 @@ impl<'a> Owner<'a> {
         Ok(said.strip_suffix("rc=0\n").with_context(|| said.clone())?.lines().map(str::to_owned).collect())
     }
 
-    /// Returns the CPUs, the MiB of memory and the boots that a guest counts.
+    /// Returns the number of CPUs, the memory in MiB and the number of boots, as the guest sees them.
     pub fn counts(&self, name: &str) -> Result<[u64; 3]> {
         let lines = self.inside(
             name,
@@ -157,7 +157,7 @@ impl<'a> Owner<'a> {
         numbers.try_into().map_err(|_| anyhow!("{name} says {lines:?}"))
     }
 
-    /// Resizes a machine from `small` to `medium`, and checks that its guest has that without a boot.
+    /// Resizes a machine from `small` to `medium`, and checks that its guest gets the new size without a reboot.
     pub fn grows(&self, name: &str) -> Result<String> {
         let [cpus, mib, boots] = self.counts(name)?;
         let said = self.cloud.run(&["vm", "resize", name, "medium", "--tenant", self.tenant.name])?;

@@ -63,8 +63,8 @@ pub fn live(cloud: &Cloud, guest: &Guest, to: &str) -> Result<(Guest, String)> {
     Ok((moved, said))
 }
 
-/// Notes when the machine answers a ping in its network on this host. HTTP is too slow a clock: an emulated guest takes
-/// longer to answer than it stands still.
+/// Records the times at which the machine answers a ping in its network on this host. HTTP would be too coarse: an emulated guest
+/// takes longer to answer than the migration pauses it.
 fn listen(cloud: &Cloud, guest: &Guest, host: &str, over: &AtomicBool, heard: &Mutex<Vec<Instant>>) {
     let ping = ["lab", "tenant-exec", host, &guest.tenant.network, "ping", "-n", "-q", "-c", "1", "-W", "1", &guest.ip];
     while !over.load(Ordering::Relaxed) {

@@ -24,7 +24,7 @@ pub struct Outside(File);
 impl Outside {
     pub fn of(cloud: &Cloud) -> Result<Self> {
         let switch = format!("{}sw", cloud.mark()?.context("the cloud has no namespaces")?);
-        // A bridge without a MAC address of its own changes it when ports come and go.
+        // Give the bridge a fixed MAC address. Otherwise the address changes when ports are added or removed.
         let script = format!(
             "ip -n {switch} link set under address 06:77:0a:4d:ff:01; ip -n {switch} address replace {ADDRESS}/16 dev under"
         );
@@ -49,7 +49,7 @@ impl Outside {
     }
 }
 
-/// A page of a guest that has no end: ten numbered lines a second.
+/// An endless download from a guest, at ten numbered lines a second.
 pub struct Download {
     page: BufReader<TcpStream>,
     lines: u64,
@@ -71,7 +71,8 @@ impl Download {
         until("the download stalls", CHANGE, || Ok(self.goes_on().is_err().then_some(self.lines)))
     }
 
-    /// Reads until more has come than had arrived by now; returns the number of lines, of which none is missing.
+    /// Reads until new data arrives, beyond what was already received. Returns the number of lines, and checks that none is
+    /// missing.
     pub fn goes_on(&mut self) -> Result<u64> {
         let mut arrived = self.page.buffer().len() + self.page.get_ref().peek(&mut vec![0; 1 << 20])?;
         loop {

@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Status {
     pub leader: u64,
-    /// Id, name in the lab, and role.
+    /// The id, the name in the lab, and the role of each controller.
     pub controllers: Vec<(u64, String, String)>,
     pub hashes_agree: bool,
     pub applied: u64,

@@ -19,8 +19,8 @@ use super::{
     story::{CHANGE, domains, rows},
 };
 
-/// Backs a machine up, cuts the power of its host, and finds it running elsewhere with what the backup had; then switches
-/// the host on again and sees that it does not keep what was given away.
+/// Backs a machine up, cuts the power of its host, and checks that the machine runs elsewhere with the backup's data. Then switches
+/// the host on again, and checks that it drops its old copy of the machine.
 ///
 /// # Errors
 /// Of the first thing that is not as it should be.
@@ -79,8 +79,8 @@ fn nothing_left(cloud: &Cloud) -> Result<()> {
     })
 }
 
-/// Parts the leader and a host from everybody else: the host hears the old leader and nobody besides. Its machine that
-/// may never run twice is stopped there before it runs elsewhere, and the old leader changes nothing any more.
+/// Partitions the leader and a host from everybody else, so that the host hears only the old leader. Checks that the host's
+/// exclusive machine is stopped there before it runs elsewhere, and that the old leader can change nothing any more.
 ///
 /// # Errors
 /// Of the first thing that is not as it should be.
@@ -194,8 +194,7 @@ impl Truth {
         }
     }
 
-    /// Returns how many changes were seen, and how many seconds the machine ran nowhere; an error when it ever ran on two
-    /// hosts.
+    /// Returns how many changes were seen, and how many seconds the machine ran nowhere. Fails if it ever ran on two hosts at once.
     fn end(mut self, guest: &Guest) -> Result<(usize, f64)> {
         self.stop();
         let changes = self.changes(&guest.id);

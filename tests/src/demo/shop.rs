@@ -33,7 +33,7 @@ pub struct Shop {
     pub servers: Vec<Guest>,
 }
 
-/// `trefoil lb autoscale`, until this is dropped.
+/// A running `trefoil lb autoscale`, which is stopped when this value is dropped.
 pub struct Scaler(Child);
 
 impl Drop for Scaler {
@@ -48,7 +48,7 @@ fn ask(cloud: &Cloud, line: &str) -> Result<Value> {
     cloud.ask(&words.chain(["--tenant", "acme"]).collect::<Vec<_>>())
 }
 
-/// Returns a script that carries the server. The guest image has this machine's C library.
+/// Returns a user data script with the server program embedded. The guest image has this machine's C library.
 fn user_data(cloud: &Cloud) -> Result<String> {
     let build = [
         "-ec",
@@ -71,7 +71,7 @@ pub fn port_of(shown: &Value, port: u16) -> Result<SocketAddr> {
 }
 
 impl Shop {
-    /// Starts the cloud, and waits until all servers are in.
+    /// Starts the cloud, and waits until the load balancer uses all servers.
     pub fn open(cloud: &Cloud) -> Result<Self> {
         let images = [("guest", build_image(&[])?), ("director", build_image(&["--director"])?)];
         cloud.up()?;
@@ -127,7 +127,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Runs a script in `web-2`; returns the seconds until it has this state, and the reason.
+    /// Runs a script in `web-2`. Returns the seconds until that server reaches `state`, and the reason for the state.
     pub fn turn(&self, script: &str, state: &str) -> Result<(f64, String)> {
         let began = Instant::now();
         self.inside(1, script)?;
@@ -139,7 +139,7 @@ impl Shop {
         self.caller.load(self.address, rate, held)
     }
 
-    /// Has a fourth server come and go by this target.
+    /// Starts autoscaling between three and four servers. `target` is the option that sets the load to aim at.
     pub fn scale(&self, target: &str) -> Result<Scaler> {
         self.ask(&format!("lb scale shop --min 3 --max 4 {target} --image guest --user-data SERVE"))?;
         Ok(Scaler(self.cloud.start(&["lb", "autoscale", "--window", "3s"])?))
@@ -154,7 +154,7 @@ impl Shop {
     }
 }
 
-/// Waits until so many servers have answered.
+/// Waits until `servers` different servers have answered.
 pub fn served_by(load: &Load, servers: usize) -> Result<()> {
     until(&format!("{servers} servers answer"), CHANGE, || {
         ensure!(load.tally().served.len() >= servers, "{}", load.tally());
@@ -162,7 +162,7 @@ pub fn served_by(load: &Load, servers: usize) -> Result<()> {
     })
 }
 
-/// Ends a load of which nothing may be lost.
+/// Ends the load, and fails if any connection was lost.
 fn whole(load: Load, servers: usize) -> Result<String> {
     served_by(&load, servers)?;
     let tally = load.end();
@@ -170,7 +170,7 @@ fn whole(load: Load, servers: usize) -> Result<String> {
     Ok(tally.to_string())
 }
 
-/// Tells the story of a load balancer.
+/// Runs the load balancer demonstration.
 pub fn story(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
     let (mut shop, show) = (None, || cloud.run(&["lb", "show", "shop", "--tenant", "acme"]));
     teller.step("a cloud with three servers behind one address", || {

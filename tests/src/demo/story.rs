@@ -20,7 +20,7 @@ use super::{
 
 /// Range of both tenants' networks.
 const RANGE: &str = "10.0.0.0/24";
-/// An address of the hosts' own network that none of them has.
+/// An unused address in the hosts' own network.
 const FLOATING: &str = "10.77.200.1";
 pub(crate) const CHANGE: Duration = Duration::from_secs(120);
 
@@ -36,7 +36,7 @@ pub fn all(cloud: &Cloud, teller: &mut Teller) -> Result<()> {
     })?;
     teller.step("three controllers and three hosts with libvirt", || {
         cloud.up()?;
-        // The hosts share this machine's CPUs, so how busy those are says nothing about which host is idlest.
+        // Ignore CPU load in placement: the hosts share this machine's CPUs, so the load does not show which host is idlest.
         cloud.ask(&["setting", "set", "weight-cpu", "0"])?;
         whole_cloud(cloud)
     })?;
@@ -127,7 +127,7 @@ fn whole_cloud(cloud: &Cloud) -> Result<String> {
     Ok(format!("leader {}, hosts with {}", status.leader_name()?, kinds.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
-/// Returns the rows of a list, whether it comes bare or with its page.
+/// Returns the rows of a list, whether the reply is a bare array or a page object.
 pub(crate) fn rows(reply: Value, name: &str) -> Result<Vec<Value>> {
     let rows = if reply.is_array() { reply } else { reply[name].clone() };
     rows.as_array().cloned().with_context(|| format!("no list of {name}"))
@@ -219,13 +219,13 @@ fn isolated(cloud: &Cloud, rival: &Tenant, guests: &[Guest]) -> Result<String> {
         }
     }
     ensure!(refused >= 2, "only {refused} of the addresses were unreachable");
-    // The same question inside the tenant is answered, so it was not the network that was down.
+    // The same request succeeds inside the tenant, which proves that the network was not simply down.
     let inside = guests[0].asks(cloud, &guests[1].ip)?;
     ensure!(inside.as_deref() == Some("web-2"), "inside the tenant {inside:?} answered");
     Ok(format!("spy on {} at {}; {refused} addresses of acme are silent to it, one is its own", spy.node, spy.ip))
 }
 
-/// Checks that the machine answers a host at its floating IP.
+/// Checks that a host can reach the machine at its floating IP.
 fn called(cloud: &Cloud, guest: &Guest, from: &str) -> Result<String> {
     let ask = format!("curl -sS -m 5 http://{FLOATING}/cgi-bin/info");
     let heard = until(&format!("{} answers at {FLOATING}", guest.name), CHANGE, || {
@@ -341,7 +341,7 @@ fn delete(cloud: &Cloud, guest: &Guest) -> Result<String> {
 
 /// Checks that the total is the exact sum of the lines, rounded once.
 fn check_total(bill: &Value, lines: &[Value]) -> Result<()> {
-    // Nano-units x thousandths x milliseconds per hour, as the lines have it.
+    // Divisor from a line's exact amount to nano-units: 1000 (weights are in thousandths) times the milliseconds in an hour.
     const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
     let exact =
         |line: &Value| line["exact"].as_str().and_then(|text| text.parse::<u128>().ok()).context("no exact amount");
@@ -370,7 +370,7 @@ fn bill(cloud: &Cloud, tenant: &str) -> Result<String> {
         ensure!(times.windows(2).all(|pair| pair[0].1 <= pair[1].0), "{resource} is paid for twice at a time");
     }
     let suspended = lines.iter().filter(|line| line["status"] == "suspended").count();
-    // The machine was suspended by hand, and again while it was handed over, if that took a millisecond.
+    // The machine was suspended once by hand. It has a second line if its hand-over took at least a millisecond.
     ensure!((1..=2).contains(&suspended), "{suspended} lines for a suspended machine instead of 1 or 2");
     cloud.run(&["bill", "show", "--tenant", tenant])
 }

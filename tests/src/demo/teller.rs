@@ -25,7 +25,7 @@ impl Teller {
     pub fn step(&mut self, what: &str, work: impl FnOnce() -> Result<String>) -> Result<()> {
         let began = Instant::now();
         print!("{:>6.1} s  {what} ", self.began.elapsed().as_secs_f64());
-        // A terminal that went away is no reason to stop.
+        // Ignore errors, so that a closed terminal does not stop the demonstration.
         let _ = std::io::stdout().flush();
         match work() {
             Ok(seen) => {

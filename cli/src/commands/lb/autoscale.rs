@@ -17,15 +17,15 @@ use serde_json::json;
 use super::millis;
 use crate::context::{Context, all_pages, read};
 
-/// Looks at a load balancer so many times in a window.
+/// Number of times that a load balancer is polled per window.
 const LOOKS: u32 = 10;
 
-/// CPU time of a machine in milliseconds, and when it was read.
+/// A sample of a machine: when it was read, and the CPU time in milliseconds.
 type Sample = (Instant, u64);
-/// Hosts tell the CPU time at intervals of some seconds.
+/// Time span over which CPU load is measured. Hosts report CPU time only every few seconds.
 const SPAN: Duration = Duration::from_secs(10);
 
-/// Runs until it is stopped. What the cloud refuses or does not answer is asked again after the next look.
+/// Runs until it is stopped. A request that is refused or not answered is retried after the next poll.
 ///
 /// # Errors
 /// When nothing can be printed any more.
@@ -62,7 +62,7 @@ pub async fn run(window: Duration, grace: Duration, context: &Context) -> Result
     }
 }
 
-/// Prints what was asked for, and what the cloud said to it when it refused.
+/// Prints the scaling request, and the error if the cloud refused it.
 fn tell(context: &Context, lb: &Balancer, ask: &Ask, refused: Option<String>) -> Result<(), ApiError> {
     let (told, mut shown) = match ask {
         Ask::Grow(by) => (format!("{by} more"), json!({ "add": by })),
@@ -89,7 +89,7 @@ async fn look(
     let (mut seen, began) = (Vec::new(), Instant::now());
     for listed in listed.into_iter().filter(|lb| lb.scaling.is_some()) {
         let body = NamedRef { tenant: listed.tenant.clone(), name: listed.id.clone(), stale: false };
-        // One that cannot be seen must not hold up the others.
+        // Skip a load balancer that cannot be read, so that it does not hold up the others.
         let Ok(lb) = read!(context, get_balancer, body) else { continue };
         let Some(scaling) = &lb.scaling else { continue };
         let mut servers = Vec::new();
@@ -113,11 +113,11 @@ async fn look(
     Ok(seen)
 }
 
-/// Returns the use of the machine's CPUs over the last `SPAN`, in thousandths.
+/// Returns the machine's CPU usage over the last `SPAN`, in per mille.
 fn load(vm: &Vm, samples: &mut BTreeMap<String, VecDeque<Sample>>) -> Option<u64> {
     let used = vm.usage.as_ref()?.cpu_time_millis;
     let samples = samples.entry(vm.id.clone()).or_default();
-    // After a reboot the count begins anew.
+    // The CPU time counter restarts after a reboot.
     if samples.back().is_some_and(|(_, before)| *before > used) {
         samples.clear();
     }

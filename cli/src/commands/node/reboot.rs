@@ -37,7 +37,7 @@ pub struct RebootArgs {
 /// The node before its reboot, and the machines that ran on it.
 struct Watched {
     before: Node,
-    /// Machines that were on, by id.
+    /// Ids of the machines that were on before the reboot.
     on: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ pub async fn reboot(args: RebootArgs, context: &Context) -> Result<(), ApiError>
     }
     if args.drain && !watched.before.cordoned {
         let body = CordonNodeRequest { name, cordoned: false };
-        // The drain used the command's own request id.
+        // Use another request id, because the drain has used the command's own.
         let uncordoned = context
             .client
             .mutate(new_request_id(), body, |mut stub, request| async move { stub.cordon_node(request).await });
@@ -74,8 +74,8 @@ fn on(vms: &[Vm]) -> Vec<String> {
     vms.iter().filter(|vm| matches!(vm.status.as_str(), "running" | "suspended")).map(|vm| vm.id.clone()).collect()
 }
 
-/// Waits until the node and its machines are back. The reboot goes on when this is interrupted. A controller may run on the
-/// node itself, so a time without answers is no failure.
+/// Waits until the node and its machines are back. The reboot continues if the wait is interrupted. Unanswered requests are no
+/// failure, because a controller may run on the node itself.
 async fn until_back(watched: &Watched, wait: &WaitArgs, context: &Context) -> Result<Node, ApiError> {
     let give_up = Instant::now() + wait.limit();
     let mut shown = String::new();

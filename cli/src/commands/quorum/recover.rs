@@ -52,8 +52,8 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
     Ok(())
 }
 
-/// Returns the empty list of controllers to fence, when this one is alone in its quorum. Such a controller is recovered only to
-/// get a new recovery key.
+/// Returns an empty list of controllers to fence if this controller is the only member of its quorum. Such a controller is
+/// recovered only to get a new recovery key.
 fn alone(data: &Path, root: Option<&Root>) -> Option<Vec<u64>> {
     let survivor = controller::survivor(data).ok()?;
     (matches!(root, Some(Root::New)) && survivor.others.is_empty()).then(Vec::new)

@@ -24,15 +24,16 @@ use crate::{
     output::{self, Format, printable},
 };
 
-/// Ctrl-], as in telnet and `virsh console`.
+/// The escape key: Ctrl-], as in telnet and `virsh console`.
 const ESCAPE: u8 = 0x1d;
-/// Time for the guest's answer to the last input from a pipe.
+/// Time to wait for the guest's output after the last input from a pipe.
 const LINGER: Duration = Duration::from_secs(2);
-/// Keys that wait to be sent. The escape is read while the guest is slow, unless more than this was pasted.
+/// Capacity of the queue of unsent keys. The escape key still works while the guest is slow, unless more than this was pasted.
 const KEYS_AHEAD: usize = 64 << 10;
-/// Time for which a broken stream is opened again: enough for an agent's restart.
+/// Time for which a broken stream is retried: enough for an agent's restart.
 const RECONNECT: Duration = Duration::from_secs(30);
-/// Asks a terminal where its cursor is. Shells send it with each prompt, and the terminal types the answer.
+/// Escape sequence that asks a terminal for its cursor position. Shells send it with each prompt, and the terminal answers as if
+/// keys were typed.
 const CURSOR_QUERY: &str = "\x1b[6n";
 
 #[derive(Debug, Args)]
@@ -51,7 +52,7 @@ pub(super) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), ApiE
     if args.log {
         return log(args.target.vm, args.bytes, context).await;
     }
-    // Go on by id: another machine may take the name.
+    // Use the id from here on: another machine may take the name.
     let vm = get(args.target.vm, false, context).await?;
     let mut terminated = signal(SignalKind::terminate()).map_err(unusable)?;
     let interactive = std::io::stdin().is_terminal();
@@ -89,7 +90,7 @@ async fn show(vm: &str, context: &Context) -> Result<(), ApiError> {
             match context.format {
                 _ if text.is_empty() => {}
                 Format::Json => output::write(format!("{}\n", json!({ "output": text })).as_bytes())?,
-                // Nobody waits for the answers to old queries.
+                // Remove cursor queries from old output: the guest no longer waits for their answers.
                 Format::Table if asked.after.is_empty() => output::write(text.replace(CURSOR_QUERY, "").as_bytes())?,
                 Format::Table => output::write(&part.data)?,
             }
@@ -102,7 +103,7 @@ async fn show(vm: &str, context: &Context) -> Result<(), ApiError> {
     }
 }
 
-/// Queues the keys, and returns at the escape. At the end of the input it closes the queue and never returns.
+/// Queues the typed keys, and returns at the escape key. At the end of the input it closes the queue and never returns.
 async fn read_keys(keys: mpsc::Sender<u8>, interactive: bool) -> Result<(), ApiError> {
     let mut input = tokio::io::BufReader::new(tokio::io::stdin());
     loop {
@@ -117,7 +118,7 @@ async fn read_keys(keys: mpsc::Sender<u8>, interactive: bool) -> Result<(), ApiE
     std::future::pending().await
 }
 
-/// Sends the keys in order; those that were typed during a call go together in the next.
+/// Sends the keys in order. Keys that were typed during one call are sent together in the next.
 async fn send(vm: &str, mut keys: mpsc::Receiver<u8>, interactive: bool, context: &Context) -> Result<(), ApiError> {
     let mut data = Vec::new();
     while keys.recv_many(&mut data, MAX_CONSOLE_INPUT_BYTES).await > 0 {
@@ -128,7 +129,7 @@ async fn send(vm: &str, mut keys: mpsc::Receiver<u8>, interactive: bool, context
             .mutate(new_request_id(), body, |mut stub, request| async move { stub.send_console_input(request).await });
         match sent.await {
             Ok(_) => {}
-            // A person stays connected to a machine that is off or still boots.
+            // Keep an interactive session connected while the machine is off or still boots.
             Err(error) if interactive => eprint!("\r\n[{}]\r\n", printable(&error.message)),
             Err(error) => return Err(error),
         }

@@ -39,7 +39,7 @@ pub struct CreateArgs {
     /// Nothing on its disk is of value: when its node is lost, it is re-created from its image at once
     #[arg(long)]
     disposable: bool,
-    /// Priority among the tenant's machines when room is short, 0 to 255; the highest is placed first
+    /// Priority among the tenant's machines when capacity is short, 0 to 255; the highest is placed first
     #[arg(long, default_value_t = 0)]
     priority: u8,
     /// Never share a node with the tenant's other machines of this group; any name makes a group
@@ -57,10 +57,10 @@ pub struct CreateArgs {
     /// Make a password for root, for the console; it is shown once
     #[arg(long)]
     password: bool,
-    /// Create so many machines, NAME-1 and on, at most 1000: all of them or none
+    /// Number of machines to create, named NAME-1, NAME-2 and so on, at most 1000; all are created or none
     #[arg(long, value_name = "N", conflicts_with = "password")]
     count: Option<u32>,
-    /// Wait for this, also in a pipe
+    /// Wait until the machine reaches this stage, even in a pipe
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "no_wait")]
     wait_for: Option<WaitFor>,
     #[command(flatten)]
@@ -107,7 +107,7 @@ pub async fn create(image: String, args: CreateArgs, context: &Context) -> Resul
     let mut vm = change!(context, create_vm, body)?;
     let login = vm.login.clone();
     if let (Some(login), Format::Table) = (&login, context.format) {
-        // Before the wait, which a person may interrupt.
+        // Print the password before the wait, because the user may interrupt the wait.
         context.print(login, || guest::login_text(login))?;
     }
     let waited = wait(std::slice::from_mut(&mut vm), goal, &args.wait, context).await;

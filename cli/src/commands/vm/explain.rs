@@ -40,7 +40,8 @@ fn row(node: &NodeVerdict) -> Vec<String> {
     vec![node.node.clone(), load, node.free_vcpus.to_string(), memory, disk, verdict]
 }
 
-/// Says how a node is chosen or, when none would take the machine, what has to change on the one that fails the fewest checks.
+/// Explains how a node is chosen. If no node would take the machine, says what must change on the node that fails the fewest
+/// checks.
 fn advice(nodes: &[NodeVerdict]) -> String {
     match nodes.iter().filter(|node| !node.is_here).min_by_key(|node| node.failed.len()) {
 Some(node) if !node.failed.is_empty() => {

@@ -20,7 +20,7 @@ use crate::{
     wait::{LOOK_EVERY, progress_bar},
 };
 
-/// Time that `vm show` waits for the guest. An agent answers in a tenth of it.
+/// Time that `vm show` waits for the guest. A guest agent answers in a tenth of this time.
 const SHOW_WAITS: Duration = Duration::from_secs(2);
 /// Time that `vm resize` waits for the node, which needs less than a second.
 const RESIZE_WAITS: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ pub(super) async fn show(vm: String, context: &Context) -> Result<(), ApiError> 
     context.print(&Shown { vm: &vm, guest: guest.as_ref() }, || describe_with(&vm, guest.as_ref()))
 }
 
-/// Shows a resized machine. Waits for the node of a running one, to say what it got at once.
+/// Shows a resized machine. If it is running, waits for its node, to report whether the new size took effect at once.
 pub(super) async fn show_resized(vm: &Vm, context: &Context) -> Result<(), ApiError> {
     let (client, give_up) = (context.client.clone().with_deadline(RESIZE_WAITS), Instant::now() + RESIZE_WAITS);
     let mut guest = None;

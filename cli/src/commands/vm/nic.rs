@@ -13,13 +13,13 @@ use crate::context::{Context, change};
 pub struct RateArgs {
     #[command(flatten)]
     target: Target,
-    /// Network of the card [default: that of the first card]
+    /// Network of the card [default: the network of the first card]
     #[arg(long)]
     network: Option<String>,
-    /// Limit for what it receives, in bits a second: 100M, 2G, or none
+    /// Limit for inbound traffic, in bits per second: 100M, 2G, or none
     #[arg(long = "in", value_name = "RATE", value_parser = mbit, required_unless_present = "rate_out_mbit")]
     rate_in_mbit: Option<u32>,
-    /// Limit for what it sends
+    /// Limit for outbound traffic
     #[arg(long = "out", value_name = "RATE", value_parser = mbit)]
     rate_out_mbit: Option<u32>,
 }

@@ -105,7 +105,7 @@ pub(super) fn is_assigned(vm: &Vm, process: &GuestProcess) -> bool {
     (process.assigned_vcpus, process.assigned_memory_bytes) == (vm.vcpus, vm.memory_bytes)
 }
 
-/// Describes vCPUs and memory, with what the guest has now where that is less.
+/// Describes vCPUs and memory. Adds the guest's current amount where that is smaller.
 fn sizes(vm: &Vm, process: Option<&GuestProcess>) -> [String; 2] {
     let when = if process.is_some_and(|it| is_assigned(vm, it)) { "at the next start" } else { "asked for" };
     let line = |wanted: u64, now: Option<u64>, text: fn(u64) -> String| match now.filter(|now| *now < wanted) {
@@ -118,7 +118,7 @@ fn sizes(vm: &Vm, process: Option<&GuestProcess>) -> [String; 2] {
     ]
 }
 
-/// Describes a migration: the other node, and how far it is.
+/// Describes a migration: the other node, and the progress.
 fn way(vm: &Vm) -> String {
     let Some(migration) = &vm.migration else { return String::new() };
     let said = match (migration.left, migration.arrived) {

@@ -46,11 +46,11 @@ fn good_histories_hold() {
     holds(&[]);
     holds(&[(Read, json!(null), Ok, 0, 1)]);
     holds(&[(Write, json!(1), Ok, 0, 10), (Read, json!(1), Ok, 11, 12)]);
-    // A read that overlaps a write may see either side of it.
+    // A read that overlaps a write may see the old or the new value.
     holds(&[(Write, json!(1), Ok, 0, 10), (Read, json!(null), Ok, 2, 3), (Read, json!(1), Ok, 4, 5)]);
     holds(&[(Write, json!(1), Ok, 0, 1), (Cas, json!([1, 2]), Ok, 2, 3), (Read, json!(2), Ok, 4, 5)]);
     holds(&[(Cas, json!([null, 2]), Ok, 2, 3), (Read, json!(2), Ok, 4, 5)]);
-    // Two writes and two readers that overlap all of it, and see them in the same order.
+    // Two readers overlap two writes completely, and see the writes in the same order.
     holds(&[
         (Write, json!(1), Ok, 0, 100),
         (Write, json!(2), Ok, 0, 100),
@@ -92,7 +92,7 @@ fn unknown_operations_may_have_happened_or_not_and_late() {
         (Read, json!(2), Ok, 12, 13),
         (Read, json!(1), Ok, 14, 15),
     ]);
-    // But only once.
+    // An unknown write takes effect at most once.
     broken(&[
         (Write, json!(1), Info, 0, 0),
         (Read, json!(1), Ok, 1, 2),
@@ -100,7 +100,7 @@ fn unknown_operations_may_have_happened_or_not_and_late() {
         (Read, json!(2), Ok, 12, 13),
         (Read, json!(1), Ok, 14, 15),
     ]);
-    // And never before it was asked for.
+    // An unknown write never takes effect before it was sent.
     broken(&[(Read, json!(1), Ok, 0, 1), (Write, json!(1), Info, 2, 0)]);
     // A chain of unknown compare-and-sets that a read proves.
     holds(&[(Cas, json!([null, 1]), Info, 0, 0), (Cas, json!([1, 2]), Info, 1, 0), (Read, json!(2), Ok, 5, 6)]);
@@ -115,7 +115,7 @@ fn a_budget_that_is_too_small_decides_nothing() {
     assert_eq!(linearizable(&calls(&references), 3), None);
 }
 
-/// Tries every order of every subset that keeps all known calls: slow and plainly right.
+/// Tries every order of every subset that contains all calls with a known outcome. This is slow but obviously correct.
 fn by_trying_every_order(calls: &[Call], done: &mut Vec<usize>, content: Content) -> bool {
     let open: Vec<usize> = (0..calls.len()).filter(|call| !done.contains(call)).collect();
     if open.iter().all(|call| calls[*call].end == u64::MAX) {
@@ -158,7 +158,7 @@ fn agrees_with_trying_every_order() {
             .collect();
         let operations = operations(&rows);
         let references: Vec<&Operation> = operations.iter().collect();
-        // The slow way also gets the calls that cannot matter, which `calls` leaves out.
+        // The brute-force search also gets the irrelevant calls that `calls` leaves out.
         let expected = by_trying_every_order(&possible_calls(&references), &mut Vec::new(), ABSENT);
         assert_eq!(linearizable(&calls(&references), STEP_BUDGET), Some(expected), "{rows:?}");
         if expected { good += 1 } else { bad += 1 }

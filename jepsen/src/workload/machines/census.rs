@@ -11,7 +11,7 @@ use crate::{
     workload::{Asked, Worker},
 };
 
-/// Pause between two looks: short enough to see most states of a machine, which takes a tenth of a second to start.
+/// Polling interval. It is short enough to see most states of a machine, which takes a tenth of a second to start.
 const PAUSE: Duration = Duration::from_millis(150);
 /// Rows per page, more than there ever are.
 const PAGE: u32 = 1000;

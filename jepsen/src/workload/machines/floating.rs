@@ -10,9 +10,9 @@ use crate::{
     workload::{Asked, PAUSE, Site, Worker},
 };
 
-/// The first is the network's fixed address, and the others lead to machines.
+/// The floating IPs. The first is the network's fixed outbound address, and the others are attached to machines.
 const ADDRESSES: [&str; 3] = ["203.0.113.1", "203.0.113.2", "203.0.113.3"];
-/// Leaves hosts the time to take an address before it goes on.
+/// Pause between two changes, in multiples of `PAUSE`. It gives hosts time to claim an address before the address moves again.
 const PAUSES: u32 = 100;
 
 pub async fn prepare(site: &Site<'_>) -> anyhow::Result<()> {

@@ -16,19 +16,18 @@ use crate::{
     workload::{Asked, PAUSE_AFTER_SILENCE, Worker},
 };
 
-/// Machines that each owner wants. Three owners want nine, which with those that stay are three more than their tenant may
-/// have.
+/// Machines that each owner wants. Three owners want nine; together with the residents, that exceeds the tenant's quota by three.
 const MACHINES: usize = 3;
 /// Pause between two requests: a machine takes a tenth of a second to start, and should be seen to run before it is asked for
 /// something else.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Tries in a row without an answer after which an owner gives up, after the run: everything is healed then, so more tries
-/// would be of no use.
+/// Number of unanswered attempts in a row after which an owner gives up, once the run is over. All faults are healed by then, so
+/// more attempts would be useless.
 const LAST_TRIES: usize = 40;
-/// Gives up one in so many requests after so many milliseconds at most: before, while and after it is carried out.
+/// One in this many requests is abandoned after at most `IMPATIENCE_MILLIS`. That can be before, while or after it is carried out.
 const IMPATIENT: usize = 3;
 const IMPATIENCE_MILLIS: usize = 40;
-/// Sends one in so many requests again although it was answered, and follows one in so many by another under its id.
+/// One in this many answered requests is sent again. One in `REUSED` is followed by a different request with the same id.
 const AGAIN: usize = 6;
 const REUSED: usize = 12;
 
@@ -112,7 +111,7 @@ async fn request(worker: &mut Worker, wish: &Wish<'_>) -> bool {
     true
 }
 
-/// Returns true if the controller did not look at the request.
+/// Returns true for a transient error: the controller did not process the request.
 fn is_passing(why: &str) -> bool {
     ["no-quorum", "overloaded", "unavailable"].iter().any(|code| why.starts_with(code))
 }
@@ -166,7 +165,7 @@ async fn migrate(client: &Client, req: &str, vm: &str) -> Answer<Value> {
     client.ask(req, request, call).await.map(|vm| json!({"id": vm.id}))
 }
 
-/// Deletes a machine, also one that others made when everything is cleared away.
+/// Deletes a machine. The final clean-up also uses this for machines that other clients created.
 pub async fn delete(client: &Client, req: &str, vm: &str) -> Answer<Value> {
     let request = DeleteVmRequest { tenant: client.tenant(), vm: vm.into(), force: false };
     let call = |mut api: Api, request| async move { api.delete_vm(request).await };

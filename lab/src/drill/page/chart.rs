@@ -19,10 +19,11 @@ const GRAPH: f64 = 130.0;
 const BARS: f64 = 60.0;
 /// Time slices in the graphs, each about three pixels wide.
 const SLICES: u64 = 300;
-/// Lower end of the latency scale, 0.1 ms. The scale reaches 10 s; a tenth of the height is a factor of about three.
+/// Lower end of the latency scale in microseconds (0.1 ms). The scale reaches 10 s; a tenth of its height is a factor of about
+/// three.
 const FASTEST: f64 = 100.0;
 const DECADES: f64 = 5.0;
-/// Width of a letter; a span without room for its whole text gets none.
+/// Width of a letter. A span that is too narrow for its whole text is drawn without text.
 const LETTER: f64 = 6.6;
 
 struct Slice {
@@ -133,7 +134,7 @@ fn slices(seen: &Timeline) -> Vec<Slice> {
     let slice = |n: u64| Slice { from: n * width, done: Vec::new(), refused: 0, unanswered: 0 };
     let mut slices: Vec<Slice> = (0..=SLICES).map(slice).collect();
     for Answer { began, took, outcome, .. } in &seen.answers {
-        // An error counts when it arrives, a slow answer from when it was asked for.
+        // An error is plotted at the time when it arrived, a successful answer at the time of its request.
         let heard = usize::try_from((began + took).min(seen.ended) / width).unwrap_or(0).min(slices.len() - 1);
         let asked = usize::try_from((*began).min(seen.ended) / width).unwrap_or(0).min(slices.len() - 1);
         match outcome {

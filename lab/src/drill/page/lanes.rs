@@ -17,9 +17,9 @@ pub struct Span {
     pub text: String,
 }
 
-/// Limits the machines in the picture, which would be unreadable; those with the fewest changes are left out first.
+/// Limits the machines in the picture, to keep it readable. The machines with the fewest changes are left out first.
 const MOST_MACHINES: usize = 40;
-/// Colours of the style sheet, which leaders take by turns.
+/// Number of colours in the style sheet. Leaders use them in rotation.
 const COLOURS: u64 = 5;
 
 /// Returns the lanes in drawing order, and how many machines were left out.
@@ -29,7 +29,7 @@ pub fn all(seen: &Timeline) -> (Vec<Lane>, usize) {
     let mut machines = machines(seen);
     let left_out = machines.len().saturating_sub(MOST_MACHINES);
     if left_out > 0 {
-        // Keep the most eventful machines, in their order.
+        // Keep the machines with the most changes, in their original order.
         let mut eventful: Vec<usize> = machines.iter().map(|lane| lane.spans.len()).collect();
         eventful.sort_unstable_by(|a, b| b.cmp(a));
         let least = eventful[MOST_MACHINES - 1];

@@ -33,7 +33,8 @@ pub struct Fault {
 /// Says whether another try can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The step itself did not fail: a daemon restarts, or another transfer is under way. Tried again, and not counted.
+    /// The step itself did not fail: a daemon is restarting, or another transfer is in progress. The step is retried, and no
+    /// failure is counted.
     NotNow,
     Transient,
     Permanent,
@@ -73,7 +74,7 @@ impl Ledger {
         self.note_success(subject, step, now_millis);
     }
 
-    /// Records the end of a move. After `NotNow`, when nothing was begun, it may be tried again; otherwise a move is tried once.
+    /// Records the end of a move. A move is tried only once, unless it ended with `NotNow` before anything was started.
     fn note_departure(&mut self, vm: VmId, epoch: u64, fault: Option<&Fault>) {
         self.found.leaving.remove(&vm);
         match (fault, self.found.memories.get_mut(&vm)) {
@@ -90,8 +91,7 @@ impl Ledger {
     }
 
     fn note_success(&mut self, subject: Subject, step: &Step, now: u64) {
-        // Removing a machine does not cure its failure, and a start after a crash does not prove that the guest stays
-        // up.
+        // Removing a VM does not clear its failure. Nor does a start after a crash, which does not prove that the guest stays up.
         if !matches!(step, Step::Remove(_)) {
             let failed = self.found.failures.remove(&subject);
             if matches!(step, Step::Start { after_crash: true, .. }) {

@@ -30,7 +30,7 @@ fn a_backup_is_made_once_of_a_machine_that_is_here_and_told_whatever_came_of_it(
     assert_eq!(of_backups(&found), []);
 }
 
-/// Two increments on a full one, `3 on 2 on 1`.
+/// Returns a backup chain: increment 3 on increment 2 on full backup 1.
 fn chain() -> ImageWish {
     let parent = |n: u8| ParentWish { digest: Digest([n; 32]), size_bytes: n.into(), sources: vec![format!("h{n}:1")] };
     ImageWish { parents: vec![parent(2), parent(1)], ..image(3) }

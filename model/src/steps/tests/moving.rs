@@ -13,12 +13,12 @@ fn end() -> Option<MoveEnd> {
     Some(MoveEnd { node: NodeId(2), address: "192.0.2.2:7480".into(), epoch: 9 })
 }
 
-/// The wish of the source.
+/// Returns the assignment of the source host.
 fn going() -> Assignment {
     wish(vec![VmWish { moves: end(), ..vm(1, 7, Power::Running) }])
 }
 
-/// The wish of the destination.
+/// Returns the assignment of the destination host.
 fn coming() -> Assignment {
     wish(vec![VmWish { moves: end(), ..vm(1, 9, Power::Arriving) }])
 }
@@ -47,7 +47,7 @@ fn it_goes_once_and_is_told_to_have_left_only_when_it_has() {
     check(&going(), &having_told(moved, Report::Move(report)), &[]);
 }
 
-/// The wish of the source for a machine that its owner has stopped.
+/// Returns the assignment of the source host for a VM that its owner has stopped.
 fn stopped_goes() -> Assignment {
     wish(vec![VmWish { moves: end(), ..vm(1, 7, Power::Stopped) }])
 }
@@ -70,7 +70,7 @@ fn what_is_wished_stopped_goes_when_it_is_off_and_not_before() {
     check(&stopped_goes(), &told_off(tried(with(ready(), 7, FoundPower::OffByAgent))), &[failed]);
 }
 
-/// The owner may want it on again, and nobody has heard yet that it is off.
+/// The quorum does not know yet that the guest is off, and the owner may want it started again.
 #[test]
 fn what_switched_itself_off_is_told_and_not_sent() {
     let off = told(with(ready(), 7, FoundPower::OffByGuest));
@@ -113,7 +113,7 @@ fn what_left_in_an_earlier_move_is_brought_back_before_it_goes_again() {
     for power in [FoundPower::Moved, FoundPower::Running] {
         check(&going(), &told(remembering(with(ready(), 7, power), earlier)), &["keep vm-1 here"]);
     }
-    // Nobody remembers in which move it left.
+    // The agent has no record of the move in which the guest left.
     check(&going(), &told(with(ready(), 7, FoundPower::Moved)), &["keep vm-1 here"]);
 }
 

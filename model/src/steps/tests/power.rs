@@ -3,7 +3,7 @@
 use super::*;
 use crate::steps::power::last_words;
 
-/// Memory of a guest whose button was pressed this many milliseconds ago, for the first and for the last time.
+/// Returns the `Memory` of a guest whose power button was first pressed `first` and last pressed `last` milliseconds ago.
 fn pressed(first: u64, last: u64) -> Memory {
     let at = |ago: u64| Some(1_000_000 - ago);
     Memory { epoch: 7, pressed_first_millis: at(first), pressed_last_millis: at(last), ..Memory::default() }
@@ -21,7 +21,7 @@ fn stopping_is_the_button_then_the_plug() {
     check(&wish, &with(ready(), 7, FoundPower::Suspended), &["resume vm-1"]);
     for off in [FoundPower::OffByGuest, FoundPower::OffByAgent, FoundPower::Crashed] {
         check(&wish, &with(ready(), 7, off), &["report vm-1 epoch 7 Stopped rebooted 0"]);
-        // The owner may want it on again by the time this is read.
+        // The report must allow a retry: the owner may want the VM running again by the time it arrives.
         let told = steps(&wish, &with(ready(), 7, off));
         assert!(told.iter().all(|step| matches!(step, Step::Report(Report::Vm(report)) if report.retry)), "{told:?}");
     }
@@ -41,14 +41,14 @@ fn a_reboot_is_the_button_and_a_start_and_only_else_the_reset_line() {
     check(&wish, &remembering(running.clone(), since(pressed(9_999, 9_999), 1)), &[]);
     check(&wish, &remembering(running.clone(), since(pressed(10_000, 10_000), 1)), &["press power vm-1"]);
     check(&wish, &remembering(running.clone(), since(pressed(30_000, 1), 1)), &["reset vm-1 for reboot 3"]);
-    // The guest obeyed, or went down by itself meanwhile: its owner wants it to run. One start does all requested reboots.
+    // The guest is off, on request or by itself, and its owner wants it to run. One start counts as all requested reboots.
     for off in [FoundPower::OffByAgent, FoundPower::OffByGuest, FoundPower::Crashed] {
         let found = remembering(with(ready(), 7, off), since(pressed(2_000, 2_000), 1));
         let after_crash = off == FoundPower::Crashed;
         assert_eq!(steps(&wish, &found), [Step::Start { vm: VmId(1), reboots: 3, after_crash }]);
     }
     check(&wish, &remembering(running.clone(), since(never, 3)), &["report vm-1 epoch 7 Running rebooted 3"]);
-    // Nobody remembers the guest: it is taken as it is.
+    // The agent has no record of the guest, so it accepts the guest as it is.
     check(&wish, &running, &["report vm-1 epoch 7 Running rebooted 3"]);
     wish.vms[0].stop_grace_millis = 0;
     check(&wish, &remembering(running, since(never, 1)), &["reset vm-1 for reboot 3"]);
@@ -68,7 +68,7 @@ fn a_guest_that_sleeps_is_told_of_and_woken_only_when_its_owner_asks() {
     check(&wish, &told, &["resume vm-1"]);
     wish.vms[0].power = Power::Suspended;
     check(&wish, &asleep, &["report vm-1 epoch 7 Suspended rebooted 0"]);
-    // A sleeping guest cannot hear the button.
+    // A sleeping guest does not react to the power button.
     wish.vms[0].power = Power::Stopped;
     check(&wish, &asleep, &["resume vm-1"]);
 }

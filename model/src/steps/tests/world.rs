@@ -7,7 +7,7 @@ use super::*;
 /// A host that does what it is told, except that the first few steps fail.
 struct World {
     ledger: Ledger,
-    /// The host as it is; the fields of memories stay empty.
+    /// The host's actual state. The fields that hold the agent's own records stay empty.
     found: Observed,
     wish: Assignment,
     failures_left: u32,
@@ -16,7 +16,7 @@ struct World {
 }
 
 impl World {
-    /// Looks, acts on everything, and lets time pass; false when there was nothing to do.
+    /// Observes the host, runs all steps, and advances the time. Returns false when there was nothing to do.
     fn round(&mut self) -> bool {
         self.found.now_millis += 5_000;
         self.ledger.obey(&self.wish.clone().into()).unwrap();
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// The quorum's part: try again what failed, and take a guest's own end as the owner's will.
+    /// Plays the quorum: retries failed VMs, and takes a guest's own power-off as the desired state.
     fn hear(&mut self, report: &VmReport) {
         let wish = self.wish.vms.iter_mut().find(|wish| wish.vm == report.vm).unwrap();
         match report.phase {
@@ -89,7 +89,7 @@ impl World {
         self.found.guests.get_mut(&vm).expect("it is told to a guest that is here").power = power;
     }
 
-    /// The host is what the assignment says.
+    /// Asserts that the host matches its assignment.
     fn check_wish(&self) {
         for wish in &self.wish.vms {
             let guest = self.found.guests.get(&wish.vm);

@@ -37,7 +37,7 @@ async fn an_exclusive_machine_runs_while_leases_are_granted_and_an_agents_restar
     let greeted = controller.hellos();
     until("the next agent has a session", || controller.hellos() > greeted).await;
     let heard = controller.0.beats.lock().unwrap().len();
-    // Longer than the lease that the first agent left.
+    // Waits longer than the lease that the first agent left behind.
     until("the next agent beats", || controller.0.beats.lock().unwrap().len() > heard + 14).await;
     assert!(seen(&["start"]), "a restart inside the lease: {:?}", effects(&log));
 
@@ -46,7 +46,7 @@ async fn an_exclusive_machine_runs_while_leases_are_granted_and_an_agents_restar
     controller.grant(true);
     until("it goes on when the lease is back", || seen(&["start", "pause", "continue"])).await;
 
-    // Given up and attached again: the new assignment no longer names it.
+    // The host is declared lost and attaches again. Its new assignment no longer includes the machine.
     controller.grant(false);
     until("it is stopped again", || seen(&["start", "pause", "continue", "pause"])).await;
     {

@@ -6,7 +6,7 @@ use tonic::Streaming;
 use super::*;
 use crate::images::{fetch, obtain};
 
-/// More than the buffers between a host and a reader that does not read can hold.
+/// An image size that exceeds all buffers between a host and a client that does not read.
 const BYTES: usize = 24 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,7 +21,7 @@ async fn a_tenant_takes_neither_all_places_of_people_nor_any_of_hosts() {
         let asked = GetImageBytesRequest { digest: digest.to_string(), offset: 0, share: share.into() };
         Ok(client.get_image_bytes(asked).await?.into_inner())
     };
-    // Streams that nobody reads.
+    // Opens streams that are never read.
     let open_all = async |who: &str, share: &str| {
         let mut held = Vec::new();
         loop {
@@ -61,7 +61,7 @@ async fn a_fetch_goes_on_with_the_next_source_where_the_last_one_broke_off() {
     let (_, good_address) = other_host(&ca, dirs[1].path(), Some(&bytes)).await;
     let here = ImageStore::open(dirs[2].path(), 0).unwrap();
     let trust = Trust::open(dirs[2].path(), ca.issue("node-1").unwrap()).unwrap();
-    // The first source's copy rots; it notices by itself and gives nothing.
+    // Corrupts the first source's copy. That source detects the damage and sends nothing.
     let digest = Digest::of(&bytes);
     let file = dirs[0].path().join(format!("images/{digest}"));
     std::fs::remove_file(&file).unwrap();
@@ -70,7 +70,7 @@ async fn a_fetch_goes_on_with_the_next_source_where_the_last_one_broke_off() {
     let failed = fetch(&here, &trust, &wish, |_| {}).await.unwrap_err();
     assert!(failed.to_string().contains("damaged"), "{failed}");
     assert_eq!(bad.images.list().unwrap(), []);
-    // A part is here already.
+    // A partial download exists already.
     std::fs::write(dirs[2].path().join(format!("images/{digest}.partial")), &bytes[..700_000]).unwrap();
     wish.sources.push(good_address);
     let progress = Arc::new(Mutex::new(Vec::new()));

@@ -4,7 +4,7 @@ use model::assignment::ParentWish;
 
 use super::*;
 
-/// A qcow2 file as far as its header goes, which stands on `parent`.
+/// Returns a file with only a qcow2 header, whose backing file is `parent`.
 fn image(parent: &str, words: &str) -> Vec<u8> {
     let mut bytes = vec![0; 104];
     bytes[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
@@ -16,7 +16,8 @@ fn image(parent: &str, words: &str) -> Vec<u8> {
     bytes
 }
 
-/// A machine on an increment on an increment on a full copy, all in the host's store. And the files, the nearest first.
+/// Stores a full backup and two increments on the host. Returns a machine based on the last increment, and the digests of the
+/// chain, the newest first.
 fn chained(world: &World, named_by_the_last: &str) -> (VmWish, Vec<Digest>) {
     let full = store(world.dir.path(), &image("", "full"));
     let middle = store(world.dir.path(), &image(&full.to_string(), "middle"));

@@ -37,13 +37,13 @@ pub enum Mood {
     Unreachable,
     NoStart,
     Panics,
-    /// The start of this guest has begun and does not end.
+    /// Starting this guest hangs.
     Starting(VmId),
-    /// A look at the guests does not end.
+    /// Listing the guests hangs.
     LookHangs,
     /// The copy of this guest's disk goes on until it is cancelled, and the disk is locked meanwhile.
     Copying(VmId),
-    /// The guard has stopped this guest: to suspend it waits until its process is ended.
+    /// The guard has stopped this guest. A suspend call blocks until its process is killed.
     Stopped(VmId),
 }
 
@@ -63,7 +63,7 @@ impl Moody {
         *self.mood.lock().unwrap()
     }
 
-    /// Bounded, because a test that has failed does not end before its threads do.
+    /// Hangs for a limited time only, because a failed test does not end before its threads do.
     fn hang_while(&self, mood: Mood) {
         if self.mood() == mood {
             self.hung.fetch_add(1, Ordering::SeqCst);

@@ -55,7 +55,7 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
     assert!(executor.heeds_permit());
     executor.obey(exclusive).unwrap();
     assert_eq!(answered(&executor), floating);
-    // A machine that is only ever restarted here goes on, and stays reachable.
+    // A machine that may only restart in place keeps running, and stays reachable.
     let mut world = World::new();
     world.kill_agent().await;
     let (mut executor, _outbox) = world.executor();

@@ -7,7 +7,7 @@ use model::{Digest, VmId};
 use super::{PATIENCE, Subject};
 use crate::hypervisor::{Backup, Hypervisor, Parent, job::Job, qcow2};
 
-/// Takes the file away as an image store does, and tells the hypervisor what it is called there.
+/// Moves the backup file away as an image store does, and tells the hypervisor its digest.
 pub fn keep(h: &dyn Hypervisor, vm: VmId, backup: &Backup, store: &Path) -> Parent {
     fs::create_dir_all(store).expect("a folder");
     let digest = Digest::of(&fs::read(&backup.file).expect("the backup"));
@@ -17,7 +17,7 @@ pub fn keep(h: &dyn Hypervisor, vm: VmId, backup: &Backup, store: &Path) -> Pare
     Parent { digest }
 }
 
-/// The newest of a chain.
+/// Tests incremental backups, and returns the newest backup of the chain.
 pub fn it_is_known_what_was_written(subject: &Subject, h: &dyn Hypervisor) -> Parent {
     let (vm, store) = (subject.spec.vm, subject.dir.join("kept"));
     let job = || Job::new(PATIENCE);
@@ -28,13 +28,13 @@ pub fn it_is_known_what_was_written(subject: &Subject, h: &dyn Hypervisor) -> Pa
     let unknown = Parent { digest: Digest([7; 32]) };
     let copied = h.back_up(vm, Some(&unknown), &job()).expect("back up since what nobody knows");
     assert_eq!(copied.parent, None, "all of it");
-    // The last backup was not kept, so writes are known since the one before.
+    // The last backup was not kept, so writes are still tracked since the backup before it.
     let first = h.back_up(vm, Some(&full), &job()).expect("back up what was written since");
     assert_eq!((first.parent, first.virtual_bytes), (Some(full.digest), subject.spec.size.disk_bytes));
     qcow2::stands_on(&first.file, Some(full.digest)).expect("it names its parent alone");
     let first = keep(h, vm, &first, &store);
     assert_eq!(h.back_up(vm, Some(&full), &job()).expect("back up").parent, None, "known is since the newest alone");
-    // An agent that died meanwhile.
+    // Simulates an agent restart between two backups.
     let second = (subject.open)().back_up(vm, Some(&first), &job()).expect("another agent knows it");
     assert_eq!(second.parent, Some(first.digest));
     let second = keep(h, vm, &second, &store);

@@ -13,7 +13,7 @@ use super::{
     increments::keep,
 };
 
-/// Two hosts, and the ways between them.
+/// Two hosts, and the migration routes between them.
 pub struct Pair<'a> {
     pub source: Side<'a>,
     pub destination: Side<'a>,
@@ -23,7 +23,7 @@ pub struct Pair<'a> {
 }
 
 pub struct Side<'a> {
-    /// Makes the implementation anew, as an agent does that starts again.
+    /// Creates a new instance of the implementation, as a restarted agent does.
     pub open: &'a dyn Fn() -> Box<dyn Hypervisor>,
     /// The guest as this host would make it; the suite fills in the placement.
     pub spec: &'a dyn Fn(u64) -> GuestSpec,

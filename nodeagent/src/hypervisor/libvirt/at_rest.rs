@@ -22,8 +22,8 @@ pub fn disk(h: &Libvirt, vm: VmId) -> Result<Option<PathBuf>> {
     }
 }
 
-/// Takes in a disk that came from another host. QEMU must open no file that foreign bytes name, so the base is put in
-/// anew, by its path here. The arrival is recorded last: whatever is cut short has not arrived.
+/// Accepts a disk from another host. QEMU must not open a file that untrusted bytes name, so the backing file is reset to the local
+/// path of the base. The arrival is recorded last, so an interrupted call does not count as an arrival.
 pub fn take_in(h: &Libvirt, spec: &GuestSpec, disk: &Path) -> Result<()> {
     let vm = spec.vm;
     match h.dirs.read::<Record>(vm)?.filter(|record| record.arriving) {

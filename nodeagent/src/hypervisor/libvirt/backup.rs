@@ -48,7 +48,7 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
     clear(h, vm)?;
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
     let seen = domain.seen()?;
-    // Decided by the guest's record: libvirt forgets that a guest moved, and knows nothing of one that was off.
+    // Uses the guest's record, because libvirt forgets that a guest moved, and knows nothing of a guest that moved while off.
     if h.arrives(vm)? || h.observe(vm, &domain)? == GuestPower::Off(OffReason::Moved) {
         return Err(HypervisorError::Transient(format!("{vm} is moving between hosts")));
     }
@@ -65,7 +65,7 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
         _ => draft.convert(job).map(|()| (Consistency::Off, None))?,
     };
     if extent != Extent::Disks {
-        // No increment may stand on this copy.
+        // This copy must not become the parent of an increment.
         h.amend(vm, |record| record.begun = None)?;
     }
     draft.finish(consistency, parent, job)
@@ -134,7 +134,7 @@ impl Draft {
     }
 
     fn finish(self, consistency: Consistency, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
-        // A cancelled backup fails even when it was complete by then: whoever cancelled it counts on there being none.
+        // A cancelled backup fails even if it had completed, because the caller who cancelled it expects no backup.
         job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
         for copy in &self.copies {
             parent.map_or(Ok(()), |parent| stand_on(copy, parent))?;
@@ -164,7 +164,7 @@ fn remove_draft(guest: &Path) -> Result<()> {
     remove_file(&guest.join(ROOT_COPY)).and(remove_tree(&guest.join(PARTS)))
 }
 
-/// Ends what an earlier agent, or an earlier attempt, left under way, and removes its files.
+/// Aborts a backup that an earlier agent or attempt left running, and removes its files.
 pub fn clear(h: &Libvirt, vm: VmId) -> Result<()> {
     if let Some(domain) = h.domain(vm)?
         && domain.seen()?.is_on()
@@ -189,7 +189,7 @@ fn push<'a>(
     copies: &[PathBuf],
     job: &Job,
 ) -> Result<(Consistency, Option<&'a Parent>)> {
-    // Recorded first: an agent that dies with the guest frozen must not leave it so.
+    // Records the freeze first, so that the guest is thawed even if this agent dies.
     h.amend(vm, |record| record.frozen = true)?;
     let frozen = match domain_job::freeze(&domain.domain) {
         Ok(()) => Consistency::Frozen,
@@ -202,7 +202,7 @@ fn push<'a>(
     let thawed = if frozen == Consistency::Frozen {
         thaw(h, vm, domain)
     } else {
-        // The guest may be frozen after all: an answer can come too late.
+        // Thaws anyway, because the freeze may have succeeded with a late response.
         let _ = domain_job::thaw(&domain.domain);
         h.amend(vm, |record| record.frozen = false)
     };
@@ -312,12 +312,12 @@ fn wait(child: &mut Child, must_end: impl Fn() -> Option<&'static str>) -> Resul
     }
 }
 
-/// Makes the increment name its parent by digest. QEMU has written it as an increment of the guest's own disk.
+/// Sets the increment's backing file to its parent's digest. QEMU wrote it with the guest's own disk as backing file.
 fn stand_on(file: &Path, parent: &Parent) -> Result<()> {
     rename_backing(file, OsStr::new(&parent.digest.to_string()), "qcow2")
 }
 
-/// Opens the file as a disk, with all that it stands on, and checks its tables.
+/// Checks that the file names `parent` as its backing file, and that its qcow2 tables are consistent.
 fn check(file: &Path, parent: Option<&Parent>) -> Result<()> {
     let stands = qcow2::stands_on(file, parent.map(|parent| parent.digest));
     stands.map_err(|why| transient(&format!("the backup {why}")))?;

@@ -16,7 +16,8 @@ use virt::{
 
 use super::super::{HypervisorError, Result};
 
-/// A libvirtd that answers nothing for this many seconds, thrice, is given up: calls return instead of hanging.
+/// Keepalive interval. After three intervals without an answer from libvirtd, the connection is dropped and calls fail instead of
+/// hanging.
 const KEEPALIVE_SECONDS: i32 = 5;
 const KEEPALIVE_COUNT: u32 = 3;
 
@@ -37,7 +38,7 @@ impl Connection {
         Ok(Self { uri: uri.into(), open: Mutex::new(None) })
     }
 
-    /// A live connection, as far as anybody can tell before using it.
+    /// Returns a connection that appears to be alive. It may still fail when used.
     pub fn get(&self) -> Result<Connect> {
         let mut open = self.open.lock().unwrap_or_else(|e| e.into_inner());
         if let Some(connect) = open.as_ref() {
@@ -49,7 +50,7 @@ impl Connection {
         }
         run_event_loop();
         let connect = Connect::open(Some(&self.uri)).map_err(|e| HypervisorError::Unreachable(e.message().into()))?;
-        // Only remote drivers know keep-alive; a driver inside this process cannot be out of reach.
+        // Only remote drivers support keepalive. A driver inside this process cannot become unreachable.
         if let Err(e) = connect.set_keep_alive(KEEPALIVE_SECONDS, KEEPALIVE_COUNT) {
             tracing::debug!(error = e.message(), "no keep-alive on this connection");
         }

@@ -12,18 +12,19 @@ use super::{
     Libvirt, Record, disk,
 };
 
-/// Makes an empty disk, whole or not at all.
+/// Creates an empty disk atomically.
 pub fn make(file: &Path, bytes: u64) -> Result<()> {
     let part = file.with_extension("part");
     disk::qemu_img(&["create", "-q", "-f", "qcow2"], &[part.as_os_str(), bytes.to_string().as_ref()])?;
     disk::put_in_place(&part, file)
 }
 
-/// Brings the files of a guest that is off in line with `wanted`. A disk is made once, and never comes back empty.
+/// Makes the data disks of a guest that is off match `wanted`. Each disk is created only once, so a missing disk is never recreated
+/// empty.
 pub fn fit(h: &Libvirt, vm: VmId, wanted: &DataDisks) -> Result<()> {
     let (root, present) = (h.dirs.paths(vm).disk, recorded(h, vm)?);
     if present != *wanted {
-        // An increment cannot stand on a backup of other disks.
+        // The next backup must be a full one, because the earlier backup has other disks.
         h.amend(vm, |record| record.since = None)?;
     }
     for number in data_disks(&root)? {

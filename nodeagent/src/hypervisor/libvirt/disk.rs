@@ -23,7 +23,7 @@ use super::{
     Libvirt,
 };
 
-/// Make the overlay, whole or not at all.
+/// Creates the overlay atomically.
 pub fn make_overlay(spec: &GuestSpec, disk: &Path) -> Result<()> {
     if spec.size.disk_bytes < spec.base_virtual_bytes {
         return Err(HypervisorError::Permanent(format!(
@@ -48,7 +48,7 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     write_whole(&paths.seed, &seed_image(spec)?)?;
     super::data_disk::fit(h, spec.vm, &spec.disks)?;
     if virtual_bytes(&paths.disk)? < spec.size.disk_bytes {
-        // An increment cannot stand on a backup of another length.
+        // The next backup must be a full one, because the earlier backup has another disk size.
         h.amend(spec.vm, |record| record.since = None)?;
         grow(paths.disk.as_os_str(), spec.size.disk_bytes)?;
     }
@@ -62,7 +62,7 @@ pub fn virtual_bytes(disk: &Path) -> Result<u64> {
     Ok(u64::from_be_bytes(size))
 }
 
-/// Writes an increment into the disk that it is of, and deletes it. The file that its header names is never opened.
+/// Merges an increment into `disk`, and deletes the increment. The backing file named in its header is never opened.
 pub fn merge(increment: &Path, disk: &Path) -> Result<()> {
     rename_backing(increment, disk.as_os_str(), "qcow2")?;
     qemu_img(&["commit", "-q", "-d", "-f", "qcow2"], &[increment.as_os_str()])?;
@@ -80,7 +80,7 @@ pub fn grow(disk: &OsStr, bytes: u64) -> Result<()> {
     qemu_img(&["resize", "-q", "-f", "qcow2"], &[disk, bytes.to_string().as_ref()]).map(drop)
 }
 
-/// Gives a file that is complete its name, and returns when both are on the disk.
+/// Renames a completed file into place. Returns when both the data and the name are synced to disk.
 pub fn put_in_place(part: &Path, path: &Path) -> Result<()> {
     File::open(part).and_then(|file| file.sync_all()).map_err(|e| failed("sync", part, e))?;
     fs::rename(part, path).map_err(|e| failed("move", part, e))?;
@@ -88,7 +88,7 @@ pub fn put_in_place(part: &Path, path: &Path) -> Result<()> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|e| failed("sync", dir, e))
 }
 
-/// Makes an overlay from another host name the base by its path here. A disk that stands alone stays so.
+/// Sets the backing file of an overlay from another host to the local path of the base. Leaves a standalone disk unchanged.
 pub fn stand_on_base(spec: &GuestSpec, disk: &Path) -> Result<()> {
     let named = qcow2::backing(disk);
     if named.map_err(|why| HypervisorError::Permanent(format!("the disk {}: {why}", disk.display())))?.is_none() {
@@ -98,19 +98,19 @@ pub fn stand_on_base(spec: &GuestSpec, disk: &Path) -> Result<()> {
     rename_backing(disk, base.as_os_str(), format)
 }
 
-/// Changes only the name: the caller must know that the same bytes are there.
+/// Changes only the backing file's name in the header. The caller must know that the new file has the same content.
 pub fn rename_backing(file: &Path, name: &OsStr, format: &str) -> Result<()> {
     let rebase = ["rebase", "-q", "-u", "-f", "qcow2", "-F", format, "-b"];
     qemu_img(&rebase, &[name, file.as_os_str()]).map(drop)
 }
 
-/// The base by its full path, for an overlay's header, and its format.
+/// Returns the absolute path and the format of the base image, for an overlay's header.
 fn base(spec: &GuestSpec) -> Result<(PathBuf, &'static str)> {
     let base = path::absolute(&spec.base).map_err(|e| failed("find", &spec.base, e))?;
     match spec.base_format {
         ImageFormat::Raw => Ok((base, "raw")),
         ImageFormat::Qcow2 => {
-            // Images are checked when they are imported, and increments when they are fetched. Once more here.
+            // Checks the chain once more. Images were already checked at import, and increments when they were fetched.
             qcow2::chain_is(&base, &spec.base_parents)
                 .map_err(|why| HypervisorError::Permanent(format!("the image {}: {why}", base.display())))?;
             Ok((base, "qcow2"))

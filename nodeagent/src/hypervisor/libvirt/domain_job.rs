@@ -16,13 +16,13 @@ use super::{
     handle::Handle,
 };
 
-/// Interval at which a job is looked at: soon enough for small disks, and cheap for libvirtd.
+/// Polling interval for a job. It is short enough for small disks, and cheap for libvirtd.
 pub const GLANCE: Duration = Duration::from_millis(100);
 
 /// A job that was told to end does so in under a second, unless a host or a disk hangs.
 const END_LIMIT: Duration = Duration::from_secs(30);
 
-/// The guest agent answers in a tenth of a second or is not there; a freeze must first write back what is dirty.
+/// Timeout for the guest agent. It normally answers within a tenth of a second, but a freeze must first flush dirty data.
 const AGENT_SECONDS: c_int = 10;
 
 /// A job that runs, or the last one that ended.
@@ -76,7 +76,7 @@ pub fn end(domain: &Handle) -> Result<()> {
         if start.elapsed() > END_LIMIT {
             return Err(HypervisorError::Transient("a job was told to end and does not".into()));
         }
-        // The job may end by itself in between, or be at a point where it cannot be ended; the next look tells.
+        // The job may have just ended, or may be at a point where it cannot be aborted. The next poll shows the result.
         if let Err(e) = abort(&domain.domain) {
             tracing::debug!(error = e.message(), "a job could not be ended just now");
         }

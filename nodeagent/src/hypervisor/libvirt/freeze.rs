@@ -29,21 +29,21 @@ use super::{
     Libvirt, disk, host, lock, rehearsal,
 };
 
-/// The wake program says this on the console when the machine may be frozen.
+/// The wake program prints this on the console when the machine is ready to be frozen.
 const ASLEEP: &str = "TREFOIL-ASLEEP";
-/// Longest wait for the tenant's own machine, whose boot a second one would slow down.
+/// Longest wait for the tenant's own machine to boot. Booting a second machine at the same time would slow it down.
 const YIELD_LIMIT: Duration = Duration::from_secs(60);
-/// Limit a machine that boots to be frozen: nobody pays for it.
+/// Limits the boot time of a machine that is to be frozen, because nobody pays for it.
 const BOOT_LIMIT: Duration = Duration::from_secs(300);
 const MOST_CONSOLE_BYTES: u64 = 1 << 20;
 /// Time after a failure in which the same machine is not frozen again.
 const PAUSE: Duration = Duration::from_secs(3600);
-/// Limits the requests that wait, and the failures that are remembered. The next cold boot asks again.
+/// Limits the queued requests, and the remembered failures. A dropped request is repeated at the next cold boot.
 const MOST_REMEMBERED: usize = 64;
 /// Frozen machines take at most one part in twenty of the disk.
 const DISK_SHARE: u64 = 20;
 
-/// The frozen machines, and those that are to come.
+/// The frozen machines, and the requests to make more.
 pub struct Freezer {
     pub store: FrozenStore,
     asked: Mutex<VecDeque<Request>>,
@@ -64,13 +64,13 @@ impl Freezer {
         Self { store: FrozenStore::new(root), asked, failures, booting }
     }
 
-    /// Asks for a frozen machine like this guest. Returns why there is none, for the guest's owner.
+    /// Requests a frozen machine that matches this guest. Returns a message for the guest's owner on why none exists yet.
     pub fn ask(&self, key: String, spec: &GuestSpec) -> &'static str {
         if self.has_failed(&key) {
             return "its image did not freeze or wake on its node within the last hour";
         }
         let mut asked = lock(&self.asked);
-        // Each tenant has one place, so that tenants take turns.
+        // Each tenant has at most one queued request, so that tenants take turns.
         if asked.len() < MOST_REMEMBERED && asked.iter().all(|request| request.spec.tenant != spec.tenant) {
             asked.push_back(Request { key, spec: spec.clone(), since: Instant::now() });
         }

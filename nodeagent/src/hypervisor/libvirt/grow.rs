@@ -19,7 +19,7 @@ pub fn sizes(h: &Libvirt) -> Result<BTreeMap<VmId, Capacity>> {
 }
 
 pub fn process(h: &Libvirt, vm: VmId) -> Result<GuestProcess> {
-    // The record comes first: it is written when the guest has grown.
+    // Reads the record before the domain, because the record is written only after the guest has grown.
     let (assigned, started) = h.dirs.read::<Record>(vm)?.map(|it| (it.assigned, it.started)).unwrap_or_default();
     let (domain, _) = h.running(vm)?;
     Ok(GuestProcess { vcpus: vcpus(&domain, LIVE)?, memory_bytes: memory_bytes(&domain)?, assigned, started })

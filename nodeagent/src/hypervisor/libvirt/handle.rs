@@ -41,7 +41,7 @@ impl Handle<'_> {
         }
     }
 
-    /// Starts the domain. Succeeds too when it is on already, by a start whose agent did not live to see it.
+    /// Starts the domain. Also succeeds if it is already on, because an earlier agent started it and then died.
     pub fn create(&self) -> Result<()> {
         match self.call("starting", |d| d.create()) {
             Err(_) if self.seen().is_ok_and(|seen| seen.is_on() && seen != Seen::Starting) => Ok(()),

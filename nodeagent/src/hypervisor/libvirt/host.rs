@@ -7,7 +7,8 @@ use nix::sys::statvfs::statvfs;
 
 use super::super::{HypervisorError, Result};
 
-/// The host keeps this much memory for itself, or a sixteenth if that is more: kernel, libvirtd, the agent, QEMU's own.
+/// Memory reserved for the kernel, libvirtd, the agent and QEMU's overhead. The host reserves a sixteenth of its memory if that is
+/// more.
 const RESERVED_MEMORY_BYTES: u64 = 512 << 20;
 const RESERVED_MEMORY_SHARE: u64 = 16;
 
@@ -75,8 +76,8 @@ pub fn disk(dir: &Path) -> Result<(u64, u64)> {
     Ok((total, total.saturating_sub(found.blocks_free() * block)))
 }
 
-/// proc(5): user nice system idle iowait irq softirq steal guest guest_nice; the last two are within the first two.
-/// Time stolen by a hypervisor below is not ours to give, so it counts as busy.
+/// Parses the fields of proc(5): user nice system idle iowait irq softirq steal guest guest_nice. The last two are included in the
+/// first two. Steal time is not available to guests, so it counts as busy.
 fn parse_cpu(stat: &str) -> Option<CpuTicks> {
     let line = stat.lines().find_map(|l| l.strip_prefix("cpu "))?;
     let ticks: Vec<u64> =

@@ -33,7 +33,7 @@ pub struct Since {
     pub digest: Digest,
 }
 
-/// Names the next checkpoint, and records the name. It is always a new one, so remains of others are not in the way.
+/// Chooses and records the name of the next checkpoint. The name is always new, so it cannot collide with leftover checkpoints.
 pub fn begin(h: &Libvirt, vm: VmId) -> Result<String> {
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos());
     let name = checkpoint_name(nanos);
@@ -41,7 +41,7 @@ pub fn begin(h: &Libvirt, vm: VmId) -> Result<String> {
     Ok(name)
 }
 
-/// Returns the checkpoint from which an increment of this backup can be asked for.
+/// Returns the checkpoint to start from for an increment of the backup `parent`, if there is one.
 pub fn of(h: &Libvirt, vm: VmId, parent: Digest) -> Result<Option<String>> {
     let since = h.dirs.read::<Record>(vm)?.and_then(|record| record.since);
     Ok(since.filter(|since| since.digest == parent).map(|since| since.checkpoint))
@@ -70,7 +70,7 @@ pub fn tidy(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
     Ok(())
 }
 
-/// Deletes all checkpoints: a guest that goes to another host takes none along, and libvirt would refuse to move it.
+/// Deletes all checkpoints. They are not migrated, and libvirt refuses to migrate a guest that has any.
 pub fn forget(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
     h.amend(vm, |record| record.since = None)?;
     tidy(h, vm, domain)

@@ -41,14 +41,14 @@ struct Manifest {
     paths: DomainPaths,
 }
 
-/// Machine, size, cards and data disks: saved memory fits only a guest with the same.
+/// The machine's id, size, network cards and data disks. Saved memory can be restored only into a guest with the same values.
 type Shape = (VmId, Capacity, Vec<String>, Vec<(u64, DataDisk)>);
 
 fn shape(record: Record) -> Shape {
     (record.vm, record.assigned, record.macs, record.disks.list)
 }
 
-/// Puts other work on a guest off while its memory is saved: its disks must not change meanwhile.
+/// Refuses other work on a guest while its memory is being saved, because its disks must not change meanwhile.
 pub fn must_not_be_saving(h: &Libvirt, vm: VmId) -> Result<()> {
     match lock(&h.saving).get(&vm) {
         Some(_) => Err(HypervisorError::Unreachable(format!("it saves the memory of {vm}"))),
@@ -56,7 +56,7 @@ pub fn must_not_be_saving(h: &Libvirt, vm: VmId) -> Result<()> {
     }
 }
 
-/// Saves the memory into `folder`, and brings the `copies` that a backup has just made to the same moment.
+/// Saves the memory into `folder`, and updates the disk `copies` of a backup to the same point in time.
 pub fn save(h: &Libvirt, vm: VmId, copies: &[PathBuf], folder: &Path, job: &Job) -> Result<()> {
     let (domain, seen) = h.running(vm)?;
     let record = h.dirs.read::<Record>(vm)?.filter(|record| record.begun.is_some());
@@ -91,7 +91,8 @@ pub fn save(h: &Libvirt, vm: VmId, copies: &[PathBuf], folder: &Path, job: &Job)
     )
 }
 
-/// Starts a guest whose disks were just made from a snapshot with memory. After `Cold` it is off, and ready to boot.
+/// Starts a guest whose disks were just restored from a snapshot with memory. If it returns `Cold`, the guest is off and ready to
+/// boot.
 pub fn resume(h: &Libvirt, spec: &GuestSpec, domain: &Handle) -> Result<Started> {
     let (began, file) = (Instant::now(), memory_file(h, spec.vm));
     let restored = restore(h, spec, domain, &file);

@@ -34,7 +34,7 @@ use super::{
     increment, lock, not_handed_over, other_placement, pause,
 };
 
-/// A job that must end is told so this often: there are moments when libvirt cannot end it, and passes them by.
+/// Interval at which an abort is repeated. At some moments libvirt cannot abort a job, and ignores the request.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
 
 /// QEMU 9.0. Before it, emulated guests lose writes when their memory is copied in several passes
@@ -48,12 +48,12 @@ const FLAGS: u32 = sys::VIR_MIGRATE_LIVE
     | sys::VIR_MIGRATE_PERSIST_DEST
     | sys::VIR_MIGRATE_PAUSED
     | sys::VIR_MIGRATE_NON_SHARED_INC
-    // A guest that cannot be started again after an I/O error in the middle is worse than one that stays.
+    // Aborts on an I/O error, because a guest that stays on the source is better than one that cannot be started again.
     | sys::VIR_MIGRATE_ABORT_ON_ERROR
-    // A guest that writes memory faster than the network carries it is slowed down until it can go.
+    // Throttles a guest that dirties memory faster than the network can copy it, until the migration converges.
     | sys::VIR_MIGRATE_AUTO_CONVERGE;
 
-/// Returns how far a guest is that comes to this host; `None` when it is no longer coming.
+/// Returns the state of a guest's incoming migration; `None` if the guest is no longer incoming.
 pub fn arrival(domain: &Handle) -> Result<Option<GuestPower>> {
     if !matches!(domain.seen()?, Seen::Starting | Seen::Suspended) {
         return Ok(None);
@@ -71,7 +71,7 @@ pub fn must_not_be_coming(h: &Libvirt, vm: VmId, seen: Seen) -> Result<()> {
 }
 
 pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
-    // Data disks arrive whole, without their holes, so they begin empty.
+    // Data disks are copied in full, except for their holes, so they are created empty.
     let spec = &GuestSpec { base_parts: Default::default(), ..spec.clone() };
     let vm = spec.vm;
     match h.domain(vm)? {
@@ -87,7 +87,7 @@ pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
         }
         None => {
             h.make_disk(spec)?;
-            // The guest may come before it has grown, so its size is not known.
+            // The guest may arrive before it has grown to its assigned size, so its size is unknown.
             h.amend(vm, |record| (record.arriving, record.blank, record.assigned) = (true, false, Default::default()))?;
         }
     }
@@ -128,8 +128,8 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
         over.store(true, Ordering::Relaxed);
         moved
     });
-    // Recorded before anybody is told, because libvirtd forgets why a guest is off. The look also shows whether the
-    // guest has moved when only the answer was lost.
+    // Records the result before returning it, because libvirtd forgets why a guest is off. This also shows whether the guest moved
+    // although the response was lost.
     match h.observe(vm, &domain) {
         Ok(MOVED) => Ok(()),
         Ok(_) => {
@@ -180,7 +180,7 @@ pub fn finish(h: &Libvirt, spec: &GuestSpec, run: bool) -> Result<()> {
         Some((true, Remembered::Arrived)) => {
             return h.amend(vm, |record| (record.arriving, record.remembered) = (false, Remembered::OffByAgent));
         }
-        // Handed over already: whether the guest is on now is not decided here.
+        // The guest was already handed over, so this call does not change its power state.
         Some((false, _)) => return Ok(()),
         _ => {}
     }
@@ -199,11 +199,11 @@ pub fn finish(h: &Libvirt, spec: &GuestSpec, run: bool) -> Result<()> {
 pub fn cancel(h: &Libvirt, vm: VmId) -> Result<()> {
     let Some(domain) = h.domain(vm)? else { return Ok(()) };
     domain_job::end(&domain)?;
-    // A source whose libvirtd restarted in the last moment stays paused until somebody decides.
+    // If the source's libvirtd restarted at the end of the migration, the guest stays paused until it is resumed explicitly.
     if left_paused(&domain)? && !h.arrives(vm)? {
         pause::go_on(vm, &domain)?;
     }
-    // Records first why the guest is off, if nobody has looked since.
+    // First records why the guest is off, in case no scan has recorded it yet.
     h.observe(vm, &domain)?;
     let _records = lock(&h.records);
     if let Some(mut record) = h.dirs.read::<Record>(vm)?.filter(|record| record.remembered == Remembered::Moved) {

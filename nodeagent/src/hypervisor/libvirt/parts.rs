@@ -63,7 +63,7 @@ pub fn extract(backup: &Path, name: &str, to: &Path) -> Result<()> {
     extract().map_err(|e| failed(&format!("take {name} from"), backup, e))
 }
 
-/// Makes the data disks and UEFI variables of a new guest, beside the place of its root disk.
+/// Restores the data disks and UEFI variables of a new guest, next to the path of its root disk.
 pub fn restore(spec: &GuestSpec, root: &Path) -> Result<()> {
     let parents = spec.base_parents.iter().rev().map(|digest| spec.base.with_file_name(digest.to_string()));
     let chain: Vec<_> = parents.chain(iter::once(spec.base.clone())).collect();

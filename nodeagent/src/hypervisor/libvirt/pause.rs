@@ -17,12 +17,12 @@ use super::{
     handle::Handle,
 };
 
-/// Room that a host must have again before a guest that ran out of it goes on: less would be gone within the second.
+/// Free space that the host needs before a stalled guest resumes. Less would be used up within a second.
 const ROOM_BYTES: u64 = 64 << 20;
-/// QEMU says at once that a guest wakes, and libvirt hears of it within milliseconds.
+/// Timeout for waking a guest. QEMU reports the wake-up at once, and libvirt sees it within milliseconds.
 const WAKE_LIMIT: Duration = Duration::from_secs(10);
 const GLANCE: Duration = Duration::from_millis(20);
-/// Pauses before each attempt to tell the time: the agent of a guest that has just come back may not hear at once.
+/// Delays before each attempt to set the guest's clock. The guest agent may not respond right after a resume.
 const TELL_TIME_AFTER: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(20)];
 
@@ -62,8 +62,7 @@ fn wake(vm: VmId, domain: &Handle) -> Result<()> {
     Ok(())
 }
 
-/// Tells the guest's agent the time, in a thread that nobody waits for. A guest without an agent is left to its own
-/// time service.
+/// Sets the guest's clock through its guest agent, on a detached thread. A guest without an agent relies on its own time service.
 fn tell_time(vm: VmId, domain: &Handle) {
     let domain = domain.domain.clone();
     thread::spawn(move || {
@@ -77,10 +76,10 @@ fn tell_time(vm: VmId, domain: &Handle) {
     });
 }
 
-/// Turns a stalled guest into a suspended one once there is room again: then nothing else keeps it still.
+/// Reports a stalled guest as suspended once the host has free space again, because then only the pause keeps it from running.
 pub fn by_room(power: GuestPower, dir: &Path) -> GuestPower {
     let has_room = || {
-        // Room that cannot be measured is taken for granted.
+        // If the free space cannot be measured, it is assumed to be enough.
         let found = nix::sys::statvfs::statvfs(dir).ok();
         found.is_none_or(|found| found.blocks_available() * found.fragment_size() >= ROOM_BYTES)
     };

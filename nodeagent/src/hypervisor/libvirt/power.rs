@@ -40,7 +40,7 @@ pub struct Record {
     /// Set while the guest's file systems may be frozen for a backup.
     #[serde(default)]
     pub frozen: bool,
-    /// Backup that the next increment can be made of.
+    /// The backup that can be the parent of the next increment.
     #[serde(default)]
     pub since: Option<Since>,
     /// Checkpoint of the last backup, while its bytes have no digest yet.
@@ -57,21 +57,21 @@ pub struct Record {
     pub waking: bool,
     #[serde(default)]
     pub started: Option<Started>,
-    /// The data disks as their files are.
+    /// The data disks that currently exist as files.
     #[serde(default)]
     pub disks: model::DataDisks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Remembered {
-    /// Not known to run since it was made or asked to start.
+    /// The guest is not known to have run since it was created or asked to start.
     Asked,
     On,
     OffByGuest,
     OffByAgent,
     Crashed,
     Moved,
-    /// Off when it left another host. Its disk is here, and it was not handed over to this one yet.
+    /// The guest was migrated here while off. Its disk is here, but it was not handed over yet.
     Arrived,
 }
 
@@ -86,9 +86,9 @@ pub enum Seen {
     Stalled,
     /// Off by the guest's own shutdown, or one that the power button began.
     ShutDown,
-    /// Off in a way that no guest chooses.
+    /// Off for a reason other than a shutdown by the guest.
     Died,
-    /// Off because another host has all of it.
+    /// Off because it was fully migrated to another host.
     Moved,
     /// Off for a reason that libvirt does not know any more.
     Off,
@@ -130,7 +130,7 @@ pub fn seen(state: DomainStateEnum, reason: DomainStateReasonEnum) -> Seen {
             match reason.known() {
                 Some(DomainPausedReason::StartingUp) => Seen::Starting,
                 Some(DomainPausedReason::Crashed) => Seen::Died,
-                // QEMU tells the guest of every error but this one: a file system without room.
+                // QEMU pauses a guest only when the host's file system is full. It passes all other I/O errors to the guest.
                 Some(DomainPausedReason::IOError) => Seen::Stalled,
                 _ => Seen::Suspended,
             }
@@ -155,7 +155,7 @@ pub fn seen(state: DomainStateEnum, reason: DomainStateReasonEnum) -> Seen {
     }
 }
 
-/// The guest's power, and what to remember from now on when that changes.
+/// Returns the guest's power state, and the new value for its record if that must change.
 pub fn settle(record: Option<&Record>, seen: Seen) -> (GuestPower, Option<Remembered>) {
     let off = match seen {
         Seen::Starting => return (GuestPower::Running, None),
@@ -168,11 +168,11 @@ pub fn settle(record: Option<&Record>, seen: Seen) -> (GuestPower, Option<Rememb
         Seen::Died | Seen::Off => Remembered::Crashed,
     };
     match record {
-        // No record is left of this guest: libvirt's word is all there is.
+        // The guest has no record, so only libvirt's state is known.
         None if seen == Seen::Off => (GuestPower::Off(OffReason::Unknown), None),
         None => (power_of(off), None),
         Some(Record { remembered: Remembered::On, stopping, .. }) => {
-            // A guest that moved while its button was pressed runs elsewhere: that is what matters.
+            // `Moved` takes precedence over a pending shutdown request, because the guest now runs on another host.
             let why = if *stopping && off != Remembered::Moved { Remembered::OffByAgent } else { off };
             (power_of(why), Some(why))
         }
@@ -251,7 +251,7 @@ mod tests {
             (record(R::Asked, false), S::Stalled, P::Stalled, Some(R::On)),
             (record(R::On, false), S::ShutDown, P::Off(O::ByGuest), Some(R::OffByGuest)),
             (record(R::On, false), S::Died, P::Off(O::Crashed), Some(R::Crashed)),
-            // The host went down under it.
+            // The host went down while the guest ran.
             (record(R::On, false), S::Off, P::Off(O::Crashed), Some(R::Crashed)),
             (record(R::On, true), S::ShutDown, P::Off(O::ByAgent), Some(R::OffByAgent)),
             (record(R::On, true), S::Died, P::Off(O::ByAgent), Some(R::OffByAgent)),

@@ -23,8 +23,8 @@ use super::super::{
 use super::connection::Connection;
 use crate::clock::boot_id;
 
-/// Software emulation is done in about a second on a busy host, and KVM that is slower than that is not worth having;
-/// broken KVM had not finished in 14.
+/// Timeout for the trial. Software emulation takes about a second on a busy host, and slower KVM is not worth using. A broken KVM
+/// had not finished after 14 s.
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// Interval at which the serial port's output is read.
@@ -33,7 +33,7 @@ const GLANCE: Duration = Duration::from_millis(20);
 /// File for the result, beside the guests' folders.
 const FOUND: &str = "hypervisor.json";
 
-/// 2^26 turns of a loop of two instructions: a twentieth of a second on hardware, minutes when each is trapped.
+/// Iterations of a two-instruction loop. They take a twentieth of a second on hardware, and minutes if each instruction traps.
 const TURNS: u32 = 1 << 26;
 
 /// Tries KVM without an agent, with files in `dir`. `Ok(Err(why))` when the guest makes no progress.
@@ -44,7 +44,7 @@ pub fn try_kvm(uri: &str, dir: &Path) -> Result<std::result::Result<(), String>>
     try_kind(&Connection::new(uri)?, &dir.to_string_lossy(), dir, HypervisorKind::Kvm)
 }
 
-/// Does a guest of this kind make progress here? `Ok(Err(why))` when it does not.
+/// Tests whether a guest of this kind makes progress here. Returns `Ok(Err(why))` if it does not.
 ///
 /// # Errors
 /// When libvirtd could not be asked, which says nothing about the kind.
@@ -84,7 +84,7 @@ pub(super) fn try_kind(
     Ok(verdict)
 }
 
-/// Result of the trial, and the boot of the machine that it holds for.
+/// The result of the trial, and the host boot for which it is valid.
 #[derive(Serialize, Deserialize)]
 struct Found {
     boot: String,
@@ -137,7 +137,7 @@ fn remove_leftover(connect: &Connect, name: &str) {
     }
 }
 
-/// The BIOS does not boot from a virtio disk of less than a cylinder. The rest is a hole.
+/// Extends the disk with a hole, because the BIOS does not boot from a virtio disk smaller than one cylinder.
 fn lengthen(disk: &Path) -> Result<()> {
     const DISK_BYTES: u64 = 16 << 20;
     let lengthened = File::options().write(true).open(disk).and_then(|file| file.set_len(DISK_BYTES));

@@ -32,7 +32,7 @@ use super::{
     handle::Handle,
 };
 
-/// Soon enough for a boot that takes seconds, and cheap for libvirtd.
+/// Polling interval. It is short enough for a boot that takes seconds, and cheap for libvirtd.
 const GLANCE: Duration = Duration::from_millis(500);
 
 pub fn rehearse(h: &Libvirt, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed> {
@@ -49,8 +49,8 @@ pub fn rehearse(h: &Libvirt, rehearsal: &Rehearsal, job: &Job) -> Result<Rehears
     }
 }
 
-/// Clears away what agents left that died together with libvirtd. Done once: from then on every rehearsal here is this
-/// agent's.
+/// Removes rehearsals left by earlier agents that died together with libvirtd. Runs once, because all later rehearsals belong to
+/// this agent.
 pub fn clear_once(h: &Libvirt) {
     if !h.rehearsals_cleared.swap(true, Ordering::AcqRel)
         && let Err(e) = clear(h)
@@ -69,7 +69,7 @@ fn clear(h: &Libvirt) -> Result<()> {
 }
 
 fn boot<'a>(h: &'a Libvirt, rehearsal: &Rehearsal, dir: &Path) -> Result<(Handle<'a>, DomainPaths)> {
-    // The user that guests run as must be able to pass.
+    // The user that guests run as must be able to traverse the folder.
     DirBuilder::new().recursive(true).mode(0o711).create(dir).map_err(|e| failed("make", dir, e))?;
     let paths =
         DomainPaths { disk: dir.join("disk.qcow2"), seed: dir.join("seed.img"), console: dir.join("console.log") };

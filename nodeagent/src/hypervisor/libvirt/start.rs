@@ -15,7 +15,7 @@ pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     if paths.disk.exists() {
         return Ok(());
     }
-    // The root disk comes last: with it, everything is there.
+    // The root disk is created last, so its existence means that all other files exist.
     parts::restore(spec, &paths.disk)?;
     disk::make_overlay(spec, &paths.disk)?;
     h.amend(spec.vm, |record| record.blank = (spec.warm.is_some() || spec.base_parts.memory) && !record.arriving)
@@ -61,7 +61,7 @@ pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     h.amend(vm, |record| (record.remembered, record.waking, record.started) = (Remembered::On, false, started))
 }
 
-/// A disk that an older placement made and never started gives way: nothing was written to it.
+/// Removes a disk that an older placement created and never started. Nothing was written to such a disk.
 fn clear_unused(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     let record: Option<Record> = h.dirs.read(spec.vm)?;
     let unused = |r: Record| r.epoch < spec.epoch && r.remembered == Remembered::Asked;

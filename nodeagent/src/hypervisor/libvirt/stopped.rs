@@ -14,13 +14,13 @@ use super::{
 /// A killed process is gone when the kernel has freed its memory: a third of a second for 2 GB.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Returns the guests that stand still now.
+/// Returns the guests whose processes are currently stopped.
 pub fn vms(h: &Libvirt) -> BTreeSet<VmId> {
     processes(h).iter().map(|process| process.vm).collect()
 }
 
-/// Kills the guest's process if the guard has stopped it. Such a process does not hear that it should end: libvirt
-/// would wait for it, and for every call that waits for its answer already.
+/// Kills the guest's process if the guard has stopped it. A stopped process does not react to a request to exit, so libvirt would
+/// wait for it and for all calls already blocked on it.
 pub fn end(h: &Libvirt, vm: VmId) {
     for process in processes(h).iter().filter(|process| process.vm == vm) {
         match process.kill() {

@@ -26,7 +26,7 @@ pub fn of(domain: &Domain, disk: &Path, macs: &[String]) -> GuestUsage {
         disk_used_bytes: allocated_bytes(disk) + data.sum::<u64>(),
         ..GuestUsage::default()
     };
-    // libvirt finds an interface by its address as well as by its name, and counts as the guest does.
+    // libvirt also finds an interface by its MAC address. It counts traffic from the guest's point of view.
     for stats in macs.iter().filter(|mac| !mac.contains('\0')).filter_map(|mac| domain.interface_stats(mac).ok()) {
         usage.rx_bytes += stats.rx_bytes.max(0) as u64;
         usage.tx_bytes += stats.tx_bytes.max(0) as u64;

@@ -27,15 +27,15 @@ use super::{
     lock, stopped,
 };
 
-/// The wake program says this on the console when the guest has its identity.
+/// The wake program prints this on the console when the guest has its identity.
 const AWAKE: &str = "TREFOIL-AWAKE";
-/// The word is among the first that a guest says.
+/// Bytes of console output that are searched for `AWAKE`, which is among the first things that a guest prints.
 const FIRST_WORDS_BYTES: usize = 64 << 10;
-/// An emulated guest needs a second, and sixteen may start at once.
+/// Timeout for a warm start. An emulated guest needs a second, and sixteen guests may start at once.
 const WAKE_LIMIT: Duration = Duration::from_secs(30);
 const GLANCE: Duration = Duration::from_millis(20);
 
-/// Starts a domain whose disk is blank. After `Cold` it is off, and ready to boot.
+/// Warm-starts a domain whose disk is blank. If it returns `Cold`, the domain is off and ready to boot.
 pub fn start(h: &Libvirt, spec: &GuestSpec, address: WakeAddress, domain: &Handle) -> Result<Started> {
     let (vm, began) = (spec.vm, Instant::now());
     let cold = |reason: &str| Ok(Started::Cold { reason: reason.into() });
@@ -102,7 +102,8 @@ fn wake(h: &Libvirt, vm: VmId, nic: &GuestNic, domain: &Handle) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the disk of a guest that woke in the last moment: its owner's programs may have written to it.
+/// Undoes a failed warm start. Keeps the disk if the guest woke at the last moment, because its owner's programs may have written
+/// to it.
 fn undo(h: &Libvirt, spec: &GuestSpec, domain: &Handle) -> Result<()> {
     switch_off(h, spec.vm, domain)?;
     if !is_awake(h, spec.vm)? {

@@ -12,7 +12,7 @@ use crate::hypervisor::domain_xml::domain_name;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A shell that waits for ever, with what libvirt gives QEMU behind it. Ends with the test.
+/// A shell that waits for ever, with the arguments that libvirt gives QEMU. It ends with the test.
 struct Guest(Child);
 
 impl Guest {

@@ -78,7 +78,7 @@ pub fn keep(h: &Simulated, vm: VmId, digest: Digest) -> Result<()> {
     h.change(vm, |guest| guest.since = guest.is_on().then_some(digest).or(guest.since))
 }
 
-/// Fields of the qcow2 header, from QEMU's docs/interop/qcow2.txt; then a sentence, which makes each one different.
+/// Builds a qcow2 header (fields from QEMU's docs/interop/qcow2.txt), followed by a sentence that makes each image unique.
 pub fn image(guest: &SimGuest, parent: Option<Digest>) -> Vec<u8> {
     let mut header = vec![0; 104];
     header[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");

@@ -21,14 +21,14 @@ pub struct Control {
     pub ignore_power_button: Vec<VmId>,
     #[serde(deserialize_with = "names")]
     pub sleep: Vec<VmId>,
-    /// The host goes down under all its guests.
+    /// Simulates a power failure of the host, which ends all its guests.
     pub power_failure: bool,
 }
 
 impl Control {
     pub const FILE: &str = "sim-control.json";
 
-    /// Returns what was asked for since the last time. A file that says nothing sensible is removed and logged.
+    /// Returns the requests made since the last call. An invalid file is removed and logged.
     pub fn take(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(Self::FILE);
         let bytes = match fs::read(&path) {

@@ -43,7 +43,7 @@ impl Simulated {
         self.change(vm, |guest| turn(guest, Power::On, Power::Asleep))
     }
 
-    /// The guest writes more than its host has room for; or there is room again.
+    /// Simulates that the host's disk is full for this guest, or has space again if `full` is false.
     ///
     /// # Errors
     /// When there is no such guest.

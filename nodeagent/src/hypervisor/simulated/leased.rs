@@ -21,7 +21,7 @@ pub fn enforce(h: &Simulated, permit: &Permit, boottime_nanos: u64) -> Result<()
         };
         if held != guest.held {
             guest.held = held;
-            // A guest that was started since then ran until now.
+            // A guest that was started after the lease ended ran until now.
             let stopped = if ended > guest.on_since_nanos { ended } else { now };
             let (effect, time) = if held { (Effect::Pause, stopped) } else { (Effect::Continue, now) };
             h.effects.append_at(time, guest, effect);

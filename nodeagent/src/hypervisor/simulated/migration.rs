@@ -21,7 +21,7 @@ use super::{
 /// A small guest and its disk took 1.5 to 3 s with libvirt on a busy host.
 const MIGRATE_MILLIS: u64 = 2_000;
 
-/// The file in the destination's folder, and what it says.
+/// Name of the file in the destination's folder. The next two constants are its possible contents.
 const ARRIVAL: &str = "arrival";
 const UNDER_WAY: &[u8] = b"under way";
 const COMPLETE: &[u8] = b"complete";
@@ -66,7 +66,7 @@ pub fn migrate(h: &Simulated, vm: VmId, to: &Destination, job: &Job) -> Result<(
     write_whole(&there.join(ARRIVAL), COMPLETE)
 }
 
-/// Takes over what the source has written about a guest that is expected here.
+/// Applies the progress that the source has written for an incoming guest.
 pub fn note_arrival(dirs: &GuestDirs, guest: &mut SimGuest) -> Result<()> {
     if !guest.expected || !matches!(guest.power, Power::Made | Power::Arriving | Power::Arrived) {
         return Ok(());

@@ -10,7 +10,7 @@ use model::VmId;
 use super::record::{Power, SimGuest, read_kept};
 use crate::clock;
 
-/// Takes the place of a boot's id. No machine has this one, so what ran under it does not run any more.
+/// A placeholder boot id that no host has. A guest recorded with it counts as no longer running.
 const NO_BOOT: &str = "its power was cut";
 
 /// A guest that is on.
@@ -49,7 +49,7 @@ fn records(data: &Path) -> io::Result<Vec<SimGuest>> {
     match fs::read_dir(data.join("vms")) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(e) => Err(e),
-        // A folder that goes while it is looked at has no guest that runs.
+        // A folder that is deleted during the scan has no running guest.
         Ok(folders) => Ok(folders.flatten().filter_map(|folder| read_kept(&folder.path())).collect()),
     }
 }

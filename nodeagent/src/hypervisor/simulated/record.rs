@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::super::{Guest, GuestPower, GuestSpec, GuestUsage, HypervisorError, OffReason, Result, growth};
 use crate::clock::boot_id;
 
-/// Load of each CPU of a simulated guest, in thousandths: what an idle Linux guest was seen to use.
+/// Load of each vCPU of a simulated guest, in per mille, as measured on an idle Linux guest.
 pub const BUSY_PERMILLE: u64 = 30;
 
 /// Share of its memory that it uses, in percent.
 const MEMORY_PERCENT: u64 = 60;
 
-/// Most that a guest's disk takes on the host: an overlay into which little was written.
+/// Maximum space that a guest's disk uses on the host. It models an overlay with few writes.
 const DISK_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,13 +43,13 @@ pub struct SimGuest {
     /// Made for a guest that will come from another host, and not handed over to this one yet.
     #[serde(default)]
     pub expected: bool,
-    /// Backup since which the guest's writes are known, as long as no crash made that doubtful.
+    /// The backup since which the guest's writes are tracked. It is dropped at the first start after a crash.
     #[serde(default)]
     pub since: Option<Digest>,
     /// Stopped because it may not run, as a process that got SIGSTOP: it still counts as on.
     #[serde(default)]
     pub held: bool,
-    /// Boot of the machine under which the guest runs: after another boot it does not run any more.
+    /// The boot id of the host when the guest was started. After a reboot of the host, the guest no longer runs.
     pub boot: String,
     /// The size that the guest was last started with or asked to grow to.
     #[serde(default)]
@@ -72,7 +72,7 @@ pub enum Power {
     /// The guest is on its way to here from another host.
     Arriving,
     Arrived,
-    /// The guest came as a disk, off.
+    /// The guest arrived by offline migration, and is off.
     ArrivedOff,
     Off(Why),
 }

@@ -18,7 +18,7 @@ use super::{
 
 /// Interval at which the guest is looked at.
 const GLANCE: Duration = Duration::from_millis(50);
-/// A disk that an operating system was read from.
+/// Simulated bytes read from a disk that boots an operating system.
 const READ_BYTES: u64 = 40 << 20;
 
 pub fn rehearse(h: &Simulated, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed> {
@@ -44,7 +44,7 @@ pub fn rehearse(h: &Simulated, rehearsal: &Rehearsal, job: &Job) -> Result<Rehea
     }
 }
 
-/// Backups that are made here have a header; what has none is no disk that a BIOS could boot from.
+/// Simulated backups have a header. A file without one counts as not bootable.
 fn boots(rehearsal: &Rehearsal) -> bool {
     let mut magic = [0; 4];
     let read = File::open(&rehearsal.spec.base).and_then(|mut base| base.read_exact(&mut magic));

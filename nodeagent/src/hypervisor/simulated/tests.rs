@@ -93,7 +93,7 @@ fn simulated_guests_move_as_the_contract_says() {
         to_destination: &route,
         to_source: &route,
     });
-    // Never on at two hosts, in the order in which it happened.
+    // The effects, in the order in which they happened, never show the guest running on two hosts.
     let effects = fs::read_to_string(&effects).unwrap();
     let mut on = std::collections::BTreeSet::new();
     for line in effects.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()) {

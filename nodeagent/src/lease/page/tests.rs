@@ -62,7 +62,7 @@ fn nobody_reads_half_of_one_permit_and_half_of_another() {
                 let mut seen = permit(0, 0);
                 while !done.load(Ordering::Relaxed) {
                     page.read(&mut seen);
-                    // Another writer may have come by at each of the tries: then nothing is permitted.
+                    // A write may have interrupted every attempt to read. The permit is then empty.
                     if (seen.incarnation, seen.until) != (0, 0) {
                         assert_eq!(seen, permit(seen.until, seen.until % 97), "one permit, whole");
                     }

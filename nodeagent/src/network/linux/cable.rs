@@ -62,7 +62,7 @@ impl Cable<'_> {
         Ok(())
     }
 
-    /// Returns each end with the bridge that it is a port of.
+    /// Returns each end of the veth pair with the bridge that it is attached to.
     fn ends(&self) -> [(&str, &str); 2] {
         [(&self.names.tunnel, &self.names.bridge), (&self.names.cable, self.to)]
     }

@@ -16,17 +16,17 @@ use super::{
     nft::nft,
 };
 
-/// Epochs by address.
+/// The epoch of the claim on each floating IP.
 pub type Claims = BTreeMap<Ipv4Addr, u64>;
 
 /// Pauses before an announcement is repeated: it can be lost, and a switch may learn late.
 const AGAIN: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700), Duration::from_secs(2)];
-/// Pause between two reminders: a former owner may have been off the wire during the announcements.
+/// Interval at which claims are repeated, because a former owner may have been disconnected during the announcements.
 pub const REMIND: Duration = Duration::from_secs(10);
 
-/// Replaces the network's rules for yielding. A host yields for ten minutes after the last reminder, so that a forged one does
-/// no lasting harm.
+/// Replaces the network's rules for yielding a floating IP to its new owner. A host yields for ten minutes after the last reminder,
+/// so a forged reminder does no lasting harm.
 pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
     let table = format!("arp {}", names.cloud.name("trefoil_", names.network));
     let mut text = format!("add table {table}\n");
@@ -37,7 +37,7 @@ pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
             text,
             "add chain {table} input {{ type filter hook input priority filter; }}\nflush chain {table} input"
         );
-        // The epoch is part of the key, so that an address that comes back is answered at once.
+        // The epoch is part of the key, so that the host answers at once for an address that is assigned to it again.
         let _ =
             writeln!(text, "add set {table} yielded {{ type ipv4_addr . mark; flags dynamic,timeout; timeout 10m; }}");
     }
@@ -68,7 +68,7 @@ pub fn announce(
     });
 }
 
-/// Repeats the epochs in ARP probes. A probe changes nobody's cache, so that of a former owner does no harm.
+/// Repeats the claims' epochs in ARP probes. A probe changes no ARP cache, so a former owner's probe does no harm.
 pub fn remind(cloud: CloudTag, claims: &Claims, uplinks: &[String]) {
     send(cloud, claims, uplinks, |_| Ipv4Addr::UNSPECIFIED);
 }
@@ -79,7 +79,7 @@ fn send(cloud: CloudTag, claims: &Claims, uplinks: &[String], sender: fn(Ipv4Add
         let devices = getifaddrs()?.filter(|link| uplinks.contains(&link.interface_name));
         let mut outcome = Ok(0);
         for link in devices.filter_map(|link| link.address?.as_link_addr().copied()) {
-            // A device without Ethernet has nobody to tell.
+            // Skips devices without an Ethernet address, which have no ARP neighbours.
             let Some(mac) = link.addr().filter(|mac| *mac != [0; 6]) else { continue };
             for (address, epoch) in claims {
                 let header = [&[0xff; 6][..], &mac, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1]].concat();

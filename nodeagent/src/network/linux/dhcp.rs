@@ -35,9 +35,10 @@ use super::{
     gateway::{self, INSIDE, Inside},
 };
 
-/// Time that a server has to end before it is killed: it has nothing to save.
+/// Time for a DHCP server to exit before it is killed. It has no state to save.
 const STOP_LIMIT: Duration = Duration::from_secs(2);
-/// Short, because a server ends within a millisecond, and a machine that is being made waits for the next one.
+/// Polling interval for a server's exit. It is short because a server exits within a millisecond, and a new machine waits for its
+/// replacement.
 const STOP_POLL: Duration = Duration::from_millis(1);
 
 const NAMES: &str = "names";
@@ -114,7 +115,7 @@ impl Server<'_> {
         entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, read(&entry.path())))).collect()
     }
 
-    /// Returns whether a server runs in this very namespace on this very cable.
+    /// Returns whether a DHCP server runs in this namespace, with the configuration for the current veth.
     fn serves(&self, inside: &Inside) -> bool {
         let in_here =
             |server: Pid| namespace_of(server).is_some_and(|found| Some(found) == inside.namespace.inode().ok());
@@ -130,7 +131,7 @@ impl Server<'_> {
             command.spawn()
         };
         let child = inside.namespace.within(spawn).await.and_then(|child| child).map_err(failed(what()))?;
-        // dnsmasq goes to the background when it serves; until then it tells here what is wrong.
+        // dnsmasq daemonizes once it is serving. Until then it prints its errors to this output.
         let output = child.wait_with_output().await.map_err(failed(what()))?;
         if output.status.success() {
             tracing::debug!(network = %self.names.network, "dnsmasq started");
@@ -166,15 +167,15 @@ pub async fn remove(names: &Names) -> Result<()> {
     }
 }
 
-/// `place` goes into a comment, so that the text changes with the cable: a server listens to its old cable, and must be
-/// started again.
+/// `place` is written into a comment, so that the configuration changes when the veth is replaced. A server still listens on the
+/// old veth, and must be restarted.
 fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) -> String {
     let (network, range, directory) = (wish.network, wish.range, directory.display());
     let here = wish.host_address();
     let (servers, router, asked) = match &wish.outside {
         Outside::Isolated => (vec![], None, vec![here]),
         Outside::Nat => (resolvers(), Some(here), vec![here]),
-        // Nothing leads out from here: guests ask the host's name servers themselves, or else the router.
+        // This namespace has no route out, so guests query the host's name servers directly, or else the router.
         Outside::Bridge(bridge) => {
             let known = resolvers();
             (vec![], bridge.router, if known.is_empty() { bridge.router.into_iter().collect() } else { known })
@@ -183,7 +184,8 @@ fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) ->
     let servers: String = servers.iter().map(|server| format!("server={server}\n")).collect();
     // An option without a value is not sent. Without these lines dnsmasq would name itself.
     let values = |addresses: &[Ipv4Addr]| -> String { addresses.iter().map(|address| format!(",{address}")).collect() };
-    // A guest that hears of routes does not look at the router. So that is among them, where it is another than this server.
+    // A guest that gets static routes ignores the router option. So the routes include the default route, unless this server is
+    // the router.
     let metadata = format!("{}/32,{here}", gateway::METADATA);
     let routes = match router {
         Some(router) if router == here => String::new(),
@@ -192,7 +194,7 @@ fn configuration(wish: &NetworkWish, mtu: u32, directory: &Path, place: &str) ->
     };
     let (router, asked) = (values(router.as_slice()), values(&asked));
     let domain = domain(wish);
-    // Guests are told to ask for their address, and that this is no router: its lifetime is 0.
+    // Router advertisements tell guests to use DHCPv6. The router lifetime is 0, so guests do not route through this server.
     let ipv6 = wish.range6.map(|range| range.first()).map_or_else(String::new, |first| {
         format!(
             "enable-ra\nquiet-ra\nquiet-dhcp6\nra-param={INSIDE},mtu:{mtu},600,0\ndhcp-range={first},static,64,12h\n\
@@ -245,9 +247,9 @@ fn names(wish: &NetworkWish) -> Files {
     named.map(line).collect()
 }
 
-/// Returns the name servers of this host that its networks can reach too: none that listens on the host alone.
+/// Returns this host's name servers, except those on loopback addresses, which its networks cannot reach.
 pub fn resolvers() -> Vec<Ipv4Addr> {
-    // The second file has the servers that the first hides behind a server on this host.
+    // The second file lists the upstream servers when the first names only a local stub resolver.
     let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
     let servers = |file: &&str| -> Vec<Ipv4Addr> {
         let text = read(Path::new(file));
@@ -275,7 +277,7 @@ impl Leases {
             // lease from each other.
             leases.hosts.insert(file.clone(), format!("{},id:*,set:{tag},{}{ip6}\n", lease.mac, lease.ip));
             if lease.secondary {
-                // Sends no router, name server, domain or route: with two of each, a guest would answer by the wrong card.
+                // Sends no router, name server, domain or route. With two of each, a guest would reply through the wrong card.
                 options.extend([3, 6, 15, 121].map(|option| format!("tag:{tag},{option}\n")));
             }
             if is_label(&lease.hostname) {
@@ -292,7 +294,7 @@ impl Leases {
     }
 }
 
-/// A label of the domain name system; nothing else gets into dnsmasq's files.
+/// Returns whether the name is a valid DNS label. Only such names are written to dnsmasq's files.
 fn is_label(name: &str) -> bool {
     (1..=63).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
@@ -342,7 +344,7 @@ async fn end(server: Pid, names: &Names) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a process has lost its command line, but not yet all that it held.
+/// Returns whether a process is exiting: its command line is gone, but it still holds resources.
 fn is_ending(process: Pid) -> bool {
     let stat = read(Path::new(&format!("/proc/{process}/stat")));
     let is_over = |(_, rest): (&str, &str)| rest.trim_start().starts_with(['Z', 'X']);
@@ -358,7 +360,7 @@ fn argument(names: &Names) -> String {
     format!("--conf-file={}", names.directory.join("dnsmasq.conf").display())
 }
 
-/// Reads a file. One that cannot be read counts as empty, which differs from what it should say.
+/// Reads a file. An unreadable file counts as empty, so it never matches the expected content.
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

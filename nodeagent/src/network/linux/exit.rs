@@ -41,15 +41,15 @@ use super::{
     transit, way_in,
 };
 
-/// The cable's name inside the namespace.
+/// Name of the exit veth inside the namespace.
 const INSIDE: &str = "exit0";
-/// Prefix of the names of all these cables on the host.
+/// Name prefix of all exit veths on the host.
 pub const PREFIX: &str = "tfe";
-/// Two addresses a network, for its cable alone. Nobody else sees them.
+/// Address pool for exit veths, two addresses per network. They are not visible anywhere else.
 const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 0);
 const POOL_PREFIX: u8 = 17;
 const PAIRS: u32 = 1 << (32 - POOL_PREFIX - 1);
-/// Limits the connections of one network on this host at a time: all share the kernel's table with the host itself.
+/// Limits one network's concurrent connections on this host, because all networks share the conntrack table with the host itself.
 const MOST_CONNECTIONS: u32 = 20_000;
 
 pub struct Exit<'a> {
@@ -70,7 +70,7 @@ impl Exit<'_> {
                 || transit::is_there(&netlink_in(&inside.namespace).await?.links().await?)))
     }
 
-    /// Returns the host's address on the cable, when the way out is right.
+    /// Returns the host's address on the exit veth, if the exit is set up correctly.
     async fn host_end(&self, links: &[Link], inside: &Inside, standing: &guard::Standing) -> Result<Option<Ipv4Addr>> {
         let Some(outer) = find(links, &self.names.exit).filter(|link| link.up && ipv6_is_off(&link.name)) else {
             return Ok(None);
@@ -90,7 +90,7 @@ impl Exit<'_> {
         Ok(is_right.then_some(host_ip))
     }
 
-    /// Describes what the namespace and the host have to be told, and where. The file keeps what they were told last.
+    /// Describes the desired configuration of the namespace and the host as text. The file holds the text that was last applied.
     fn told(&self, inside: &Inside, uplinks: &[String]) -> String {
         let inode = inside.namespace.inode().unwrap_or_default();
         let (router, rules) = (&self.wish.router, translate_once(self.wish));
@@ -118,7 +118,7 @@ impl Exit<'_> {
         if self.is_told(inside, &uplinks).await? {
             return Ok(());
         }
-        // Removed first: what is half done must not pass for the wish before this one.
+        // Removes the file first, so that a half-applied change is not mistaken for the previous configuration.
         let _ = fs::remove_file(self.file());
         let (inner, router) = (netlink_in(&inside.namespace).await?, self.wish.router.clone());
         transit::ensure(&inner, inside, &router).await?;
@@ -134,11 +134,11 @@ impl Exit<'_> {
         fs::write(self.file(), told).map_err(failed(what()))
     }
 
-    /// Makes the cable, and returns the host's address on it.
+    /// Creates the exit veth, and returns the host's address on it.
     async fn make(&self, links: &[Link], inside: &Inside) -> Result<Ipv4Addr> {
         // The settings of the old cable are gone with it.
         let _ = fs::remove_file(self.file());
-        // Makes the whole cable anew, but under the same addresses: the kernel remembers its connections by them.
+        // Recreates the veth with the same addresses, because conntrack entries refer to them.
         let taken = self.taken(links).await?;
         let own = find(links, &self.names.exit).and_then(|link| taken.iter().find(|(index, _)| *index == link.index));
         let free = || (0..PAIRS).find(|pair| taken.iter().all(|(_, used)| used != pair));
@@ -152,7 +152,7 @@ impl Exit<'_> {
         Ok(host_ip)
     }
 
-    /// Returns the pairs of addresses that are in use, each with the index of its cable.
+    /// Returns the interface index and the address pair's number for each exit veth in use.
     async fn taken(&self, links: &[Link]) -> Result<Vec<(u32, u32)>> {
         let ours: BTreeSet<u32> =
             links.iter().filter(|link| link.name.starts_with(PREFIX)).map(|link| link.index).collect();
@@ -181,7 +181,7 @@ impl Exit<'_> {
         let what = || format!("lead network {} out", self.names.network);
         // The rules for other routers come later, with the device that they name.
         nft_in(namespace, translate_once(&NetworkWish { router: Default::default(), ..self.wish.clone() })).await?;
-        // A connection may have gone on through another host for a while, so its sequence numbers are not checked.
+        // A connection may have been routed through another host for a while, so conntrack must not check its sequence numbers.
         let switches = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"];
         let set = namespace.within(move || switches.iter().try_for_each(|switch| fs::write(switch, "1"))).await;
         set.flatten().map_err(failed(what()))?;
@@ -209,7 +209,7 @@ impl Exit<'_> {
     }
 }
 
-/// Removes the cable. The host answers for none of the network's floating IPs any longer.
+/// Removes the exit veth. The host then no longer answers for the network's floating IPs.
 pub async fn unplug(netlink: &Netlink, names: &Names) -> Result<()> {
     let links = netlink.links().await?;
     let Some(link) = find(&links, &names.exit) else { return Ok(()) };
@@ -237,7 +237,7 @@ pub async fn remind(netlink: &Netlink, cloud: CloudTag, links: &[Link], wanted: 
     Ok(())
 }
 
-/// Removes the cloud's rules after its last way out, and ends forwarding after the last of any cloud.
+/// Removes the cloud's rules once its last exit is gone. Disables forwarding once no cloud has an exit.
 pub async fn close_after_the_last(netlink: &Netlink, cloud: CloudTag) -> Result<()> {
     let links = netlink.links().await?;
     let left: Vec<CloudTag> = links.iter().filter_map(|link| CloudTag::in_name(PREFIX, &link.name)).collect();
@@ -253,7 +253,7 @@ pub async fn close_after_the_last(netlink: &Netlink, cloud: CloudTag) -> Result<
     nft(&["-f", "-"], Some(format!("table inet {table}\ndelete table inet {table}\n"))).await.map(|_| ())
 }
 
-/// Returns the chain's name when it is the one of forwarded packets in this module's table.
+/// Returns the chain's name if it is the forward chain of this module's table.
 pub fn standing_chain(cloud: CloudTag, in_table: &str, chain: &str) -> Option<String> {
     (in_table == table(cloud) && chain.starts_with("forward_")).then(|| chain.to_owned())
 }
@@ -300,7 +300,7 @@ fn switch(device: &str) -> String {
     format!("/proc/sys/net/ipv4/conf/{device}/forwarding")
 }
 
-/// Returns the rules inside the network's namespace: the first translation, and the floating IPs.
+/// Returns the rules inside the network's namespace: the first of the two NAT steps, and the floating IPs.
 fn translate_once(wish: &NetworkWish) -> String {
     let inside = gateway::INSIDE;
     let way_in::Rules { prerouting, forward, postrouting } = way_in::rules(&wish.router, INSIDE, inside);
@@ -343,9 +343,9 @@ fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
         format!("{from_guests} ip saddr 169.254.0.0/16 ct state invalid drop"),
         format!("{from_guests} ct state new add @flows {{ iifname ct count over {MOST_CONNECTIONS} }} drop"),
         format!("{to_guests} ct state established,related accept"),
-        // All other packets to guests are for floating IPs: the networks' namespaces know what is open.
+        // All other packets to guests are for floating IPs. Each network's namespace filters those.
         format!("{to_guests} ip daddr 169.254.0.0/16 drop"),
-        // A full table of connections would cut off the host itself.
+        // A full conntrack table would cut off the host itself.
         format!("{to_guests} ct state new add @arrivals {{ oifname ct count over {MOST_CONNECTIONS} }} drop"),
         format!("{to_guests} accept"),
         // The packet would leave under the host's address, which the tunnels of every cloud on this host trust.
@@ -356,7 +356,7 @@ fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
         format!("oifname \"{PREFIX}*\" accept"),
     ];
     if !is_router() {
-        // The host's devices forward for guests alone.
+        // The host's uplinks forward only traffic for guests.
         rules.extend(uplinks.iter().map(|device| format!("iifname \"{device}\" drop")));
     }
     rules
@@ -367,10 +367,9 @@ fn chain(port: u16, rules: &[String]) -> String {
     format!("forward_{port}_{}", &blake3::hash(rules.join("\n").as_bytes()).to_hex()[..16])
 }
 
-/// Returns the host's table, replaced in one transaction: the second translation. Translation has the kernel remember
-/// every connection. Tunnels are exempt, because the connections inside would each take a place of their own. So are
-/// frames on a bridge: where the kernel has `br_netfilter`, connections between guests of one network would be
-/// remembered too, and translated.
+/// Returns the host's nft table, which does the second NAT step and is replaced in one transaction. NAT makes the kernel track
+/// every connection. Tunnel packets are exempt, because each inner connection would take its own conntrack entry. Bridged frames
+/// are exempt too: with `br_netfilter`, connections between guests of one network would be tracked and translated.
 fn translate_again(cloud: CloudTag, port: u16, rules: &[String]) -> String {
     let (table, chain, rules) = (table(cloud), chain(port, rules), rules.join("\n    "));
     format!(
@@ -420,7 +419,7 @@ mod tests {
     #[test]
     fn what_the_host_forwards() {
         let mut rules = rules(CloudTag(*b"test"), &["eth0".into()]);
-        // Not on a machine that is a router already.
+        // This rule is absent on a host that is already a router.
         rules.retain(|rule| rule != "iifname \"eth0\" drop");
         assert_eq!(
             rules,

@@ -24,7 +24,7 @@ use super::{
     segment::{expect, find},
 };
 
-/// The cable's name inside the namespace.
+/// Name of the gateway's veth inside the namespace.
 pub const INSIDE: &str = "eth0";
 
 /// The address at which guests of any cloud ask for their metadata.
@@ -37,14 +37,14 @@ pub struct Gateway<'a> {
     pub wish: &'a NetworkWish,
 }
 
-/// A gateway that stands: its namespace, and the index of its cable's end there.
+/// An existing gateway: its namespace, and the interface index of its veth there.
 pub struct Inside {
     pub namespace: Namespace,
     pub index: u32,
 }
 
 impl Gateway<'_> {
-    /// Returns the gateway, when all of it is right.
+    /// Returns the gateway if all its parts are set up correctly.
     pub async fn look(&self, links: &[Link]) -> Result<Option<Inside>> {
         let Some(namespace) = self.namespace()? else { return Ok(None) };
         let bridge = find(links, &self.names.bridge).map(|link| link.index);
@@ -78,7 +78,7 @@ impl Gateway<'_> {
         Ok(Inside { namespace, index })
     }
 
-    /// Plugs in both ends of the cable: one whose other end is gone is replaced.
+    /// Sets up both ends of the veth pair. Replaces a veth whose peer is gone.
     async fn plug_cable(&self, namespace: &Namespace) -> Result<()> {
         let links = self.netlink.links().await?;
         let outside = find(&links, &self.names.gateway);
@@ -163,7 +163,7 @@ impl Gateway<'_> {
     }
 }
 
-/// Switches IPv6 on at the cable's end in this thread's namespace. Its addresses work at once, and it follows no router.
+/// Enables IPv6 on the veth in this thread's namespace. Its addresses are usable at once, and it ignores router advertisements.
 fn switch_ipv6_on() -> Result<()> {
     let zero = |name: &&str| std::fs::write(format!("/proc/sys/net/ipv6/conf/{INSIDE}/{name}"), "0");
     ["accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"]

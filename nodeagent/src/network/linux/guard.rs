@@ -52,41 +52,41 @@ pub mod members;
 mod provider;
 mod vip;
 
-/// The number that stands in the names of what all networks share; no network has it.
+/// The network id used in the names of chains and sets that all networks share. No real network has this id.
 const SHARED: u64 = 0;
 
 /// Maps and sets that all networks share, by family. A map with a size is a plain hash table, which is faster.
 const MAPS: &[(&str, &str)] = &[
     ("bridge", "map own { type ifname : verdict; size 16384; }"),
     ("bridge", "map admits { type ifname : verdict; size 16384; }"),
-    // Guests that came while they ran: what they had begun elsewhere is not remembered here.
+    // Guests that arrived by live migration. Connections that they opened on another host are not tracked here.
     ("bridge", "set arrived { type ifname; flags timeout; timeout 1d; }"),
     ("inet", "map peers { typeof @th,96,24 : verdict; }"),
 ];
 
-/// What every guest lets in. Few packets need these rules, so they come late.
+/// Rules for traffic that every guest accepts. Few packets match them, so they come late in the chain.
 const ALWAYS: [&str; 3] = [
     "ether type arp accept",
-    // Only the first fragment of a packet tells its port. Without that one the others are of no use.
+    // Only the first fragment of a packet has the port. Later fragments are useless without the first, so they can pass.
     "ip frag-off & 0x1fff != 0 accept",
     "icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept",
 ];
 
-/// A chain or a set, with everything that stands in the table for it.
+/// An nft chain or set, with all its contents.
 #[derive(Debug, PartialEq, Eq)]
 struct Piece {
     family: &'static str,
-    /// `KIND_NETWORK_KEY_DIGEST`. The sets of remembered connections have no digest: their content is the kernel's.
+    /// The name, in the form `KIND_NETWORK_KEY_DIGEST`. Sets of tracked connections have no digest, because the kernel fills them.
     name: String,
     /// Commands that make it.
     text: String,
 }
 
-/// The chains and sets of ours that the kernel has, by family and name.
+/// This cloud's chains and sets that exist in the kernel, by family and name.
 pub struct Standing {
     table: String,
     pieces: BTreeSet<(String, String)>,
-    /// The chain of all ways out, when there are any.
+    /// Name of the forward chain for all exits, if there are any.
     pub exit: Option<String>,
 }
 
@@ -105,14 +105,15 @@ impl Standing {
         self.pieces.iter().filter(|(_, name)| id_of(name).is_some_and(|id| ids.contains(&id)))
     }
 
-    /// Returns the commands that remove what is not wanted of these networks, then make what is missing. nft carries out all or none.
+    /// Returns the commands that remove these networks' unwanted chains and sets, then create the missing ones. nft applies them
+    /// atomically.
     fn change(&self, ids: &[u64], wanted: &[Piece]) -> String {
         let keep = |(family, name): &&(String, String)| {
             !wanted.iter().any(|piece| piece.family == family && piece.name == *name)
         };
         let mut old: Vec<_> = self.of(ids).filter(keep).collect();
         let (table, mut text) = (&self.table, String::new());
-        // A chain goes after the element or the chain that leads to it, and a set after the rules that look into it.
+        // A chain is deleted after the map element or chain that jumps to it. A set is deleted after the rules that use it.
         old.sort_by_key(|(_, name)| (!is_chain(name), element_of(name).is_none()));
         for (family, name) in old {
             if let Some((map, key)) = element_of(name) {
@@ -156,7 +157,8 @@ fn element_of(name: &str) -> Option<(&str, String)> {
 pub async fn standing(cloud: CloudTag) -> Result<Standing> {
     let mut standing = Standing { table: table(cloud), pieces: BTreeSet::new(), exit: None };
     let list = |what: &str, family: &str| json!({ "list": { what: { "family": family } } });
-    // A single process lists all: each look at the host waits for it. Names alone, because a set can hold many connections.
+    // One nft process lists everything, because each scan of the host waits for it. It lists only names, because a set can hold
+    // many connections.
     let lists = json!({ "nftables": [list("chains", "bridge"), list("sets", "bridge"), list("chains", "inet")] });
     // Passed as an argument: nft reads JSON from its input only where there is a /dev/stdin.
     let listings = nft(&["-t", "-j", &lists.to_string()], None).await?;
@@ -184,7 +186,7 @@ pub async fn ensure(names: &Names, wish: &NetworkWish) -> Result<()> {
     }
 }
 
-/// Removes the network's rules, and the tables with the last network.
+/// Removes the network's rules. Also removes the tables if this was the last network.
 pub async fn remove(names: &Names) -> Result<()> {
     let standing = standing(names.cloud).await?;
     let (table, is_last) = (&standing.table, standing.networks().all(|network| network == names.network));
@@ -207,7 +209,7 @@ fn shared_maps(table: &str) -> String {
     text
 }
 
-/// Returns everything that should stand for the network, with what all networks share.
+/// Returns all chains and sets that the network needs, including those that all networks share.
 fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     let table = &table(names.cloud);
     let mut pieces = hooks(table, wish.tunnel_port);
@@ -240,7 +242,8 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         let (services, others): (Vec<_>, Vec<_>) = nic.lets_in.iter().partition(|rule| is_service(&rule.traffic));
         rules.extend(services.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.push("iifname \"tfg*\" accept".into());
-        // Replies come before wide rules. So a connection is remembered when the rule that lets it in as well is removed.
+        // Reply rules come before broad allow rules. So a connection stays tracked when a broad rule that also allows it is
+        // removed.
         rules.extend(opened.iter().flat_map(Opened::replies).chain(vips.admits));
         rules.extend(provider::let_in(wish));
         rules.extend(others.into_iter().filter_map(|rule| let_in(rule, group)));
@@ -264,12 +267,12 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     pieces
 }
 
-/// Returns the rule that drops what exceeds so many Mbit/s; none for 0. The kernel lets one second's worth pass at once.
+/// Returns the rule that drops traffic above `mbit` Mbit/s; `None` for 0. The kernel allows a burst of one second's worth.
 fn limit(mbit: u32) -> Option<String> {
     (mbit > 0).then(|| format!("limit rate over {} bytes/second drop", u64::from(mbit) * 125_000))
 }
 
-/// Sends what the rules accept on to another chain.
+/// Replaces the verdict `accept` in these rules with a jump to the chain `next`.
 fn go_on(rules: &mut [String], next: &Piece) {
     for rule in rules {
         if let Some(condition) = rule.strip_suffix("accept") {
@@ -300,7 +303,7 @@ fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// Returns the chains where the kernel begins.
+/// Returns the base chains, which are attached to the kernel's hooks.
 fn hooks(table: &str, port: u16) -> Vec<Piece> {
     let hook = |family, hook: &str, rules: &[String]| {
         let name = format!("hook_{SHARED}_{hook}_{}", digest(&rules.join("\n")));
@@ -323,14 +326,14 @@ fn hooks(table: &str, port: u16) -> Vec<Piece> {
 /// A guest without an address asks for one by DHCP, and looks by ARP whether somebody else has it (RFC 5227). Both come
 /// from 0.0.0.0, which is let through.
 fn under_its_own_addresses(NicWish { mac, allowed_ips, .. }: &NicWish) -> Vec<String> {
-    // nft knows no empty set. Nobody takes packets from the broadcast address.
+    // nft has no empty set literal, so the broadcast address stands in. No receiver accepts packets from that address.
     let ips = allowed_ips.iter().map(ToString::to_string).reduce(|all, ip| format!("{all}, {ip}"));
     let ips = format!("{{ {} }}", ips.unwrap_or_else(|| Ipv4Addr::BROADCAST.to_string()));
     vec![
         // Most packets need no other rule.
         format!("ether saddr {mac} ether type ip ip saddr {ips} th dport != 68 accept"),
-        // The rules below do not see what is inside a VLAN tag, and the host may take the tag off.
-        // 0x8035, RARP: by it a hypervisor tells all switches where a guest is that has moved.
+        // Drops VLAN-tagged frames: the rules below cannot see inside a tag, and the host may strip it. 0x8035 is RARP, by which a
+        // hypervisor announces a migrated guest to all switches.
         "ether type != { ip, arp, ip6, 0x8035 } drop".into(),
         format!("ether saddr != {mac} drop"),
         format!("arp saddr ether != {mac} drop"),
@@ -370,7 +373,7 @@ fn from_peers_only(peers: &[IpAddr]) -> Vec<String> {
     rules
 }
 
-/// `group`: the set of a group's addresses.
+/// `group` returns the name of the set with a security group's addresses.
 fn let_in(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<String>) -> Option<String> {
     let from = match rule.from {
         Sender::Anyone => String::new(),
@@ -382,7 +385,8 @@ fn let_in(rule: &Rule, group: impl Fn(model::SecurityGroupId) -> Option<String>)
     Some(format!("{}{from}accept", matched(&rule.traffic)))
 }
 
-/// Returns whether the traffic goes to ports below those from which guests begin connections. It needs no lookup among those.
+/// Returns whether the traffic goes only to ports below the guests' ephemeral ports. Such traffic needs no lookup among the guests'
+/// outgoing connections.
 fn is_service(traffic: &Traffic) -> bool {
     matches!(traffic, Traffic::Tcp { last, .. } | Traffic::Udp { last, .. } if *last < 32768)
 }
@@ -399,7 +403,7 @@ pub fn matched(traffic: &Traffic) -> String {
     }
 }
 
-/// The connections that a guest has begun: address and port of the other end, and its own port.
+/// The sets that track a guest's outgoing connections, by remote address, remote port and local port.
 ///
 /// As long as by the kernel's own tracking, an open TCP connection is remembered for five days of silence. What is being opened is for
 /// a minute, and what is being closed for 20 s: the set has room for 65,535, which is 3,000 new connections a second.
@@ -407,10 +411,10 @@ struct Opened {
     /// The version of IP: 4 or 6.
     version: u8,
     tcp: String,
-    /// TCP connections that the other end has closed, or half of them.
+    /// TCP connections that the other end has closed or half-closed.
     ending: String,
     udp: String,
-    /// TCP connections from before the guest came to this host. Neighbours can add to it, so it is apart.
+    /// TCP connections from before the guest migrated to this host. The set is separate because neighbours can add entries to it.
     earlier: String,
 }
 
@@ -420,7 +424,8 @@ impl Opened {
         Self { version, tcp: name("tcp"), ending: name("ending"), udp: name("udp"), earlier: name("earlier") }
     }
 
-    /// Returns the keys of a packet in the sets for TCP and UDP. `other`, `own`: `s` for its source, `d` for its destination.
+    /// Returns a packet's keys in the TCP and UDP sets. `other` and `own` select the remote and the guest's side: `s` for the
+    /// source, `d` for the destination.
     fn keys(&self, other: char, own: char) -> [String; 2] {
         let ip = if self.version == 6 { "ip6" } else { "ip" };
         ["tcp", "udp"].map(|by| format!("{ip} {other}addr . {by} {other}port . {by} {own}port"))
@@ -441,7 +446,7 @@ impl Opened {
     fn remember(&self) -> Vec<String> {
         let Self { tcp, ending, udp, .. } = self;
         let [by_tcp, by_udp] = self.keys('d', 's');
-        // The kernel reads a field of the header faster. In IPv6 that field may name an extension.
+        // Matching a header field is faster. In IPv6 that field may name an extension header, so it cannot be used there.
         let protocol = if self.version == 6 { "meta l4proto" } else { "ip protocol" };
         vec![
             format!("{protocol} udp update @{udp} {{ {by_udp} timeout 2m }} accept"),
@@ -464,7 +469,8 @@ impl Opened {
         ]
     }
 
-    /// Returns the rules for what no security group lets in, and may belong to a connection from before the guest came.
+    /// Returns the rules for packets that no security group allows, but that may belong to a connection from before the guest
+    /// migrated here.
     fn begun_elsewhere(&self) -> [String; 2] {
         let ([by_tcp, _], earlier) = (self.keys('s', 'd'), &self.earlier);
         [

@@ -54,7 +54,7 @@ impl Namespace {
         Self::find(name)?.ok_or_else(|| io::Error::other("the new namespace is not there"))
     }
 
-    /// Makes a namespace without a name. It goes with this value.
+    /// Creates an anonymous namespace, which is removed when this value is dropped.
     pub async fn scratch() -> io::Result<Self> {
         on_own_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
@@ -79,7 +79,7 @@ impl Namespace {
         }
     }
 
-    /// Runs `work` inside, on a thread of its own that knows the caller's runtime.
+    /// Runs `work` inside the namespace, on a new thread that has the caller's async runtime.
     pub async fn within<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let file = self.file.try_clone()?;
         let runtime = Handle::current();
@@ -95,14 +95,14 @@ impl Namespace {
         &self.file
     }
 
-    /// Returns the number that tells this namespace from every other that lives.
+    /// Returns the inode number, which is unique among existing namespaces.
     pub fn inode(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.ino())
     }
 }
 
-/// Makes the directory a shared mount, as `ip netns` does: then the names are seen in every mount namespace, and an
-/// `ip netns add` of somebody else does not cover ours with a mount of its own.
+/// Makes the directory a shared mount, as `ip netns` does. The names are then visible in every mount namespace, and a later `ip
+/// netns add` does not hide them under its own mount.
 fn share_directory() -> io::Result<()> {
     fs::create_dir_all(DIR)?;
     let none = None::<&str>;

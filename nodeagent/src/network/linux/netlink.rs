@@ -95,7 +95,7 @@ impl Netlink {
         Ok(Self { handle, driver: tokio::spawn(connection), dumping: Mutex::default() })
     }
 
-    /// Reads one list at a time: the kernel refuses a second one on the same socket as busy.
+    /// Runs one netlink dump at a time, because the kernel refuses a second dump on the same socket as busy.
     async fn dump<S: TryStream>(&self, begin: impl FnOnce() -> S) -> std::result::Result<Vec<S::Ok>, S::Error> {
         let _alone = self.dumping.lock().await;
         begin().try_collect().await
@@ -145,7 +145,7 @@ impl Netlink {
         request.execute().await.map_err(failed(format!("set the address {}", held.ip)))
     }
 
-    /// Returns whether the default route leads to this neighbour.
+    /// Returns whether the default route goes via the next hop `by`.
     pub async fn leads_out(&self, by: Ipv4Addr) -> Result<bool> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let routes: Vec<RouteMessage> =
@@ -161,7 +161,7 @@ impl Netlink {
         self.handle.route().add(route).replace().execute().await.map_err(failed(format!("set the route by {by}")))
     }
 
-    /// Returns the single addresses that the host sends to this device.
+    /// Returns the addresses that have a host route through this device.
     pub async fn led_to(&self, index: u32) -> Result<BTreeSet<Ipv4Addr>> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let routes: Vec<RouteMessage> =
@@ -178,7 +178,7 @@ impl Netlink {
         Ok(routes.iter().filter(main).filter(here).filter_map(single).collect())
     }
 
-    /// Sends an address to the neighbour `by` on this device, or stops doing so.
+    /// Adds or removes a host route to `address` via the next hop `by` on this device.
     pub async fn lead_to(&self, index: u32, address: Ipv4Addr, by: Ipv4Addr, on: bool) -> Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).gateway(by);
         let route = route.output_interface(index).build();
@@ -189,7 +189,7 @@ impl Netlink {
         done.map_err(failed(format!("route {address}")))
     }
 
-    /// Answers ARP requests for the address on this device, or stops doing so.
+    /// Enables or disables proxy ARP for the address on this device.
     pub async fn answer_for(&self, index: u32, address: Ipv4Addr, on: bool) -> Result<()> {
         let what = format!("answer for {address}");
         if on {
@@ -217,7 +217,7 @@ impl Netlink {
 
     pub async fn forward(&self, index: u32, entry: &Forwarding) -> Result<()> {
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(neighbour(index, entry)));
-        // Append, because one unknown receiver is looked for at many hosts: add would refuse the second entry.
+        // Uses append, because the flood MAC has one entry per peer host. A plain add would refuse the second entry.
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
         let what = format!("forward to {}", entry.to);
         let mut answers = self.handle.clone().request(request).map_err(failed(&what))?;
@@ -244,7 +244,7 @@ impl Drop for Netlink {
     }
 }
 
-/// Returns whether a device speaks no IPv6: the host must not answer or solicit on a tenant's wire.
+/// Returns whether IPv6 is disabled on a device. The host must not answer or solicit on a tenant's network.
 pub fn ipv6_is_off(device: &str) -> bool {
     fs::read_to_string(ipv6_switch(device)).map_or(true, |value| value.trim() == "1")
 }

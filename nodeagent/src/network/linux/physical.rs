@@ -18,7 +18,8 @@ use super::{
     segment::{expect, find},
 };
 
-/// Returns whether networks may use the device: a card, bond or cable on which the host has no address, and that is nobody's port.
+/// Returns whether networks may use the device. It must be a NIC, bond or veth that has no host address and is not a port of
+/// another device.
 pub fn is_free(link: &Link, held: &[Held]) -> bool {
     let is_used =
         |held: &Held| held.index == link.index && !matches!(held.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
@@ -50,7 +51,7 @@ pub async fn ensure(netlink: &Netlink, names: &Names, to: &HostBridge) -> Result
     };
     // The host would take an address from the first router that advertises one there.
     switch_ipv6_off(&to.device)?;
-    // Nor may it answer there for the addresses that it has elsewhere.
+    // The host must not answer on this device for its addresses on other devices either.
     for (name, value) in [("rp_filter", "1"), ("arp_ignore", "8")] {
         let set = std::fs::write(format!("/proc/sys/net/ipv4/conf/{}/{name}", to.device), value);
         set.map_err(failed(format!("set {name} of {}", to.device)))?;

@@ -12,17 +12,17 @@ use model::{NetworkId, NetworkWish};
 
 use super::{FoundNetwork, LinuxNetwork, Names, Result, guard::members};
 
-/// Age at which a look no longer counts: twice the longest pause between two.
+/// How long a scan's result stays valid: twice the longest pause between two scans.
 const VALID: Duration = Duration::from_secs(10);
 
-/// The result of the last look.
+/// The cached result of the last scan.
 #[derive(Default)]
 pub struct Recent {
-    /// The wishes that are carried out.
+    /// The desired state of each network that is fully applied.
     right: BTreeMap<NetworkId, NetworkWish>,
-    /// When the host was seen to have exactly those networks.
+    /// Time at which the host was seen to have exactly the networks in `right`.
     whole_at: Option<Instant>,
-    /// Members were changed since the last answer.
+    /// True if group members were changed since the last call of `answer`.
     changed: bool,
 }
 
@@ -32,7 +32,8 @@ impl Recent {
         self.whole_at = None;
     }
 
-    /// Answers for the look before a changed wish is carried out, and for the one after a change of members.
+    /// Returns the cached result instead of a scan, in two cases: before a changed desired state is applied, and after a change of
+    /// group members.
     fn answer(&mut self, wanted: &[NetworkWish]) -> Option<Vec<FoundNetwork>> {
         let changed = mem::take(&mut self.changed);
         self.whole_at.filter(|at| at.elapsed() < VALID && wanted.len() == self.right.len())?;

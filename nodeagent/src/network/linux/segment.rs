@@ -122,8 +122,7 @@ impl Tunnel<'_> {
         Ok(())
     }
 
-    /// Returns the peers that can be reached. Hosts of the other address family than this one's underlay cannot, and
-    /// this host is no peer of its own.
+    /// Returns the reachable peers. Excludes this host, and hosts whose underlay has the other address family.
     fn peers(&self) -> BTreeSet<IpAddr> {
         let reachable = |peer: &&IpAddr| peer.is_ipv4() == self.local.is_ipv4() && **peer != self.local;
         self.wish.peers.iter().filter(reachable).copied().collect()

@@ -63,12 +63,12 @@ fn tenants_with_equal_ranges_do_not_meet_and_one_tenant_meets_itself_across_host
         assert_eq!(told("hostname"), format!("n{}-m{last}", guest.id));
         assert_eq!((told("router"), told("dns")), (String::new(), "10.0.0.1".into()));
     }
-    // Across hosts, and each meets the .12 of its own tenant.
+    // Pings across hosts. Each guest reaches the .12 of its own tenant.
     assert!(a1.reaches(12) && a1.neighbour(12) == a2.mac(), "the first tenant meets itself across hosts");
     assert!(b1.reaches(12) && b1.neighbour(12) == b2.mac(), "so does the second");
     assert!(a2.reaches(11) && a2.neighbour(11) == a1.mac());
     assert!(a1.reaches_with(12, 1422), "a full packet passes the tunnel");
-    // On one host and on two.
+    // Pings on the same host and across hosts.
     assert!(b1.reaches(13) && b2.reaches(13));
     assert!(!a1.reaches(13) && !a2.reaches(13), "the other tenant's machine does not answer");
     // Both hosts have the gateway's address, and each guest sees its own host's.
@@ -89,7 +89,7 @@ fn tenants_with_equal_ranges_do_not_meet_and_one_tenant_meets_itself_across_host
 #[test]
 fn guests_reach_what_is_outside_and_nobody_outside_reaches_them() {
     let Some([one, two]) = lab() else { return };
-    // A host outside serves names, and counts what comes to the port of tunnels and to another.
+    // An outside host serves DNS, and counts the packets to the tunnel port and to one other port.
     two.shell("nft 'add table ip t; add chain ip t i { type filter hook input priority 0; }; add rule ip t i udp dport 4789 counter; add rule ip t i udp dport 4788 counter'");
     two.shell("dnsmasq --conf-file=/dev/null --no-resolv --no-hosts --port=53 --address=/example.test/192.0.2.9 --pid-file=/run/names.pid");
     one.shell(&format!(
@@ -124,7 +124,7 @@ fn guests_reach_what_is_outside_and_nobody_outside_reaches_them() {
     }
     assert_eq!((counted(4788), counted(4789)), ("1".into(), "0".into()));
 
-    // A neighbour of the host who sends it packets for its guests.
+    // A neighbour of the host routes packets for the guests to it.
     let way_in = format!("ip route add 169.254.0.0/17 via {0}; ip route add 10.0.0.0/24 via {0}", one.underlay);
     two.shell(&way_in);
     for address in ["169.254.0.1", "10.0.0.11"] {
@@ -201,8 +201,7 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     assert!(answers(80) && !answers(81));
     server.does("sh -c 'kill $(cat /run/floating.pid)'");
 
-    // The address leads to another machine now, then to one on the other host. Nobody had to forget the old neighbour
-    // by himself.
+    // The address moves to another machine, then to a machine on the other host. No ARP cache has to be flushed by hand.
     one.ensure(&open(&[11, 12], Some(12)));
     assert!(pings() && !answers(80));
     two.ensure(&open(&[13], Some(13)));
@@ -260,7 +259,7 @@ fn machines_of_a_network_find_each_other_by_name() {
     two.is_as_new();
 }
 
-/// systemd-networkd makes the id of /etc/machine-id, which a machine's restored copy has too.
+/// systemd-networkd derives the client id from /etc/machine-id, which is the same in a machine's restored copy.
 #[test]
 fn guests_with_one_client_id_keep_their_own_leases() {
     let Some([one, _two]) = lab() else { return };
@@ -329,19 +328,19 @@ fn a_host_that_was_given_up_no_longer_answers_for_addresses_that_are_elsewhere()
     assert!(!near.lease().is_empty() && !stale.lease().is_empty());
     assert!(near.reaches(12) && stale.reaches(11));
 
-    // The quorum has given the other host up; that one hears nothing of it, and its guest goes on.
+    // The quorum has declared the other host lost. That host does not know it, and its guest keeps running.
     one.ensure(&wishes(&[11], &[]));
     assert!(!stale.reaches(11) && !near.reaches(12), "neither hears the other");
     let learned = || one.shell("bridge fdb show dev tfxtest7");
     let far = format!("dst {}", two.underlay);
     assert!(!learned().contains(&far), "nothing is learned from it: {}", learned());
-    // Proves that the rules hold it off, and not something else.
+    // Proves that it is the rules that block the traffic.
     one.shell("nft delete table inet trefoil_test");
     assert!(stale.reaches(11), "without them it would be heard");
     one.ensure(&wishes(&[11], &[]));
     assert!(!stale.reaches(11));
 
-    // Its machine runs here now, under the same addresses, while the stale copy goes on.
+    // The lost host's machine now runs here with the same addresses, while the stale copy keeps running.
     one.ensure(&wishes(&[11, 12], &[]));
     let moved = Guest::plug(&one, 7, 12);
     assert!(!moved.lease().is_empty());
@@ -374,7 +373,7 @@ fn a_guest_speaks_under_its_own_addresses_alone() {
     }
     assert!(liar.reaches(12) && liar.reaches(13) && far.reaches(12));
 
-    // An address that is nobody's: neither on its own host nor across is it answered.
+    // The guest uses an unassigned address. It gets no answer, on its own host or across hosts.
     assert!(liar.does("ip address add 10.0.0.99/24 dev eth0"));
     let as_another = |last: u8| liar.does(&format!("busybox ping -c2 -W1 -I 10.0.0.99 10.0.0.{last}"));
     assert!(!as_another(12) && !as_another(13));
@@ -383,13 +382,13 @@ fn a_guest_speaks_under_its_own_addresses_alone() {
     one.ensure(&[wider]);
     assert!(as_another(12) && as_another(13), "the address is on its list");
     one.ensure(slice::from_ref(&here));
-    // An address of another guest: whoever asks for it still finds its owner.
+    // The guest claims another guest's address. ARP requests for that address still find the real owner.
     let claims = "i=0; while [ $i -lt 20 ]; do busybox arping -q -c1 -w1 -U -I eth0 10.0.0.12; i=$((i+1)); done";
     assert!(liar.does("ip address add 10.0.0.12/24 dev eth0"));
     liar.does(&format!("sh -c '{claims}'"));
     assert!(far.reaches(12) && far.neighbour(12) == victim.mac());
     assert!(liar.does("ip address delete 10.0.0.12/24 dev eth0"));
-    // A MAC that is not its own.
+    // The guest uses a MAC address that is not its own.
     let mac = liar.mac();
     assert!(liar.does("ip link set eth0 address 02:54:00:99:99:99"));
     assert!(!liar.reaches(12) && !liar.reaches(13));
@@ -417,7 +416,7 @@ fn a_guest_reaches_no_address_of_its_host() {
     one.ensure(slice::from_ref(&here));
     let (guest, neighbour) = (Guest::plug(&one, 7, 11), Guest::plug(&one, 7, 12));
     assert!(!guest.lease().is_empty() && !neighbour.lease().is_empty());
-    // Some hosts do not look whether they would answer by the way that a packet came.
+    // Disables reverse path filtering, which some hosts do not use.
     one.shell("for file in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 >$file; done");
     let address = one.underlay;
     let asks = || guest.does(&format!("busybox arping -c2 -w2 -I eth0 {address}"));

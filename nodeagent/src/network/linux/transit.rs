@@ -18,7 +18,7 @@ use super::{
 
 /// The device's name inside the namespace.
 pub const DEVICE: &str = "transit0";
-/// Reserved by RFC 1112, so no tenant's network and nobody outside has these addresses.
+/// Address range of the transit devices. RFC 1112 reserves it, so no tenant network and no outside host uses it.
 const RANGE: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
 const PREFIX: u8 = 4;
 
@@ -71,7 +71,7 @@ pub async fn ensure(inner: &Netlink, inside: &Inside, router: &RouterWish) -> Re
     Ok(())
 }
 
-/// Returns the chains for the namespace's table. `outside`: the cable to the host.
+/// Returns the chains for the namespace's table. `outside` is the veth to the host.
 ///
 /// A packet for another router is sent as a copy, and dropped. So this host never tracks its connection, and the next packet
 /// takes the same way.

@@ -25,9 +25,11 @@ use super::{
     netlink::Netlink,
 };
 
-/// Marks a connection from before the VM came that the VM must have begun, although a packet from outside was seen first.
+/// Conntrack mark for a connection from before the VM migrated here. The VM must have opened it, although a packet from outside was
+/// seen first.
 const BEGUN_INSIDE: u32 = 1;
-/// Marks one that a rule must have let in, although a packet of the VM was seen first. It ends with that rule.
+/// Conntrack mark for a connection that a rule must have let in, although a packet of the VM was seen first. The connection ends
+/// when that rule is removed.
 pub const BEGUN_OUTSIDE: u32 = 2;
 
 /// Rules for the namespace, by chain.
@@ -39,11 +41,11 @@ pub struct Rules {
     pub postrouting: String,
 }
 
-/// `outside`: the cable by which the namespace reaches the host. `inside`: the one into the network.
+/// `outside` is the namespace's veth to the host, and `inside` is its veth to the network.
 pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
     let Rules { mut prerouting, mut forward, mut postrouting } = Rules::default();
     if !router.floating.is_empty() {
-        // A machine that calls its neighbour by its floating IP must hear from the gateway, which translates the reply
+        // Hairpin NAT: when a machine connects to a neighbour's floating IP, the reply must pass the gateway to be translated
         // back.
         let _ = writeln!(postrouting, "    iifname \"{inside}\" oifname \"{inside}\" ct status dnat masquerade");
         let _ = writeln!(forward, "    ct mark {BEGUN_INSIDE} accept");
@@ -54,7 +56,7 @@ pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
             let callers = match rule.from {
                 Sender::Anyone => "0.0.0.0/0".into(),
                 Sender::Range { first, prefix } => format!("{first}/{prefix}"),
-                // Its VMs reach this one without the floating IP.
+                // A group's VMs reach this VM without the floating IP.
                 Sender::Group(_) | Sender::Range6 { .. } => continue,
             };
             let what = guard::matched(&rule.traffic);
@@ -71,7 +73,7 @@ pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
             let _ = writeln!(prerouting, "    ip daddr {address} {under_way} ct mark set {BEGUN_INSIDE} dnat to {ip}");
         }
         let _ = writeln!(postrouting, "    oifname \"{outside}\" ip saddr {ip} snat to {address}");
-        // The same for neighbours of which one is on another host.
+        // Hairpin NAT for two neighbours when one of them is on another host.
         let _ = writeln!(postrouting, "    iifname != \"{outside}\" ip daddr {ip} ct status dnat snat to {address}");
     }
     if let Some(address) = router.egress {
@@ -95,7 +97,7 @@ pub fn is_stale(router: &RouterWish, own: &[IpAddr], connection: &Connection) ->
     !(is_led_right && is_seen_right)
 }
 
-/// Leads exactly the claimed addresses to the device `index`, whose other end is `by`, and answers for them on the `uplinks`.
+/// Routes exactly the claimed addresses through the device `index` to the next hop `by`, and answers ARP for them on the `uplinks`.
 pub async fn lead_in(
     netlink: &Netlink,
     names: &Names,
@@ -120,7 +122,7 @@ pub async fn lead_in(
         netlink.lead_to(index, *address, by, false).await?;
     }
     for device in uplinks {
-        // The kernel would wait for up to 0.8 s before it answers for another.
+        // By default the kernel delays a proxy ARP reply by up to 0.8 s.
         let delay = format!("/proc/sys/net/ipv4/neigh/{device}/proxy_delay");
         fs::write(delay, "0").map_err(failed(format!("have {device} answer at once")))?;
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Data, zeros longer than a chunk, and data at a place that is no multiple of one.
+/// Returns a test disk: data, a run of zeros longer than a chunk, and data at an offset that is not a multiple of the chunk size.
 fn disk() -> Vec<u8> {
     [vec![7; CHUNK_BYTES + 5], vec![0; 3 * CHUNK_BYTES], vec![9; 11]].concat()
 }

@@ -13,8 +13,8 @@ use crate::{
     stage::{Stage, Stub, TENANT, until},
 };
 
-/// Grows by one server so many times. The kill comes in turn while the request is under way, when it is answered, when the machine
-/// has a host, and when it runs.
+/// Adds one server `growths` times, and kills the leader each time. The kill rotates through four moments: during the request,
+/// after its answer, once the machine has a host, and once it runs.
 pub async fn under_kills(growths: u32) -> Seen {
     let mut stage = Stage::furnished(3).await;
     for line in [
@@ -81,7 +81,7 @@ pub async fn under_kills(growths: u32) -> Seen {
     ))
 }
 
-/// Computes the bill from the machines' own times, and compares. `vms`: the director, then its servers.
+/// Computes the bill from the machines' own times, and compares it with the cloud's bill. `vms` has the director, then its servers.
 fn check_bill(stage: &Stage, vms: &[Vm]) -> u64 {
     // The flavor `tiny` weighs 100 thousandths, and each server adds a tenth of that to its director.
     const WEIGHT: u64 = 100;

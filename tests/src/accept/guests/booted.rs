@@ -22,7 +22,7 @@ const UEFI_ONLY: &str = r#"
     mcopy -i raw@@1M startup.nsh ::; mren -i raw@@1M ::vmlinuz ::vmlinuz.efi
     qemu-img convert -O vhdx raw image"#;
 
-/// Makes `$v` the file of a UEFI variable.
+/// Shell code that sets `$v` to the file of a UEFI variable.
 const VARIABLE: &str =
     "insmod /lib/mods/efivarfs.ko; mount -t efivarfs none /mnt; v=/mnt/Test-7ef011ed-0000-4000-8000-000000000001";
 
@@ -130,15 +130,15 @@ pub fn by_uefi() -> Seen {
     })
 }
 
-/// A cloud that is removed at the end. Its console is that of the first machine.
+/// A cloud that is removed at the end. Its console methods use the first machine's console.
 pub(super) struct Lab(pub Cloud);
 
-/// Starts a cloud, and imports the file `image` that the script makes of `$small`.
+/// Starts a cloud, and imports the file `image`, which `script` builds from `$small`.
 pub(super) fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
     judged_with_image(script, |lab| Seen::Reached(attempt(lab)))
 }
 
-/// Does the same as `with_image` for an attempt that has a bar to reach.
+/// Does the same as `with_image` for an attempt that has a target to reach.
 pub(super) fn judged_with_image(script: &str, attempt: impl FnOnce(&Lab) -> Seen) -> Seen {
     if !nix::unistd::geteuid().is_root()
         || !["/usr/sbin/libvirtd", "/usr/share/ovmf"].iter().all(|it| Path::new(it).exists())
@@ -169,7 +169,7 @@ impl Lab {
         finish(script, &sh.output().unwrap()).unwrap();
     }
 
-    /// Runs commands that `; ` separates. Each waits until the last move is cleared away.
+    /// Runs commands separated by `; `. Each command waits until the previous migration has been cleaned up.
     pub fn run(&self, lines: &str) {
         for line in lines.split("; ") {
             until("no move is left", PATIENCE, || Ok(self.ask("vm show vm-1")["migration"].as_null())).unwrap();
@@ -181,7 +181,7 @@ impl Lab {
         self.ask("vm console vm-1 --log --bytes 1M")["log"].as_str().expect("a text").into()
     }
 
-    /// Waits until the console has said this more often than `before`.
+    /// Waits until the console has printed `text` more than `before` times.
     pub fn says(&self, text: &str, before: usize) {
         let said = until(text, PATIENCE, || Ok(self.log().matches(text).nth(before).map(drop)));
         said.unwrap_or_else(|error| panic!("{error}: {}", self.log()));

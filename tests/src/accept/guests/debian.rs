@@ -49,7 +49,7 @@ fn boot(suite: &str, options: &str, firmware: &str) -> Seen {
         assert!(addresses.contains(&format!(" {}/", vm["nics"][0]["ip6"].as_str().unwrap())), "{addresses}");
 
         lab.run("vm suspend 1234 --wait");
-        // The guest's clock falls behind meanwhile.
+        // Let the suspended guest's clock fall behind.
         thread::sleep(Duration::from_secs(15));
         lab.run("vm resume 1234 --wait");
         let is_right = || {
@@ -69,7 +69,7 @@ fn boot(suite: &str, options: &str, firmware: &str) -> Seen {
 /// Runs a script as the image's default user, once the guest agent says that cloud-init has finished.
 fn ssh(lab: &Lab, key: &str, script: &str) -> String {
     let booted = until("its boot has finished", BOOT, || {
-        // Each question takes time from an emulated guest.
+        // Poll slowly: each request takes CPU time from an emulated guest.
         thread::sleep(Duration::from_secs(3));
         Ok(Some(lab.ask("vm show vm-1")).filter(|vm| vm["guest"]["boot_finished"] == true))
     });

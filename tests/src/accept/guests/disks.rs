@@ -3,7 +3,7 @@
 use super::booted::{Lab, with_image};
 use crate::accept::Seen;
 
-/// Prints name, MiB and the words at the start of the first three MiB of each data disk.
+/// Script that prints, for each data disk, its name, its size in MiB, and the words at the start of its first three MiB.
 const SHOW: &str = "echo $(for d in /sys/block/vd[c-j]; do echo $(cat $d/serial) $(($(cat $d/size) / 2048)); \
     for n in 0 1 2; do dd if=/dev/${d##*/} count=1 skip=$((n * 2048)) iflag=direct 2>/dev/null | tr -d '\\0'; done; done).";
 
@@ -17,7 +17,7 @@ fn boots_with(lab: &Lab, boots: u32, disks: &str) {
     lab.types(SHOW, disks);
 }
 
-/// Takes data disks through all that a root disk goes through.
+/// Tests data disks with every operation that a root disk supports.
 pub fn data_disks() -> Seen {
     with_image(r#"cp "$small" image"#, |lab| {
         lab.ask(
@@ -55,7 +55,7 @@ pub fn data_disks() -> Seen {
     })
 }
 
-/// Goes back to a shell that counts, in its memory and on two disks at once.
+/// Reverts to a snapshot with memory. The snapshot has a shell that keeps a counter in memory and on two disks at once.
 pub fn memory() -> Seen {
     const COUNT: &str = "(n=0; until [ -e /run/end ]; do for d in /dev/vdc /data/n; do \
         [ $n = 0 -o \"$(dd if=$d count=1 iflag=direct | head -n 1)\" = $n ] || echo torn >/run/torn; \

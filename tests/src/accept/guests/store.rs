@@ -35,7 +35,7 @@ pub async fn eight_hosts() -> Seen {
     judged(times <= 1.3, format!("{eight:.2?} beside {one:.2?}: {times:.2} times"))
 }
 
-/// Returns the time from `vm create` until so many more hosts have the image, verified and synced.
+/// Returns the time from `vm create` until `hosts` more hosts have the image, verified and synced.
 async fn spread(stage: &Stage, image: &str, digest: &str, hosts: usize) -> Duration {
     let holder = stage.cluster.agent_name(with_file(stage, "images", digest)[0]);
     stage.typed(&format!("node cordon {holder}"));
@@ -73,7 +73,8 @@ pub async fn in_a_bucket() -> Seen {
     assert_eq!(server.objects(&digest).len(), 4);
     stage.typed(&format!("image export disk {}/late", stage.folder().display()));
 
-    // A keeper whose objects are damaged gets the image from the other one. Then it, or the third host, writes new ones.
+    // A replica host whose objects are damaged fetches the image from the other replica host. Then it, or the third host, writes
+    // new objects.
     let own = format!("node-{}/{digest}/00000001", keepers[0] + 1);
     let damaged = server.objects(&own).remove(0);
     server.ask(&damaged, &["-XPUT", "-Hcontent-type: text/plain", "-d", "rot"]).unwrap();
@@ -123,7 +124,7 @@ async fn run_on(stage: &Stage, host: usize, name: &str) {
     stage.vm_is(name, "running").await;
 }
 
-/// Imports an image of so many bytes, all like the first letter of its name; returns its digest.
+/// Imports an image of size `bytes`, filled with the first letter of its name; returns its digest.
 fn import(stage: &Stage, name: &str, bytes: usize) -> String {
     let file = stage.file(name, &vec![name.as_bytes()[0]; bytes]);
     stage.trefoil_ok(&["image", "import", &file, "--name", name, "--format", "raw"])["digest"].as_str().unwrap().into()
@@ -135,7 +136,7 @@ fn with_file(stage: &Stage, folder: &str, name: &str) -> Vec<usize> {
         .collect()
 }
 
-/// Waits until so many hosts have the file; returns them.
+/// Waits until `count` hosts have the file; returns those hosts.
 async fn files(stage: &Stage, folder: &str, name: &str, count: usize) -> Vec<usize> {
     until(&format!("{count} hosts have {folder}/{name}"), async || match with_file(stage, folder, name) {
         hosts if hosts.len() == count => Ok(hosts),
@@ -192,7 +193,7 @@ impl Server {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    /// Lists the objects that have this in their key.
+    /// Lists the objects whose key contains `part`.
     fn objects(&self, part: &str) -> Vec<String> {
         let xml = self.ask("?list-type=2", &[]).unwrap();
         let keys = xml.split("<Key>").skip(1).filter_map(|rest| rest.split('<').next());

@@ -21,11 +21,12 @@ use crate::{
 
 const ROUNDS: usize = 10;
 const SMALL: &str = "--image warm --flavor small --network blue";
-/// The machine id is drawn at once after the wake, before the kernel could have reseeded by itself.
+/// Script that prints a guest's identity. The machine id is generated right after the wake, before the kernel could have reseeded
+/// by itself.
 const IDENTITY: &str = "cat /etc/machine-id /proc/sys/kernel/random/uuid /proc/sys/kernel/random/boot_id \
     /sys/class/net/eth0/address /run/who && head -c 16 /dev/urandom | md5sum && ! ls /sys/bus/*/drivers | grep vmgenid";
 
-/// Times warm and cold machines of the same bytes, in turn.
+/// Times the start of warm and cold machines from identical images, alternately.
 pub fn beside_cold() -> Seen {
     with_owner(|cloud, owner| {
         owner.ask(&format!("image import {} --name cold", cloud.dir().join("image").display()))?;
@@ -35,7 +36,7 @@ pub fn beside_cold() -> Seen {
         let mut runs = [Vec::new(), Vec::new()];
         for round in 0..ROUNDS {
             for (image, runs) in ["warm", "cold"].into_iter().zip(&mut runs) {
-                // A new address each time: neighbours remember the card that had the last one.
+                // Use a new address each time, because neighbours cache the MAC address of its previous owner.
                 let options = format!(
                     "--image {image} --flavor tiny --network blue,ip=10.0.0.{}",
                     100 + 2 * round + usize::from(image == "cold")
@@ -80,7 +81,7 @@ pub fn ten_at_once() -> Seen {
     })
 }
 
-/// Tries what must hold of the copies of one frozen machine.
+/// Checks the properties that the copies of one frozen machine must have.
 pub fn copies() -> Seen {
     with_owner(|cloud, owner| {
         owner.first("first", "small")?;
@@ -96,7 +97,7 @@ pub fn copies() -> Seen {
 fn twins(cloud: &Cloud, owner: &Owner) -> Result<()> {
     let script = cloud.dir().join("user-data");
     fs::write(&script, "#!/bin/sh\nhostname >>/data/ran\n")?;
-    // The frozen clock falls behind meanwhile.
+    // Let the frozen machine's clock fall behind.
     thread::sleep(Duration::from_secs(3));
     let began = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     owner.ask(&format!("vm create twin --count 2 {SMALL} --user-data {} --wait-for boot", script.display()))?;

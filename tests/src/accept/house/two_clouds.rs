@@ -17,7 +17,7 @@ use crate::{
 /// Time limit for two emulated guests to boot on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Removes the first cloud when it is dropped. The second ends with the host.
+/// Removes the first cloud when it is dropped. The second cloud ends with the host.
 struct Up(Cloud);
 
 impl Drop for Up {
@@ -55,7 +55,7 @@ fn side_by_side() -> Result<String> {
     Ok(format!("both answer at 10.0.0.2, in {}; the first goes on alone, in its first boot", names.trim()))
 }
 
-/// Runs a script on the host, in the first cloud's folder. `trefoil` there speaks with the second cloud.
+/// Runs a script on the host, in the first cloud's folder. In the script, `trefoil` talks to the second cloud.
 fn on_host(cloud: &Cloud, script: &str) -> Result<String> {
     let script = format!("cd \"$1\"; trefoil() {{ TREFOIL_CONFIG=$PWD/c/client.toml \"$0\" \"$@\"; }}; {script}");
     let (binary, dir) = (cloud.binary().to_string_lossy(), cloud.dir().to_string_lossy());
@@ -81,7 +81,8 @@ fn install_second(cloud: &Cloud) -> Result<()> {
     })
 }
 
-/// Makes a network with one guest. Returns what should be equal in both clouds.
+/// Creates a network with one guest. Returns the values that should be equal in both clouds: network id, VNI, machine id and
+/// network cards.
 fn furnish(ask: impl Fn(&str) -> Result<Value>, image: &str, name: &str) -> Result<[Value; 4]> {
     ask("tenant create acme")?;
     ask(&format!("image import {image} --name guest"))?;
@@ -90,7 +91,7 @@ fn furnish(ask: impl Fn(&str) -> Result<Value>, image: &str, name: &str) -> Resu
     Ok([&network["id"], &network["vni"], &vm["id"], &vm["nics"]].map(Value::clone))
 }
 
-/// Asks the guest of each network on the host. Succeeds when exactly these answer, each in its first boot.
+/// Queries the guest of each network on the host. Succeeds when exactly the `expected` guests answer, each still in its first boot.
 fn are_all(cloud: &Cloud, expected: &[&str]) -> Result<Option<()>> {
     let ask = "for n in /run/netns/tf-*; do nsenter --net=$n curl -sSf -m 15 http://10.0.0.2/cgi-bin/info; done";
     let said = on_host(cloud, ask)?;

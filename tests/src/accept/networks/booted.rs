@@ -21,7 +21,7 @@ use crate::demo::{
 const BOOT: Duration = Duration::from_secs(400);
 const ANSWER: Duration = Duration::from_secs(60);
 const FLOATING: [&str; 2] = ["10.77.200.1", "10.77.200.2"];
-/// Prints `ok` in a machine that finds its address under its name, and its name in its metadata.
+/// Script that prints `ok` if the machine's name resolves to its address, and its metadata has its name.
 const ASK: &str = r#"ask() { printf '%s HTTP/1.0\r\n%s\r\n\r\n' "$1" "$2" | busybox nc -w 60 169.254.169.254 80 | tail -n 1; }
 token=$(ask 'PUT /latest/api/token' 'X-aws-ec2-metadata-token-ttl-seconds: 600')
 ask 'GET /latest/meta-data/hostname' "X-aws-ec2-metadata-token: $token" | grep -qw $name || echo no metadata
@@ -102,7 +102,7 @@ pub fn lose_gateway() -> Seen {
     let stream =
         until("it goes out under the fixed address", ANSWER, || Ok(lab.calls_out("web", 1).pop().filter(is_fixed)))
             .unwrap();
-    // The next gateway learns of a connection by a packet of the guest.
+    // Keep the guest sending: the next gateway learns of a connection only from a packet of the guest.
     let ticking = lab.calls_out_with("web", 1, "sh -c 'while echo; do sleep 1; done'").remove(0);
     assert!(echoes(&stream) && is_fixed(&ticking));
     let host = || lab.ask("gateway list")["gateways"][0]["node"].as_str().expect("a gateway").to_owned();
@@ -136,7 +136,7 @@ pub fn crowd() -> Seen {
     lab.ask("tenant set-quota acme --vms unlimited --vcpus unlimited --memory unlimited --disk unlimited");
     lab.ask("setting set overcommit-cpu-permille 64000");
     lab.ask("flavor create least --vcpus 1 --memory 16M --disk 128M");
-    // Each client takes the card of a machine that is stopped.
+    // Each client takes over the network card of a stopped machine.
     let client = |number| {
         lab.ask(&format!("vm create c{number} --image guest --flavor least --network blue"));
         let vm = until("it has a host", ANSWER, || {
@@ -222,7 +222,7 @@ impl Lab {
         self.runs(name, &format!("setsid {command} </dev/null >/dev/null 2>&1 &"));
     }
 
-    /// Has a guest open connections to the outside, on which it sends back what comes.
+    /// Makes a guest open `count` connections to the outside, on which it echoes what it receives.
     fn calls_out(&self, name: &str, count: usize) -> Vec<TcpStream> {
         self.calls_out_with(name, count, "cat")
     }
@@ -239,7 +239,8 @@ impl Lab {
         (0..count).map(call).collect()
     }
 
-    /// Plugs a namespace in as the machine's card. Making a hundred at once would stall this machine for longer than DHCP waits.
+    /// Connects a namespace in place of the machine's network card. Creating a hundred at once would stall this machine for longer
+    /// than the DHCP timeout.
     fn plug_in(&self, vm: &Value) {
         let plug = r#"bridge=$(ip -br link | grep -o '^tfb[a-z]*'); tap=tfn${bridge#tfb}$(echo $mac | tr -d : | cut -c5-)
             ip netns add $name; ip link add $tap mtu 1450 master ${bridge}1 up type veth peer name eth0 address $mac mtu 1450 netns $name
@@ -250,7 +251,7 @@ impl Lab {
         self.cloud.run(&["lab", "exec", host, "sh", "-ec", &format!("{}\n{plug}", facts(vm))]).unwrap();
     }
 
-    /// Lets all clients of a host ask at once, as their machines would. Returns a line of each.
+    /// Lets all clients on a host send their requests at once, as their machines would. Returns one line of output per client.
     fn stand_in(&self, host: &str, clients: &[Value]) -> Vec<String> {
         let ask = |vm| format!(r#"({}; echo $(nsenter --net=/run/netns/$name sh -c "$0")) &"#, facts(vm));
         let all = clients.iter().filter(|vm| vm["node"] == host).map(ask).collect::<String>() + " wait";

@@ -84,7 +84,8 @@ fn members(wish: &NetworkWish) -> usize {
     wish.groups.values().map(Vec::len).sum()
 }
 
-/// Looks, acts and looks again for each wish, as an agent does. Tells the members in force, and the CPU time that they took.
+/// Reconciles each desired network as an agent does: inspect, act, inspect again. Reports the number of members in force, and the
+/// CPU time that applying them took.
 fn real_host(mut wishes: watch::Receiver<Option<NetworkWish>>, done: watch::Sender<(usize, Duration)>) {
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
     let boot = "mount --make-rprivate /; mount -t tmpfs run /run; ip link add under up type veth; ip address add 10.77.0.1/16 dev under";

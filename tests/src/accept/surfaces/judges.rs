@@ -68,7 +68,7 @@ pub(super) fn promtool() -> Result<Seen, String> {
 }
 
 pub(super) fn focus() -> Result<Seen, String> {
-    // The validator finds its list of currencies only from its own folder, and ends with 0 also when rules fail.
+    // The validator finds its list of currencies only when run from its own folder. It exits with 0 even when rules fail.
     let script = r#"
         "$0" invoice show invoice-1 --format focus >focus.csv
         (cd "$TOOL"/lib/*/site-packages; "$TOOL/bin/focus-validator" --data-file "$OLDPWD/focus.csv" --validate-version 1.2 \
@@ -79,7 +79,8 @@ pub(super) fn focus() -> Result<Seen, String> {
 }
 
 pub(super) fn schemathesis() -> Result<Seen, String> {
-    // Streams never end. The other calls that are left out would take away the tool's own token, or the hosts.
+    // Streaming calls are excluded because they never end. The other excluded calls would delete the tool's own token, or the
+    // hosts.
     let script = r#"
         printf '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "4xx", "503", "504"]\n' >schemathesis.toml
         "$TOOL/bin/schemathesis" run "$CLOUD/v1/openapi.json" -H "Authorization: Bearer $TOKEN" --max-time 300 --no-color \
@@ -111,7 +112,7 @@ fn on_the_packages(script: &str) -> Seen {
     judged(&mut Command::new("sh"), &format!("{build}\n{script}"))
 }
 
-/// Gives a cloud with a tenant, an image and a network one of everything else, and an invoice for it.
+/// Adds one of every other resource, and an invoice, to a cloud that has a tenant, an image and a network.
 fn furnish(up: &Up) {
     let lines = format!(
         "invoice seller Example --currency EUR; vm create web {MACHINE} --wait; backup create web --wait; price set 900; \

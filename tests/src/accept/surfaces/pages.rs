@@ -32,7 +32,7 @@ pub(super) async fn hundred() -> Seen {
         typed(&format!("vm create many{batch} --image disk --flavor vast --network wide --count 1000 --no-wait"));
     }
     let token = typed("user create ann --role member")["token"].as_str().expect("a token").to_owned();
-    // Until then the planner is busy with telling each machine why it waits.
+    // Wait until each machine has a reason for waiting. Until then the planner is busy recording those reasons.
     for batch in 0..20 {
         let last = format!("many{batch}-1000");
         let has_reason = async || stage.vm(&last).await.ok().filter(|vm| !vm.reason.is_empty()).ok_or(last.clone());

@@ -17,10 +17,10 @@ use super::host::Host;
 
 /// Beats are sent in bursts this far apart; on a real network they come evenly, which costs more wake-ups.
 const BURST: Duration = Duration::from_millis(2);
-/// Only one heartbeat in so many tells the host's status.
+/// Only one in this many heartbeats carries the host's status.
 const STATUS_EVERY: u64 = 10;
 
-/// Only one host in so many looks closely at its answers.
+/// Only one in this many hosts inspects its answers closely.
 const ASKED: usize = 50;
 
 /// Commands to the thread that sends heartbeats to one controller, and its results.
@@ -53,7 +53,7 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
         }
         while let Ok(length) = socket.recv(&mut answer) {
             ear.answered.fetch_add(1, Relaxed);
-            // A controller that was started anew has another nonce, and believes no host that does not know it.
+            // A restarted controller has a new nonce, and believes no heartbeat that lacks it.
             if let Some((_, node)) = beat::decode_header(&answer[..length])
                 && let Ok(place) = hosts.binary_search_by_key(&node, |host| host.node)
                 && (nonce == 0 || place % ASKED == 0)

@@ -50,7 +50,7 @@ pub struct Host {
     pub incarnation: AtomicU64,
     in_session: AtomicBool,
     pub reported: AtomicUsize,
-    /// The last network that the host was told of, while somebody listens.
+    /// The last network that the host was assigned. It is updated only while there is a receiver.
     pub network: watch::Sender<Option<model::NetworkWish>>,
 }
 
@@ -58,21 +58,21 @@ pub fn name(number: usize) -> String {
     format!("beat-{number}")
 }
 
-/// Reports about the machines here, known and on their way to the quorum.
+/// Reports about this host's machines: the last reported states, and the reports that the quorum has yet to acknowledge.
 #[derive(Default)]
 struct Machines {
     /// Epoch, attempt and phase that were reported last.
     known: BTreeMap<VmId, (u64, u32, Phase)>,
     waiting: BTreeMap<VmId, VmReport>,
     number: u64,
-    /// Machines in each frame that is not acknowledged.
+    /// The machines in each unacknowledged frame.
     under_way: BTreeMap<u64, Vec<VmId>>,
 }
 
 impl Host {
     /// Makes the host a member of the cloud.
     pub async fn join(operator: &Client, number: usize, capacity: Capacity) -> anyhow::Result<Arc<Self>> {
-        // Loopback addresses on which nobody listens: a controller that looks after a host leaves nothing.
+        // Use loopback addresses on which nothing listens, so that a controller that probes a host sends nothing off this machine.
         let ip = format!("127.9.{}.{}", number / 250, number % 250 + 1);
         let address = format!("{ip}:7471");
         let request = make_key_and_csr()?;
@@ -144,7 +144,7 @@ impl Host {
         }
     }
 
-    /// Makes one attempt at a controller, and keeps the session when it succeeds. Returns the leader's address, when another
+    /// Tries once to open a session at a controller, and keeps it open on success. Returns the leader's address if another
     /// controller leads.
     async fn session(
         &self,

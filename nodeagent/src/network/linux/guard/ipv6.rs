@@ -13,7 +13,8 @@ pub fn under_its_own_addresses(names: &Names, wish: &NetworkWish, nic: &NicWish)
     // The address that an advertisement is about begins 64 bits into it. nft 1.0.6 has no name for that field.
     let advert = "icmpv6 type nd-neighbor-advert";
     let hex = |ip: Ipv6Addr| format!("{:#x}", u128::from(ip));
-    // Guests choose their link-local address. On a wire with strangers that could be the router's, so it must follow the MAC.
+    // Guests choose their link-local address. On a shared external network a guest could take the router's, so there it must be
+    // derived from the MAC.
     let (local, not_local) = match wish.outside.bridge().map(|_| link_local(nic.mac.0)) {
         Some(own) => (own.to_string(), format!("@th,64,128 != {}", hex(own))),
         None => ("fe80::/64".into(), "@th,64,16 != 0xfe80".into()),

@@ -17,7 +17,7 @@ fn sets(wish: &NetworkWish, group: SecurityGroupId) -> impl Iterator<Item = (u8,
     [4].into_iter().chain(wish.range6.map(|_| 6)).filter_map(move |version| Some((version, set(wish, group, version)?)))
 }
 
-/// Returns the empty set that is named by the members.
+/// Returns the group's seal: an empty set whose name contains the digest of the members.
 fn seal(names: &Names, group: SecurityGroupId, members: &[Ipv4Addr]) -> Piece {
     let digest = blake3::hash(members.iter().map(Ipv4Addr::octets).collect::<Vec<_>>().as_flattened());
     let name = format!("members_{}_{}_{}", names.network.0, group.0, &digest.to_hex()[..16]);
@@ -35,7 +35,7 @@ fn elements(verb: &str, names: &Names, wish: &NetworkWish, group: SecurityGroupI
     sets(wish, group).filter(|_| !members.is_empty()).map(command).collect()
 }
 
-/// Returns the sets of all groups. A missing seal fills its group's sets anew.
+/// Returns the sets of all groups. Creating a missing seal also refills its group's sets.
 pub(super) fn pieces(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     let (table, mut pieces) = (table(names.cloud), Vec::new());
     for (&group, members) in &wish.groups {

@@ -5,8 +5,8 @@ use model::{NetworkWish, NicWish};
 /// Keeps other VLANs on the same wire from the guests.
 pub const TAGGED: &str = "ether type { 8021q, 8021ad } drop";
 
-/// Returns the rules that let a guest of unknown address send from any in the range but the router's. They come before the others
-/// of its chain, which drop the rest.
+/// Returns the rules that let a guest with an unknown address use any source address in the range except the router's. They precede
+/// the chain's other rules, which drop the rest.
 pub fn own(wish: &NetworkWish, NicWish { mac, .. }: &NicWish) -> Vec<String> {
     let Some(network) = wish.outside.bridge().filter(|network| network.external_dhcp) else { return Vec::new() };
     let mut rules = vec![
@@ -22,12 +22,12 @@ pub fn own(wish: &NetworkWish, NicWish { mac, .. }: &NicWish) -> Vec<String> {
     rules
 }
 
-/// Returns the rule that lets in the answers of that server.
+/// Returns the rule that lets in the external DHCP server's responses.
 pub fn let_in(wish: &NetworkWish) -> Option<String> {
     wish.outside.has_external_dhcp().then(|| "udp sport 67 udp dport 68 accept".into())
 }
 
-/// Returns the rule that keeps a guest on the uplink's wire from claiming floating IPs as a host does.
+/// Returns the rule that keeps a guest on the uplink's network from sending floating IP claims as a host does.
 pub fn claims(names: &super::Names) -> String {
     format!("ether type arp @nh,224,32 {} drop", u32::from_be_bytes(names.cloud.0))
 }

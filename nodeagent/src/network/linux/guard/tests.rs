@@ -44,7 +44,7 @@ fn only_what_has_changed_is_told_to_the_kernel() {
     let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
     let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });
     let text = parts.collect::<Vec<_>>().join("_");
-    // What remembers connections is the same for every guest, as is the gateway's rule.
+    // Leaves out the connection tracking rules and the gateway's rule, which are the same for every guest.
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("timeout") && !line.contains("tfg*")).collect();
     let tap = "tfntest0000050c";
     assert_eq!(

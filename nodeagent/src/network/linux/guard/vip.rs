@@ -13,11 +13,11 @@ use model::assignment::{NetworkWish, NicWish, VipWish};
 
 use super::{Names, Piece, table};
 
-/// A connection as the caller's packets name it, and as the server's do.
+/// The set keys of a connection: `ASKED` for the client's packets, and `REPLIED` for the server's.
 const ASKED: &str = "ip saddr . tcp sport . tcp dport";
 const REPLIED: &str = "ip daddr . tcp dport . tcp sport";
 
-/// Rules for the chains of one card. Those of `own` and `opens` come first in theirs.
+/// Rules for the chains of one network card. The rules in `own` and `opens` go at the start of their chains.
 #[derive(Default)]
 pub(super) struct Rules {
     pub own: Vec<String>,
@@ -38,7 +38,7 @@ impl Rules {
                     rules.own.push(format!("ether type arp arp saddr ether {mac} arp saddr ip {vip} accept"));
                     rules.own.push(format!("ether type ip ip saddr {vip} accept"));
                     rules.own.push(format!("ether type ip ip daddr {vip} accept"));
-                    // These connections are the callers', and would fill the director's set.
+                    // Does not track these connections. They belong to the clients, and would fill the director's set.
                     rules.opens.push(format!("ip daddr {vip} return"));
                 }
                 VipWish::Serves { vip, directors, ports, translated } => {
@@ -55,7 +55,8 @@ impl Rules {
                 }
             }
         }
-        // Nobody outside a tunnelled network calls the VIP, so connections by the server's floating IP depend on no set.
+        // No client outside a tunnelled network connects to the VIP. So connections through the server's floating IP bypass the
+        // sets.
         if !rules.serves.is_empty() && network.outside.bridge().is_none() {
             rules.own.insert(0, format!("ether type ip ip saddr {} ip daddr != {} accept", nic.ip, network.range));
             rules.serves.insert(0, format!("ip saddr != {} accept", network.range));
@@ -71,7 +72,8 @@ impl Rules {
         rules
     }
 
-    /// Translates one port. Connections of the `directors` themselves are never translated, so checks depend on no set.
+    /// Translates one port. Connections from the `directors` themselves are never translated, so health checks do not depend on any
+    /// set.
     fn translate(
         &mut self,
         (vip, port): (Ipv4Addr, u16),

@@ -21,7 +21,7 @@ impl Guest<'_> {
         ));
         assert!(self.soon("ip -6 route | grep fd00:7::/64"), "the range is advertised");
         assert!(self.soon("ip -6 address show eth0 -tentative | grep fe80"));
-        // A copy is not confined by AppArmor, whose profile allows no other script than the system's.
+        // Runs a copy of dhclient, because the original's AppArmor profile allows only the system's own script.
         host.shell(&format!("cp $(command -v dhclient) {file}.client"));
         let files = format!("-cf /dev/null -sf {file} -lf {file}.leases --no-pid");
         assert!(

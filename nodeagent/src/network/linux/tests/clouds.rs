@@ -41,7 +41,7 @@ fn two_clouds_share_hosts_and_neither_meets_nor_harms_the_other() {
     let gets_out = |guest: &Guest| guest.does(&format!("busybox ping -c1 -W5 {outside}"));
     assert!(gets_out(a) && gets_out(b));
 
-    // No packet of a tunnel is as short as these.
+    // Counts by length, because no tunnel packet is as short as the test's packets.
     two.shell("nft 'add table ip t; add chain ip t i { type filter hook input priority -9; }; add rule ip t i udp length 10 counter'");
     for port in [4790, 4788] {
         assert!(a.does(&format!("bash -c 'echo x >/dev/udp/{outside}/{port}'")));

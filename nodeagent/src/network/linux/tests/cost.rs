@@ -23,7 +23,7 @@ const ROUNDS: usize = 11;
 const PACKETS: u32 = 5_000;
 const TCP_BYTES: usize = 32 << 20;
 const NO_RULES: &str = "nft delete table bridge trefoil_test";
-/// The least that a stateful firewall by the kernel's connection tracking does. It checks no sender's address.
+/// A minimal stateful firewall based on the kernel's connection tracking. It does not check source addresses.
 const TRACKED: &str = "table bridge tracked { chain c { type filter hook forward priority filter; \
                        ct state established,related accept; th dport { 9, 80 } accept; ether type ip drop; }; }";
 
@@ -34,8 +34,7 @@ fn network(id: u32, count: u8, lets_in: &[Rule]) -> NetworkWish {
     wish
 }
 
-/// Returns the plain way to keep guests to their own addresses, that of commit 9801565: a chain for each network, with five rules
-/// for each guest.
+/// Returns the naive anti-spoofing rules of commit 9801565: one chain per network, with five rules per guest.
 fn five_rules_a_guest(wish: &NetworkWish) -> String {
     let of_guest = |NicWish { mac, ip, .. }: &NicWish| {
         let rules = [
@@ -98,7 +97,7 @@ fn measure<'a>(pairs: &[Pair<'a>], units: u32, work: fn(&Pair<'a>)) {
     }
 }
 
-/// Prints a packet's time with 3 guests, with 300, with 300 in the plain way, and without rules.
+/// Prints the time per packet with 3 guests, with 300, with 300 under the naive rules, and without rules.
 #[test]
 #[ignore = "measures time, which a busy machine distorts: make accept PART=networks"]
 fn rules_cost() {

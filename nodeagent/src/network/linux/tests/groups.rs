@@ -11,7 +11,7 @@ fn rule(traffic: &str, from: Sender) -> Rule {
     Rule { traffic: traffic.parse().expect("a kind of traffic"), from }
 }
 
-/// A network whose machine 10.0.0.11 lets in exactly this, and the others nothing.
+/// Returns a network in which machine 10.0.0.11 allows exactly these rules, and the other machines allow nothing.
 fn closed(rules: &[Rule], members: &[u8], lasts: &[u8]) -> [NetworkWish; 1] {
     let mut wish = NetworkWish { outside: Outside::Nat, ..wish(7, lasts, &[]) };
     wish.nics.iter_mut().for_each(|lease| lease.lets_in.clear());
@@ -25,7 +25,7 @@ impl Guest<'_> {
         self.does(&format!("timeout 2 bash -c ': </dev/tcp/10.0.0.{last}/{port}'"))
     }
 
-    /// Answers on this port with what it is sent.
+    /// Starts an echo server on this port.
     pub fn serves(&self, port: u16) {
         let note = format!("echo $! >>/run/{}.served", self.name());
         assert!(self.does(&format!("sh -c 'busybox nc -ll -p {port} -e cat </dev/null >/dev/null 2>&1 & {note}'")));
@@ -33,7 +33,7 @@ impl Guest<'_> {
     }
 }
 
-/// An open connection, with a line sent each time that it is asked.
+/// An open TCP connection that sends one line on request.
 struct Talk<'a> {
     guest: &'a Guest<'a>,
     file: String,
@@ -42,7 +42,7 @@ struct Talk<'a> {
 impl<'a> Talk<'a> {
     fn begin(guest: &'a Guest<'a>, last: u8, port: u16) -> Self {
         let file = format!("/run/talk{}{last}{port}", guest.mac().replace(':', ""));
-        // One line in, one line out, for as long as the file of questions is there.
+        // Sends each line of the input FIFO, and appends the echo to the output file, until the FIFO is closed.
         let talk = format!(
             "exec 3<>/dev/tcp/10.0.0.{last}/{port}; while read line; do echo $line >&3; read -t 3 -u 3 got && echo $got >>{file}.out; done <{file}.in"
         );
@@ -91,14 +91,14 @@ fn a_guest_lets_in_what_its_groups_say_and_the_replies_to_what_it_began() {
     assert!(friend.opens(11, 80) && !friend.opens(11, 81));
     assert!(!stranger.opens(11, 80) && stranger.reaches(11));
     assert!(!server.opens(12, 80), "the friend lets nothing in");
-    // Not by way of the gateway either.
+    // The traffic is also blocked when routed through the gateway.
     assert!(stranger.does("ip route add 10.0.0.11/32 via 10.0.0.1"));
     // The reply would be dropped anyway, so the server counts what arrives.
     assert!(server.does("nft 'table ip t { chain c { type filter hook input priority 0; tcp dport 82 counter; }; }'"));
     assert!(!stranger.opens(11, 82) && server.does("sh -c 'nft list table ip t | grep \"packets 0 \"'"));
     stranger.does("ip route delete 10.0.0.11/32");
 
-    // The stranger joins the group, and a connection of the friend ends when that one leaves it.
+    // The stranger joins the group. The friend's open connection ends when the friend leaves the group.
     let talk = Talk::begin(&friend, 11, 80);
     assert!(talk.is_answered());
     one.ensure(&closed(&[from_group], &[12, 13], &lasts));
@@ -133,7 +133,7 @@ fn what_a_guest_has_begun_goes_on_when_it_comes_while_it_runs() {
     server.serves(80);
     let talk = Talk::begin(&guest, 11, 80);
     assert!(talk.is_answered());
-    // Its next host knows nothing of the connection.
+    // Simulates a migration: the guest's next host knows nothing of the connection.
     let forget = "nft delete table bridge trefoil_test";
     one.shell(forget);
     one.ensure(std::slice::from_ref(&wish));

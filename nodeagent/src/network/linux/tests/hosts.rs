@@ -40,7 +40,8 @@ pub struct Host {
     _switch: Option<Arc<Host>>,
 }
 
-/// Hosts on one switch, 10.77.0.11, 10.77.0.12 and so on; `None`, after saying why, where that cannot be.
+/// Creates hosts on one switch, at 10.77.0.11, 10.77.0.12 and so on. Prints the reason and returns `None` if this machine cannot
+/// run them.
 pub fn lab<const N: usize>() -> Option<[Host; N]> {
     if let Some(reason) = obstacle() {
         skipped(&reason);
@@ -173,7 +174,7 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// A failed test leaves its servers; they would keep the host's namespaces alive for ever.
+    /// Kills the servers that a failed test leaves behind. They would keep the host's namespaces alive for ever.
     fn drop(&mut self) {
         let kill = "for p in /run/names.pid /run/trefoil/network/*/pid; do \
                     [ -e $p ] && kill -9 $(cat $p); done 2>/dev/null; true";
@@ -181,7 +182,7 @@ impl Drop for Host {
     }
 }
 
-/// A namespace that behaves as a guest, with a cable that behaves as its tap.
+/// A namespace that acts as a guest, with a veth that acts as its tap.
 pub struct Guest<'a> {
     host: &'a Host,
     pub id: u32,
@@ -233,8 +234,7 @@ impl<'a> Guest<'a> {
         contract::mac(self.id, self.last).to_string()
     }
 
-    /// Asks for a lease by DHCP, and takes the address. Returns what it was told; nothing when nobody answers within
-    /// eight tries.
+    /// Gets a DHCP lease and configures its address. Returns the lease's values; empty if no server answers within eight tries.
     pub fn lease(&self) -> BTreeMap<String, String> {
         let name = &self.name;
         let told = self.host.shell(&format!(
@@ -251,7 +251,7 @@ cat /run/{name}.env 2>/dev/null || true"#
         told.lines().filter_map(|line| line.split_once('=')).map(|(k, v)| (k.into(), v.into())).collect()
     }
 
-    /// Has a client of this id hold a lease until the guest is gone. Returns what became of it.
+    /// Starts a DHCP client with this id, which holds a lease until the guest is gone. Returns the outcome of its request.
     pub fn hold_lease(&self, client_id: &str) -> String {
         let name = &self.name;
         self.host.shell(&format!(
@@ -260,7 +260,7 @@ chmod 755 /run/{name}.hold; rm -f /run/{name}.events
 ip netns exec {name} busybox udhcpc -i eth0 -s /run/{name}.hold -x 0x3d:{client_id} -f >/run/{name}.log 2>&1 &
 echo $! >/run/{name}.pid"#
         ));
-        // The client begins by saying that it has none.
+        // Skips the client's first event, which says that it has no lease.
         self.event_after(1)
     }
 
@@ -286,7 +286,7 @@ echo $! >/run/{name}.pid"#
         self.reaches_with(last, 56)
     }
 
-    /// Does the same with so many bytes in one packet.
+    /// Pings like `reaches`, with packets of `bytes` bytes.
     pub fn reaches_with(&self, last: u8, bytes: u32) -> bool {
         let name = &self.name;
         let out = self.host.shell(&format!(

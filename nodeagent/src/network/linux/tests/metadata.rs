@@ -14,7 +14,8 @@ fn guests_reach_the_metadata_service_of_their_network_and_nobody_else_does() {
     let local = one.underlay;
     let guest = Guest::plug(&one, 7, 11);
     assert!(!guest.lease().is_empty());
-    // A guest of an isolated network has no router. It hears of this way by DHCP, if it asks for routes.
+    // A guest of an isolated network has no router. It gets the route to the metadata service by DHCP, if it requests static
+    // routes.
     assert!(guest.does("busybox udhcpc -i eth0 -n -q -O staticroutes -s /bin/true"));
     assert!(guest.does("ip route add 169.254.169.254 via 10.0.0.1"));
     let served = one.run(move || async move {

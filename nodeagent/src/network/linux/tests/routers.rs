@@ -154,7 +154,7 @@ fn of_two_hosts_that_claim_an_address_the_older_epoch_yields() {
             outside.shell(&format!("busybox arping -b -c2 -w2 -I under0 {FLOATING} | grep 'reply from' || true"));
         macs.each_ref().map(|mac| replies.contains(mac))
     };
-    // The epochs differ in several bytes, so that their order in the frame matters.
+    // The epochs differ in several bytes, so that the byte order in the frame matters.
     one.ensure(&claim(0x2ff));
     until("the first host answers", || answer() == [true, false]);
     two.ensure(&claim(0x1_0000_0100));
@@ -162,7 +162,7 @@ fn of_two_hosts_that_claim_an_address_the_older_epoch_yields() {
     until("it yields, although its wish is the same", || answer() == [false, true]);
     two.shell("nft add table netdev deaf; nft 'add chain netdev deaf in { type filter hook ingress device under0 priority 0; policy drop; }'");
     one.ensure(&claim(0x1_0000_0101));
-    // Outlasts the announcements.
+    // Waits until the announcements are over.
     two.shell("sleep 4; nft delete table netdev deaf");
     one.complete(&claim(0x1_0000_0101));
     until("a host that has missed the announcement yields to a reminder", || answer() == [true, false]);

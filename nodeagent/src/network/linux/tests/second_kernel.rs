@@ -30,7 +30,7 @@ fn networks_work_on_debians_kernel() {
     let running: Vec<_> = (0..kernels).map(run).collect();
     let ended: Vec<_> = running.into_iter().map(|kernel| kernel.join().expect("the script ran")).collect();
     for output in ended {
-        // Indented, so that nobody counts these results as this program's own.
+        // Indents the output, so that its results are not counted as results of this test program.
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace('\n', "\n  ");
         if output.status.code() == Some(CANNOT) {
             return skipped(said.trim());

@@ -8,9 +8,9 @@ use std::{
 
 use super::hosts::{Guest, Host};
 
-/// Time for what must arrive: many retransmissions.
+/// Timeout for data that must arrive. It allows many retransmissions.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time for what must not.
+/// Time to wait for data that must not arrive.
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// A guest or a host.
@@ -50,19 +50,19 @@ impl Place for Guest<'_> {
 
 #[derive(Debug)]
 pub struct Connection {
-    /// The caller's end, then the other.
+    /// The client's socket, then the server's.
     pub ends: [TcpStream; 2],
     /// The caller's address, as the other end sees it.
     pub from: IpAddr,
 }
 
 impl Connection {
-    /// Returns whether several full packets pass each way. The end `first % 2` begins.
+    /// Returns whether several full-size packets pass in each direction. `ends[first % 2]` sends first.
     pub fn carries(&self, first: usize) -> bool {
         self.passes(first, PATIENCE) && self.passes(first + 1, PATIENCE)
     }
 
-    /// Returns whether nothing of the caller arrives any longer.
+    /// Returns whether the client's data no longer arrives.
     pub fn is_cut(&self) -> bool {
         !self.passes(0, SILENCE)
     }
