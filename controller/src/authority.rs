@@ -131,7 +131,7 @@ impl Core {
         self.replica.reconnect();
         tracing::info!(%number, "certificates are signed by another authority now");
         // Every host needs a new certificate now.
-        self.bells.ring_all();
+        self.wakeups.wake_all();
         Ok(())
     }
 

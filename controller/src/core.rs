@@ -19,22 +19,22 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     authority::Authorities,
-    bells::Bells,
     past,
     probe::Probes,
     service::{
         guest::{CONSOLES_OF_A_TENANT, MOST_CONSOLES},
         watch::{MOST_WATCHERS, WATCHERS_OF_A_TENANT},
     },
+    wakeups::Wakeups,
 };
 
 pub(crate) struct Core {
     pub replica: Replica,
     pub authorities: Authorities,
     pub credentials: Credentials,
-    pub ears: Mutex<Telemetry>,
+    pub telemetry: Mutex<Telemetry>,
     pub probes: Probes,
-    pub bells: Bells,
+    pub wakeups: Wakeups,
     pub calls: crate::metrics::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
@@ -100,9 +100,9 @@ impl Core {
             replica,
             authorities,
             credentials,
-            ears: Mutex::default(),
+            telemetry: Mutex::default(),
             probes: Probes::default(),
-            bells: Bells::default(),
+            wakeups: Wakeups::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),
             refusals: Rate::default(),
@@ -264,13 +264,13 @@ impl Core {
     }
 
     /// Runs `look` on the telemetry, with its clock set to now. The lock is held for look-ups only, never across a wait.
-    pub fn hear<T>(&self, look: impl FnOnce(&mut Telemetry) -> T) -> T {
+    pub fn with_telemetry<T>(&self, look: impl FnOnce(&mut Telemetry) -> T) -> T {
         if past::current().is_some() {
             return look(&mut Telemetry::default());
         }
-        let mut ears = self.ears.lock().unwrap_or_else(PoisonError::into_inner);
-        ears.clock = boottime();
-        look(&mut ears)
+        let mut telemetry = self.telemetry.lock().unwrap_or_else(PoisonError::into_inner);
+        telemetry.clock = boottime();
+        look(&mut telemetry)
     }
 }
 

@@ -12,9 +12,9 @@ use raft::Replica;
 use crate::{
     access,
     authority::Authorities,
+    bootstrap::{self, InitArgs, replica_config},
     config::{Config, Timing},
     core::Core,
-    found::{self, InitArgs, replica_config},
 };
 
 pub(crate) struct Fixture {
@@ -37,7 +37,7 @@ impl Fixture {
             timing: Timing::Lan,
             snapshot_every: None,
         };
-        let token = found::init(args).await.unwrap().operator_token;
+        let token = bootstrap::init(args).await.unwrap().operator_token;
         let config = Config::load(&data).unwrap();
         let identity = Identity::load(&data).unwrap().unwrap();
         let authority = CertificateAuthority::load(&data).unwrap().unwrap();

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     core::{Core, boottime},
-    keep,
+    membership,
 };
 
 /// Longest pause between two plans. A timer is needed because silent hosts and deadlines cause no log entry.
@@ -45,7 +45,7 @@ pub(crate) async fn lead(core: Arc<Core>) {
             return;
         };
         tracing::info!(term, "this controller leads");
-        core.hear(Telemetry::lead);
+        core.with_telemetry(Telemetry::lead);
         let term_ended = async {
             // An error means that the replica is gone, which ends the term as well.
             let _ = leadership.wait_for(|leadership| !leadership.leading || leadership.term != term).await;
@@ -56,7 +56,7 @@ pub(crate) async fn lead(core: Arc<Core>) {
             () = work(&core, term) => {}
             () = confirm(&core) => {}
             () = ask_ages(&core) => {}
-            () = keep::keep(&core) => {}
+            () = membership::run(&core) => {}
             () = step_aside(&core, &mut stepped_aside) => {}
         }
     }
@@ -68,7 +68,7 @@ async fn confirm(core: &Core) {
     loop {
         let asked = boottime();
         if core.replica.confirm_leadership().await {
-            core.hear(|ears| ears.confirmed = Some(asked));
+            core.with_telemetry(|telemetry| telemetry.confirmed = Some(asked));
         }
         sleep(CONFIRM).await;
     }
@@ -82,7 +82,7 @@ async fn ask_ages(core: &Core) {
         let now = boottime();
         let since = |up: Duration| now.saturating_sub(u64::try_from(up.as_nanos()).unwrap_or(u64::MAX));
         let ages = voters.map(|voter| voter.up.map(since)).collect();
-        core.hear(|ears| ears.voters = ages);
+        core.with_telemetry(|telemetry| telemetry.voters = ages);
         sleep(AGES).await;
     }
 }
@@ -92,7 +92,7 @@ async fn step_aside(core: &Core, last: &mut Option<Instant>) {
     loop {
         sleep(TICK).await;
         let recently = last.is_some_and(|last| last.elapsed() < NOT_AGAIN);
-        if recently || !core.hear(|ears| ears.own_clock_drifts()) {
+        if recently || !core.with_telemetry(|telemetry| telemetry.own_clock_drifts()) {
             continue;
         }
         tracing::error!("alert: this machine's clock drifts from those of most nodes: another controller shall lead");
@@ -108,11 +108,11 @@ async fn step_aside(core: &Core, last: &mut Option<Instant>) {
 /// Runs the planner for hosts, and for everything else that must not wait behind a burst of placements.
 async fn watch(core: &Core, term: u64) {
     let mut watched = Instant::now() - WATCH;
-    let look = |state: &State, ears: &Telemetry, now| {
+    let look = |state: &State, telemetry: &Telemetry, now| {
         let mut commands = plan::press(state, now);
         if watched.elapsed() >= WATCH {
             watched = Instant::now();
-            commands.extend(plan::watch(state, ears));
+            commands.extend(plan::watch(state, telemetry));
         }
         commands
     };
@@ -128,7 +128,7 @@ async fn plan_on(core: &Core, term: u64, mut look: impl FnMut(&State, &Telemetry
     loop {
         applied.borrow_and_update();
         let (now, began) = (core.replica.now(), Instant::now());
-        let mut commands = core.replica.read(|state| core.hear(|ears| look(state, ears, now)));
+        let mut commands = core.replica.read(|state| core.with_telemetry(|telemetry| look(state, telemetry, now)));
         let in_vain = if commands.is_empty() { began.elapsed() } else { Duration::ZERO };
         while !commands.is_empty() {
             let later = commands.split_off(commands.len().min(AT_ONCE));
@@ -154,7 +154,7 @@ async fn propose(core: &Core, term: u64, command: Command) -> bool {
     };
     if let Some((node, incarnation)) = lost {
         // Stop granting leases to the host before its loss is proposed, under the lock that heartbeat replies take.
-        if !core.hear(|ears| ears.condemn(node, incarnation)) {
+        if !core.with_telemetry(|telemetry| telemetry.condemn(node, incarnation)) {
             return true;
         }
         if core.replica.read(|state| state.nodes().get(&node).is_some_and(Node::may_be_away)) {
@@ -174,7 +174,7 @@ async fn propose(core: &Core, term: u64, command: Command) -> bool {
                 }
                 Err(rejection) => {
                     tracing::debug!(index = committed.index, ?command, %rejection, "a plan was refused");
-                    lost.iter().for_each(|(node, _)| core.hear(|ears| ears.spare(*node)));
+                    lost.iter().for_each(|(node, _)| core.with_telemetry(|telemetry| telemetry.spare(*node)));
                 }
             }
             true

@@ -79,7 +79,7 @@ pub(crate) async fn scrape(core: &Core) -> String {
     let help = "Cost of an hour of a tenant's present use, in the currency";
     all.add("tenant_hourly_cost", help, "tenant", hourly_costs(core).await.into_iter());
     core.replica.read(|state| all.of_state(state));
-    core.replica.read(|state| core.hear(|ears| all.of_heartbeats(state, ears)));
+    core.replica.read(|state| core.with_telemetry(|telemetry| all.of_heartbeats(state, telemetry)));
     let mut text = String::new();
     encode(&mut text, &all.0).expect("a string takes everything");
     text
@@ -125,12 +125,13 @@ impl Gauges {
         );
     }
 
-    fn of_heartbeats(&mut self, state: &State, ears: &Telemetry) {
+    fn of_heartbeats(&mut self, state: &State, telemetry: &Telemetry) {
         let up = || state.nodes().values().filter(|node| node.state == NodeState::Up);
-        let heard = || up().filter_map(|node| Some((&node.name, &ears.nodes.get(&node.id)?.status)));
+        let heard = || up().filter_map(|node| Some((&node.name, &telemetry.nodes.get(&node.id)?.status)));
         let busy = heard().map(|(name, status)| (name, f64::from(status.cpu_permille) / 1000.0));
         self.add("node_used_cpu_ratio", "Busy part of a host's CPUs", "node", busy);
-        let drifts = up().filter_map(|node| Some((&node.name, ears.nodes.get(&node.id)?.drift.rate()?.ppm as f64)));
+        let drifts =
+            up().filter_map(|node| Some((&node.name, telemetry.nodes.get(&node.id)?.drift.rate()?.ppm as f64)));
         self.add(
             "clock_drift_ppm",
             "Parts in a million that a host's clock gains on this controller's",

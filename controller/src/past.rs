@@ -1,7 +1,7 @@
 //! Answers reads from an earlier state (ADR 0071).
 //!
 //! The gate builds the state that a call asks for, and runs the call `within` it. `Core::read` then shows that state, and
-//! `Core::hear` no telemetry. So each noun has one piece of code for the present and the past.
+//! `Core::with_telemetry` no telemetry. So each noun has one piece of code for the present and the past.
 
 use std::{
     sync::{

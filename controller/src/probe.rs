@@ -60,12 +60,12 @@ impl Probes {
 }
 
 /// Tells whether to probe the node: the quorum does not hear it, or this controller has missed three heartbeats.
-pub(crate) fn is_suspect(ears: &Telemetry, node: &Node) -> bool {
-    let at = ears.nodes.get(&node.id).map_or(0, |heard| heard.at);
+pub(crate) fn is_suspect(telemetry: &Telemetry, node: &Node) -> bool {
+    let at = telemetry.nodes.get(&node.id).map_or(0, |heard| heard.at);
     match node.state {
         NodeState::Joined => false,
         NodeState::AgentAway | NodeState::Silent | NodeState::Lost => true,
-        NodeState::Up => ears.clock.saturating_sub(at) > SUSPICION_NANOS,
+        NodeState::Up => telemetry.clock.saturating_sub(at) > SUSPICION_NANOS,
     }
 }
 
@@ -73,17 +73,17 @@ pub(crate) fn is_suspect(ears: &Telemetry, node: &Node) -> bool {
 pub(crate) async fn look(core: Arc<Core>) {
     let name = core.replica.id().to_string();
     loop {
-        let suspects = core.replica.read(|state| core.hear(|ears| suspects(state, ears)));
+        let suspects = core.replica.read(|state| core.with_telemetry(|telemetry| suspects(state, telemetry)));
         core.probes.all().retain(|node, _| suspects.iter().any(|suspect| suspect.node == *node));
         join_all(suspects.iter().map(|suspect| probe(&core, &name, suspect))).await;
         sleep(PERIOD).await;
     }
 }
 
-fn suspects(state: &State, ears: &Telemetry) -> Vec<Suspect> {
+fn suspects(state: &State, telemetry: &Telemetry) -> Vec<Suspect> {
     let all = state.nodes().values();
     let (missed, heard): (Vec<&Node>, Vec<&Node>) =
-        all.filter(|node| node.state != NodeState::Joined).partition(|node| is_suspect(ears, node));
+        all.filter(|node| node.state != NodeState::Joined).partition(|node| is_suspect(telemetry, node));
     let suspect = |(number, node): (usize, &&Node)| {
         // Choose different witnesses for each node: one may be behind the same broken cable.
         let turned = heard.iter().cycle().skip(number * WITNESSES).take(WITNESSES.min(heard.len()));

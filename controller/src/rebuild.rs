@@ -29,8 +29,8 @@ use storage::{
 };
 
 use crate::{
+    bootstrap::{InitArgs, InitOutcome, bind_key, replica_config},
     config::{Config, fresh, random, snapshot_every},
-    found::{InitArgs, InitOutcome, bind_key, replica_config},
     run::FENCED,
 };
 

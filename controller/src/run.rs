@@ -26,19 +26,17 @@ use tokio::{
 use tonic::transport::{Server, server::Router};
 
 use crate::{
+    acceptor,
     admit::{Admission, MAX_JOIN_BYTES},
     authority::{self, Authorities, certified_by},
-    bells,
+    bootstrap::replica_config,
     config::{Config, random},
     core::Core,
-    door,
-    ear::Ear,
-    found::replica_config,
     gate::Gate,
-    hear, http, lead, past, probe, rebuild,
+    heartbeats, http, lead, past, probe, rebuild,
     service::{MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service},
     session::Sessions,
-    standard,
+    standard, wakeups,
 };
 
 pub struct RunArgs {
@@ -96,7 +94,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let credentials = Credentials::new(identity)?;
     let listen = everywhere(config.listen);
     let tcp = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (TCP)"))?;
-    let udp = UdpSocket::bind(listen).await.and_then(Ear::new);
+    let udp = UdpSocket::bind(listen).await.and_then(heartbeats::Socket::new);
     let udp = udp.with_context(|| format!("cannot listen on {listen} (UDP)"))?;
     let unix = unix_listener(&args.data, "api.sock")?;
     let quorum = QuorumThreads::start()?;
@@ -110,8 +108,8 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
         let _ = stopped.wait_for(|stop| *stop).await;
     };
     let acceptor = tls::acceptor(&core.credentials)?;
-    let (peers, others) = door::open(tcp, &acceptor, quorum.handle().clone(), until(stopped.clone()));
-    let unix = door::open_unix(unix, &acceptor, until(stopped.clone()));
+    let (peers, others) = acceptor::open(tcp, &acceptor, quorum.handle().clone(), until(stopped.clone()));
+    let unix = acceptor::open_unix(unix, &acceptor, until(stopped.clone()));
     let standard = standard::services(&core)?;
     let for_peers =
         quorum.handle().spawn(router(&core, &standard).serve_with_incoming_shutdown(peers, until(stopped.clone())));
@@ -120,9 +118,9 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let servers = tokio::spawn(async move { tokio::join!(over_tcp, over_unix, for_peers) });
     http::listen(&core, unix_listener(&args.data, "http.sock")?, &args).await?;
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
-    tokio::spawn(hear::listen(core.clone(), udp, nonce));
+    tokio::spawn(heartbeats::listen(core.clone(), udp, nonce));
     tokio::spawn(lead::lead(core.clone()));
-    tokio::spawn(bells::ring(core.clone()));
+    tokio::spawn(wakeups::run(core.clone()));
     tokio::spawn(past::trim(core.clone()));
     tokio::spawn(probe::look(core.clone()));
     tokio::spawn(authority::follow(core.clone()));
@@ -234,7 +232,7 @@ mod tests {
     use super::*;
     use crate::{
         authority::{from_wire, to_wire},
-        found::{InitArgs, init},
+        bootstrap::{InitArgs, init},
     };
     use api::{
         client::{self, Client, Joined, new_request_id},

@@ -7,7 +7,7 @@ use model::{Command, Owned, Reply, State, TenantId};
 use prost::Message;
 use tokio_stream::Stream;
 
-use crate::{access::Caller, call::Call, core::Core, name};
+use crate::{access::Caller, call::Call, core::Core, resolve};
 
 pub(crate) mod alert;
 mod audit;
@@ -105,7 +105,7 @@ impl Service {
         let after: T::Id = page::after(&body.after)?;
         let look = |state: &State| {
             let all = caller.sees_all() && body.tenant.is_empty();
-            let tenant = if all { None } else { Some(name::tenant(state, &caller, &body.tenant)?.id) };
+            let tenant = if all { None } else { Some(resolve::tenant(state, &caller, &body.tenant)?.id) };
             let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
             let fits = |row: &T| row.is_there() && tenant.is_none_or(|tenant| is_for(row, tenant));
             let (rows, next) = page::cut(rows, fits, limit, |row| row.id().to_string());

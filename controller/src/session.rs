@@ -41,7 +41,7 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{access, bells::Bell, core::Core};
+use crate::{access, core::Core, wakeups::Wakeup};
 
 pub(crate) struct Sessions {
     pub core: Arc<Core>,
@@ -83,7 +83,7 @@ impl NodeSession for Sessions {
         else {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
         };
-        self.core.hear(|ears| ears.greet(node));
+        self.core.with_telemetry(|telemetry| telemetry.greet(node));
         let key = holder.key;
         if self.core.replica.read(|state| state.nodes().get(&node).is_some_and(|row| row.keys.next == Some(key))) {
             let settle = Command::Cloud(CloudCommand::SettleKey { node, key });
@@ -94,7 +94,7 @@ impl NodeSession for Sessions {
         let Reply::Incarnation(incarnation) = committed.applied.map_err(ApiError::from)? else {
             return Err(ApiError::internal("an attach replied with another noun").into());
         };
-        self.core.hear(|ears| ears.greet(node));
+        self.core.with_telemetry(|telemetry| telemetry.greet(node));
         self.core.applied(committed.index).await?;
         tracing::info!(%node, incarnation, version, level, "session opened");
         let (down, frames) = mpsc::channel(FRAMES_AHEAD);
@@ -213,7 +213,7 @@ impl Session {
             tracing::error!(node = %self.node, guests, "alert: a node holds guests that the quorum does not know there; they are left as they are");
         }
         *self.strays.lock().unwrap_or_else(PoisonError::into_inner) = Some(strays);
-        self.core.bells.ring(self.node);
+        self.core.wakeups.wake(self.node);
     }
 
     /// Signs a certificate for the host's new key. The quorum knows the key before the host has the certificate.
@@ -271,7 +271,7 @@ impl Session {
     }
 
     async fn speak(&self, down: Down) -> String {
-        let bell = Bell::hang(&self.core, self.node, self.incarnation);
+        let wakeup = Wakeup::register(&self.core, self.node, self.incarnation);
         let mut leadership = self.core.replica.watch_leadership();
         let mut told = self.known_parts();
         let Some(beat_key) = self.core.authorities.beat_keys(self.node).first().map(|key| key.0) else {
@@ -328,7 +328,7 @@ impl Session {
                     }
                 }
                 tokio::select! {
-                    () = bell.rung() => break,
+                    () = wakeup.wait() => break,
                     changed = leadership.changed() => match changed.is_err() || !leadership.borrow().leading {
                         true => return "this controller no longer leads".into(),
                         false => break,

@@ -12,10 +12,10 @@ use model::{
     plan::moves::{Goes, Left, Suggestion},
 };
 
-pub(crate) fn vm(state: &State, ears: &Telemetry, vm: &Vm) -> proto::Vm {
+pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
     let heard = vm.placement.and_then(|placement| {
-        let status = ears.nodes.get(&placement.node)?.vms.get(&vm.id)?;
+        let status = telemetry.nodes.get(&placement.node)?.vms.get(&vm.id)?;
         (status.epoch == placement.epoch).then_some(status)
     });
     let nic = |nic: &model::Nic| {
@@ -103,8 +103,8 @@ fn migration(state: &State, migration: Migration) -> proto::Migration {
     }
 }
 
-pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node {
-    let heard = ears.nodes.get(&node.id).filter(|heard| heard.incarnation == node.incarnation);
+pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::Node {
+    let heard = telemetry.nodes.get(&node.id).filter(|heard| heard.incarnation == node.incarnation);
     let status = heard.map(|heard| heard.status.clone()).unwrap_or_default();
     let (reserved, promisable) = (state.reserved(node.id), state.promisable(node));
     let rate = heard.and_then(|heard| heard.drift.rate());
@@ -138,7 +138,7 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
         promisable_memory_bytes: promisable.memory_bytes,
         promisable_disk_bytes: promisable.disk_bytes,
         vms: state.vm_count_on_node(node.id) as u64,
-        last_beat_age_millis: heard.map_or(u64::MAX, |heard| ears.clock.saturating_sub(heard.at) / 1_000_000),
+        last_beat_age_millis: heard.map_or(u64::MAX, |heard| telemetry.clock.saturating_sub(heard.at) / 1_000_000),
         cpu_permille: status.cpu_permille,
         memory_used_bytes: status.memory_used_bytes,
         disk_used_bytes: status.disk_used_bytes,
@@ -153,8 +153,8 @@ pub(crate) fn node(state: &State, ears: &Telemetry, node: &Node) -> proto::Node 
     }
 }
 
-pub(crate) fn left(state: &State, ears: &Telemetry, left: &Left) -> proto::Left {
-    let shown = vm(state, ears, left.vm);
+pub(crate) fn left(state: &State, telemetry: &Telemetry, left: &Left) -> proto::Left {
+    let shown = vm(state, telemetry, left.vm);
     let (goes, why) = match &left.goes {
         Goes::Now => ("now", String::new()),
         Goes::Later(why) => ("later", why.clone()),

@@ -1,7 +1,7 @@
 //! A thief who has what was on the disk of a controller or a host, and tries whatever it might open.
 //!
 //! Each call here would end a quorum, or switch a host's machines off, if the caller were believed. The name and the signer of
-//! a certificate are checked before a message is, so an empty message is enough to see whether a door is open.
+//! a certificate are checked before a message is, so an empty message is enough to see whether a port is open.
 
 use std::{
     path::Path,
@@ -123,7 +123,7 @@ pub async fn knock_at_controller(identity: &Identity, address: &str, is_removed:
         peer.unary::<_, Frame, _>(request, PathAndQuery::from_static(PEER_CALL), codec).await
     })
     .await;
-    knocks.count(&name, &format!("the quorum's own door at {address}"), called);
+    knocks.count(&name, &format!("the quorum's own port at {address}"), called);
     Ok(knocks)
 }
 

@@ -207,80 +207,80 @@ mod tests {
 
     /// Returns the telemetry of a controller that became leader, and was confirmed, at time `LONG`.
     fn leader() -> Telemetry {
-        let mut ears = Telemetry { clock: LONG, ..Telemetry::default() };
-        ears.lead();
-        ears.confirmed = Some(LONG);
-        ears
+        let mut telemetry = Telemetry { clock: LONG, ..Telemetry::default() };
+        telemetry.lead();
+        telemetry.confirmed = Some(LONG);
+        telemetry
     }
 
     #[test]
     fn only_a_confirmed_leader_grants_and_only_to_who_stands_and_hears() {
-        let mut ears = leader();
-        assert_eq!(ears.believe(NODE, 1, 0, true), Some(Grant { age_nanos: 0 }));
-        assert_eq!(ears.believe(NODE, 1, 0, false), None, "it does not stand");
-        assert_eq!(ears.believe(NODE, 1, lease::LEASE_NANOS / 1_000_000, true), None, "it hears no answers");
-        assert_eq!(ears.nodes[&NODE].answered, Some(LONG));
-        ears.clock += lease::LEASE_NANOS;
-        assert_eq!(ears.believe(NODE, 1, 0, true), None, "the confirmation is too old");
-        assert_eq!((ears.nodes[&NODE].at, ears.nodes[&NODE].answered), (ears.clock, Some(LONG)));
-        ears.confirmed = None;
-        assert_eq!(ears.believe(NODE, 1, 0, true), None, "it does not lead");
+        let mut telemetry = leader();
+        assert_eq!(telemetry.believe(NODE, 1, 0, true), Some(Grant { age_nanos: 0 }));
+        assert_eq!(telemetry.believe(NODE, 1, 0, false), None, "it does not stand");
+        assert_eq!(telemetry.believe(NODE, 1, lease::LEASE_NANOS / 1_000_000, true), None, "it hears no answers");
+        assert_eq!(telemetry.nodes[&NODE].answered, Some(LONG));
+        telemetry.clock += lease::LEASE_NANOS;
+        assert_eq!(telemetry.believe(NODE, 1, 0, true), None, "the confirmation is too old");
+        assert_eq!((telemetry.nodes[&NODE].at, telemetry.nodes[&NODE].answered), (telemetry.clock, Some(LONG)));
+        telemetry.confirmed = None;
+        assert_eq!(telemetry.believe(NODE, 1, 0, true), None, "it does not lead");
     }
 
     #[test]
     fn who_is_condemned_is_granted_nothing_until_it_is_spared_or_comes_back() {
-        let mut ears = leader();
-        ears.believe(NODE, 1, 0, true);
-        assert!(!ears.condemn(NODE, 1), "it has a lease");
-        ears.clock = lease::may_be_given_away_at(Some(LONG), LONG);
-        ears.confirmed = Some(ears.clock);
-        assert!(ears.condemn(NODE, 1));
-        assert_eq!(ears.believe(NODE, 1, 0, true), None);
-        assert!(ears.believe(NODE, 2, 0, true).is_some(), "it attached again");
-        ears.spare(NODE);
-        assert!(ears.believe(NODE, 1, 0, true).is_some());
+        let mut telemetry = leader();
+        telemetry.believe(NODE, 1, 0, true);
+        assert!(!telemetry.condemn(NODE, 1), "it has a lease");
+        telemetry.clock = lease::may_be_given_away_at(Some(LONG), LONG);
+        telemetry.confirmed = Some(telemetry.clock);
+        assert!(telemetry.condemn(NODE, 1));
+        assert_eq!(telemetry.believe(NODE, 1, 0, true), None);
+        assert!(telemetry.believe(NODE, 2, 0, true).is_some(), "it attached again");
+        telemetry.spare(NODE);
+        assert!(telemetry.believe(NODE, 1, 0, true).is_some());
     }
 
     #[test]
     fn a_guard_is_believed_and_granted_only_for_the_incarnation_that_the_quorum_knows() {
-        let mut ears = leader();
-        assert!(ears.believe_guard(NODE, 1, 0, true, true).is_some());
+        let mut telemetry = leader();
+        assert!(telemetry.believe_guard(NODE, 1, 0, true, true).is_some());
         assert_eq!(
-            (ears.nodes[&NODE].at, ears.nodes[&NODE].guarded_at, ears.nodes[&NODE].answered),
+            (telemetry.nodes[&NODE].at, telemetry.nodes[&NODE].guarded_at, telemetry.nodes[&NODE].answered),
             (0, LONG, Some(LONG))
         );
-        ears.clock += 1;
-        assert_eq!(ears.believe_guard(NODE, 1, 0, false, true), None, "it attached again, or was lost");
+        telemetry.clock += 1;
+        assert_eq!(telemetry.believe_guard(NODE, 1, 0, false, true), None, "it attached again, or was lost");
         assert_eq!(
-            ears.believe_guard(NODE, 1, lease::LEASE_NANOS / 1_000_000, true, true),
+            telemetry.believe_guard(NODE, 1, lease::LEASE_NANOS / 1_000_000, true, true),
             None,
             "it hears no answers"
         );
-        assert_eq!(ears.nodes[&NODE].guarded_at, LONG, "neither counts as heard");
-        assert_eq!(ears.believe_guard(NODE, 1, 0, true, false), None, "it does not lead");
-        assert_eq!(ears.nodes[&NODE].guarded_at, LONG + 1, "a follower hears it all the same");
-        ears.clock = lease::may_be_given_away_at(Some(LONG), LONG);
-        ears.confirmed = Some(ears.clock);
-        assert!(ears.condemn(NODE, 1));
-        assert_eq!(ears.believe_guard(NODE, 1, 0, true, true), None, "it is about to be declared lost");
+        assert_eq!(telemetry.nodes[&NODE].guarded_at, LONG, "neither counts as heard");
+        assert_eq!(telemetry.believe_guard(NODE, 1, 0, true, false), None, "it does not lead");
+        assert_eq!(telemetry.nodes[&NODE].guarded_at, LONG + 1, "a follower hears it all the same");
+        telemetry.clock = lease::may_be_given_away_at(Some(LONG), LONG);
+        telemetry.confirmed = Some(telemetry.clock);
+        assert!(telemetry.condemn(NODE, 1));
+        assert_eq!(telemetry.believe_guard(NODE, 1, 0, true, true), None, "it is about to be declared lost");
     }
 
     #[test]
     fn the_leaders_own_clock_is_suspected_when_it_is_alone_with_what_it_says() {
         // `drifts` holds each node's drift in parts per million. The leader's clock is exact.
         let suspected = |drifts: &[i64]| {
-            let mut ears = leader();
+            let mut telemetry = leader();
             for second in 0..60_u64 {
-                ears.clock = LONG + second * 1_000_000_000;
+                telemetry.clock = LONG + second * 1_000_000_000;
                 for (number, ppm) in (1..).zip(drifts) {
                     let passed = i128::from(second) * (1_000_000_000 + i128::from(*ppm) * 1_000);
-                    ears.believe(NodeId(number), 1, 0, true);
-                    ears.compare_clocks(NodeId(number), 1, LONG + u64::try_from(passed).unwrap());
+                    telemetry.believe(NodeId(number), 1, 0, true);
+                    telemetry.compare_clocks(NodeId(number), 1, LONG + u64::try_from(passed).unwrap());
                 }
             }
-            let suspected = ears.own_clock_drifts();
-            ears.clock += lease::LEASE_NANOS;
-            assert!(!ears.own_clock_drifts(), "nobody is heard");
+            let suspected = telemetry.own_clock_drifts();
+            telemetry.clock += lease::LEASE_NANOS;
+            assert!(!telemetry.own_clock_drifts(), "nobody is heard");
             suspected
         };
         let tenth = 100_000;
@@ -293,27 +293,27 @@ mod tests {
 
     #[test]
     fn a_node_that_was_heard_only_after_our_clock_jumped_does_not_speak_for_it() {
-        let mut ears = leader();
+        let mut telemetry = leader();
         for beat in 0..180_u64 {
             // Our clock gains 1.2 s at the sixtieth beat.
             let sent = LONG + beat * lease::BEAT_NANOS;
-            ears.clock = sent + if beat < 60 { 0 } else { 1_200_000_000 };
+            telemetry.clock = sent + if beat < 60 { 0 } else { 1_200_000_000 };
             for node in (1..=3).filter(|node| *node < 3 || beat > 60) {
-                ears.believe(NodeId(node), 1, 0, true);
-                ears.compare_clocks(NodeId(node), 1, sent);
+                telemetry.believe(NodeId(node), 1, 0, true);
+                telemetry.compare_clocks(NodeId(node), 1, sent);
             }
         }
-        let unfit = |node| ears.nodes[&NodeId(node)].drift.unfit_since().is_some();
+        let unfit = |node| telemetry.nodes[&NodeId(node)].drift.unfit_since().is_some();
         assert!(unfit(1) && unfit(2) && !unfit(3));
-        assert!(ears.own_clock_drifts());
+        assert!(telemetry.own_clock_drifts());
     }
 
     #[test]
     fn who_does_not_say_since_when_it_runs_may_have_begun_just_now() {
-        let mut ears = leader();
+        let mut telemetry = leader();
         let mut lately = |voters: &[Option<u64>]| {
-            ears.voters = voters.to_vec();
-            ears.rose_lately(10)
+            telemetry.voters = voters.to_vec();
+            telemetry.rose_lately(10)
         };
         let (old, new) = (Some(LONG - 10), Some(LONG - 9));
         assert!(lately(&[]) && lately(&[new]) && lately(&[old, new, None]) && lately(&[new, new, old]));
@@ -322,17 +322,17 @@ mod tests {
 
     #[test]
     fn a_new_term_forgets_what_the_last_one_granted() {
-        let mut ears = leader();
-        ears.believe(NODE, 1, 0, true);
-        ears.clock = lease::may_be_given_away_at(Some(LONG), LONG);
-        assert!(ears.condemn(NODE, 1));
-        ears.confirmed = Some(ears.clock);
-        ears.lead();
-        assert_eq!(ears.believe(NODE, 1, 0, true), None, "nobody has confirmed it in this term");
-        assert!(!ears.may_give_away(NODE), "what another leader granted since may still last");
-        ears.clock = lease::may_be_given_away_at(None, ears.leader_since);
-        assert!(ears.may_give_away(NODE));
-        ears.greet(NODE);
-        assert!(!ears.may_give_away(NODE), "it has just said hello");
+        let mut telemetry = leader();
+        telemetry.believe(NODE, 1, 0, true);
+        telemetry.clock = lease::may_be_given_away_at(Some(LONG), LONG);
+        assert!(telemetry.condemn(NODE, 1));
+        telemetry.confirmed = Some(telemetry.clock);
+        telemetry.lead();
+        assert_eq!(telemetry.believe(NODE, 1, 0, true), None, "nobody has confirmed it in this term");
+        assert!(!telemetry.may_give_away(NODE), "what another leader granted since may still last");
+        telemetry.clock = lease::may_be_given_away_at(None, telemetry.leader_since);
+        assert!(telemetry.may_give_away(NODE));
+        telemetry.greet(NODE);
+        assert!(!telemetry.may_give_away(NODE), "it has just said hello");
     }
 }

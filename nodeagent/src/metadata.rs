@@ -1,7 +1,7 @@
 //! The metadata service: a guest asks 169.254.169.254 who it is, as on other clouds (IMDSv2). Also the way by which the directors of load
 //! balancers hear what to do.
 //!
-//! Each network has a door of its own, a socket in its namespace. So the door says which network asks, and the sender's address which
+//! Each network has a listener of its own in its namespace. So the listener says which network asks, and the sender's address which
 //! guest: no guest can send under another's.
 
 use std::{
@@ -68,18 +68,18 @@ pub async fn serve(host: Arc<Host>, mut assignments: watch::Receiver<Option<Arc<
     getrandom::fill(&mut key).map_err(|error| anyhow::anyhow!("no random numbers: {error}"))?;
     let service = Arc::new(Service { view: host.view.clone(), assignment: assignments.clone(), key });
     // The listener task of each network, with the inode of its namespace.
-    let mut doors: BTreeMap<NetworkId, (u64, JoinSet<()>)> = BTreeMap::new();
+    let mut listeners: BTreeMap<NetworkId, (u64, JoinSet<()>)> = BTreeMap::new();
     loop {
         let assignment = assignments.borrow_and_update().clone();
         let wished: Vec<NetworkId> =
             assignment.iter().flat_map(|all| &all.networks).map(|network| network.network).collect();
-        doors.retain(|id, _| wished.contains(id));
+        listeners.retain(|id, _| wished.contains(id));
         for id in wished {
-            match host.network.listen(id, doors.get(&id).map(|(place, _)| *place)).await {
+            match host.network.listen(id, listeners.get(&id).map(|(place, _)| *place)).await {
                 Ok(Some((place, listener))) => {
-                    let mut door = JoinSet::new();
-                    door.spawn(attend(listener, id, service.clone()));
-                    doors.insert(id, (place, door));
+                    let mut task = JoinSet::new();
+                    task.spawn(attend(listener, id, service.clone()));
+                    listeners.insert(id, (place, task));
                 }
                 Ok(None) => {}
                 Err(error) => {

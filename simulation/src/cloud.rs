@@ -47,7 +47,7 @@ impl Cloud {
             quorum: Quorum::new(),
             coverage: Coverage::default(),
             story: Story { wanted: tell, lines: Vec::new() },
-            doors: BTreeMap::new(),
+            listeners: BTreeMap::new(),
             landings: Vec::new(),
         };
         let controllers = (0..CONTROLLERS).map(|number| Controller::new(number, &mut around)).collect();

@@ -43,7 +43,7 @@ pub struct Controller {
     pub leads: Option<u64>,
     /// Pending leadership notifications, by delivery time. Each value is the term that the controller then leads, or `None`.
     notices: BTreeMap<u64, Option<u64>>,
-    pub ears: Telemetry,
+    pub telemetry: Telemetry,
     /// Nonce of this process. A heartbeat that echoes it was sent after the process started, and is accepted once.
     nonce: u64,
     believed: BTreeSet<(NodeId, bool, u64, u64)>,
@@ -152,7 +152,7 @@ impl Controller {
             frozen_until: 0,
             leads: None,
             notices: BTreeMap::new(),
-            ears: Telemetry::default(),
+            telemetry: Telemetry::default(),
             nonce: around.dice.roll() | 1,
             believed: BTreeSet::new(),
             round: None,
@@ -214,7 +214,7 @@ impl Controller {
         self.notices.clear();
         self.plans.clear();
         self.orphans.clear();
-        self.ears = Telemetry::default();
+        self.telemetry = Telemetry::default();
         self.nonce = around.dice.roll() | 1;
         self.believed.clear();
     }
@@ -277,7 +277,7 @@ impl Controller {
             (self.round, self.next_round) = (None, now);
             self.orphans.append(&mut self.plans);
             if leads.is_some() {
-                self.hear(now, Telemetry::lead);
+                self.with_telemetry(now, Telemetry::lead);
             } else {
                 for (stream, session) in std::mem::take(&mut self.sessions) {
                     self.orphans.extend(session.left_behind());
@@ -287,9 +287,9 @@ impl Controller {
         }
     }
 
-    pub fn hear<T>(&mut self, now: u64, look: impl FnOnce(&mut Telemetry) -> T) -> T {
-        self.ears.clock = self.clock.at(now);
-        look(&mut self.ears)
+    pub fn with_telemetry<T>(&mut self, now: u64, look: impl FnOnce(&mut Telemetry) -> T) -> T {
+        self.telemetry.clock = self.clock.at(now);
+        look(&mut self.telemetry)
     }
 
     fn confirm(&mut self, around: &mut Surroundings) {
@@ -318,7 +318,7 @@ impl Controller {
         let failed = round.polled && now >= round.answered_at && round.index.is_none();
         if confirmed {
             let asked = round.asked;
-            self.hear(now, |ears| ears.confirmed = Some(asked));
+            self.with_telemetry(now, |telemetry| telemetry.confirmed = Some(asked));
         }
         if confirmed || failed || self.round.as_ref().is_some_and(|round| now >= round.given_up_at) {
             (self.round, self.next_round) = (None, now + CONFIRM_PERIOD);
@@ -339,7 +339,7 @@ impl Controller {
             failed |= matches!(landing, Some(Landing::NotLeader | Landing::Unknown));
             landing.is_none()
         });
-        spared.into_iter().for_each(|node| self.hear(now, |ears| ears.spare(node)));
+        spared.into_iter().for_each(|node| self.with_telemetry(now, |telemetry| telemetry.spare(node)));
         if failed {
             self.next_plan = now + PLAN_PERIOD;
             self.planned_at_index = applied;
@@ -350,9 +350,9 @@ impl Controller {
         (self.next_plan, self.planned_at_index) = (now + PLAN_PERIOD, applied);
         let at = self.wall(now);
         let voters = (0..CONTROLLERS).map(|other| self.age(around, other)).collect();
-        let heard = self.hear(now, |ears| {
-            ears.voters = voters;
-            ears.clone()
+        let heard = self.with_telemetry(now, |telemetry| {
+            telemetry.voters = voters;
+            telemetry.clone()
         });
         let never = |node: &Node| heard.nodes.get(&node.id).is_none_or(|heard| heard.at == 0);
         let booting = |node: &Node| node.state == NodeState::Silent && never(node);
@@ -363,7 +363,7 @@ impl Controller {
         }
         for command in plan::plan(&self.state, &heard, at) {
             if let Command::Node(NodeCommand::DeclareLost { node, incarnation }) = command
-                && !self.hear(now, |ears| ears.condemn(node, incarnation))
+                && !self.with_telemetry(now, |telemetry| telemetry.condemn(node, incarnation))
             {
                 continue;
             }
@@ -392,14 +392,14 @@ impl Controller {
                 return around.coverage.count(coverage::BEAT_REPLAYED);
             }
             let standing = self.state.has_standing(beat.node, beat.incarnation);
-            grant = self.hear(now, |ears| {
-                ears.compare_clocks(beat.node, beat.incarnation, beat.boottime_nanos);
+            grant = self.with_telemetry(now, |telemetry| {
+                telemetry.compare_clocks(beat.node, beat.incarnation, beat.boottime_nanos);
                 if beat.by_guard {
                     let Beat { node, incarnation, unanswered_millis, .. } = *beat;
-                    return ears.believe_guard(node, incarnation, unanswered_millis, standing, leader);
+                    return telemetry.believe_guard(node, incarnation, unanswered_millis, standing, leader);
                 }
-                ears.nodes.entry(beat.node).or_default().status = beat.status.clone();
-                ears.believe(beat.node, beat.incarnation, beat.unanswered_millis, leader && standing)
+                telemetry.nodes.entry(beat.node).or_default().status = beat.status.clone();
+                telemetry.believe(beat.node, beat.incarnation, beat.unanswered_millis, leader && standing)
             });
         }
         if grant.is_some() && around.quorum.leader != self.number {

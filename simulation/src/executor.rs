@@ -65,8 +65,8 @@ impl Agent {
         let comes = |vm: &VmId, epoch: &u64| {
             assignment.vms.iter().any(|w| (w.vm, w.epoch, w.power) == (*vm, *epoch, Power::Arriving))
         };
-        around.doors.retain(|(node, vm), epoch| *node != host.id || comes(vm, epoch));
-        let doors = around.doors.iter().filter(|((node, _), _)| *node == host.id);
+        around.listeners.retain(|(node, vm), epoch| *node != host.id || comes(vm, epoch));
+        let listeners = around.listeners.iter().filter(|((node, _), _)| *node == host.id);
         let at_networks = !self.ledger.works_on_networks();
         let is_complete = |id: &_| {
             let wish = assignment.networks.iter().find(|wish| wish.network == *id);
@@ -77,7 +77,7 @@ impl Agent {
             networks: at_networks
                 .then(|| host.networks.keys().map(|network| (*network, is_complete(network))).collect()),
             images: host.images.iter().map(|digest| (*digest, 0)).collect(),
-            expected: doors.map(|((_, vm), epoch)| (*vm, *epoch)).collect(),
+            expected: listeners.map(|((_, vm), epoch)| (*vm, *epoch)).collect(),
             ..Look::default()
         };
         self.ledger.see(look, Some(assignment), host.clock.at(around.now) / MILLI);

@@ -205,7 +205,7 @@ impl Host {
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
             Step::PrepareMigration(vm) => {
                 let wish = operation.assignment.vms.iter().find(|wish| wish.vm == *vm).ok_or(())?;
-                around.doors.insert((self.id, *vm), wish.epoch);
+                around.listeners.insert((self.id, *vm), wish.epoch);
             }
             Step::Migrate { vm, .. } => self.send(around, *vm, &operation.assignment)?,
             Step::FinishMigration { vm, run } => {
@@ -265,7 +265,7 @@ impl Host {
         };
         let guest = self.guests.get_mut(&vm).filter(whole).ok_or(())?;
         let at_rest = !matches!(guest.power, FoundPower::Running | FoundPower::Suspended);
-        let open = around.doors.get(&(end.node, vm)) == Some(&end.epoch);
+        let open = around.listeners.get(&(end.node, vm)) == Some(&end.epoch);
         if guest.epoch != wish.epoch || !open || around.dice.permille(100) {
             return Err(());
         }
@@ -288,7 +288,7 @@ impl Host {
         around.landings = later;
         let landed: Vec<Landing> = landed;
         for Landing { vm, guest, .. } in landed {
-            let let_in = around.doors.get(&(id, vm)) == Some(&guest.epoch);
+            let let_in = around.listeners.get(&(id, vm)) == Some(&guest.epoch);
             if let_in && !self.guests.contains_key(&vm) {
                 around.story.tell(now, || format!("{vm} has come to {id} for epoch {}", guest.epoch));
                 self.guests.insert(vm, guest);
@@ -334,7 +334,7 @@ impl Host {
         // Steps about networks do not go on without the process.
         let goes_on = |step: &Step| !matches!(step, Step::EnsureNetwork(_) | Step::RemoveNetwork(_));
         self.operations.retain(|operation| around.dice.permille(500) && goes_on(&operation.step));
-        around.doors.retain(|(host, _), _| *host != self.id);
+        around.listeners.retain(|(host, _), _| *host != self.id);
         self.agent_starts_at = starts_at;
     }
 
@@ -345,7 +345,7 @@ impl Host {
         }
         self.powered = false;
         self.operations.clear();
-        around.doors.retain(|(host, _), _| *host != self.id);
+        around.listeners.retain(|(host, _), _| *host != self.id);
         self.networks.clear();
         self.claims.clear();
         (self.page, self.agent_beat_at, self.vigil) = (Permit::default(), 0, Vigil::default());

@@ -94,7 +94,7 @@ impl Controller {
                 return false;
             }
             (Up::Hello(capacity), _) => {
-                self.hear(around.now, |ears| ears.greet(node));
+                self.with_telemetry(around.now, |telemetry| telemetry.greet(node));
                 (attach(node, capacity), None)
             }
             (Up::Reports(number, reports), Some(incarnation)) => {
@@ -124,7 +124,7 @@ impl Controller {
         let node = session.node;
         match (outcome, number) {
             (Ok(Reply::Incarnation(incarnation)), _) => {
-                self.hear(around.now, |ears| ears.greet(node));
+                self.with_telemetry(around.now, |telemetry| telemetry.greet(node));
                 session.incarnation = Some(incarnation);
                 around.wires.say_down(around.now, &mut around.dice, stream, Down::Welcome(incarnation));
                 true

@@ -15,7 +15,7 @@ pub struct Surroundings {
     pub coverage: Coverage,
     pub story: Story,
     /// The incoming migrations that each host accepts, with their epochs.
-    pub doors: BTreeMap<(NodeId, VmId), u64>,
+    pub listeners: BTreeMap<(NodeId, VmId), u64>,
     pub landings: Vec<Landing>,
 }
 

@@ -69,7 +69,7 @@ fn no_lease_outlives_its_host(cloud: &Cloud) -> Result<(), String> {
 fn good_clocks_are_believed(cloud: &Cloud) -> Result<(), String> {
     let blamed = cloud.around.quorum.state.nodes().values().find(|node| node.clock_drifts);
     blamed.map_or(Ok(()), |node| Err(format!("the clock of {} is said to drift", node.id)))?;
-    let doubter = cloud.controllers.iter().position(|controller| controller.ears.own_clock_drifts());
+    let doubter = cloud.controllers.iter().position(|controller| controller.telemetry.own_clock_drifts());
     doubter.map_or(Ok(()), |number| Err(format!("controller {number} blames its own clock")))
 }
 

@@ -14,7 +14,7 @@ use super::{
     Api, Origin,
     seat::{OF_AN_ADDRESS, STRANGERS, Seats},
 };
-use crate::{RunArgs, core::Core, door::refused};
+use crate::{RunArgs, acceptor::refused, core::Core};
 
 /// Pause between two looks at the files of the certificate.
 const PAUSE: Duration = Duration::from_secs(2);

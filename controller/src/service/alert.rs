@@ -10,7 +10,7 @@ use model::{
 use raft::Role;
 
 use super::Service;
-use crate::{call::Call, core::Core, name};
+use crate::{call::Call, core::Core, resolve};
 
 /// Limits the alerts of one kind in a response, because nobody reads more.
 const MOST_OF_A_KIND: u64 = 50;
@@ -22,7 +22,7 @@ impl Service {
         let Call { caller, body, .. } = call;
         let tenant = match body.tenant.as_str() {
             "" if caller.sees_all() => None,
-            tenant => Some(self.core.replica.read(|state| name::tenant(state, &caller, tenant).map(|row| row.id))?),
+            tenant => Some(self.core.replica.read(|state| resolve::tenant(state, &caller, tenant).map(|row| row.id))?),
         };
         let (mut reply, mut counts) = (proto::ListAlertsReply::default(), BTreeMap::new());
         let mut add = |Alert { kind, id, what, remedy }| {

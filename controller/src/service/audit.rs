@@ -10,7 +10,7 @@ use super::{Service, page};
 use crate::{
     call::Call,
     core::{Core, Freshness},
-    name,
+    resolve,
 };
 
 /// Limits the records that one page reads from disk to some milliseconds of work.
@@ -41,7 +41,7 @@ impl Service {
             let trail = match body.tenant.as_str() {
                 _ if body.cloud => caller.must_see_all().map(|()| audit::CLOUD)?,
                 "" if caller.sees_all() => audit::EVERYTHING,
-                tenant => name::customer(state, &caller, tenant)?.0,
+                tenant => resolve::customer(state, &caller, tenant)?.0,
             };
             Ok::<_, ApiError>((trail, state.trail(trail)))
         };

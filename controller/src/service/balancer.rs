@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{Service, security};
-use crate::{access::Caller, call::Call, name, replicas, view};
+use crate::{access::Caller, call::Call, replicas, resolve, view};
 
 impl Service {
     pub(super) async fn balancer_create(
@@ -63,7 +63,7 @@ impl Service {
     pub(super) async fn balancer_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Balancer, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let row = name::owned::<Balancer>(state, &caller, &body.tenant, &body.name)?;
+            let row = resolve::owned::<Balancer>(state, &caller, &body.tenant, &body.name)?;
             let host = |id| {
                 let vm = state.vms().get(&id).filter(|vm| vm.status() == Status::Running || vm.is_moving())?;
                 Some((id, replicas::Target::from(state.nodes().get(&vm.placement?.node)?)))
@@ -122,9 +122,9 @@ fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Resu
         return Err(ApiError::new("precondition", format!("this cloud has no image for load balancers yet: {how}")));
     }
     Ok(Command::Balancer(BalancerCommand::Create {
-        tenant: name::tenant(state, caller, &body.tenant)?.id,
+        tenant: resolve::tenant(state, caller, &body.tenant)?.id,
         name: body.name.clone(),
-        network: name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        network: resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
         flavor: body.flavor.clone(),
         listener: listener(&Listener::default(), body)?,
         pair: body.pair,
@@ -132,7 +132,7 @@ fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Resu
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<Command, ApiError> {
-    let row = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?;
+    let row = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Balancer(BalancerCommand::Set { balancer: row.id, listener: listener(&row.listener, body)? }))
 }
 
@@ -178,7 +178,7 @@ fn leave(state: &State, caller: &Caller, body: &proto::BalancerServerRequest) ->
 }
 
 fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> Result<Command, ApiError> {
-    let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
     if body.off {
         return Ok(Command::Balancer(BalancerCommand::SetScaling { balancer, scaling: None }));
     }
@@ -187,7 +187,7 @@ fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> 
         min: body.min,
         max: body.max,
         target: Load::of(body.cpu_percent, body.connections),
-        image: name::usable_image(state, caller, &body.tenant, &body.image)?.id,
+        image: resolve::usable_image(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),
@@ -197,7 +197,7 @@ fn scale(state: &State, caller: &Caller, body: &proto::ScaleBalancerRequest) -> 
 }
 
 fn grow(state: &State, caller: &Caller, body: &proto::GrowBalancerRequest) -> Result<Command, ApiError> {
-    let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Balancer(BalancerCommand::Grow {
         balancer,
         present: small("present", body.present)?,
@@ -206,19 +206,19 @@ fn grow(state: &State, caller: &Caller, body: &proto::GrowBalancerRequest) -> Re
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Balancer(BalancerCommand::Delete { balancer }))
 }
 
 pub(super) fn set_image(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
-    let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Balancer(BalancerCommand::SetImage { image }))
 }
 
 /// Finds the director that represents the load balancer of this name: the director with a floating IP, or else the first.
 pub(super) fn director(state: &State, caller: &Caller, tenant: &str, name: &str) -> Option<VmId> {
-    let row = name::owned::<Balancer>(state, caller, tenant, name).ok()?;
+    let row = resolve::owned::<Balancer>(state, caller, tenant, name).ok()?;
     row.directors().min_by_key(|vm| state.floating_ip_of(*vm).is_none())
 }
 
@@ -227,8 +227,8 @@ fn named(
     caller: &Caller,
     body: &proto::BalancerServerRequest,
 ) -> Result<(model::BalancerId, Vec<VmId>), ApiError> {
-    let balancer = name::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
-    let vm = |name: &String| name::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
+    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let vm = |name: &String| resolve::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
     Ok((balancer, body.vms.iter().map(vm).collect::<Result<_, _>>()?))
 }
 

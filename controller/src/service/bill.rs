@@ -8,7 +8,7 @@ use model::{
 use tokio::task::{spawn_blocking, yield_now};
 
 use super::Service;
-use crate::{access::Caller, call::Call, core::Freshness, name};
+use crate::{access::Caller, call::Call, core::Freshness, resolve};
 
 impl Service {
     pub(super) async fn bill_get(&self, call: Call<proto::GetBillRequest>) -> Result<proto::Bill, ApiError> {
@@ -23,7 +23,7 @@ impl Service {
         }
         let now = self.core.replica.now();
         let look = |state: &State| {
-            let (id, tenant) = name::customer(state, &caller, &body.tenant)?;
+            let (id, tenant) = resolve::customer(state, &caller, &body.tenant)?;
             let head = proto::Bill {
                 tenant,
                 credits: state.credits_of(id).map(credit).collect(),

@@ -6,7 +6,7 @@ use api::{error::ApiError, proto};
 use model::{Command, FloatingIp, FloatingIpCommand, State, Vm, VmId};
 
 use super::Service;
-use crate::{access::Caller, call::Call, name, view};
+use crate::{access::Caller, call::Call, resolve, view};
 
 impl Service {
     pub(super) async fn floating_ip_create(
@@ -46,17 +46,17 @@ impl Service {
 }
 
 fn create(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     Ok(Command::FloatingIp(FloatingIpCommand::Create { tenant, vm: target(state, caller, body)? }))
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Command, ApiError> {
-    let floating_ip = name::owned::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?.id;
+    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?.id;
     Ok(Command::FloatingIp(FloatingIpCommand::Set { floating_ip, vm: target(state, caller, body)? }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let floating_ip = name::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::FloatingIp(FloatingIpCommand::Delete { floating_ip }))
 }
 
@@ -82,7 +82,7 @@ pub(super) fn range(text: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
 fn target(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Option<VmId>, ApiError> {
     let vm = Some(body.vm.as_str()).filter(|vm| !vm.is_empty());
     let find = |name| {
-        let vm = name::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
+        let vm = resolve::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
         vm.or_else(|missing| super::balancer::director(state, caller, &body.tenant, name).ok_or(missing))
     };
     vm.map(find).transpose()

@@ -4,7 +4,7 @@ use api::{error::ApiError, proto};
 use model::{Command, FloatingIp, GatewayCommand, Network, State};
 
 use super::Service;
-use crate::{access::Caller, call::Call, name};
+use crate::{access::Caller, call::Call, resolve};
 
 impl Service {
     pub(super) async fn gateway_set(&self, call: Call<proto::SetGatewayRequest>) -> Result<proto::Gateway, ApiError> {
@@ -26,15 +26,15 @@ impl Service {
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::SetGatewayRequest) -> Result<Command, ApiError> {
-    let network = name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
     let address = Some(&body.address).filter(|address| !address.is_empty());
-    let row = address.map(|address| name::owned::<FloatingIp>(state, caller, &body.tenant, address)).transpose()?;
+    let row = address.map(|address| resolve::owned::<FloatingIp>(state, caller, &body.tenant, address)).transpose()?;
     Ok(Command::Gateway(GatewayCommand::SetAddress { network, floating_ip: row.map(|row| row.id) }))
 }
 
 pub(super) fn set_uplink(state: &State, caller: &Caller, body: &proto::SetUplinkRequest) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
-    Ok(Command::Gateway(GatewayCommand::SetUplink { node: name::node(state, &body.name)?.id, uplink: body.uplink }))
+    Ok(Command::Gateway(GatewayCommand::SetUplink { node: resolve::node(state, &body.name)?.id, uplink: body.uplink }))
 }
 
 fn view(state: &State, network: &Network) -> proto::Gateway {

@@ -42,7 +42,7 @@ impl Service {
         B: Message,
         F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
     {
-        let view = |state: &State, vm: &model::Vm| self.core.hear(|ears| view::vm(state, ears, vm));
+        let view = |state: &State, vm: &model::Vm| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm));
         self.changed(method, call, command, view).await
     }
 

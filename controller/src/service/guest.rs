@@ -21,8 +21,8 @@ use crate::{
     access::Caller,
     call::Call,
     core::Core,
-    name,
     replicas::{self, Target},
+    resolve,
 };
 
 mod screen;
@@ -134,7 +134,7 @@ impl Service {
         let too_many =
             |_| ApiError::overloaded(format!("your tenant calls guests more than {CALLS_A_SECOND} times a second"));
         self.core.guest_calls.take(caller.share(), CALLS_A_SECOND).map_err(too_many)?;
-        let look = |state: &State| Located::of(state, name::owned::<Vm>(state, caller, tenant, vm)?);
+        let look = |state: &State| Located::of(state, resolve::owned::<Vm>(state, caller, tenant, vm)?);
         self.core.read(false.into(), look).await?.0
     }
 }

@@ -11,9 +11,8 @@ use super::Service;
 use crate::{
     call::Call,
     core::{Core, Freshness},
-    name,
     past::{self, damaged},
-    view,
+    resolve, view,
 };
 
 /// Limits the reply to what one message carries well.
@@ -24,7 +23,7 @@ impl Service {
         let Call { caller, body, .. } = call;
         let look = |state: &State| match body.vm.parse::<VmId>() {
             Ok(id) => Ok((Some(id), caller.role.tenant())),
-            Err(()) => name::customer(state, &caller, &body.tenant)
+            Err(()) => resolve::customer(state, &caller, &body.tenant)
                 .map(|(tenant, _)| (state.named::<Vm>(tenant, &body.vm).map(|vm| vm.id), Some(tenant))),
         };
         let (found, at) = self.core.read(Freshness::Linearizable, look).await?;
@@ -36,7 +35,7 @@ impl Service {
                 let fits = |vm: &Vm| is_seen(vm) && id.map_or(vm.name == body.vm, |id| vm.id == id);
                 let present = id.map_or(Ok(None), |id| present(frozen, id))?.filter(fits);
                 let vm = if present.is_some() { present } else { former(frozen, fits)? };
-                changes(core, frozen, &vm.ok_or_else(|| name::missing(Noun::Vm, &body.vm))?)
+                changes(core, frozen, &vm.ok_or_else(|| resolve::missing(Noun::Vm, &body.vm))?)
             })
         };
         Ok(proto::ListAuditReply { records: self.on_disk(&caller, at.index, read).await?, next: String::new() })

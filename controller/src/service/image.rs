@@ -15,10 +15,9 @@ use super::{Flow, Service};
 use crate::{
     access::Caller,
     call::Call,
-    name,
     replicas::{self, Resumed, Target},
     reservation::Reservation,
-    view,
+    resolve, view,
 };
 
 /// Time for the client to send the header of an upload.
@@ -49,7 +48,7 @@ impl Service {
         format_of(&header.format)?;
         needs_of(&header)?;
         let _place = replicas::place(&self.core, &caller)?;
-        let tenant = self.core.replica.read(|state| name::tenant(state, &caller, &header.tenant).map(|it| it.id))?;
+        let tenant = self.core.replica.read(|state| resolve::tenant(state, &caller, &header.tenant).map(|it| it.id))?;
         let key = Upload::key_of(tenant, &header.name, digest, header.size_bytes);
         let resumed = offset.map(|offset| Resumed { key, offset });
         let targets = match self.core.replica.read(|state| receivers(state, tenant, key)) {
@@ -93,7 +92,7 @@ impl Service {
     ) -> Result<proto::UploadOffset, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let tenant = name::tenant(state, &caller, &body.tenant)?.id;
+            let tenant = resolve::tenant(state, &caller, &body.tenant)?.id;
             let key = Upload::key_of(tenant, &body.name, digest_of(&body.digest)?, body.size_bytes);
             Ok::<_, ApiError>((key, receivers(state, tenant, key)))
         };
@@ -108,7 +107,7 @@ impl Service {
     fn upload_targets(&self, size_bytes: u64) -> Result<Vec<Target>, ApiError> {
         self.core.replica.read(|state| {
             let wanted = usize::try_from(state.setting(model::setting::IMAGE_REPLICAS)).unwrap_or(1);
-            let nodes = self.core.hear(|ears| model::plan::image_targets(state, ears, size_bytes));
+            let nodes = self.core.with_telemetry(|telemetry| model::plan::image_targets(state, telemetry, size_bytes));
             let found = nodes.iter().filter_map(|id| state.nodes().get(id));
             let targets: Vec<Target> = found.map(Target::from).take(wanted).collect();
             if targets.is_empty() {
@@ -125,7 +124,7 @@ impl Service {
         let (call, body) = call.split();
         let caller = &call.caller;
         let look = |state: &State| {
-            let image = name::usable_image(state, caller, &body.tenant, &body.name)?;
+            let image = resolve::usable_image(state, caller, &body.tenant, &body.name)?;
             if let Some(full) = state.chain(image).skip(1).last() {
                 let said = "is an increment: its file alone is no disk, for it stands on earlier ones down to";
                 let next = "'backup create --full' makes one that stands alone";
@@ -147,7 +146,7 @@ impl Service {
     pub(super) async fn image_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Image, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            name::usable_image(state, &caller, &body.tenant, &body.name)
+            resolve::usable_image(state, &caller, &body.tenant, &body.name)
                 .map(|image| seen_by(state, image, caller.role.tenant()))
         };
         self.core.read(body.stale.into(), look).await?.0
@@ -195,7 +194,7 @@ fn import(
     holders: &[NodeId],
 ) -> Result<Command, ApiError> {
     Ok(Command::Image(ImageCommand::Import {
-        tenant: name::tenant(state, caller, &header.tenant)?.id,
+        tenant: resolve::tenant(state, caller, &header.tenant)?.id,
         name: header.name.clone(),
         format: format_of(&header.format)?,
         size_bytes: header.size_bytes,
@@ -234,20 +233,21 @@ fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
 }
 
 pub(super) fn share(state: &State, caller: &Caller, body: &proto::ShareImageRequest) -> Result<Command, ApiError> {
-    let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
     // Accepts only names, because trying ids in sequence would reveal all tenants.
-    let id = |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| name::missing(Noun::Tenant, name));
+    let id =
+        |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| resolve::missing(Noun::Tenant, name));
     let ids = |names: &[String]| names.iter().map(id).collect::<Result<Vec<_>, _>>();
     Ok(Command::Image(ImageCommand::Share { image, add: ids(&body.add)?, remove: ids(&body.remove)?, all: body.all }))
 }
 
 pub(super) fn abort_upload(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     Ok(Command::Image(ImageCommand::AbortUpload { tenant, name: body.name.clone() }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let image = name::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Image(ImageCommand::Delete { image }))
 }
 

@@ -10,7 +10,7 @@ use crate::{
     access::Caller,
     call::Call,
     core::{Core, Freshness},
-    name,
+    resolve,
 };
 
 /// Limits a list to what fits into one message.
@@ -22,7 +22,7 @@ impl Service {
         call: Call<proto::CloseInvoiceRequest>,
     ) -> Result<proto::Invoice, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::CloseInvoiceRequest| {
-            let (tenant, _) = name::customer(state, caller, &body.tenant)?;
+            let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
             Ok(Command::Invoice(InvoiceCommand::Close { tenant, until: body.until_millis.map(Timestamp) }))
         };
         let (_, index, reply) = self.change("CloseInvoice", &call, make).await?;
@@ -75,7 +75,7 @@ impl Service {
 /// Returns the invoices of one tenant, or of all, oldest first.
 fn visible<'a>(state: &'a State, caller: &Caller, tenant: &str) -> Result<Vec<&'a Invoice>, ApiError> {
     if !(tenant.is_empty() && caller.sees_all()) {
-        return Ok(state.invoices_of(name::customer(state, caller, tenant)?.0).collect());
+        return Ok(state.invoices_of(resolve::customer(state, caller, tenant)?.0).collect());
     }
     let mut all: Vec<&Invoice> = state.invoices().values().collect();
     all.sort_by_key(|invoice| invoice.id);
@@ -106,6 +106,6 @@ pub(super) fn set_seller(_: &State, _: &Caller, body: &proto::Seller) -> Result<
 }
 
 pub(super) fn credit(state: &State, caller: &Caller, body: &proto::CreateCreditRequest) -> Result<Command, ApiError> {
-    let (tenant, _) = name::customer(state, caller, &body.tenant)?;
+    let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
     Ok(Command::Invoice(InvoiceCommand::Credit { tenant, nano: body.nano, reason: body.reason.clone() }))
 }

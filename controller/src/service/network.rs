@@ -4,7 +4,7 @@ use api::{error::ApiError, proto};
 use model::{Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, State};
 
 use super::Service;
-use crate::{access::Caller, call::Call, name, view};
+use crate::{access::Caller, call::Call, resolve, view};
 
 impl Service {
     pub(super) async fn network_create(
@@ -24,7 +24,7 @@ impl Service {
 }
 
 fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     let refused = || {
         let allowed = "an aligned IPv4 range with a prefix of 8 to 29, such as 10.0.0.0/24";
         ApiError::invalid(format!("range is '{}', but must be {allowed}", body.range))
@@ -72,6 +72,6 @@ fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiE
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let network = name::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
+    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Network(NetworkCommand::Delete { network }))
 }

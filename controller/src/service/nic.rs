@@ -3,7 +3,7 @@
 use api::{error::ApiError, proto};
 use model::{Command, Network, NewNic, Rates, State, Vm, VmCommand};
 
-use crate::{access::Caller, name};
+use crate::{access::Caller, resolve};
 
 pub(super) fn of_new_vm(
     state: &State,
@@ -16,10 +16,10 @@ pub(super) fn of_new_vm(
 }
 
 pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRatesRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let network = match vm.nics.first().filter(|_| body.network.is_empty()) {
         Some(first) => first.network,
-        None => name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        None => resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
     };
     Ok(Command::Vm(VmCommand::SetRates {
         vm: vm.id,
@@ -30,21 +30,21 @@ pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRates
 }
 
 pub(super) fn add(state: &State, caller: &Caller, body: &proto::AddVmNicRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let nic = body.nic.as_ref().ok_or_else(|| ApiError::invalid("nic is missing, but must name a network"))?;
     Ok(Command::Vm(VmCommand::AddNic { vm, nic: new_nic(state, caller, &body.tenant, nic)? }))
 }
 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmNicRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
-    let network = name::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
     Ok(Command::Vm(VmCommand::RemoveNic { vm, network }))
 }
 
 fn new_nic(state: &State, caller: &Caller, tenant: &str, nic: &proto::NewNic) -> Result<NewNic, ApiError> {
     let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
     Ok(NewNic {
-        network: name::owned::<Network>(state, caller, tenant, &nic.network)?.id,
+        network: resolve::owned::<Network>(state, caller, tenant, &nic.network)?.id,
         ip: ip.map_err(|_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", nic.ip)))?,
         rates: Rates { in_mbit: nic.rate_in_mbit, out_mbit: nic.rate_out_mbit },
     })

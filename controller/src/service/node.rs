@@ -6,7 +6,7 @@ use api::{error::ApiError, proto};
 use model::{Command, NodeCommand, NodeId, NodeState, State, plan::moves};
 
 use super::{Service, page};
-use crate::{access::Caller, call::Call, core::boottime, name, probe::Probed, replicas, view};
+use crate::{access::Caller, call::Call, core::boottime, probe::Probed, replicas, resolve, view};
 
 /// Limits the machines listed for a drain: more than a host runs, and few enough for one message.
 const MOST_LEFT: usize = 1_000;
@@ -22,8 +22,9 @@ impl Service {
         let look = |state: &State| {
             let rows = state.nodes().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, node)| node);
             let (rows, next) = page::cut(rows, |_| true, limit, |node| node.id.to_string());
-            self.core
-                .hear(|ears| (rows.into_iter().map(|node| view::node(state, ears, node)).collect::<Vec<_>>(), next))
+            self.core.with_telemetry(|telemetry| {
+                (rows.into_iter().map(|node| view::node(state, telemetry, node)).collect::<Vec<_>>(), next)
+            })
         };
         let stale = body.consistency.unwrap_or_default().stale;
         let ((nodes, next), read_at) = self.core.read(stale.into(), look).await?;
@@ -61,7 +62,7 @@ impl Service {
     ) -> Result<proto::Node, ApiError> {
         let make = |state: &State, caller: &Caller, _: &B| {
             caller.must_be_operator()?;
-            Ok(Command::Node(command(name::node(state, node)?.id)))
+            Ok(Command::Node(command(resolve::node(state, node)?.id)))
         };
         let (_, index, _) = self.change(method, call, make).await?;
         self.core.applied(index).await?;
@@ -77,7 +78,7 @@ impl Service {
             return Err(ApiError::invalid(format!("grace is '{given}', but must be 0s to {most}")));
         }
         let look = |state: &State| {
-            let node = name::node(state, &body.name)?;
+            let node = resolve::node(state, &body.name)?;
             let refuse = |why: &str| Err(ApiError::new("stale", format!("{} {why}", node.name)));
             match node.state {
                 _ if node.incarnation != body.incarnation => {
@@ -97,7 +98,7 @@ impl Service {
     pub(super) async fn node_drain(&self, call: Call<proto::NamedRef>) -> Result<proto::DrainStatus, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::NamedRef| {
             caller.must_be_operator()?;
-            Ok(Command::Node(NodeCommand::Drain { node: name::node(state, &body.name)?.id }))
+            Ok(Command::Node(NodeCommand::Drain { node: resolve::node(state, &body.name)?.id }))
         };
         let (_, index, _) = self.change("DrainNode", &call, make).await?;
         self.core.applied(index).await?;
@@ -123,17 +124,17 @@ impl Service {
     }
 
     fn drain_shown(&self, state: &State, name: &str) -> Result<proto::DrainStatus, ApiError> {
-        let node = name::node(state, name)?;
-        Ok(self.core.hear(|ears| {
-            let left = moves::left_on(state, ears, node.id, state.now());
-            let left = left.iter().take(MOST_LEFT).map(|left| view::left(state, ears, left)).collect();
-            proto::DrainStatus { node: Some(view::node(state, ears, node)), left, read_at: None }
+        let node = resolve::node(state, name)?;
+        Ok(self.core.with_telemetry(|telemetry| {
+            let left = moves::left_on(state, telemetry, node.id, state.now());
+            let left = left.iter().take(MOST_LEFT).map(|left| view::left(state, telemetry, left)).collect();
+            proto::DrainStatus { node: Some(view::node(state, telemetry, node)), left, read_at: None }
         }))
     }
 
     fn node_shown(&self, state: &State, name: &str) -> Result<proto::Node, ApiError> {
-        let node = name::node(state, name)?;
-        let shown = self.core.hear(|ears| view::node(state, ears, node));
+        let node = resolve::node(state, name)?;
+        let shown = self.core.with_telemetry(|telemetry| view::node(state, telemetry, node));
         let found = self.core.probes.of(node.id);
         let age_millis = |probed: &Probed| boottime().saturating_sub(probed.at) / 1_000_000;
         let probe = |(from, found): &(String, Result<(), String>), age_millis| {
@@ -147,6 +148,6 @@ impl Service {
 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveNodeRequest) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
-    let node = name::node(state, &body.name)?.id;
+    let node = resolve::node(state, &body.name)?.id;
     Ok(Command::Node(NodeCommand::Remove { node, force: body.force }))
 }

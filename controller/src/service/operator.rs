@@ -6,7 +6,7 @@ use api::{error::ApiError, proto};
 use model::{Capacity, CloudCommand, Command, FlavorCommand, Reply, State, TenantCommand, TenantId, setting};
 
 use super::{Service, page};
-use crate::{access::Caller, call::Call, core::Freshness, name, view};
+use crate::{access::Caller, call::Call, core::Freshness, resolve, view};
 
 impl Service {
     pub(super) async fn tenant_create(
@@ -28,13 +28,13 @@ impl Service {
     pub(super) async fn tenant_quota(&self, call: Call<proto::CreateTenantRequest>) -> Result<proto::Tenant, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::CreateTenantRequest| {
             caller.must_be_operator()?;
-            let tenant = name::tenant(state, caller, &body.name)?.id;
+            let tenant = resolve::tenant(state, caller, &body.name)?.id;
             let quota = body.quota.ok_or_else(|| ApiError::invalid("quota is missing, but must have all limits"))?;
             Ok(Command::Tenant(TenantCommand::SetQuota { tenant, quota: view::quota_from(quota) }))
         };
         let (caller, index, _) = self.change("SetQuota", &call, make).await?;
         let body = call.body;
-        let id = self.core.replica.read(|state| name::tenant(state, &caller, &body.name).map(|tenant| tenant.id))?;
+        let id = self.core.replica.read(|state| resolve::tenant(state, &caller, &body.name).map(|tenant| tenant.id))?;
         self.tenant_shown(index, id).await
     }
 
@@ -122,7 +122,7 @@ pub(super) fn delete_tenant(state: &State, caller: &Caller, body: &proto::NamedR
     if body.name.is_empty() {
         return Err(ApiError::invalid("name is '', but must be the tenant's"));
     }
-    let tenant = name::tenant(state, caller, &body.name)?.id;
+    let tenant = resolve::tenant(state, caller, &body.name)?.id;
     Ok(Command::Tenant(TenantCommand::Delete { tenant }))
 }
 

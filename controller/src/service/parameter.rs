@@ -6,7 +6,7 @@ use api::{error::ApiError, proto};
 use model::{Command, Noun, ParameterCommand, Reply, State};
 
 use super::{Service, page};
-use crate::{access::Caller, call::Call, name};
+use crate::{access::Caller, call::Call, resolve};
 
 impl Service {
     pub(super) async fn parameter_set(
@@ -27,9 +27,9 @@ impl Service {
     ) -> Result<proto::Parameter, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let tenant = name::tenant(state, &caller, &body.tenant)?.id;
+            let tenant = resolve::tenant(state, &caller, &body.tenant)?.id;
             let parameter = state.parameters().get(&(tenant, body.key.clone())).cloned();
-            parameter.ok_or_else(|| name::missing(Noun::Parameter, &body.key))
+            parameter.ok_or_else(|| resolve::missing(Noun::Parameter, &body.key))
         };
         let (parameter, read_at) = self.core.read(body.stale.into(), look).await?;
         parameter.map(|parameter| proto::Parameter {
@@ -47,7 +47,7 @@ impl Service {
         let Call { caller, body, .. } = call;
         let limit = page::limit(body.limit)?;
         let look = |state: &State| {
-            let tenant = name::tenant(state, &caller, &body.tenant)?.id;
+            let tenant = resolve::tenant(state, &caller, &body.tenant)?.id;
             let rows = state.parameters().range((Bound::Excluded((tenant, body.after.clone())), Bound::Unbounded));
             let rows = rows.take_while(|((owner, _), _)| *owner == tenant);
             let (rows, next) = page::cut(rows, |_| true, limit, |((_, key), _)| key.clone());
@@ -66,7 +66,7 @@ impl Service {
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::SetParameterRequest) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     let (key, value, expected) = (body.key.clone(), body.value.clone(), body.expected_version);
     Ok(Command::Parameter(ParameterCommand::Set { tenant, key, value, expected }))
 }
@@ -76,6 +76,6 @@ pub(super) fn delete(
     caller: &Caller,
     body: &proto::DeleteParameterRequest,
 ) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     Ok(Command::Parameter(ParameterCommand::Delete { tenant, key: body.key.clone(), expected: body.expected_version }))
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::{Response, Status, transport::Channel};
 
 use super::Service;
-use crate::{access::Caller, call::Call, name, replicas};
+use crate::{access::Caller, call::Call, replicas, resolve};
 
 /// Nodes that are asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
@@ -30,7 +30,7 @@ impl Service {
         let only = call.body.node;
         let nodes = self.core.replica.read(|state| match only.as_str() {
             "" => Ok(state.nodes().values().cloned().collect()),
-            name => name::node(state, name).map(|node| vec![node.clone()]),
+            name => resolve::node(state, name).map(|node| vec![node.clone()]),
         })?;
         let ask = |node: Node| async move {
             let listed = match node.state {
@@ -79,7 +79,7 @@ impl Service {
             None => {}
         }
         let of = body.of.clone().unwrap_or_default();
-        let node = self.core.replica.read(|state| name::node(state, &of.node).cloned())?;
+        let node = self.core.replica.read(|state| resolve::node(state, &of.node).cloned())?;
         let asked = proto::QuarantineRef { name: of.entry.clone() };
         let made = self.on_node(&node, async |mut client| client.save_quarantined(asked.clone()).await).await?;
         if made.digest.is_empty() {
@@ -103,7 +103,7 @@ impl Service {
             let vm = machine(state, &body.of.clone().unwrap_or_default().entry);
             let tenant = match vm {
                 Some(vm) if body.tenant.is_empty() => vm.tenant,
-                _ => name::tenant(state, caller, &body.tenant)?.id,
+                _ => resolve::tenant(state, caller, &body.tenant)?.id,
             };
             Ok(Command::Image(ImageCommand::Import {
                 tenant,
@@ -134,7 +134,7 @@ impl Service {
     pub(super) async fn set_aside_delete(&self, call: Call<proto::SetAsideRef>) -> Result<proto::Done, ApiError> {
         let Call { caller, body: of, .. } = call;
         caller.must_be_operator()?;
-        let node = self.core.replica.read(|state| name::node(state, &of.node).cloned())?;
+        let node = self.core.replica.read(|state| resolve::node(state, &of.node).cloned())?;
         let asked = proto::QuarantineRef { name: of.entry.clone() };
         self.on_node(&node, async |mut client| client.delete_quarantined(asked.clone()).await).await?;
         tracing::info!(user = caller.name, node = node.name, entry = %of.entry.escape_debug(), "a disk that was set aside is deleted");

@@ -43,7 +43,7 @@ impl Service {
     }
 
     fn recovery_shown(&self, state: &State) -> proto::RecoveryStatus {
-        let suspects = self.core.hear(|ears| suspects(state, ears, &self.core.probes));
+        let suspects = self.core.with_telemetry(|telemetry| suspects(state, telemetry, &self.core.probes));
         let drifting = state.nodes().values().filter(|node| node.clock_drifts).map(|node| node.name.clone()).collect();
         proto::RecoveryStatus { suspects, drifting, ..shown(state) }
     }
@@ -63,10 +63,10 @@ impl Service {
 }
 
 /// Lists silent nodes, with the verdict of their probes.
-fn suspects(state: &State, ears: &Telemetry, probes: &Probes) -> Vec<proto::SuspectNode> {
-    let missed = state.nodes().values().filter(|node| probe::is_suspect(ears, node));
+fn suspects(state: &State, telemetry: &Telemetry, probes: &Probes) -> Vec<proto::SuspectNode> {
+    let missed = state.nodes().values().filter(|node| probe::is_suspect(telemetry, node));
     let row = |node: &Node| {
-        let proto::Node { name, state, last_beat_age_millis, .. } = view::node(state, ears, node);
+        let proto::Node { name, state, last_beat_age_millis, .. } = view::node(state, telemetry, node);
         let probed = probes.of(node.id).as_ref().map(probe::verdict).unwrap_or_default();
         let verdict = match node.state {
             NodeState::AgentAway => "its guard beats and its guests run on, but its agent is away".into(),

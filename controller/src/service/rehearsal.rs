@@ -4,7 +4,7 @@ use api::{error::ApiError, proto};
 use model::{Command, Image, ImageCommand, State, Vm};
 
 use super::Service;
-use crate::{access::Caller, call::Call, name, view};
+use crate::{access::Caller, call::Call, resolve, view};
 
 impl Service {
     pub(super) async fn backup_rehearse(
@@ -33,11 +33,11 @@ impl Service {
 /// Finds the backup of this name. For a machine's name, returns the machine's backup that is being rehearsed, or else its newest
 /// backup.
 fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
-    let named = name::owned::<Image>(state, caller, tenant, name).ok().filter(|image| image.backup.is_some());
+    let named = resolve::owned::<Image>(state, caller, tenant, name).ok().filter(|image| image.backup.is_some());
     if let Some(image) = named {
         return Ok(image);
     }
-    let vm = name::owned::<Vm>(state, caller, tenant, name)
+    let vm = resolve::owned::<Vm>(state, caller, tenant, name)
         .map_err(|_| ApiError::not_found(format!("'{name}' is neither a backup nor a machine")))?;
     let under_way = state.backups_of(vm.id).find(|image| image.rehearsal.is_some());
     under_way

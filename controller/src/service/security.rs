@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::Service;
-use crate::{access::Caller, call::Call, name, view};
+use crate::{access::Caller, call::Call, resolve, view};
 
 const SENDERS: &str =
     "an IPv4 address, a range that begins with its first address such as 198.51.100.0/24, or group:NAME";
@@ -46,7 +46,7 @@ impl Service {
             let (to, at_floating_ip) = called(state, &caller, &body)?;
             let from = match body.from.parse() {
                 Ok(address) => From::Outside(address),
-                Err(_) => From::Vm(name::owned::<Vm>(state, &caller, &body.tenant, &body.from)?),
+                Err(_) => From::Vm(resolve::owned::<Vm>(state, &caller, &body.tenant, &body.from)?),
             };
             let mut explained = match at_floating_ip {
                 true => state.explain_traffic_at_floating_ip(from, to, traffic),
@@ -72,29 +72,30 @@ fn called<'a>(
     caller: &Caller,
     body: &proto::ExplainTrafficRequest,
 ) -> Result<(&'a Vm, bool), ApiError> {
-    name::owned::<Vm>(state, caller, &body.tenant, &body.to).map(|vm| (vm, false)).or_else(|missing| {
+    resolve::owned::<Vm>(state, caller, &body.tenant, &body.to).map(|vm| (vm, false)).or_else(|missing| {
         let balancer = super::balancer::director(state, caller, &body.tenant, &body.to);
-        let floating = || name::owned::<FloatingIp>(state, caller, &body.tenant, &body.to).ok().and_then(|row| row.vm);
+        let floating =
+            || resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.to).ok().and_then(|row| row.vm);
         balancer.or_else(floating).and_then(|vm| state.vms().get(&vm)).map(|vm| (vm, balancer.is_none())).ok_or(missing)
     })
 }
 
 fn create(state: &State, caller: &Caller, body: &proto::SecurityGroupRequest) -> Result<Command, ApiError> {
-    let tenant = name::tenant(state, caller, &body.tenant)?.id;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     let itself = |name: &str| (name == body.name).then_some(SecurityGroup::ITSELF);
     let rules = rules(state, caller, &body.tenant, itself, &body.add)?;
     Ok(Command::SecurityGroup(SecurityGroupCommand::Create { tenant, name: body.name.clone(), rules }))
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::SecurityGroupRequest) -> Result<Command, ApiError> {
-    let group = name::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
     let rules = |texts| rules(state, caller, &body.tenant, |_| None, texts);
     let (add, remove) = (rules(&body.add)?, rules(&body.remove)?);
     Ok(Command::SecurityGroup(SecurityGroupCommand::Change { group, add, remove }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let group = name::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::SecurityGroup(SecurityGroupCommand::Delete { group }))
 }
 
@@ -103,7 +104,7 @@ pub(super) fn set_of_vm(
     caller: &Caller,
     body: &proto::SetVmSecurityGroupsRequest,
 ) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let groups = groups(state, caller, &body.tenant, &body.security_groups)?;
     Ok(Command::Vm(VmCommand::SetGroups { vm, groups }))
 }
@@ -114,7 +115,7 @@ pub(super) fn groups(
     tenant: &str,
     names: &[String],
 ) -> Result<Vec<SecurityGroupId>, ApiError> {
-    names.iter().map(|name| name::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id)).collect()
+    names.iter().map(|name| resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id)).collect()
 }
 
 /// `coming` resolves the name of a group that does not exist yet to its id.
@@ -126,7 +127,7 @@ fn rules(
     texts: &[String],
 ) -> Result<Vec<Rule>, ApiError> {
     let group = |name: &str| {
-        let known = || name::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id);
+        let known = || resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id);
         coming(name).map_or_else(known, Ok)
     };
     let rule = |text: &String| {

@@ -3,10 +3,10 @@
 use api::{error::ApiError, proto};
 use model::{Command, CopyKind, Image, State, Vm, VmCommand};
 
-use crate::{access::Caller, name};
+use crate::{access::Caller, resolve};
 
 pub(super) fn copy(state: &State, caller: &Caller, body: &proto::CopyVmDiskRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let kind = match body.kind.as_str() {
         "snapshot" => CopyKind::Snapshot,
         "memory-snapshot" => CopyKind::MemorySnapshot,
@@ -22,8 +22,8 @@ pub(super) fn copy(state: &State, caller: &Caller, body: &proto::CopyVmDiskReque
 
 pub(super) fn revert(state: &State, caller: &Caller, body: &proto::RevertVmRequest) -> Result<Command, ApiError> {
     Ok(Command::Vm(VmCommand::Revert {
-        vm: name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
-        snapshot: name::owned::<Image>(state, caller, &body.tenant, &body.snapshot)?.id,
+        vm: resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
+        snapshot: resolve::owned::<Image>(state, caller, &body.tenant, &body.snapshot)?.id,
         discard: body.discard_changes,
     }))
 }

@@ -9,7 +9,7 @@ use crate::{
     access::{self, Caller},
     call::Call,
     core::Freshness,
-    name, view,
+    resolve, view,
 };
 
 impl Service {
@@ -101,7 +101,7 @@ impl Service {
 }
 
 fn role(state: &State, caller: &Caller, body: &proto::CreateUserRequest) -> Result<Role, ApiError> {
-    let tenant = || name::tenant(state, caller, &body.tenant).map(|tenant| tenant.id);
+    let tenant = || resolve::tenant(state, caller, &body.tenant).map(|tenant| tenant.id);
     match body.role.as_str() {
         role @ ("operator" | "auditor") if !body.tenant.is_empty() => {
             Err(ApiError::invalid(format!("tenant is '{}', but must be empty for an {role}", body.tenant)))

@@ -18,7 +18,7 @@ use crate::{
     access::Caller,
     call::Call,
     core::{Core, Freshness},
-    name, replicas, view,
+    replicas, resolve, view,
 };
 
 /// Rows in one message of a streamed list. Building them locks the state and the telemetry for less than a millisecond.
@@ -54,7 +54,7 @@ impl Service {
         self.core.applied(index).await?;
         let vms = self.core.replica.read(|state| {
             let rows = state.vms().range(first..VmId(first.0 + u64::from(count))).filter(|(_, vm)| !vm.ghost);
-            rows.map(|(_, vm)| self.core.hear(|ears| view::vm(state, ears, vm))).collect()
+            rows.map(|(_, vm)| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm))).collect()
         });
         Ok(proto::ListVmsReply { vms, ..Default::default() })
     }
@@ -62,13 +62,13 @@ impl Service {
     pub(super) async fn vm_migrate(&self, call: Call<proto::MigrateVmRequest>) -> Result<proto::Vm, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::MigrateVmRequest| {
             caller.must_be_operator()?;
-            let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
+            let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
             if let Some(manner) = manner(&body.manner)? {
                 moves::would_go(vm, manner)?;
             }
             let to = match body.to.as_str() {
-                "" => self.core.hear(|ears| moves::destination(state, ears, vm))?,
-                node => name::node(state, node)?.id,
+                "" => self.core.with_telemetry(|telemetry| moves::destination(state, telemetry, vm))?,
+                node => resolve::node(state, node)?.id,
             };
             Ok(Command::Vm(VmCommand::Migrate { vm: vm.id, to }))
         };
@@ -79,7 +79,7 @@ impl Service {
     pub(super) async fn vm_migration_cancel(&self, call: Call<proto::VmRef>) -> Result<proto::Vm, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::VmRef| {
             caller.must_be_operator()?;
-            let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+            let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
             Ok(Command::Vm(VmCommand::CancelMigration { vm }))
         };
         let (_, index, reply) = self.change("CancelMigration", &call, make).await?;
@@ -87,14 +87,15 @@ impl Service {
     }
 
     async fn vm_shown(&self, index: u64, reply: Reply) -> Result<proto::Vm, ApiError> {
-        self.shown(index, &reply, |state, vm| self.core.hear(|ears| view::vm(state, ears, vm))).await
+        self.shown(index, &reply, |state, vm| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm)))
+            .await
     }
 
     pub(super) async fn vm_get(&self, call: Call<proto::GetVmRequest>) -> Result<proto::Vm, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let vm = name::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
-            Ok(self.core.hear(|ears| view::vm(state, ears, vm)))
+            let vm = resolve::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
+            Ok(self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm)))
         };
         let (vm, read_at) = self.core.read(body.stale.into(), look).await?;
         vm.map(|vm| proto::Vm { read_at: Some(read_at), ..vm })
@@ -104,10 +105,10 @@ impl Service {
         let Call { caller, body, .. } = call;
         caller.must_see_all()?;
         let look = |state: &State| {
-            let vm = name::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
-            let verdicts = self.core.hear(|ears| model::plan::explain(state, ears, vm));
+            let vm = resolve::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
+            let verdicts = self.core.with_telemetry(|telemetry| model::plan::explain(state, telemetry, vm));
             let nodes = verdicts.into_iter().map(view::verdict).collect();
-            Ok((self.core.hear(|ears| view::vm(state, ears, vm)), nodes))
+            Ok((self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm)), nodes))
         };
         let (found, read_at) = self.core.read(body.stale.into(), look).await?;
         found.map(|(vm, nodes)| proto::ExplainVmReply { vm: Some(vm), nodes, read_at: Some(read_at) })
@@ -149,7 +150,7 @@ impl Service {
     ) -> Result<proto::ConsoleLogReply, ApiError> {
         let Call { caller, body, .. } = &call;
         let look = |state: &State| {
-            let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
+            let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
             let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
             let node = node
                 .ok_or_else(|| ApiError::new("stale", format!("{} has no node yet, so it has no console", vm.name)))?;
@@ -171,12 +172,12 @@ fn create(
     count: Option<u32>,
 ) -> Result<Command, ApiError> {
     model::apply::ssh_keys(&body.ssh_keys)?;
-    let tenant = name::tenant(state, caller, &body.tenant)?;
+    let tenant = resolve::tenant(state, caller, &body.tenant)?;
     Ok(Command::Vm(VmCommand::Create {
         groups: security::groups(state, caller, &body.tenant, &body.security_groups)?,
         tenant: tenant.id,
         name: body.name.clone(),
-        image: name::usable_image(state, caller, &body.tenant, &body.image)?.id,
+        image: resolve::usable_image(state, caller, &body.tenant, &body.image)?.id,
         flavor: body.flavor.clone(),
         nics: nic::of_new_vm(state, caller, body)?,
         ssh_keys: body.ssh_keys.clone(),
@@ -204,7 +205,7 @@ pub(super) fn set_recovery(
     caller: &Caller,
     body: &proto::SetVmRecoveryRequest,
 ) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::SetRecovery {
         vm: vm.id,
         recovery: body.recovery.parse().map_err(ApiError::invalid)?,
@@ -214,17 +215,17 @@ pub(super) fn set_recovery(
 }
 
 pub(super) fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let from = match body.from_image.as_deref() {
         None => DiskSource::NewestBackup,
         Some("") => DiskSource::FirstImage,
-        Some(image) => DiskSource::Image(name::usable_image(state, caller, &body.tenant, image)?.id),
+        Some(image) => DiskSource::Image(resolve::usable_image(state, caller, &body.tenant, image)?.id),
     };
     Ok(Command::Vm(VmCommand::ReplaceDisk { vm, from }))
 }
 
 pub(super) fn back_up(state: &State, caller: &Caller, body: &proto::BackUpVmRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::BackUp { vm, full: body.full }))
 }
 
@@ -233,7 +234,7 @@ pub(super) fn set_backup(
     caller: &Caller,
     body: &proto::SetVmBackupRequest,
 ) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let (every_millis, keep, full_every) = (body.every_millis, body.keep, body.full_every);
     Ok(Command::Vm(VmCommand::SetBackup { vm, every_millis, keep, full_every }))
 }
@@ -255,12 +256,13 @@ async fn page_of_vms(
     }
     let now = crate::past::current().map_or_else(|| core.replica.now(), |past| past.state.now());
     let look = |state: &State| {
-        let node = if asked.node.is_empty() { None } else { Some(name::node(state, &asked.node)?.id) };
+        let node = if asked.node.is_empty() { None } else { Some(resolve::node(state, &asked.node)?.id) };
         let all_tenants = caller.sees_all() && asked.tenant.is_empty();
-        let tenant = if all_tenants { None } else { Some(name::tenant(state, caller, &asked.tenant)?.id) };
-        let image = (!asked.image.is_empty()).then(|| name::usable_image(state, caller, &asked.tenant, &asked.image));
+        let tenant = if all_tenants { None } else { Some(resolve::tenant(state, caller, &asked.tenant)?.id) };
+        let image =
+            (!asked.image.is_empty()).then(|| resolve::usable_image(state, caller, &asked.tenant, &asked.image));
         let network = (!asked.network.is_empty())
-            .then(|| name::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
+            .then(|| resolve::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
         let (image, network) = (image.transpose()?, network.transpose()?);
         let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_backup(vm)?.backup?.taken_at));
         let has_label = |vm: &Vm| Some(state.nodes().get(&vm.placement?.node)?.labels.contains(&asked.node_label));
@@ -281,7 +283,9 @@ async fn page_of_vms(
             (None, None) => Box::new(state.vms().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, vm)| vm)),
         };
         let (vms, next) = page::cut(rows, fits, limit, |vm| vm.id.to_string());
-        Ok(core.hear(|ears| (vms.into_iter().map(|vm| view::vm(state, ears, vm)).collect::<Vec<_>>(), next)))
+        Ok(core.with_telemetry(|telemetry| {
+            (vms.into_iter().map(|vm| view::vm(state, telemetry, vm)).collect::<Vec<_>>(), next)
+        }))
     };
     let freshness = match asked.at_least {
         0 => asked.stale.into(),
@@ -318,12 +322,12 @@ pub(super) fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequ
             return Err(ApiError::invalid(format!("wanted is '{other}', but must be running, suspended or stopped")));
         }
     };
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::SetPower { vm, wanted, stop_grace_millis: body.grace_millis }))
 }
 
 pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let proto::SetVmRequest { name, protected, disk_bytes, .. } = body.clone();
     Ok(Command::Vm(VmCommand::Set { vm, name, protected, disk_bytes }))
 }
@@ -333,24 +337,24 @@ pub(super) fn set_seed(
     caller: &Caller,
     body: &proto::SetVmCloudInitRequest,
 ) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     let ssh_keys = (!body.ssh_keys.is_empty()).then(|| body.ssh_keys.clone());
     Ok(Command::Vm(VmCommand::SetSeed { vm, ssh_keys, user_data: body.user_data.clone() }))
 }
 
 pub(super) fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::Resize { vm, flavor: body.flavor.clone() }))
 }
 
 pub(super) fn reboot(state: &State, caller: &Caller, body: &proto::RebootVmRequest) -> Result<Command, ApiError> {
-    let vm = name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::Reboot { vm, stop_grace_millis: body.grace_millis }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::DeleteVmRequest) -> Result<Command, ApiError> {
     Ok(Command::Vm(VmCommand::Delete {
-        vm: name::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
+        vm: resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
         force: body.force,
     }))
 }

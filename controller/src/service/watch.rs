@@ -22,7 +22,7 @@ use crate::{
     access::{self, Caller},
     call::Call,
     core::Core,
-    name,
+    resolve,
 };
 
 /// Limits the watchers on one controller. Each costs a task, and a scan of the change window after every change.
@@ -95,9 +95,9 @@ impl Service {
         let now = self.core.replica.linearize().await.map_err(crate::core::read_error)?;
         let scope = match (caller.role.tenant(), body.tenant.as_str()) {
             (None, "") => Scope::All,
-            _ => {
-                Scope::Tenant(self.core.replica.read(|state| name::tenant(state, &caller, &body.tenant).map(|t| t.id))?)
-            }
+            _ => Scope::Tenant(
+                self.core.replica.read(|state| resolve::tenant(state, &caller, &body.tenant).map(|t| t.id))?,
+            ),
         };
         let told = body.after.unwrap_or(now);
         if told > now {

@@ -52,7 +52,7 @@ pub enum DepartureError {
 pub struct Departure {
     pub route: Route,
     pub destination: Destination,
-    _doors: JoinSet<()>,
+    _listeners: JoinSet<()>,
 }
 
 impl Departure {
@@ -64,9 +64,9 @@ impl Departure {
         let (client, destination) = ask(trust, end, vm).await?;
         let epoch = end.epoch;
         let dir = own.dir();
-        let (route, mut doors) = (Route::new(dir, vm), JoinSet::new());
+        let (route, mut listeners) = (Route::new(dir, vm), JoinSet::new());
         if !own.have_sockets() {
-            return Ok(Self { route, destination, _doors: doors });
+            return Ok(Self { route, destination, _listeners: listeners });
         }
         own.make_dir().map_err(socket_error(dir))?;
         for (path, which) in [
@@ -81,9 +81,9 @@ impl Departure {
             }
             let listener = UnixListener::bind(path).map_err(socket_error(path))?;
             let header = RelayHeader { vm: vm.to_string(), epoch, channel: which.into() };
-            doors.spawn(attend(listener, client.clone(), header));
+            listeners.spawn(attend(listener, client.clone(), header));
         }
-        Ok(Self { route, destination, _doors: doors })
+        Ok(Self { route, destination, _listeners: listeners })
     }
 }
 

@@ -14,7 +14,7 @@ use crate::core::Core;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
-pub(crate) async fn keep(core: &Core) {
+pub(crate) async fn run(core: &Core) {
     loop {
         sleep(PAUSE).await;
         if let Err(error) = core.replica.settle_membership().await {

@@ -12,7 +12,11 @@ use api::beat::{self, Ack, Beat, BeatKey, Kind, ReplayGuard, StatusPart, Verdict
 use model::{NodeId, VmId, lease::Grant, telemetry::VmStatus};
 use tokio::time::sleep;
 
-use crate::{authority::BeatKeysOf, core::Core, ear::Ear};
+use crate::{authority::BeatKeysOf, core::Core};
+
+mod socket;
+
+pub(crate) use socket::Socket;
 
 /// Pause between two reads of the socket, so that datagrams are read in batches. With thousands of hosts, a wake-up per heartbeat
 /// costs more than handling it. A lease counts from when the heartbeat was sent, so the delayed reply does not shorten it.
@@ -23,8 +27,8 @@ const TURN: usize = 256;
 const MOST_PARTS: u32 = 1024;
 
 /// Listens until the process ends. A datagram that is refused costs a look-up and a hash, and gets no answer.
-pub(crate) async fn listen(core: Arc<Core>, socket: Ear, nonce: u64) {
-    let mut ears = Ears {
+pub(crate) async fn listen(core: Arc<Core>, socket: Socket, nonce: u64) {
+    let mut listener = Listener {
         core,
         guard: ReplayGuard::new(nonce),
         keys: HashMap::new(),
@@ -37,7 +41,7 @@ pub(crate) async fn listen(core: Arc<Core>, socket: Ear, nonce: u64) {
             tracing::debug!(%error, "the heartbeat socket cannot be waited for");
         }
         for _ in 0..TURN {
-            let (length, asker) = match socket.try_hear(&mut buffer) {
+            let (length, asker) = match socket.try_receive(&mut buffer) {
                 Ok(received) => received,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // An earlier reply could not be delivered; this says nothing about the socket.
@@ -46,7 +50,7 @@ pub(crate) async fn listen(core: Arc<Core>, socket: Ear, nonce: u64) {
                     continue;
                 }
             };
-            if let Some(answer) = ears.hear(&buffer[..length])
+            if let Some(answer) = listener.answer(&buffer[..length])
                 && let Err(error) = socket.answer(&asker, &answer).await
             {
                 tracing::debug!(%error, %asker, "a heartbeat could not be answered");
@@ -56,7 +60,7 @@ pub(crate) async fn listen(core: Arc<Core>, socket: Ear, nonce: u64) {
     }
 }
 
-struct Ears {
+struct Listener {
     core: Arc<Core>,
     guard: ReplayGuard,
     /// Keys of existing nodes. A datagram that names any other node costs only a look-up.
@@ -73,8 +77,8 @@ struct Sweep {
     vms: BTreeMap<VmId, VmStatus>,
 }
 
-impl Ears {
-    fn hear(&mut self, datagram: &[u8]) -> Option<Vec<u8>> {
+impl Listener {
+    fn answer(&mut self, datagram: &[u8]) -> Option<Vec<u8>> {
         let (kind, node) = beat::decode_header(datagram)?;
         if kind != Kind::Beat {
             return None;
@@ -102,7 +106,7 @@ impl Ears {
             if self.keys.remove(&node).is_some() {
                 self.guard.forget(node);
                 self.partial.remove(&node);
-                self.core.hear(|ears| ears.nodes.remove(&node));
+                self.core.with_telemetry(|telemetry| telemetry.nodes.remove(&node));
             }
             return None;
         }
@@ -121,21 +125,21 @@ impl Ears {
         let Beat { node, incarnation, unanswered_millis, .. } = *beat;
         let standing = self.core.replica.read(|state| state.has_standing(node, incarnation));
         if beat.by_guard {
-            return self.core.hear(|ears| {
-                ears.compare_clocks(node, incarnation, beat.boottime_nanos);
-                ears.believe_guard(node, incarnation, unanswered_millis, standing, leader)
+            return self.core.with_telemetry(|telemetry| {
+                telemetry.compare_clocks(node, incarnation, beat.boottime_nanos);
+                telemetry.believe_guard(node, incarnation, unanswered_millis, standing, leader)
             });
         }
-        self.core.hear(|ears| {
-            let heard = ears.nodes.entry(node).or_default();
+        self.core.with_telemetry(|telemetry| {
+            let heard = telemetry.nodes.entry(node).or_default();
             if let Some(part) = &beat.status {
                 heard.status = part.node.clone();
             }
             if let Some(vms) = vms {
                 heard.vms = vms;
             }
-            ears.compare_clocks(node, incarnation, beat.boottime_nanos);
-            ears.believe(node, incarnation, unanswered_millis, leader && standing)
+            telemetry.compare_clocks(node, incarnation, beat.boottime_nanos);
+            telemetry.believe(node, incarnation, unanswered_millis, leader && standing)
         })
     }
 }

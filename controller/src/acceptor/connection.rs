@@ -13,18 +13,18 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-pub(crate) struct Guest<S> {
+pub(crate) struct Connection<S> {
     pub stream: TlsStream<S>,
     _place: OwnedSemaphorePermit,
 }
 
-impl<S> Guest<S> {
+impl<S> Connection<S> {
     pub fn new(stream: TlsStream<S>, place: OwnedSemaphorePermit) -> Self {
         Self { stream, _place: place }
     }
 }
 
-impl<S> Connected for Guest<S>
+impl<S> Connected for Connection<S>
 where
     TlsStream<S>: Connected,
 {
@@ -35,13 +35,13 @@ where
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guest<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Connection<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_read(context, buffer)
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guest<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
     }

@@ -13,42 +13,42 @@ use crate::core::Core;
 
 /// Wake-up signal of each session, by its node and incarnation.
 #[derive(Default)]
-pub(crate) struct Bells(Mutex<BTreeMap<(NodeId, u64), Arc<Notify>>>);
+pub(crate) struct Wakeups(Mutex<BTreeMap<(NodeId, u64), Arc<Notify>>>);
 
 /// Wakes one session after each change of its node's row or tunnels, and in rare cases without a change.
-pub(crate) struct Bell {
+pub(crate) struct Wakeup {
     core: Arc<Core>,
     session: (NodeId, u64),
     notify: Arc<Notify>,
 }
 
-impl Bell {
+impl Wakeup {
     /// Registers a session. Every change that is applied after this call wakes it.
-    pub fn hang(core: &Arc<Core>, node: NodeId, incarnation: u64) -> Self {
+    pub fn register(core: &Arc<Core>, node: NodeId, incarnation: u64) -> Self {
         let (session, notify) = ((node, incarnation), Arc::new(Notify::new()));
-        core.bells.lock().insert(session, notify.clone());
+        core.wakeups.lock().insert(session, notify.clone());
         Self { core: core.clone(), session, notify }
     }
 
     /// Waits for a wake-up. Returns at once if one came since the last call.
-    pub async fn rung(&self) {
+    pub async fn wait(&self) {
         self.notify.notified().await;
     }
 }
 
-impl Drop for Bell {
+impl Drop for Wakeup {
     fn drop(&mut self) {
-        self.core.bells.lock().remove(&self.session);
+        self.core.wakeups.lock().remove(&self.session);
     }
 }
 
-impl Bells {
-    pub fn ring(&self, node: NodeId) {
-        self.lock().range((node, 0)..=(node, u64::MAX)).for_each(|(_, bell)| bell.notify_one());
+impl Wakeups {
+    pub fn wake(&self, node: NodeId) {
+        self.lock().range((node, 0)..=(node, u64::MAX)).for_each(|(_, wakeup)| wakeup.notify_one());
     }
 
-    pub fn ring_all(&self) {
-        self.lock().values().for_each(|bell| bell.notify_one());
+    pub fn wake_all(&self) {
+        self.lock().values().for_each(|wakeup| wakeup.notify_one());
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), Arc<Notify>>> {
@@ -58,7 +58,7 @@ impl Bells {
 }
 
 /// Runs until the process ends.
-pub(crate) async fn ring(core: Arc<Core>) {
+pub(crate) async fn run(core: Arc<Core>) {
     let mut applied = core.replica.watch_applied();
     let (mut told, mut members, mut rebuilding) = (*applied.borrow(), core.replica.members(), true);
     loop {
@@ -67,7 +67,7 @@ pub(crate) async fn ring(core: Arc<Core>) {
             Ok(read) => {
                 told = read.upto;
                 let nodes = read.changes.iter().filter_map(|(_, change)| change.id.parse().ok());
-                nodes.for_each(|node| core.bells.ring(node));
+                nodes.for_each(|node| core.wakeups.wake(node));
                 // Checks for a removed node. The other hosts keep serving such a node until they are told.
                 read.changes.iter().any(|(_, change)| !change.present)
             }
@@ -77,14 +77,14 @@ pub(crate) async fn ring(core: Arc<Core>) {
                 true
             }
         };
-        core.replica.take_woken().into_iter().for_each(|node| core.bells.ring(node));
+        core.replica.take_woken().into_iter().for_each(|node| core.wakeups.wake(node));
         // During a rebuild of the quorum, sessions also wait for changes outside their node's row.
         let (was, now) = (rebuilding, core.replica.read(|state| state.quorum().rebuilding.is_some()));
         rebuilding = now;
         let current = core.replica.members();
         if all || was || now || current != members {
             members = current;
-            core.bells.ring_all();
+            core.wakeups.wake_all();
         }
         if applied.changed().await.is_err() {
             return;

@@ -15,7 +15,7 @@ use nix::{
 };
 use tokio::{io::Interest, net::UdpSocket};
 
-pub(crate) struct Ear(UdpSocket);
+pub(crate) struct Socket(UdpSocket);
 
 /// The sender of a heartbeat, and the local address at which the heartbeat arrived.
 pub(crate) struct Asker {
@@ -29,7 +29,7 @@ enum Place {
     V6(libc::in6_pktinfo),
 }
 
-impl Ear {
+impl Socket {
     /// Wraps a UDP socket and has the kernel report the destination address of each datagram.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Ear {
     ///
     /// # Errors
     /// `WouldBlock` when there is none; else what became of an earlier answer.
-    pub fn try_hear(&self, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
+    pub fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Asker)> {
         self.0.try_io(Interest::READABLE, || {
             let mut space = cmsg_space!(libc::in6_pktinfo);
             let mut parts = [IoSliceMut::new(buffer)];

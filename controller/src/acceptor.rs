@@ -23,9 +23,9 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, rustls::server::Acceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 
-mod guest;
+mod connection;
 
-use guest::Guest;
+use connection::Connection;
 
 /// Limits concurrent TLS handshakes to what one core does in a tenth of a second.
 const HANDSHAKES: usize = 256;
@@ -47,7 +47,7 @@ const HELLO_BYTES: usize = 16 << 10;
 const REST_OF_HELLO: Duration = Duration::from_millis(5);
 
 /// Connections whose handshake is done.
-pub(crate) type Incoming<S> = ReceiverStream<io::Result<Guest<S>>>;
+pub(crate) type Incoming<S> = ReceiverStream<io::Result<Connection<S>>>;
 
 /// Listens until `stopped`. Returns two streams: connections of other controllers, which run on the quorum's threads,
 /// and all others.
@@ -57,7 +57,7 @@ pub(crate) fn open(
     quorum: Handle,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> (Incoming<TcpStream>, Incoming<TcpStream>) {
-    let (peers, others) = (Door::new(tls, PEERS), Door::new(tls, files_in(PERCENT_OF_PORT)));
+    let (peers, others) = (Port::new(tls, PEERS), Port::new(tls, files_in(PERCENT_OF_PORT)));
     let (peers_in, others_in) = (ReceiverStream::new(peers.1), ReceiverStream::new(others.1));
     let let_in = let_in(listener, Arc::new(peers.0), Arc::new(others.0), quorum);
     tokio::spawn(async move {
@@ -75,12 +75,12 @@ pub(crate) fn open_unix(
     tls: &TlsAcceptor,
     stopped: impl Future<Output = ()> + Send + 'static,
 ) -> Incoming<UnixStream> {
-    let (door, incoming) = Door::new(tls, files_in(PERCENT_OF_SOCKET));
-    let door = Arc::new(door);
+    let (port, incoming) = Port::new(tls, files_in(PERCENT_OF_SOCKET));
+    let port = Arc::new(port);
     let let_in = async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => door.shake_hands(stream, |_| true),
+                Ok((stream, _)) => port.shake_hands(stream, |_| true),
                 Err(error) => refused(&error).await,
             }
         }
@@ -94,7 +94,7 @@ pub(crate) fn open_unix(
     ReceiverStream::new(incoming)
 }
 
-async fn let_in(listener: TcpListener, peers: Arc<Door<TcpStream>>, others: Arc<Door<TcpStream>>, quorum: Handle) {
+async fn let_in(listener: TcpListener, peers: Arc<Port<TcpStream>>, others: Arc<Port<TcpStream>>, quorum: Handle) {
     let callers = Arc::new(Semaphore::new(CALLERS));
     loop {
         let stream = match listener.accept().await {
@@ -171,15 +171,15 @@ fn files_in(percent: u64) -> usize {
     usize::try_from(files / 100 * percent).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)
 }
 
-struct Door<S> {
+struct Port<S> {
     tls: TlsAcceptor,
     places: Arc<Semaphore>,
     guests: Arc<Semaphore>,
-    done: mpsc::Sender<io::Result<Guest<S>>>,
+    done: mpsc::Sender<io::Result<Connection<S>>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Door<S> {
-    fn new(tls: &TlsAcceptor, guests: usize) -> (Self, mpsc::Receiver<io::Result<Guest<S>>>) {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Port<S> {
+    fn new(tls: &TlsAcceptor, guests: usize) -> (Self, mpsc::Receiver<io::Result<Connection<S>>>) {
         let (done, ready) = mpsc::channel(AHEAD);
         let (places, guests) = (Arc::new(Semaphore::new(HANDSHAKES)), Arc::new(Semaphore::new(guests)));
         (Self { tls: tls.clone(), places, guests, done }, ready)
@@ -202,8 +202,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Door<S> {
             drop(place);
             match shaken {
                 // Sending fails only when the server is stopping.
-                Ok(Ok(stream)) if welcome(&stream) => drop(done.send(Ok(Guest::new(stream, stay))).await),
-                Ok(Ok(_)) => tracing::debug!("a stranger came to the door of controllers"),
+                Ok(Ok(stream)) if welcome(&stream) => drop(done.send(Ok(Connection::new(stream, stay))).await),
+                Ok(Ok(_)) => tracing::debug!("a stranger came to the port of controllers"),
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),
                 Err(_) => tracing::debug!("a handshake took too long"),
             }
@@ -291,21 +291,21 @@ mod tests {
     async fn who_stays_keeps_a_place_until_the_connection_is_closed() {
         let authority = CertificateAuthority::create("doors", &RecoveryKey::new([1; 32])).unwrap();
         let tls = acceptor(&shown(&authority, "controller-1")).unwrap();
-        let (door, mut ready) = Door::new(&tls, 1);
+        let (port, mut ready) = Port::new(&tls, 1);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let knock = || {
             let (address, tls) = (address.clone(), client_tls_ca(&authority.ca_pem));
             tokio::spawn(async move { reach(&address, &tls).await.is_ok() })
         };
-        let open = async || door.shake_hands(listener.accept().await.unwrap().0, |_| true);
+        let open = async || port.shake_hands(listener.accept().await.unwrap().0, |_| true);
         let _first = knock();
         open().await;
-        let guest = timeout(SOON, ready.recv()).await.unwrap().unwrap();
+        let connection = timeout(SOON, ready.recv()).await.unwrap().unwrap();
         let second = knock();
         open().await;
         assert!(!timeout(SOON, second).await.unwrap().unwrap(), "it is turned away at once");
-        drop(guest);
+        drop(connection);
         let _third = knock();
         open().await;
         timeout(SOON, ready.recv()).await.expect("there is room again").unwrap().unwrap();
