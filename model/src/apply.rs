@@ -162,7 +162,7 @@ impl State {
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
                 self.set_vm_recovery(m, *vm, after_loss)
             }
-            C::ReplaceDisk { vm, from } => self.replace_disk(m, *vm, *from),
+            C::ReplaceDisk { vm, from } => self.recover_on_request(m, *vm, *from),
             C::BackUp { vm, full } => self.back_up_vm(m, *vm, *full),
             C::SetBackup { vm, every_millis, keep, full_every } => self.set_vm_backup(
                 m,

@@ -60,7 +60,8 @@ impl State {
         vm.backups.due_at = Some(m.now.plus_millis(vm.backups.every_millis));
         if vm.backups.pending_kind() == Some(CopyKind::Image) {
             vm.backups.due_at = Some(m.now.plus_millis(LEAST_EVERY_MILLIS));
-        } else if self.is_backed_up(&vm) {
+        } else if self.is_backed_up(&vm) && !self.backups_of(id).next_back().is_some_and(Image::is_snapshot) {
+            // A snapshot does not replace the backup, because no recovery uses a snapshot.
             vm.backups.reason.clear();
         } else if let Err(refusal) = self.ask(&mut vm, false, None) {
             vm.backups.reason = refusal.to_string();
@@ -174,7 +175,8 @@ impl State {
             ImageId(cluster.last_image)
         });
         let taken_at = Timestamp(m.now.0.saturating_sub(made.age_millis));
-        let of = BackupOf { vm: vm.id, taken_at, consistency: made.consistency, parent, snapshot };
+        let (consistency, disks_revision) = (made.consistency, vm.disks.revision);
+        let of = BackupOf { vm: vm.id, taken_at, consistency, parent, snapshot, disks_revision };
         let image = Image {
             id,
             tenant: vm.tenant,
@@ -234,12 +236,9 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        // A recovery must not undo a revert, nor revert to a snapshot unasked. It also must not drop a data disk that is in the
-        // backup.
+        // A recovery must not undo a revert, nor revert to a snapshot unasked.
         let counts = |image: &Image| {
-            vm.lacks(&image.parts).is_none()
-                && !image.is_snapshot()
-                && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
+            !image.is_snapshot() && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
         };
         self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
     }

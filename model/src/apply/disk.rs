@@ -63,8 +63,8 @@ impl State {
     }
 }
 
-/// Refuses to rebuild a VM from an image whose data disks differ from the VM's, because data would be dropped silently.
-pub(super) fn must_have_same_disks(vm: &Vm, image: &Image) -> Result<(), Rejection> {
+/// Refuses to rebuild a VM from an image with a data disk that the VM lacks, because that disk would be left out silently.
+pub(super) fn must_have_disks_of(vm: &Vm, image: &Image) -> Result<(), Rejection> {
     if let Some(part) = vm.lacks(&image.parts) {
         return Err(Rejection::Stale(format!(
             "{} has the data disk '{}' of {}; give {} such a disk first, with 'vm add-disk' or 'vm grow-disk'",
@@ -74,6 +74,11 @@ pub(super) fn must_have_same_disks(vm: &Vm, image: &Image) -> Result<(), Rejecti
             vm.name
         )));
     }
+    Ok(())
+}
+
+/// Refuses to rebuild a VM from an image that lacks one of the VM's data disks, because that disk would be emptied silently.
+pub(super) fn must_hold_disks_of(image: &Image, vm: &Vm) -> Result<(), Rejection> {
     let Some(disk) = vm.disks.iter().find(|disk| !image.parts.fills(disk)) else { return Ok(()) };
     let why = format!("its data disk '{}' is not in {}; 'vm remove-disk' gives it up", disk.name, image.name);
     Err(check::in_use(Noun::Vm, &vm.name, why))

@@ -71,9 +71,10 @@ impl State {
         if let Some((first, last)) = ranges.iter().find(|(first, last)| odd(first) || odd(last)) {
             return Err(check::invalid("ranges", format!("{first}-{last}"), "addresses that a machine may have"));
         }
-        for network in self.networks.values().filter(|network| network.outside != Outside::Isolated) {
-            let whole = (network.range.first, network.range.broadcast());
-            let given = network.outside.bridge().map_or(whole, |bridge| bridge.pool);
+        // Only operators make networks on the hosts' own wires. A tenant's range does not count, or any tenant could block the pool.
+        for (network, given) in
+            self.networks.values().filter_map(|network| Some((network, network.outside.bridge()?.pool)))
+        {
             if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, given)) {
                 let Network { name, id, .. } = network;
                 let allowed = format!("addresses that network '{name}' ({id}) does not give to its machines");

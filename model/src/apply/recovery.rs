@@ -134,7 +134,10 @@ impl State {
     /// Discards the VM's disk. Call it only if [`Self::may_part_from_disk`] allows that.
     pub(super) fn part_from_disk(&self, m: Moment, vm: &mut Vm) {
         if vm.existed {
-            give_disk_up(m, vm, self.safe_backup(vm).filter(|_| !vm.disposable));
+            let backup = self.safe_backup(vm).filter(|_| !vm.disposable);
+            give_disk_up(m, vm, backup);
+            // A newer disk begins empty, even if the backup has a removed disk of the same name.
+            vm.disks.first_added = backup.and_then(|image| image.backup).map(|of| of.disks_revision + 1);
         }
         vm.backups.answered = vm.backups.asked;
     }
@@ -145,6 +148,16 @@ impl State {
             None => "; it has no safe backup elsewhere ('vm recover --from-image' gives its disk up)",
         };
         format!("waits for its host {host}, which was lost{way_out}")
+    }
+
+    /// Carries out `vm recover`. A protected VM keeps a disk that its host still has and that no backup holds.
+    pub(super) fn recover_on_request(&mut self, m: Moment, id: VmId, from: DiskSource) -> Applied {
+        let vm = self.owned_vm(m, id)?;
+        let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
+        if vm.existed && host.is_some_and(|node| node.state != NodeState::Lost) && !self.is_backed_up(vm) {
+            vm.must_not_be_protected()?;
+        }
+        self.replace_disk(m, id, from)
     }
 
     /// Replaces the VM's disk at a user's request. A VM on a lost host, or without a host, is placed again. A stopped or failed VM
@@ -172,7 +185,11 @@ impl State {
             },
         };
         if let Some(image) = next.or(self.images.get(&vm.image)) {
-            super::disk::must_have_same_disks(&vm, image)?;
+            // The newest backup may hold a disk that the owner has removed since.
+            if from != DiskSource::NewestBackup {
+                super::disk::must_have_disks_of(&vm, image)?;
+            }
+            super::disk::must_hold_disks_of(image, &vm)?;
         }
         give_disk_up(m, &mut vm, next);
         vm.backups.answered = vm.backups.asked;

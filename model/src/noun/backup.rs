@@ -16,6 +16,8 @@ pub struct BackupOf {
     pub parent: Option<ImageId>,
     /// True for a snapshot: a full backup that only its owner deletes. A snapshot is never the parent of an increment.
     pub snapshot: bool,
+    /// The revision of the VM's data disks at that moment. A disk with a higher number is not in the backup.
+    pub disks_revision: u64,
 }
 
 /// State of the file systems on a disk that is made from the backup.

@@ -210,7 +210,7 @@ proptest! {
 }
 
 #[test]
-fn a_failed_machine_can_give_a_data_disk_up_and_is_then_not_recovered_from_a_backup_with_it() {
+fn a_removed_data_disk_costs_no_backup_and_does_not_come_back_in_a_recovery() {
     let mut cloud = with_db();
     let (number, image) = (cloud.index, cloud.back_up(true, true).unwrap());
     cloud.done(Command::Image(ImageCommand::AddReplica { image, node: BETA }));
@@ -219,8 +219,37 @@ fn a_failed_machine_can_give_a_data_disk_up_and_is_then_not_recovered_from_a_bac
     assert!(cloud.vm().status() == Status::Failed && cloud.state.safe_backup(cloud.vm()).is_some());
     cloud.done(change_db(DiskChange::Remove));
     assert_eq!((cloud.vm().status(), &cloud.vm().disks.removed[..]), (Status::Stopping, &[number][..]));
-    assert_eq!((cloud.state.safe_backup(cloud.vm()), cloud.vm().backups.full_bytes), (None, 0));
+    assert_eq!((cloud.state.safe_backup(cloud.vm()).map(|it| it.id), cloud.vm().backups.full_bytes), (Some(image), 0));
+    cloud.is(Phase::Stopped);
+    cloud.done(change_db(DiskChange::Add(1 << 30)));
+    cloud.done(set_power(Wanted::Running));
+    cloud.done(Command::Node(NodeCommand::DeclareLost { node: NODE, incarnation: 1 }));
+    cloud.done(Command::Vm(VmCommand::Recover { vm: VM, epoch: cloud.epoch() }));
+    assert_eq!(cloud.vm().restored_from, Some(image));
+    let parts = &cloud.state.images().get(&image).unwrap().parts;
+    assert!(cloud.vm().disks.filled_from(parts).map(|(_, _, filled)| filled).eq([false]));
     cloud.is_whole();
+}
+
+#[test]
+fn a_snapshot_does_not_replace_the_backup_that_is_due() {
+    let mut cloud = with_db();
+    cloud.done(Command::Vm(VmCommand::SetBackup { vm: VM, every_millis: 60_000, keep: 0, full_every: MOST }));
+    cloud.done(copy_disk(CopyKind::Snapshot));
+    cloud.made(1, None).unwrap();
+    cloud.index += 60;
+    cloud.done(Command::Vm(VmCommand::BackUpDue { vm: VM }));
+    assert_eq!(cloud.vm().backups.pending(), Some(2));
+}
+
+#[test]
+fn a_protected_machine_is_recovered_only_when_a_backup_holds_its_disks() {
+    let mut cloud = with_db();
+    cloud.done(Command::Vm(VmCommand::Set { vm: VM, name: None, protected: Some(true), disk_bytes: None }));
+    let refused = cloud.apply(Command::Vm(VmCommand::ReplaceDisk { vm: VM, from: DiskSource::FirstImage }));
+    assert!(refused.unwrap_err().to_string().contains("it is protected"));
+    let backup = cloud.back_up(true, true).unwrap();
+    cloud.done(Command::Vm(VmCommand::ReplaceDisk { vm: VM, from: DiskSource::Image(backup) }));
 }
 
 fn change_db(change: DiskChange) -> Command {

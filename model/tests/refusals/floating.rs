@@ -72,19 +72,17 @@ fn a_floating_ip_is_refused_beyond_the_limit_and_from_others() {
 }
 
 #[test]
-fn a_pool_is_set_first_and_lies_in_no_network() {
+fn no_range_covers_the_pool_and_no_tenant_blocks_a_new_pool() {
     let unset = Cloud::new().floating_ip(None).unwrap_err().to_string();
     assert!(unset.starts_with("the cloud has no pool") && unset.ends_with("'trefoil floating-ip pool FIRST-LAST'"));
     let mut cloud = Cloud::with_pool();
     let set = |ranges| Command::FloatingIp(FloatingIpCommand::SetPool { ranges });
-    assert_eq!(
-        cloud.apply(set(vec![([10, 0, 0, 7].into(), [10, 0, 0, 9].into())])).unwrap_err().to_string(),
-        "ranges is '10.0.0.7-10.0.0.9', but must be addresses that network 'lan' (net-1) does not give to its machines"
-    );
     assert!(
         cloud.refusal_of("203.0.113.0/24").ends_with("203.0.113.10-203.0.113.11, which floating IPs are given from")
     );
     cloud.floating_ip(None).unwrap();
     cloud.done(set(vec![]));
     assert!(cloud.refusal_of("203.0.113.0/24").ends_with("does not overlap the floating IP 203.0.113.10"));
+    // The tenant's network has this range.
+    cloud.done(set(vec![([10, 0, 0, 7].into(), [10, 0, 0, 9].into())]));
 }
