@@ -38,13 +38,16 @@ pub struct Global {
     /// Read from any controller; its answer may be out of date
     #[arg(long, global = true)]
     pub stale: bool,
-    /// Show or list the state at an earlier point: a time (UTC), 2h or 7d ago, or a log index
+    /// Show or list the state at an earlier point: a time (UTC), an age such as 2h or '7d ago', or a log index (a bare number)
     #[arg(long, global = true, value_name = "TIME", value_parser = at)]
     pub at: Option<At>,
 }
 
 fn at(text: &str) -> Result<At, &'static str> {
-    let ago = |_| duration(text).map(|ago| At::Second((now_millis() / 1000).saturating_sub(ago.as_secs())));
+    let ago = |_| {
+        duration(text.trim_end_matches(" ago"))
+            .map(|ago| At::Second((now_millis() / 1000).saturating_sub(ago.as_secs())))
+    };
     text.parse().or_else(ago).map_err(|_| "write 2026-11-22T14:05:00Z, 2h for two hours ago, or a log index")
 }
 

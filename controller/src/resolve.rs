@@ -47,6 +47,9 @@ pub(crate) fn owned<'a, T: Owned>(
     tenant_name: &str,
     name: &str,
 ) -> Result<&'a T, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", T::NOUN)));
+    }
     let row = match name.parse() {
         Ok(id) => T::table(state).get(&id).filter(|row| caller.role.sees(row.tenant())),
         Err(()) => state.named(tenant(state, caller, tenant_name)?.id, name),

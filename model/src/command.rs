@@ -184,7 +184,8 @@ pub enum Rejection {
     BadToken,
     #[error("{0} may not do this")]
     Forbidden(String),
-    #[error("it is about an earlier state: {0}")]
+    /// The command does not fit the present state, such as a change that needs a stopped machine.
+    #[error("{0}")]
     Stale(String),
     #[error("nothing is recovered from lost hosts now: {0}")]
     RecoveryPaused(String),

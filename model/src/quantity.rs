@@ -31,12 +31,12 @@ pub fn size(text: &str) -> Result<u64, String> {
     u64::try_from(exact / 1000).map_err(|_| refused())
 }
 
-/// Parses a duration such as `250ms`, `30s`, `10m`, `2h` or `7d`. A bare number is seconds.
+/// Parses a duration such as `250ms`, `30s`, `10m`, `2h`, `7d` or `1w`. A bare number is seconds.
 ///
 /// # Errors
 /// With a sentence that says what is allowed.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let refused = || format!("'{text}' is not a duration: write a number with ms, s, m, h or d");
+    let refused = || format!("'{text}' is not a duration: write a number with ms, s, m, h, d or w");
     let (number, unit) = split_unit(text);
     let millis = match unit {
         "ms" => 1,
@@ -44,6 +44,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
+        "w" => 7 * 86_400_000,
         _ => return Err(refused()),
     };
     let (whole, thousandths) = decimal_parts(number, 3).ok_or_else(refused)?;

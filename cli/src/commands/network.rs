@@ -56,7 +56,7 @@ pub enum NetworkCommand {
     Explain {
         /// Source: a machine, or an address outside of the cloud's networks
         from: String,
-        /// Machine, load balancer or floating IP that should get it
+        /// Destination: a machine by name or address, a load balancer, or a floating IP
         #[arg(long, value_name = "VM")]
         to: String,
         /// TCP port; or udp/53, or icmp

@@ -34,7 +34,10 @@ pub enum SnapshotCommand {
         vm: Option<String>,
     },
     /// Reverts the disks of a stopped machine to a snapshot; all snapshots stay
-    #[command(after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes")]
+    #[command(
+        after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes",
+        alias = "rollback"
+    )]
     Revert {
         /// Name or id of the machine
         vm: String,

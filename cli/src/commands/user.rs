@@ -14,7 +14,7 @@ use crate::{
     config::ConfigFile,
     context::{Context, change, read},
     output::Rows,
-    quantity::duration,
+    quantity::{duration, duration_text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -86,6 +86,9 @@ pub async fn run(command: UserCommand, context: &Context) -> Result<(), ApiError
                     let told = "the user is made, and its token was not written";
                     ApiError::new("failed", format!("{told}: {}: {e}; the token is {}", path.display(), created.token))
                 })?;
+            }
+            if let Some(expires) = expires {
+                eprintln!("the token expires in {}", duration_text(millis(expires)));
             }
             // Print only the token, so that it can be piped.
             context.print(&created, || created.token.clone())

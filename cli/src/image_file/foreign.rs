@@ -24,6 +24,7 @@ const MARKS: &[(usize, &[u8], Kind)] = &[
     (0, b"vhdxfile", Kind::Disk("vhdx")),
     (0, VHD, Kind::Disk("vpc")),
     (0, b"QED\0", Kind::Refused("is a QED image; convert it first with 'qemu-img convert -O qcow2 IN OUT'")),
+    (0, b"VMA\0", Kind::Refused("is a backup of Proxmox; take its disks out first with 'vma extract FILE FOLDER'")),
     (0, b"\xfd7zXZ\0", Kind::Packed("xz")),
     (0, b"\x1f\x8b\x08", Kind::Packed("gzip")),
     (0, b"\x28\xb5\x2f\xfd", Kind::Packed("zstd")),

@@ -73,7 +73,7 @@ pub(super) fn money(nano: impl Into<i128>) -> String {
 
 /// Turns a message of the API into a sentence.
 pub(super) fn sentence(message: &str) -> String {
-    let message = message.trim_start_matches("it is about an earlier state: ").trim_end_matches(", with --tenant");
+    let message = message.trim_end_matches(", with --tenant");
     let mut letters = message.chars();
     letters.next().map(|first| format!("{}{}.", first.to_uppercase(), letters.as_str())).unwrap_or_default()
 }

@@ -2,8 +2,8 @@
 
 use api::{error::ApiError, proto};
 use model::{
-    Command, FloatingIp, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender, State, Status, Traffic,
-    Vm, VmCommand,
+    Command, FloatingIp, Owned, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender, State, Status,
+    Traffic, Vm, VmCommand,
     traffic::{Caller as From, Explanation},
 };
 
@@ -66,12 +66,28 @@ impl Service {
     }
 }
 
-/// Finds the machine that is meant by its name, by that of a load balancer, or by a floating IP. `true`: by the last.
+/// Finds the machine that is meant by its name or address, by the name of a load balancer, or by a floating IP.
+/// The flag is `true` for a floating IP.
 fn called<'a>(
     state: &'a State,
     caller: &Caller,
     body: &proto::ExplainTrafficRequest,
 ) -> Result<(&'a Vm, bool), ApiError> {
+    if let Ok(ip) = body.to.parse::<std::net::Ipv4Addr>()
+        && let Ok(tenant) = resolve::tenant(state, caller, &body.tenant)
+    {
+        let mut holders =
+            state.vms_of_tenant(tenant.id).filter(|vm| vm.is_there() && vm.nics.iter().any(|nic| nic.ip == ip));
+        match (holders.next(), holders.next()) {
+            (Some(vm), None) => return Ok((vm, false)),
+            (Some(_), Some(_)) => {
+                return Err(ApiError::invalid(format!(
+                    "to is '{ip}', but must be a name: several machines have that address"
+                )));
+            }
+            (None, _) => {}
+        }
+    }
     resolve::owned::<Vm>(state, caller, &body.tenant, &body.to).map(|vm| (vm, false)).or_else(|missing| {
         let balancer = super::balancer::director(state, caller, &body.tenant, &body.to);
         let floating =

@@ -196,8 +196,13 @@ pub(super) fn lasts(field: &str, millis: u64, min: u64, max: u64) -> Result<(), 
 /// Checks that a size is plausible for a host. The upper bounds keep every sum far from overflow.
 pub(super) fn size(size: Capacity, least_memory: u64) -> Result<(), Rejection> {
     between("vcpus", size.vcpus, 1, 1024)?;
-    between("memory", size.memory_bytes, least_memory, 64 << 40)?;
-    between("disk", size.disk_bytes, 0, 1 << 50)
+    let bytes = |field, value, min, max| {
+        let text = crate::amount::size_text;
+        between(field, value, min, max)
+            .map_err(|_| invalid(field, text(value), format!("{} to {}", text(min), text(max))))
+    };
+    bytes("memory", size.memory_bytes, least_memory, 64 << 40)?;
+    bytes("disk", size.disk_bytes, 0, 1 << 50)
 }
 
 /// Checks public keys in the form of `authorized_keys`. Also called before a proposal, because nothing can be taken back out of the

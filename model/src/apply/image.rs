@@ -168,7 +168,9 @@ impl State {
         let image = image.ok_or_else(|| check::missing(Noun::Image, id))?;
         let machines = self.vms_of_image(id);
         if machines > 0 {
-            return Err(check::in_use(Noun::Image, &image.name, format!("{machines} machines are made from it")));
+            let who = if machines == 1 { "a machine is".into() } else { format!("{machines} machines are") };
+            let by = format!("{who} made from it: trefoil vm list --image {id}");
+            return Err(check::in_use(Noun::Image, &image.name, by));
         }
         if self.cluster().director_image == Some(id) {
             return Err(check::in_use(Noun::Image, &image.name, "load balancers are made from it".into()));

@@ -2,7 +2,8 @@
 
 use super::{Applied, Moment, check};
 use crate::{
-    Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Reply, Seller, State, TenantId, Timestamp,
+    Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Rejection, Reply, Seller, State, TenantId,
+    Timestamp,
     archive::Key,
     bill::{self, Account, BillLine},
     format,
@@ -49,11 +50,15 @@ impl State {
 
     fn close_invoice(&mut self, m: Moment, tenant: TenantId, to: Timestamp) -> Applied {
         let tenant_name = self.customer(tenant).cloned().ok_or_else(|| check::missing(Noun::Tenant, tenant))?;
-        let unset = || check::invalid("seller", "", "set first: trefoil invoice seller NAME --currency EUR");
+        let unset =
+            || Rejection::Stale("invoices need a seller first: trefoil invoice seller NAME --currency EUR".into());
         let seller = self.cluster().seller.clone().ok_or_else(unset)?;
         let from = self.open_since(tenant);
         if to <= from || to > m.now {
-            let allowed = format!("after {}, when the open period began, and not in the future", moment_text(from.0));
+            let allowed = match to > m.now {
+                true => "in the past: wait until the month is over, or close with --now".into(),
+                false => format!("after {}, when the open period began", moment_text(from.0)),
+            };
             return Err(check::invalid("until", moment_text(to.0), allowed));
         }
         let mut account = Account::open(self, tenant, from, to, m.now);

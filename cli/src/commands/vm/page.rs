@@ -33,7 +33,9 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
         let data = match loss.data_from_millis {
             0 if image.is_empty() => "re-created from its image, what it wrote is lost".into(),
             0 => format!("re-created from {image}"),
-            from => format!("re-created from the backup of {}, what it wrote since is lost", moment_text(from)),
+            from => {
+                format!("re-created from the backup or snapshot of {}, what it wrote since is lost", moment_text(from))
+            }
         };
         let on = if loss.node.is_empty() { String::new() } else { format!(" on {}", loss.node) };
         format!("{}: its disk{on} was given up; {data}", moment_text(loss.at_millis))
@@ -63,7 +65,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("backups", schedule(vm)),
             ("last rehearsed", rehearsed(vm)),
             ("recovery", recovery.unwrap_or_default()),
-            ("last recovery", loss.unwrap_or_default()),
+            ("disk replaced", loss.unwrap_or_default()),
             ("protected", if vm.protected { "from deletion" } else { "" }.into()),
             ("anti-affinity group", vm.anti_affinity_group.clone()),
             ("affinity group", vm.affinity_group.clone()),

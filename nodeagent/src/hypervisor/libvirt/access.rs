@@ -81,7 +81,13 @@ impl GuestAccess for Libvirt {
     }
 
     fn set_password(&self, vm: VmId, user: &str, hash: &str) -> Result<()> {
-        self.ask_agent(vm, |domain| domain.set_user_password(user, hash, sys::VIR_DOMAIN_PASSWORD_ENCRYPTED))
+        let set = self.ask_agent(vm, |domain| domain.set_user_password(user, hash, sys::VIR_DOMAIN_PASSWORD_ENCRYPTED));
+        set.map_err(|error| match error {
+            HypervisorError::Transient(why) if why.contains("failed to set user password") => {
+                HypervisorError::Transient(format!("the guest has refused the password: does it have a user '{user}'?"))
+            }
+            other => other,
+        })
     }
 }
 
