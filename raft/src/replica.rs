@@ -62,8 +62,7 @@ pub struct ReplicaConfig {
     pub timing: Timing,
     /// Highest feature level that this version knows: `model::level::LATEST`, except in tests.
     pub knows: u32,
-    /// Number of entries between two snapshots. The same number of older entries is kept after a snapshot, for members that were
-    /// away for a while.
+    /// Number of entries between two snapshots. As many older entries stay in the log, for members that were away.
     pub snapshot_every: u64,
 }
 
@@ -304,8 +303,7 @@ impl Replica {
         self.core.last_contact().map(|at| at.elapsed())
     }
 
-    /// Watches for fencing. The value is set permanently once this replica has met a member of a later cluster epoch. The replica
-    /// may then no longer take part.
+    /// Watches for fencing. A replica that meets a member of a later cluster epoch is fenced for good, and takes no more part.
     pub fn watch_fenced(&self) -> watch::Receiver<Option<Fenced>> {
         self.core.fenced.subscribe()
     }
@@ -456,8 +454,7 @@ fn open_storage(
     Ok((log, tables, machine))
 }
 
-/// Refuses a data directory with a missing part. The member would otherwise vote without knowing what it has voted for or
-/// acknowledged.
+/// Refuses a data directory with a missing part. The member would otherwise forget its votes and acknowledgements.
 fn check_whole(log: &Log, applied: Option<Position>, snapshots: &SnapshotStore) -> Result<(), OpenError> {
     let damaged = |what: &str| Err(OpenError::Storage(StorageError::Damaged { what: what.into() }));
     if applied.is_some() && log.vote()?.is_none() {
