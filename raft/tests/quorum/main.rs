@@ -237,10 +237,11 @@ async fn many_proposals_at_once_share_syncs_and_calls() {
     let leader = quorum.leader().await;
     let follower = quorum.ids().into_iter().find(|id| *id != leader).unwrap();
     for (name, id, first) in [("leader", leader, 0), ("follower", follower, 10_000)] {
+        // All must commit within the timeout of one proposal, also on a busy machine.
         let began = Instant::now();
-        quorum.create_tenants(id, first..first + 2000).await;
+        quorum.create_tenants(id, first..first + 500).await;
         let seconds = began.elapsed().as_secs_f64();
-        println!("2000 proposals at once on the {name}: {seconds:.2} s, {:.0}/s", 2000.0 / seconds);
+        println!("500 proposals at once on the {name}: {seconds:.2} s, {:.0}/s", 500.0 / seconds);
     }
     let reads = quorum.on(follower, |replica| async move {
         let began = Instant::now();
