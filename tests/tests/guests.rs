@@ -253,12 +253,14 @@ async fn data_disks_count_against_the_quota_and_none_is_given_up_unasked() {
         ("vm remove-disk web log", "protected"),
         ("snapshot create web off --memory", "only a running or suspended"),
         ("snapshot revert web before --discard-changes", "'log' is not in before"),
-        ("vm recover web --from-image", "'db' is not in disk"),
+        ("vm recover web --from-image", "protected"),
     ] {
         let said = refused(&stage, line);
         assert!(said.contains(why), "{line}: {said}");
     }
-    for line in ["vm set web --protected false", "vm remove-disk web log", "vm remove-disk web db"] {
+    done(&stage, "vm set web --protected false");
+    assert!(refused(&stage, "vm recover web --from-image").contains("'db' is not in disk"));
+    for line in ["vm remove-disk web log", "vm remove-disk web db"] {
         done(&stage, line);
     }
     assert!(

@@ -163,7 +163,10 @@ impl<'a> Owner<'a> {
         let said = self.cloud.run(&["vm", "resize", name, "medium", "--tenant", self.tenant.name])?;
         ensure!(said.contains("has grown while it runs"), "{said}");
         let grown = [cpus + 1, mib + 256, boots];
-        until("the guest uses what it got", CHANGE, || Ok((self.counts(name)? == grown).then_some(())))?;
+        let uses = until("the guest uses what it got", CHANGE, || Ok((self.counts(name)? == grown).then_some(())));
+        uses.with_context(|| {
+            format!("{:?}, not {grown:?}: {:?}", self.counts(name), self.inside(name, "dmesg | tail"))
+        })?;
         Ok(format!(
             "{name} counted {cpus} CPU and {mib} MiB, and counts {} and {} MiB in the same boot",
             grown[0], grown[1]
