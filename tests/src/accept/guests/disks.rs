@@ -1,7 +1,10 @@
 //! Data disks and snapshots with memory, on real hosts.
 
 use super::booted::{Lab, with_image};
-use crate::accept::Seen;
+use crate::{
+    accept::Seen,
+    demo::{cloud::until, story::CHANGE},
+};
 
 /// Script that prints, for each data disk, its name, its size in MiB, and the words at the start of its first three MiB.
 const SHOW: &str = "echo $(for d in /sys/block/vd[c-j]; do echo $(cat $d/serial) $(($(cat $d/size) / 2048)); \
@@ -68,7 +71,8 @@ pub fn memory() -> Seen {
         lab.types("touch /run/end", "kept 1 1.");
         lab.run("vm migrate web --wait; vm stop web --wait; snapshot revert web counting --discard-changes --wait");
         lab.run("vm start web --wait");
-        let process = &lab.ask("vm show web")["guest"]["process"];
+        let process = || Ok(Some(lab.ask("vm show web")["guest"]["process"].take()).filter(|it| !it.is_null()));
+        let process = until("its host answers", CHANGE, process).unwrap();
         assert_eq!(process["cold_reason"], "");
         lab.types("sleep 2; touch /run/end", "kept 1 1.");
         lab.run("backup create web --wait; vm migrate web --wait");
