@@ -42,7 +42,7 @@ async fn security_groups_say_what_a_machine_lets_in_and_why_something_does_not_r
     stage.create_vm("db", "tiny").await.unwrap();
     let explain = |port| stage.trefoil_ok(&["network", "explain", "web", "--to", "db", "--port", port]);
     let by_address = stage.trefoil_ok(&["network", "explain", "web", "--to", "10.0.0.3", "--port", "5432"]);
-    assert_eq!(by_address["why"], explain("5432")["why"]);
+    assert_eq!(by_address["remedy"], explain("5432")["remedy"]);
     assert_eq!(explain("5432")["remedy"], "trefoil security-group create default --in tcp/5432@10.0.0.2");
     stage.trefoil_ok(&["security-group", "create", "app"]);
     let rules = "tcp/5432@group:app,icmp,tcp/22@198.51.100.0/24";
