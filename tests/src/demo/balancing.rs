@@ -34,7 +34,7 @@ pub fn story(cloud: &Cloud, guests: &[Guest]) -> Result<String> {
     in_use(cloud, one, &[&one.name, &two.name], BOOT)?;
     let up = began.elapsed();
     let both = answers(cloud, client, &address)?;
-    ensure!(both.len() == 2 && both.values().sum::<usize>() == REQUESTS, "these answered: {both:?}");
+    ensure!(both.len() == 2 && !both.contains_key("nobody"), "these answered: {both:?}");
 
     let fail = "(sleep 1; killall httpd; sleep 15; httpd -h /www) >/dev/null 2>&1 &";
     let url = format!("http://{}/cgi-bin/sh", two.ip);
