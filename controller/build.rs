@@ -1,4 +1,4 @@
-//! Lists the scripts of noVNC for the web console: name below `/assets/`, media type, content.
+//! Lists the noVNC scripts for the web console, each with its name under `/assets/`, its media type and its content.
 
 use std::{env, error::Error, fmt::Write, fs, path::PathBuf};
 

@@ -1,8 +1,8 @@
-//! A client that survives failovers: it knows every controller, and asks the next one when one does not answer.
+//! A client that survives failovers: it knows every controller, and tries the next one when one does not answer.
 //!
-//! A retry carries the same request id, so it is the same request: the quorum gives the first answer again. An error
-//! of kind `Unknown` means that the client gave up without knowing whether a change was made; every other error of a
-//! mutating call means that this request changed nothing.
+//! A retry carries the same request id, so the quorum recognises it and repeats the first reply. An error of kind `Unknown` means
+//! that the client gave up without knowing whether the change was made. Every other error of a mutating call means that the
+//! request changed nothing.
 
 use std::{
     future::Future,

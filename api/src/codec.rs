@@ -1,8 +1,8 @@
-//! Decodes requests on servers: a request is understood whole, or refused.
+//! Decodes requests on servers. A request that is not fully understood is refused.
 //!
-//! Protocol Buffers skip fields that the reader does not know, so a part of a request could be lost silently. prost
-//! writes every message in its shortest form. A request that is longer than its understood part therefore says
-//! something else as well. Clients read answers with tonic's own codec, because a newer controller may say more.
+//! Protocol Buffers skip unknown fields, so a part of a request could be lost silently. prost writes every message in its
+//! shortest form. So a request that is longer than its understood part must contain something else as well. Clients decode
+//! replies with tonic's own codec, because a newer controller may send more fields.
 
 use std::marker::PhantomData;
 

@@ -1,4 +1,4 @@
-//! Error of a call: a stable code, one sentence, and the kind of trouble.
+//! The error of a call: a stable code, a one-sentence message, and the kind of failure.
 //!
 //! On the wire it is a gRPC status with the code in the metadata `trefoil-code`. A status without that metadata was
 //! made by the transport, not by a controller, and is mapped here.

@@ -1,10 +1,11 @@
-//! Limits how slow the other end of a transfer may be, because a transfer holds a place that others wait for.
+//! Limits how slow the other end of a transfer may be, because a transfer occupies a slot that others wait for.
 //!
 //! ```text
-//!   budget: two minutes ── each wait uses up its duration; each byte that moves earns its time at the least rate
+//!   budget: two minutes ── each wait uses up its duration; each byte transferred earns its time at the minimum rate
 //! ```
-//! A line that is fast enough may therefore pause now and then, and a byte each ten seconds is the same as silence. Only waits
-//! for the other end count; a slow disk on this side does not.
+//!
+//! A fast enough link may therefore pause now and then, while one byte every ten seconds is treated like silence. Only waits for
+//! the other end count; a slow disk on this side does not.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Secrets on disk: PEM blocks in one file that only its owner may read, replaced as a whole or not at all.
+//! Stores secrets on disk as PEM blocks in one file. Only the file's owner may read it, and it is replaced atomically.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,5 +1,5 @@
-//! Tells whether something listens at an address: TCP connects, or it does not in time. Nothing is sent, so an agent
-//! that hangs is reached all the same, because its kernel answers.
+//! Checks whether something listens at an address, by a TCP connect with a timeout. No data is sent, so a hung agent still counts
+//! as reachable, because its kernel accepts the connection.
 
 use std::{io::ErrorKind, time::Duration};
 

@@ -1,15 +1,16 @@
-//! The file that `trefoil quorum backup` writes: the whole state of a cloud at one log index, and what else a new
-//! quorum needs so that hosts and users recognise it.
+//! The file that `trefoil quorum backup` writes: the whole state of a cloud at one log index, and whatever else a new quorum
+//! needs so that hosts and users recognise it.
 //!
 //! ```text
 //! file   = "trefoil quorum backup 1\n" | frame* | end | digest
 //! frame  = length u32 big-endian, not 0 | first the Header, then lists of rows (table, key, row)
 //! end    = 0 u32                          digest = BLAKE3 of everything before it
 //! ```
-//! The bytes are the same in the call and in the file. They hold what owners put into user data, and no key: hosts
-//! obey a quorum made from them only if the recovery key was used.
 //!
-//! Deliberately not here: the log, whose entries the rows are the outcome of; images, which are on the hosts.
+//! The API call and the file carry the same bytes. They include the user data of VMs, but no key. Hosts accept a quorum that was
+//! restored from them only if the recovery key was used.
+//!
+//! Deliberately not included: the log (the rows are the result of its entries) and images (they are on the hosts).
 
 use std::io::{self, Read};
 

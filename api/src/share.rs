@@ -1,4 +1,4 @@
-//! Limits for shared resources: each user of one has its own share, whatever the others do.
+//! Limits for shared resources. Each user has its own share, whatever the others do.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,8 @@
-//! The built-in certificate authority, the identity that each part gets from it, and connections that use both.
+//! The built-in certificate authority, the identities that it issues, and the TLS connections that use both.
 //!
-//! The common name of a certificate is the identity of its holder: `controller-1`, `node-3`. Its DNS names say the identity
-//! and the role. A client asks for one of them, so a host cannot answer in a controller's place, nor one host in another's;
-//! addresses may change. People do not have certificates; they have tokens (`crate::token`).
+//! The common name of a certificate is its holder's identity: `controller-1`, `node-3`. Its DNS names give the identity and the
+//! role. A client asks for one of these names, so a host cannot impersonate a controller or another host, and addresses may
+//! change. Users have tokens (`crate::token`), not certificates.
 //!
 //! Not here: permissions. They are decided per call, from [`peer`].
 

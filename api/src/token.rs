@@ -1,6 +1,6 @@
-//! Secrets as text that a person can copy: the one-time token that a machine joins with, and a user's token.
+//! Secrets as text that a person can copy: one-time join tokens, and users' tokens.
 //!
-//! Nothing here draws random bytes; the caller passes them in. The quorum keeps digests only.
+//! This module generates no random bytes; the caller passes them in. The quorum stores only digests.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use model::{

@@ -1,10 +1,10 @@
-//! The client: nouns and verbs for people and scripts, and the entry points of controller and agent.
+//! The command-line client (nouns and verbs, for people and scripts), and the entry points of controller and agent.
 //!
-//! `arguments` has the options of every command, `commands` each noun, `config` finds endpoints and secrets, `context` has
-//! what every command shares. `output`, `moment` and `quantity` turn values into text and back, `wait` follows a machine until
-//! it is what was asked for, `image_file` inspects a file before its upload.
+//! `arguments` has the options of every command, `commands` each noun, `config` finds endpoints and secrets, `context` has what
+//! every command shares. `output`, `moment` and `quantity` turn values into text and back. `wait` follows a machine until it
+//! reaches the wanted state. `image_file` inspects a file before its upload.
 //!
-//! Not here: any rule about names, sizes or rights. The quorum decides; the client asks and prints.
+//! Not here: any rule about names, sizes or rights. The quorum decides; the client sends requests and prints the answers.
 
 #![forbid(unsafe_code)]
 

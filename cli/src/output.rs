@@ -1,4 +1,4 @@
-//! Answers on the terminal: a table that fits it, or the exact values as JSON.
+//! Prints results: as a table that fits the terminal, or as JSON with the exact values.
 
 use std::{
     borrow::Cow,

@@ -1,12 +1,14 @@
-//! Accepts connections. Limits how many TLS handshakes run at once, and serves the quorum's connections apart from all others.
+//! Accepts connections. Limits how many TLS handshakes run at once, and serves the quorum's connections separately from all
+//! others.
 //!
 //! ```text
 //!   connect ──► whom does it ask for? ──┬── a peer ────► handshake ──► the quorum's own threads
 //!                                       └── the cloud ──► handshake ──► everybody else's
 //! ```
-//! A handshake is the most expensive thing that a stranger can ask for. After a failover every host connects at once. If all
-//! handshakes ran together, each would time out and be tried again, and the quorum's messages would wait behind them until its
-//! members took each other for dead. A connection above the limit is closed at once; its client comes back after a pause.
+//!
+//! A handshake is the most expensive work that an unauthenticated client can cause. After a failover every host connects at once.
+//! If all handshakes ran together, each would time out and be retried. The quorum's messages would wait behind them until its
+//! members considered each other dead. A connection above the limit is closed at once; its client retries after a pause.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,13 +1,14 @@
-//! The certificate authority that this controller signs with. A newer one replaces it at run time; a controller that
-//! was away fetches it from the others.
+//! The certificate authority that this controller signs with. A newer one replaces it at run time. A controller that missed the
+//! rotation fetches the new authority from the others.
 //!
 //! ```text
 //!   operator, with the recovery key ── a new authority ──► any controller ── to each other member ──► NoteAuthority in the log
 //!                                   a controller that was away sees that entry, and asks the others
 //! ```
-//! Each controller uses the newest authority that it has seen. Only the recovery key can make one, so its sender need not be
-//! trusted. An exchange keeps each controller's own key: a thief of that key also has the authority's key, and it is the
-//! authority that must be replaced then.
+//!
+//! Each controller uses the newest authority that it has seen. Only the recovery key can create one, so its sender need not be
+//! trusted. A rotation keeps each controller's own key. Whoever steals that key also has the authority's key, so the authority is
+//! what must be replaced.
 
 use std::{
     path::PathBuf,

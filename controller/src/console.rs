@@ -1,11 +1,12 @@
-//! The web console: HTML from the server, kept live by one small script (ADR 0056).
+//! The web console: server-rendered HTML, which one small script keeps up to date (ADR 0056).
 //!
 //! ```text
 //!   GET  /vms ──► session ──► page: calls of the public API ──► frame ──► HTML
 //!   POST /vms ──► session ──► form: one call of the public API ─┬─ done ─────► 303, then as GET
-//!                                                               └─ refused ──► the page, with the sentence at its field
+//!                                                               └─ refused ──► the page, with the error at its field
 //! ```
-//! The console has no rights of its own: each call carries the visitor's token through the gate.
+//!
+//! The console has no rights of its own: each call carries the visitor's token and is authenticated by `gate`.
 
 use api::{client::TOKEN_KEY, error::ApiError, proto};
 use bytes::Bytes;

@@ -1,8 +1,7 @@
-//! `trefoil controller dump`: shows what a stopped controller has on its disk, for people after a disaster and for tests.
+//! `trefoil controller dump`: shows what a stopped controller has on its disk, for disaster recovery and for tests.
 //!
-//! Changes and repairs nothing. Damaged data, or data of a later version, ends the dump with an error; everything
-//! before it was read whole. Secrets appear only as digests, except in the user data that tenants gave their
-//! machines.
+//! The dump changes and repairs nothing. Damaged data, or data of a later version, ends it with an error; everything before the
+//! error was read completely. Secrets appear only as digests, except in the user data that tenants gave their VMs.
 
 use std::path::{Path, PathBuf};
 

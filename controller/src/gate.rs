@@ -1,7 +1,7 @@
-//! Checks the token of each call before its message is read, so that strangers cannot fill this controller's memory.
-//! Only calls that need it may send a large message.
+//! Checks each call's token before its message is read, so that unauthenticated clients cannot fill this controller's memory.
+//! Only the calls that need large messages may send them.
 //!
-//! A tenant's user who runs into limits again and again waits here before each call: a refusal is work too.
+//! A tenant's user who repeatedly hits limits is delayed here before each call, because refusing a call also costs work.
 
 use std::{
     convert::Infallible,

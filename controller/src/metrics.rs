@@ -1,6 +1,6 @@
-//! Metrics for Prometheus. Only the durations of calls are kept; all else is read from the state at each scrape.
+//! Metrics for Prometheus. Only the durations of calls are stored; everything else is read from the state at each scrape.
 //!
-//! No metric has a label for each machine: a large cloud would swamp its monitor.
+//! No metric has a per-VM label, because a large cloud would overload its monitoring system.
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
 

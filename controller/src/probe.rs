@@ -1,8 +1,8 @@
-//! Probes silent nodes: can this controller reach them by TCP, and can two other nodes?
+//! Probes nodes whose heartbeats have stopped: can this controller reach them by TCP, and can two other nodes?
 //!
-//! The result tells the operator on call whether a host is dead or a cable is cut. It decides nothing: a node is lost
-//! only when its lease has ended, whoever reaches it (ADR 0027). Every controller probes, so each has its own answer.
-//! Results are not replicated.
+//! The result tells the on-call operator whether a host is dead or a network link is down. It decides nothing: a node is lost
+//! only when its lease has expired, whoever can reach it (ADR 0027). Every controller probes, so each has its own result. Results
+//! are not replicated.
 
 use std::{
     collections::BTreeMap,

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! backup file, or the stopped controller's own log and state
-//!   ── planted as the whole of a new quorum of one, in a new cluster epoch, at a log index above all before ──►
-//!   Rebuild is its first entry: nothing is given out twice (model::apply::rebuild)
+//!   ── becomes the state of a new quorum of one, in a new cluster epoch, at a log index above all earlier ones ──►
+//!   Rebuild is its first entry: no id is issued twice (model::apply::rebuild)
 //! ```
-//! `recover` builds beside what it read, in `DATA/rebuilt`, and then exchanges the parts; what was there stays in
-//! `DATA/before-epoch-E`. Until the exchange begins nothing has changed; from then on it can only be completed.
+//!
+//! `recover` builds the new data beside the old, in `DATA/rebuilt`, and then swaps them. The old data stays in
+//! `DATA/before-epoch-E`. Nothing changes until the swap begins; once begun, the swap can only be completed.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Bytes between this controller and the nodes: image uploads to all replicas at once, downloads, console logs.
+//! Transfers bytes between this controller and the nodes: image uploads to all replicas at once, downloads, and console logs.
 
 use std::{sync::Arc, time::Duration};
 

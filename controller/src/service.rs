@@ -1,4 +1,5 @@
-//! The public API, without any protocol: functions that take a [`Call`], one module a noun. `grpc` exposes them.
+//! The public API, independent of any protocol: functions that take a [`Call`], one module per kind of resource. `grpc` exposes
+//! them.
 
 use std::{ops::Bound, pin::Pin, sync::Arc};
 

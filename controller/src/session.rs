@@ -1,16 +1,17 @@
-//! A session with one agent: assignments go down, reports come up, and every report is in the log before it is
+//! A session with one agent. The leader sends assignments, and the agent sends reports. Every report is in the log before it is
 //! acknowledged.
 //!
 //! ```text
 //!   agent ── Hello ──► leader: Attach enters the log ──► Welcome{incarnation}, Assignment
 //!         ── Reports{n} ────► the log ──► Reported{n}
-//!         ── Stock, when the welcome asks for it, and only then:
-//!         ── Strays: guests that the assignment does not speak of
-//!         ◄── Renew, when its key is old ── CertificateRequest ──► Certificate; the next session shows it
+//!         ── Stock: all guests on the host, if the Welcome asks for them; the Assignment then waits for this
+//!         ── Strays: guests that the assignment does not list
+//!         ◄── Renew, when its key is old ── CertificateRequest ──► Certificate; the next session uses it
 //!         ◄── News whenever the node's generation rises, its tunnels change, or a stray has left
 //! ```
-//! A session ends when this controller no longer leads, when a newer session of the same node begins, or when either
-//! side breaks it. The agent then finds the leader again.
+//!
+//! A session ends when this controller no longer leads, when a newer session of the same node begins, or when either side closes
+//! it. The agent then finds the leader again.
 
 use std::{
     collections::BTreeMap,

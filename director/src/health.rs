@@ -1,4 +1,4 @@
-//! Which servers are healthy, and which get new connections.
+//! Tracks which servers are healthy, and which get new connections.
 //!
 //! ```text
 //!   joining ── one pass ──► in ── `fall` failures in a row ──► out

@@ -1,4 +1,4 @@
-//! The exchange with the director's host: a report goes to its metadata service, and the wish comes back.
+//! Talks to the director's host: sends a report to its metadata service, and gets the desired state in reply.
 
 use std::{
     fs,

@@ -1,9 +1,10 @@
-//! The data path: the kernel's LVS, whose table keepalived keeps.
+//! The data path: the kernel's LVS (IPVS), whose table keepalived maintains.
 //!
-//! Each port has two virtual servers. One is at the VIP. The other is at the director's own address, where a floating IP leads, and
-//! always forwards by NAT: replies to the outside must pass the gateway that saw the request.
+//! Each port has two virtual servers. One is at the VIP. The other is at the director's own address, which is the target of a
+//! floating IP. It always forwards by NAT, because replies to the outside must pass through the gateway that saw the request.
 //!
-//! In a pair a second keepalived holds the VIP by VRRP. It is never reloaded, so a change of servers cannot move the VIP.
+//! In a pair of directors, a second keepalived holds the VIP by VRRP. It is never reloaded, so a change of servers cannot move
+//! the VIP.
 
 use std::{
     collections::BTreeMap,

@@ -1,10 +1,12 @@
-//! The program in the director of a load balancer.
+//! The program that runs in a director: the VM that spreads a load balancer's connections over its servers.
 //!
 //! ```text
 //!   host ── wish ──► health: a check for each server ──► weights ──► lvs: keepalived, the kernel's table
 //!        ◄─ report ───────────┴──────────────────────────────────────┘
 //! ```
-//! Only `lvs` knows how connections are forwarded. A director whose host does not answer goes on with the last wish.
+//!
+//! The wish is the director's desired state. A director whose host does not answer keeps the last one. Only `lvs` knows how
+//! connections are forwarded.
 
 mod health;
 mod host;

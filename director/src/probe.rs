@@ -1,4 +1,4 @@
-//! One check of one server.
+//! Runs one health check against one server.
 
 use std::{
     io::{self, ErrorKind, Read, Write},

@@ -1,4 +1,4 @@
-//! What the director should do, as its host writes it: `testdata/wish.txt` is an example.
+//! The director's desired state (its wish), in the format that its host writes. `testdata/wish.txt` is an example.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 

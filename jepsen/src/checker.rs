@@ -1,4 +1,4 @@
-//! Checkers: each judges one promise by a history. Pure: no clock, no network, no chance.
+//! The checkers. Each checks one guarantee against a history. They are pure: no clock, no network, no randomness.
 
 pub mod address;
 pub mod balancer;

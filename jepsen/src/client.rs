@@ -1,4 +1,4 @@
-//! Sends one attempt to one controller, and tells what is known afterwards. Never retries: a history has what each attempt saw.
+//! Sends one attempt to one controller, and returns its outcome. It never retries, so the history shows each attempt.
 
 use std::{future::Future, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Real controllers and agents, each a process of the released binary, on loopback or each on a host of its own.
+//! Runs real controllers and agents, each a process of the released binary, on loopback or each on its own host.
 //!
-//! Not here: what a test wants of them. Only one cluster runs at a time on a machine, held by a lock: two of them
-//! on two cores would test the scheduler of the kernel.
+//! A lock allows only one cluster at a time on a machine, because two of them on two cores would test the kernel's scheduler. Not
+//! here: what a test does with the cluster.
 
 use std::{
     collections::BTreeMap,

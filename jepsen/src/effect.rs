@@ -1,6 +1,6 @@
-//! Records of what really happened to guests, written by their hosts: the second witness, which does not trust the API.
+//! The effect log: the hosts' own records of what really happened to guests. It is evidence that is independent of the API.
 //!
-//! The clock is that of the history. Deliberately not here: what may happen; the checkers know.
+//! It uses the same clock as the history. Deliberately not here: what is allowed to happen; the checkers decide that.
 
 use std::{io, path::Path};
 

@@ -1,7 +1,7 @@
-//! The history of a run: everything that clients asked and heard, one JSON object per line, in the order it happened.
+//! The history of a run: all requests of clients and their answers, one JSON object per line, in the order they happened.
 //!
 //! A single process writes it and one monotonic clock orders it, so "before" needs no tolerance. Deliberately not here: what an
-//! event means for a promise; the checkers decide that.
+//! event means for a guarantee; the checkers decide that.
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! Signals that ask this process to end: a program that starts processes must hear them, to end those too.
+//! Handles termination signals, so that this process can end its child processes too.
 
 use tokio::signal::unix::{SignalKind, signal};
 

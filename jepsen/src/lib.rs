@@ -1,7 +1,7 @@
-//! Jepsen-style tests: real controller processes, real faults, clients that write down what they saw, checkers that
-//! decide from that alone. A black box: only the public API and the binary are used.
+//! Jepsen-style tests: real controller processes, real faults, clients that record what they saw, and checkers that decide from
+//! that record alone. The tests are black-box: they use only the public API and the binary.
 //!
-//! Reading order: [`history`] (what is written down), [`checker`] (from a history to a finding), [`cluster`] (the processes),
+//! Reading order: [`history`] (what is recorded), [`checker`] (from a history to a finding), [`cluster`] (the processes),
 //! [`effect`] (what their hosts really did), [`client`] (one attempt, one outcome), [`workload`] (what clients do), [`thief`]
 //! (stolen disks), [`nemesis`] (the faults), [`run`] (all of it together), [`liveness`] (every state of the links), [`verdict`]
 //! (what a run means), [`report`] (how it is shown).

@@ -1,9 +1,9 @@
-//! Liveness: whenever a majority of controllers hear each other, a client that may talk to all controllers completes a
-//! write within a stated bound, *while the fault stays*. Where no majority does, there are refusals and timeouts, and
-//! no lies.
+//! Tests liveness. Whenever a majority of controllers is connected, a client that can reach all controllers must complete a write
+//! within a stated bound, *while the fault lasts*. Without such a majority, clients may get refusals and timeouts, but no wrong
+//! answers.
 //!
-//! A cluster that never completes a write passes every other checker. For three controllers all states of the links are
-//! gone through, with each controller as the leader; for five, those that three cannot have.
+//! A cluster that never completes a write passes every other checker. With three controllers, the test covers all states of the
+//! links, with each controller as the leader. With five, it covers the states that three cannot have.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,8 +1,8 @@
-//! Faults that are done to the cluster, and the evidence that they really happened.
+//! Injects faults into the cluster, and collects evidence that they really happened.
 //!
-//! A family of faults is a file of [`processes`], [`links`], [`disk`], [`clock`], [`membership`], [`hosts`], [`beats`] and [`theft`]:
-//! each begins a fault and gives back what ends it. [`round`] holds one fault for a time, or several at once; [`core`] is the end of
-//! a run, where a connected majority is healed while the rest stays broken.
+//! Each family of faults has a file: [`processes`], [`links`], [`disk`], [`clock`], [`membership`], [`hosts`], [`beats`] and
+//! [`theft`]. Each starts a fault and returns a value that ends it. [`round`] holds one or several faults for a time. [`core`] is
+//! the end of a run, where a connected majority is healed while the rest stays broken.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

@@ -1,6 +1,7 @@
-//! The report of a run: promises, coverage and harness told apart, latencies in calm, under faults and while healing. Pure.
+//! The report of a run. It lists guarantees, coverage and harness problems separately, and gives latencies without faults, under
+//! faults and while healing. The code is pure.
 //!
-//! `page` shows it to people, with `chart` as its pictures. Not here: how a promise is judged; see [`crate::checker`].
+//! `page` renders it for people, and `chart` draws its charts. Not here: how a guarantee is checked; see [`crate::checker`].
 
 use std::path::Path;
 

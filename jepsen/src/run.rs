@@ -1,5 +1,5 @@
-//! A run: clients work, the nemesis strikes and heals in turns, then everything must be there and agree, on the controllers'
-//! disks too.
+//! One run: clients work while the nemesis alternately injects and heals faults. At the end all data must be present and
+//! consistent, also on the controllers' disks.
 
 use std::{
     path::PathBuf,

@@ -1,7 +1,7 @@
-//! A thief who has what was on the disk of a controller or a host, and tries whatever it might open.
+//! A thief who has the disk contents of a controller or a host, and tries every call that they might authorize.
 //!
-//! Each call here would end a quorum, or switch a host's machines off, if the caller were believed. The name and the signer of
-//! a certificate are checked before a message is, so an empty message is enough to see whether a port is open.
+//! Each call here would shut down a quorum, or switch a host's machines off, if the caller were trusted. A certificate's name and
+//! signer are checked before the message, so an empty message is enough to see whether a port accepts the caller.
 
 use std::{
     path::Path,

@@ -1,4 +1,4 @@
-//! The verdict of a run: pass, violation, or unknown. Unknown is never green.
+//! The verdict of a run: pass, violation, or unknown. Unknown never counts as a pass.
 
 use std::{fmt, io::Write};
 

@@ -1,8 +1,8 @@
-//! Workloads: what clients do while the cluster is hurt. Each client is a task with an endless stream of operations. When one
-//! ends without an answer, the client takes a new process number, as the old operation might still be carried out.
+//! Workloads: what clients do during the faults. Each client is a task with an endless stream of operations. When an operation
+//! ends without an answer, the client takes a new process number, because the old operation might still take effect.
 //!
-//! All workloads run together on one cluster, so that each fault is paid for once. The promises of each are judged from the
-//! history alone, in [`crate::checker`].
+//! All workloads run together on one cluster, so that each fault tests all of them. [`crate::checker`] checks each workload's
+//! guarantees from the history alone.
 
 use std::{
     future::ready,

@@ -1,8 +1,7 @@
-//! Acts on the members of a cloud on this machine: ends, starts, wipes them and cuts them off. For people (`hand`) and for
-//! drills.
+//! Kills, starts, wipes and disconnects the members of a cloud on this machine. `trefoil lab` (`hand`) and the drills use this.
 //!
-//! Each act writes the cloud's record before it returns, so that `status` and `down` know of it. Acts wait for each other, also
-//! when two commands want the same.
+//! Each action updates the cloud's record before it returns, so that `status` and `down` see it. Actions run one at a time, even
+//! when two commands request the same one.
 
 use std::{fs, time::Duration};
 

@@ -1,6 +1,6 @@
-//! The web console of a cloud on this machine: one port of loopback that leads to whichever controller runs.
+//! The web console of a cloud on this machine: one loopback port that forwards to any running controller.
 //!
-//! It stands for the DNS name of a real cloud. Loopback needs no TLS, so the browser has no certificate to warn of.
+//! The port replaces the DNS name of a real cloud. Loopback needs no TLS, so the browser shows no certificate warning.
 
 use std::{fs, path::PathBuf, time::Duration};
 

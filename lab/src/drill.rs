@@ -1,17 +1,17 @@
-//! `trefoil drill`: hurts a cloud on purpose, watches it heal, and says with evidence whether it did.
+//! `trefoil drill`: injects a fault into a cloud, watches it recover, and reports with evidence whether it did.
 //!
 //! ```text
 //!   check ─► announce ─► before │ fault │ healing │ after ─► report: text, JSON, a page
-//!             the background client, the cloud's own word and the hosts' processes are written into one timeline
+//!             the background client, the API's answers and the hosts' processes are written into one timeline
 //! ```
 //!
-//! `kind` lists the drills, `check` tests their preconditions, `run` plays one on a `stage`. `quorum`, `majority`, `clock`,
-//! `host` and `backup` are the faults, `heal` undoes them. `load`, `watch` and `truth` observe, and write into the `record`.
-//! `timeline`, `report` and `page` are pure: what follows from the observations, and how it is shown. `kept` stores the
-//! results, `schedule` lets systemd run drills. `scene` makes and removes what a drill needs of its own.
+//! `kind` lists the drills, `check` tests their preconditions, `run` runs one on a `stage`. `quorum`, `majority`, `clock`, `host`
+//! and `backup` are the faults, `heal` undoes them. `load`, `watch` and `truth` observe, and write into the `record`. `timeline`,
+//! `report` and `page` are pure functions that evaluate and present the observations. `kept` stores the results, `schedule` lets
+//! systemd run drills. `scene` creates and removes a drill's own resources.
 //!
-//! Only the public API and the description of a cloud of `trefoil up` are used. Deliberately not here: faults by chance
-//! and proofs of consistency; that is `jepsen`.
+//! Drills use only the public API and the description of a `trefoil up` cloud. Deliberately not here: random faults and
+//! consistency checks; `jepsen` has those.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Shows where the machines of a cloud on this machine really run: read from the hosts' own processes, not from the cloud.
+//! Finds where the machines of a local cloud really run, from the hosts' own processes instead of the API.
 //!
-//! With libvirt a machine's home is the host whose folder its QEMU process has its disk in, and a process in state `T` is
-//! paused; simulated, it is the record of the guest. Deliberately not here: whether QEMU lets the guest run inside (a
-//! process that libvirt paused counts as running), and who answers for an address.
+//! With libvirt, a machine's home is the host whose folder holds the disk of its QEMU process, and a process in state `T` counts
+//! as paused. With the simulated hypervisor, the guest's record is read. Deliberately not here: whether the guest runs inside
+//! QEMU (a guest that libvirt paused counts as running), and which host answers for an address.
 
 use std::{
     collections::BTreeMap,

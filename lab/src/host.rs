@@ -1,4 +1,4 @@
-//! A host with libvirt, made of namespaces: what it finds in its directories, and how it is switched on and off.
+//! A libvirt host made of namespaces: the contents of its directories, and how it is switched on and off.
 
 use std::{
     fmt::Write as _,

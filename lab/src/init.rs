@@ -1,7 +1,7 @@
-//! The first process of a host in namespaces: `trefoil lab host-init`, hidden, started by `unshare`.
+//! The init process of a host in namespaces: the hidden command `trefoil lab host-init`, started by `unshare`.
 //!
-//! The process gives the host a name, mounts and devices of its own, reports that it is ready, and from then on only reaps
-//! orphans. When it is killed the kernel ends every process of the host: that is the power failure.
+//! The process sets up the host's name, mounts and devices, reports that it is ready, and then only reaps orphans. When it is
+//! killed, the kernel kills every process of the host. That simulates a power failure.
 
 use std::{
     fs::{self, File},

@@ -1,13 +1,13 @@
 //! A whole cloud on one machine: `trefoil up`, `trefoil down`, and `trefoil lab` to break it and look inside.
 //!
-//! With the simulated hypervisor everything is a process on loopback and no rights are needed. With libvirt each host
-//! is a set of namespaces with a libvirtd of its own, each controller has a network namespace, and a switch in another
-//! one joins them; the machine's own network carries none of it, and unix sockets lead in.
+//! With the simulated hypervisor, everything is an unprivileged process on loopback. With libvirt, each host is a set of
+//! namespaces with its own libvirtd, and each controller has a network namespace. A switch in another namespace connects them.
+//! That traffic stays off the machine's own network, and unix sockets give access from outside.
 //!
-//! `cloud` describes a cloud, as stored in `cloud.json`; `process` starts and ends processes by identity; `place` is the
-//! namespaces that a command runs in; `switch` and `host` make them, `outside` joins them to the machine's network, `init` is
-//! the first process of a host. `act` has what can be done to members, `rebuild` the way out of a lost majority, `homes` where
-//! the machines really run; `up`, `down` and `hand` are the commands. `drill` injects faults into a cloud and reports.
+//! `cloud` describes a cloud, as stored in `cloud.json`. `process` starts and ends processes, safe from pid reuse. `place` names
+//! the namespaces that a command runs in, `switch` and `host` create them, and `outside` connects them to the machine's network.
+//! `init` is a host's first process. `act` has the actions on members, `rebuild` recovers from a lost majority, and `homes` finds
+//! where the machines really run. `up`, `down` and `hand` are the commands. `drill` injects faults into a cloud and reports.
 //!
 //! Deliberately not here: anything that a real installation needs to run.
 

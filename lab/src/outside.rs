@@ -1,4 +1,4 @@
-//! Connects the cloud to this machine's network: one cable, a route, and address translation for what leaves.
+//! Connects the cloud to this machine's network: one veth pair, a route, and NAT for outbound traffic.
 
 use std::{fs, net::Ipv4Addr, path::Path};
 

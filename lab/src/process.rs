@@ -1,4 +1,4 @@
-//! Processes of a cloud, by identity: a process id alone may be somebody else's by now.
+//! Starts and ends a cloud's processes. A process is identified by more than its pid, because the pid may have been reused.
 
 use std::{
     collections::BTreeSet,

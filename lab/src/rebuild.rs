@@ -1,7 +1,7 @@
-//! Recovers a cloud on this machine from a lost majority: one controller goes on alone, by the same command that a person types
-//! (`trefoil quorum recover`). The data of an old voter is kept aside, put back, or thrown away.
+//! Recovers a cloud on this machine from a lost majority. One controller continues alone, through the same command that an
+//! operator types (`trefoil quorum recover`). The data of an old voter can be set aside, restored or deleted.
 //!
-//! Each step can be done again after it was interrupted anywhere.
+//! Each step can be repeated after an interruption at any point.
 
 use std::{
     fs, io,

@@ -1,5 +1,5 @@
-//! The switch that joins controllers and hosts: a bridge in a network namespace of its own, a port for each, and a second
-//! bridge for those that are parted from the rest.
+//! The switch that connects controllers and hosts: a bridge in its own network namespace, with a port for each member. A second
+//! bridge takes the members that are partitioned from the rest.
 
 use std::net::IpAddr;
 

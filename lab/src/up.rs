@@ -1,4 +1,4 @@
-//! `trefoil up`: a quorum and its hosts, from nothing to ready.
+//! `trefoil up`: creates a quorum and its hosts, and waits until they are ready.
 
 use std::net::{TcpListener, UdpSocket};
 

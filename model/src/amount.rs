@@ -1,4 +1,4 @@
-//! Amounts as people read them in refusals and tables.
+//! Formats amounts for error messages and tables.
 
 const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 

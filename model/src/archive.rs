@@ -1,7 +1,7 @@
 //! The archive: rows that `apply` writes and never reads, so they stay on disk and take no memory (ADR 0054).
 //!
-//! They go to disk with the state's rows, in the same write, and travel in snapshots and backups. They are not part of the
-//! state's hash.
+//! These rows go to disk in the same write as the state's rows, and are included in snapshots and backups. They are not part of
+//! the state's hash.
 
 use serde::Serialize;
 

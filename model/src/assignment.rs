@@ -1,4 +1,5 @@
-//! The desired state of one host: complete and numbered, never an order. (`news` is how a session sends it.)
+//! An assignment: the complete, versioned desired state of one host. It is never a command. `news` defines how a session sends
+//! it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,10 @@
 //! The audit trail: who changed what, when, from what to what (ADR 0054).
 //!
-//! Each command of a user becomes a record, also one that `apply` refuses. A record goes to the trail of everything, and to the
-//! trail of its tenant or of the cloud. Each trail is a ring in the archive, so no tenant pushes out another one's records.
+//! Each command of a user becomes a record, even if `apply` rejects it. A record goes to the global trail, and to the trail of
+//! its tenant or of the cloud. Each trail is a ring buffer in the archive, so no tenant can evict another tenant's records.
 //!
-//! Deliberately not here: reads, parameters, secrets, user data, and what planners and hosts do. Nor the tokens and
-//! sessions of those who only read: they must not be able to push records out.
+//! Deliberately not recorded: reads, parameters, secrets, user data, and the actions of planners and hosts. Tokens and sessions
+//! of read-only users are not recorded either, because those users must not be able to evict records.
 
 use std::ops::Range;
 

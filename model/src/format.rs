@@ -1,15 +1,16 @@
-//! The binary format of rows, log entries and messages. A structure may gain fields at its end, also inside others.
+//! The binary format of rows, log entries and messages. A structure, even a nested one, may gain fields at its end.
 //!
 //! ```text
 //! structure = length of its fields | its fields, without those at the end that are empty
 //! ```
-//! Empty fields (`None`, 0, `false`, no elements) are all zeros and say nothing. They are left out at the end of a structure and
-//! read back as many as are missing. So a row of a version that knew fewer fields is read with the new ones empty, and it keeps
-//! its bytes, and with them the hash of the state, until one of them is set.
 //!
-//! The rest is plain: integers in groups of seven bits, lowest first; lists, maps, texts and bytes after their length; an
-//! option after 0 or 1; a variant after its number. Enums grow at their end too. New variants, and new fields that a reader
-//! must not miss, are sent only to those who know them: see [`crate::level`].
+//! Empty fields (`None`, 0, `false`, no elements) are encoded as zeros. The writer omits them at the end of a structure, and the
+//! reader fills in the missing ones. So a row from a version with fewer fields is read with the new fields empty. The row's
+//! bytes, and therefore the state's hash, stay the same until a new field is set.
+//!
+//! Integers are written in groups of seven bits, lowest first. Lists, maps, strings and bytes follow their length, an option
+//! follows 0 or 1, and a variant follows its number. Enums also grow at their end. New variants, and new fields that a reader
+//! must not miss, are sent only to readers that know them: see [`crate::level`].
 
 use serde::{Deserialize, Serialize};
 

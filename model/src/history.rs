@@ -1,7 +1,7 @@
-//! The history: for each log entry, the rows that it changed, as they were before (ADR 0071).
+//! The history: for each log entry, the previous values of the rows that it changed (ADR 0071).
 //!
-//! The present rows with the later entries undone are the state of an earlier time. Deliberately not kept: parameters, user data,
-//! keys, passwords' hashes, and the load of hosts.
+//! Undoing the later entries on the current rows gives the state at an earlier time. Deliberately not kept: parameters, user
+//! data, keys, password hashes, and the load of hosts.
 
 use std::{fmt, str::FromStr};
 

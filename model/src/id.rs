@@ -1,4 +1,4 @@
-//! Every id is its own type, minted by `apply` from a counter and written `noun-number`.
+//! Ids. Each kind of id has its own type. `apply` allocates ids from a counter, and they are written as `noun-number`.
 
 use std::{fmt, str::FromStr};
 

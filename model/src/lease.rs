@@ -1,17 +1,17 @@
-//! The rule of leases: how long a host may run what must not run twice, and when the quorum may give it away.
+//! Lease timing: how long a host may run VMs that must never run twice, and when the quorum may reassign those VMs.
 //!
 //! ```text
 //!   host    s: beat sent ────────────────────────────── s + LEASE − age: guests stop running
-//!   leader        c: asked a majority   r: beat heard, answered with age = r − c
-//!                 └── still leader at c ─┘              r + LEASE × (1 + drift) + MARGIN: may be given away
+//!   leader        c: asked a majority   r: beat received, answered with age = r − c
+//!                 └── still leader at c ─┘              r + LEASE × (1 + drift) + MARGIN: VMs may be reassigned
 //! ```
 //!
-//! `s` is on the host's clock, `c` and `r` on the leader's; all are CLOCK_BOOTTIME in nanoseconds, which no step of
-//! the wall clock moves and which goes on while a machine sleeps. The lease is counted from the send, so a late answer
-//! grants nothing that has passed; and from the confirmation, so a leader that was deposed after it grants nothing
-//! beyond what its successor waits for. The proof sketch is in ADR 0014.
+//! `s` is on the host's clock, `c` and `r` are on the leader's. All are `CLOCK_BOOTTIME` in nanoseconds, which ignores steps of
+//! the wall clock and keeps counting during suspend. The lease counts from the sending of the heartbeat, so a late answer does
+//! not extend it. It also counts from the leader's confirmation `c`, so a leader that was deposed after `c` grants no more time
+//! than its successor waits. The proof sketch is in ADR 0014.
 //!
-//! Deliberately not here: clocks, and what follows from a lease's end.
+//! Deliberately not here: clocks, and what happens when a lease expires.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,12 @@
-//! The cloud as plain data: what it is, how it changes, what should happen next, what must always hold.
+//! The cloud as plain data: its state, how it changes, what should happen next, and what must always hold.
 //!
-//! Everything here is a pure function of its arguments. There is no IO, no clock, no randomness and no
-//! waiting in this crate: time, chance and ids enter through [`Entry`], the one thing the log carries.
+//! Everything here is a pure function of its arguments. This crate has no IO, no clock, no randomness and no waiting. Time,
+//! random values and request ids enter through [`Entry`], the only thing that the log carries.
 //!
-//! Reading order: [`id`] and [`value`] (the words), [`noun`] (the things), [`command`] (every way they
-//! change), [`state`] (all of them together), [`mod@apply`] (the only code that changes them), [`mod@assignment`]
-//! and [`mod@steps`] (what a host should do about it), [`mod@plan`] (what should happen next), [`mod@bill`] and
-//! [`mod@invariant`] (what it costs, what must hold).
+//! Reading order: [`id`] and [`value`] (basic types), [`noun`] (row types), [`command`] (every way the rows change), [`state`]
+//! (all rows together), [`mod@apply`] (the only code that changes them), [`mod@assignment`] and [`mod@steps`] (a host's desired
+//! state, and how it gets there), [`mod@plan`] (what should happen next), [`mod@bill`] and [`mod@invariant`] (costs, and rules
+//! that must hold).
 
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]

@@ -1,6 +1,5 @@
-//! Points in time as people write and read them: `2026-11-22`, `2026-11-22T14:05:00Z`. Always UTC, so that two
-//! operators read the same; the calendar is Gregorian (algorithm: Howard Hinnant, "chrono-compatible low-level date
-//! algorithms").
+//! Parses and formats points in time: `2026-11-22`, `2026-11-22T14:05:00Z`. Times are always UTC, so that all operators see the
+//! same text. The calendar is Gregorian (algorithm: Howard Hinnant, "chrono-compatible low-level date algorithms").
 
 const DAY_MILLIS: u64 = 86_400_000;
 /// Days from the Unix epoch to the year 10000, the first year with five digits.

@@ -1,8 +1,8 @@
-//! Changes of an assignment since the last message to its host. A host with a hundred VMs, whose networks reach a thousand
-//! other hosts, would otherwise be sent everything for each new VM on any of them.
+//! News: the changes to an assignment since the last message to its host. Without them, a host with a hundred VMs whose networks
+//! span a thousand other hosts would get its whole assignment again for each new VM on any of those hosts.
 //!
-//! The host puts the whole assignment together before it uses it, so nothing else knows of pieces. The generation numbers
-//! the whole. Both ends of a session begin with nothing.
+//! The host reassembles the whole assignment before it uses it, so no other code sees the pieces. The generation is the version
+//! of the whole assignment. Both ends of a session start empty.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

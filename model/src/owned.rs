@@ -1,4 +1,4 @@
-//! Named things of a tenant: found, listed and counted in one way.
+//! Shared code to find, list and count a tenant's named resources.
 
 use std::{fmt, str::FromStr};
 

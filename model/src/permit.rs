@@ -1,15 +1,15 @@
-//! Which machines a host may run just now: its lease and its assignment joined. The host's agent, its guard and the
-//! simulation use these same functions.
+//! Computes the permit: which VMs a host may run now, from its lease and its assignment. The host's agent, its guard and the
+//! simulation all use these functions.
 //!
 //! ```text
 //!   a beat was answered with a grant ──► lease: (incarnation, until) ──┐ the same incarnation
-//!   an assignment was obeyed ──────────► wishes: (incarnation, …) ─────┴──► permit ──► guard
+//!   an assignment was accepted ────────► wishes: (incarnation, …) ─────┴──► permit ──► guard
 //! ```
 //!
-//! An exclusive machine may run while its permit does: the lease has not ended, and an assignment *of the lease's own
-//! incarnation* names it at this placement. A host that was given up as lost must attach again, which gives it another
-//! incarnation; so a new lease never revives what only an old assignment names. Until both are there, the old permit
-//! stays in force and simply ends in its time.
+//! An exclusive VM (one that must never run twice) may run only while the lease has not expired, and an assignment *of the
+//! lease's own incarnation* (agent session) lists the VM at this placement. A host that was declared lost must attach again,
+//! which gives it a new incarnation. So a new lease never revives a VM that only an old assignment lists. Until the host has both
+//! the new lease and the new assignment, the old permit stays in force and expires normally.
 //!
 //! Deliberately not here: clocks, and what happens to a guest that may not run.
 

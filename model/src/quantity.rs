@@ -1,5 +1,5 @@
-//! Amounts as people write and read them: sizes, durations, decimal numbers, money. Exact in both directions where
-//! the value is sent; rounded only for tables.
+//! Parses and formats sizes, durations, decimal numbers and money. Both directions are exact for values that are sent. Values are
+//! rounded only for tables.
 
 use std::time::Duration;
 

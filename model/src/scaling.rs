@@ -1,4 +1,5 @@
-//! When a load balancer needs more servers, or fewer. Decided outside of the quorum, by a program that sees only what the public API shows.
+//! Decides when a load balancer needs more or fewer servers. The caller is a program outside the quorum that sees only the public
+//! API.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,7 +1,7 @@
-//! Everything the cloud is: one ordered table per noun, and the indexes that reads and planners need.
+//! The whole state of the cloud: one ordered table per noun, and the indexes that reads and planners need.
 //!
-//! Rows are changed only through the `put_*` and `remove_*` functions below, which keep the indexes true; the indexes
-//! are never stored, `load` rebuilds them. Deliberately not here: any rule about what may change; that is `apply`.
+//! Rows are changed only through the `put_*` and `remove_*` functions below, which keep the indexes consistent. The indexes are
+//! never stored; `load` rebuilds them. Deliberately not here: the rules about what may change, which are in `apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,27 +1,30 @@
-//! The host's side: wanted − found. Pure; the agent carries the steps out.
+//! Computes a host's next steps from the difference between its desired and its observed state. The code is pure; the agent
+//! carries the steps out.
 //!
-//! `steps` names everything that can be done now, at most one step a machine, network or image; what has to wait
-//! (a start for its image and network) appears in a later call, after the agent has looked again. A step is
-//! idempotent, so that one carried out twice does no harm, and a host at rest has no steps.
+//! `steps` returns everything that can be done now, at most one step per VM, network or image. A step that has to wait, such as a
+//! start that needs its image and network, appears in a later call, after the agent has inspected the host again. Steps are
+//! idempotent, so running one twice does no harm. A host that is in its desired state has no steps.
 //!
 //! ```text
 //!  nothing ── fetch image ── make disk ──┐
 //!                ensure network ─────────┴─ start ──► running ◄── resume / suspend ──► suspended
 //!                                             ▲          │
-//!                                             │          │ press power, and after the grace: power off
+//!                                             │          │ press power, and after the grace period: power off
 //!                                             └── off ◄──┘
-//!  older epoch, or in no wish: quarantine        wished absent: remove        reboot asked for: the same way off, and start
+//!  older epoch, or not assigned: quarantine      desired state absent: remove      reboot: switch off as above, then start
 //! ```
 //!
-//! - A guest that switched itself off is not started again: it is reported, and the quorum changes the wish.
-//! - A guest that crashed is started again here, with back-off; the quorum hears of it when that fails repeatedly.
-//! - What failed repeatedly is reported and left alone until the quorum asks for another attempt. Of a machine that
-//!   never came to be, everything is removed before that report: it is the evidence that the host is free of it.
-//! - A disk is made once. When that of a machine that has run is missing, the machine has failed: it never comes up blank.
-//! - Apart from that, disks are only deleted for a machine that is wished absent. What the assignment says has left is
-//!   switched off and kept aside. What it does not speak of is left as it is, and the quorum is asked about it (`strays`).
+//! - A guest that switched itself off is not restarted. It is reported, and the quorum changes its desired state.
+//! - A guest that crashed is restarted on this host, with back-off. The quorum gets a report when the restart fails repeatedly.
+//! - A step that failed repeatedly is reported, and not retried until the quorum requests another attempt. If a VM's creation
+//!   never completed, all its resources are removed before that report: the report proves that nothing is left on the host.
+//! - A disk is created only once. If the disk of a VM that has run is missing, the VM fails: it never boots with a blank disk.
+//! - Otherwise a disk is deleted only when its VM's desired state is absent. A guest that has left according to the assignment is
+//!   switched off and set aside. A guest that the assignment does not mention is left as it is, and the agent asks the quorum
+//!   about it (`strays`).
 //!
-//! An executor calls all this through its [`Ledger`]. Deliberately not here: what an assignment may say, and carrying anything out.
+//! An executor calls all this through its [`Ledger`]. Deliberately not here: the contents of an assignment, and running the
+//! steps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

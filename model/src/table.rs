@@ -1,4 +1,4 @@
-//! A table of rows in memory that knows which rows changed since they were last taken to disk.
+//! An in-memory table that tracks which rows have changed since they were last taken for writing to disk.
 
 use std::{
     borrow::Borrow,

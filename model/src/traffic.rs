@@ -1,4 +1,5 @@
-//! What VMs let in, by their security groups; and for a person who asks: whether one reaches another, and why.
+//! Computes the traffic that VMs accept, from their security groups. Also explains to a user whether one VM can reach another,
+//! and why.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

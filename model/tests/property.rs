@@ -1,4 +1,4 @@
-//! For any log: what must always hold. The logs are made in `property/logs.rs`; here is what is asked of them.
+//! Property tests: what must hold for any log. `property/logs.rs` generates the logs; this file has the properties.
 
 use std::collections::BTreeMap;
 

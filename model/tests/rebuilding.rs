@@ -1,5 +1,5 @@
-//! A quorum that was made anew knows less than its hosts: what it may not give out again, whom it waits for, and what it
-//! believes.
+//! Tests a rebuilt quorum, which knows less than its hosts: which ids it must not reuse, which hosts it waits for, and which
+//! reports it accepts.
 
 use model::{plan::plan, *};
 

@@ -1,5 +1,5 @@
-//! What `apply` refuses although somebody may well propose it: a planner with an old view, a host from an earlier life.
-//! Each rule alone, because in a whole log another one often hides that it is missing.
+//! Tests that `apply` rejects commands that may really be proposed, such as by a planner with a stale view or by a host's earlier
+//! incarnation. Each rule is tested alone, because in a whole log another rule often hides a missing one.
 
 use model::{
     access::Right,

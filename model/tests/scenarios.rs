@@ -1,8 +1,8 @@
-//! Stories in `testdata/*.txt`: what is asked after `> `, what it came to on the lines below, up to the next blank line.
+//! Runs the scenarios (stories) in `testdata/*.txt`. A command follows `> `; its result is below it, up to the next blank line.
 //!
-//! Below each command stand its reply, and every machine, host and image of which a person would now read something
-//! else. `UPDATE=1 cargo test -p model --test scenarios` writes what happens today into the files; the diff is reviewed.
-//! The commands are those of `story/commands.rs`. Time stands still but for `> wait`.
+//! The result is the command's reply, and every VM, host and image whose description has changed.
+//! `UPDATE=1 cargo test -p model --test scenarios` writes the current results into the files; review the diff.
+//! `story/commands.rs` defines the commands. Only `> wait` advances the time.
 
 use std::{fs, path::Path};
 

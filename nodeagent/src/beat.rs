@@ -1,10 +1,10 @@
-//! Heartbeats: a small datagram to every controller each half second, the host's status in it every few seconds, and
-//! more often while a machine is being created.
+//! Sends heartbeats: a small datagram to every controller each half second. A heartbeat includes the host's status every few
+//! seconds, and more often while a machine is being created.
 //!
-//! Every controller is told, so that a new leader is warm. Controllers answer with a nonce that only the next beat
-//! can repeat; a leader's answer may carry a grant, by which the host's lease is counted from the *send* of that beat
-//! (`model::lease::Pulse`). While the agent says nothing, its guard beats in its place (`voice.rs`).
-//! Deliberately not here: what follows from silence; the quorum decides that.
+//! Every controller gets them, so that a new leader is up to date at once. A controller answers with a nonce that only the next
+//! heartbeat can echo. The leader's answer may carry a grant, which renews the host's lease from the time that heartbeat was
+//! *sent* (`model::lease::Pulse`). While the agent is silent, its guard sends the heartbeats (`voice.rs`).
+//! Deliberately not here: the consequences of missing heartbeats; the quorum decides them.
 
 use std::{
     io,

@@ -1,5 +1,5 @@
-//! The host's clocks. Durations that matter are counted on CLOCK_BOOTTIME: it goes on while the machine sleeps and no
-//! administrator can set it. The wall clock only dates what people read.
+//! The host's clocks. Important durations use `CLOCK_BOOTTIME`, which keeps counting during suspend and cannot be set by an
+//! administrator. The wall clock is used only for timestamps that people read.
 
 use std::{
     fs,

@@ -1,8 +1,8 @@
-//! Serves controllers and other agents: image bytes in and out, guests' consoles, disks that were set
-//! aside, and the entry for a guest that arrives from another host.
+//! The data server, used by controllers and other agents. It sends and receives image bytes, serves guests' consoles and
+//! quarantined disks, and accepts guests that migrate from another host.
 //!
-//! Only holders of a certificate of this cloud that is a controller's or a node's get an answer. Deliberately not
-//! here: deciding who may have which image; a controller asked for it.
+//! Callers need a controller or node certificate of this cloud. Deliberately not here: deciding who may have which image; a
+//! controller has requested the transfer.
 
 use std::{
     fs::File,

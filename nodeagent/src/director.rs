@@ -1,4 +1,4 @@
-//! The wish of a load balancer as its director reads it (`director/src/wish.rs`).
+//! Formats a load balancer's desired state as the text that its director reads (`director/src/wish.rs`).
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 

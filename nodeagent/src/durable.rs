@@ -1,4 +1,4 @@
-//! Small files that survive `kill -9` and power loss at any moment: the old content or the new one, never a part.
+//! Writes small files atomically. After `kill -9` or a power loss, a file has either its old or its new content, never a part.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,15 +1,15 @@
-//! Closes the difference between what the host should be and what it is: look, compare, act, look again.
+//! The reconciliation loop: scans the host, compares it with the desired state, runs the missing steps, and scans again.
 //!
 //! ```text
 //!   assignment ──┐
-//!   every 5 s ───┼──► look ──► model::steps ──► journal ──► act, one step a subject at a time ──┐
+//!   every 5 s ───┼──► scan ──► model::steps ──► journal ──► act, one step at a time per object ─┐
 //!   step done ───┘     ▲                                └──► report, into the outbox            │
 //!                      └────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A single task owns all that is remembered, so nothing here is locked. What is remembered durably is written before
-//! the effect that it speaks of. Until the first assignment of this process nothing is done: guests stay as they are.
-//! Deliberately not here: the decisions, and what is remembered for them; `model::steps::Ledger` has both.
+//! A single task owns all state, so nothing here needs a lock. The journal is written before the action that it records. The
+//! executor leaves guests untouched until this process gets its first assignment.
+//! Deliberately not here: the decisions and the state behind them; `model::steps::Ledger` has both.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Gives the hypervisor its turns to freeze machines. They are a cache, so no assignment names them (ADR 0064).
+//! Periodically lets the hypervisor freeze machines for warm starts. Frozen machines are a cache, so no assignment lists them
+//! (ADR 0064).
 
 use std::{sync::Arc, time::Duration};
 

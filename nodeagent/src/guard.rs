@@ -1,5 +1,5 @@
-//! `trefoil agent guard`: stops guests that must not run twice when the host's lease ends, whatever has become of the
-//! agent and of libvirtd.
+//! `trefoil agent guard`: stops guests that must not run twice when the host's lease ends, even if the agent and libvirtd are
+//! dead or hung.
 //!
 //! ```text
 //!   agent ──► page (shared memory) ──► deadline thread ── SIGSTOP, SIGCONT by pidfd ──► QEMU
@@ -7,16 +7,16 @@
 //!   /proc ──► look-out thread ── roster ──┘
 //! ```
 //!
-//! The deadline thread waits for nothing but its timer: real-time priority, nothing allocated, no file read or written,
-//! no log. Before it begins, it uses all the code and memory that it will need once, on processes that do not exist.
-//! They are locked in memory from then on, so that no page has to be fetched when a lease ends. Whatever can block
-//! (`/proc`, the page's writes, the log) is left to the look-out. A guest that was stopped here goes on when it is
-//! permitted again; one that nobody names is left as it is.
+//! The deadline thread waits only for its timer. It has real-time priority, and does not allocate, access files or log. At
+//! startup it runs its code once on dummy processes, to touch all the code and memory that it will need. These are then locked in
+//! RAM, so that no page fault occurs when a lease ends. The look-out thread does everything that can block (`/proc`, writes to
+//! the page, logging). The guard resumes a stopped guest when it is permitted again, and ignores a guest that no permit lists.
 //!
-//! While the agent says nothing, the guard also beats for the host (`vigil.rs`): guests that run are no lost host.
+//! While the agent is silent, the guard also sends heartbeats (`vigil.rs`), so that a host with running guests is not declared
+//! lost.
 //!
-//! A single guard works for a data directory; a second one waits for its end and takes over. It outlives the agent.
-//! Deliberately not here: who may run (`lease`), and what becomes of a guest that was given away (the agent, later).
+//! One guard is active per data directory; a second one waits for it to exit and takes over. The guard outlives the agent.
+//! Deliberately not here: which guests may run (`lease`), and guests that were placed elsewhere (the agent handles them later).
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! Bundles what the executor acts through and the data server serves from.
+//! Bundles the host's components that the executor acts on and the data server reads from.
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 

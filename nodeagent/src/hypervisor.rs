@@ -1,7 +1,7 @@
-//! Machines on this host: the trait, and the types that both implementations share.
+//! The hypervisor trait, which manages this host's guests, and the types that both implementations share.
 //!
-//! Calls block; the executor runs them on blocking threads. Every call is idempotent: asking for what already is
-//! succeeds. Deliberately not here: deciding anything, retrying, and the difference between wanted and found.
+//! Calls block; the executor runs them on blocking threads. Every call is idempotent: it succeeds if the requested state already
+//! holds. Deliberately not here: decisions, retries, and comparing desired with actual state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
-//! Image bytes on their way into this host's store: from another host that has a replica, or from whoever puts them.
+//! Receives images into this host's store: fetched from another host that has a replica, or uploaded by a caller.
 //!
-//! Every byte is hashed on the way, a broken transfer goes on where it ended, and with the next source when one
-//! fails. Deliberately not here: which images the host should have.
+//! Every byte is hashed as it arrives. An interrupted transfer resumes where it stopped, from the next source if one fails.
+//! Deliberately not here: which images the host should have.
 
 use std::{
     path::PathBuf,

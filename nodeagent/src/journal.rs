@@ -1,8 +1,8 @@
-//! Keeps what the agent must still know after `kill -9`: the highest numbers that it obeyed, and what it did that
-//! cannot be seen on the host. One small file, replaced as a whole before the effect that it speaks of.
+//! Persists what the agent must still know after `kill -9`: the highest fencing numbers that it has accepted, and those of its
+//! actions that a scan of the host cannot reveal. The journal is one small file, replaced atomically before the action that it
+//! records.
 //!
-//! Deliberately not here: the assignment. A host that comes back does nothing until the quorum says what it should be
-//! now; until then its guests stay as they are.
+//! Deliberately not here: the assignment. A restarted agent leaves its guests untouched until the quorum sends the current one.
 
 use std::{
     collections::BTreeMap,

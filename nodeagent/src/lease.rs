@@ -1,12 +1,12 @@
-//! Keeps track of the machines that must not run twice, and until when this host may run them: the agent's side, which
-//! tells the guard.
+//! Tracks the machines that must not run twice, and until when this host may run them. This is the agent's side, which passes the
+//! result to the guard.
 //!
 //! ```text
-//!   a beat was answered, an assignment was obeyed ──► model::permit::Keeper ──► page ──► guard
+//!   a beat was answered, an assignment was accepted ──► model::permit::Keeper ──► page ──► guard
 //! ```
 //!
-//! Deliberately not here: the rule, which is `model::permit` (ADR 0015), and what happens to a guest that may not run; the
-//! guard does that, without this process.
+//! Deliberately not here: the rule, which is `model::permit` (ADR 0015), and stopping a guest that may not run; the guard does
+//! that without this process.
 
 use std::{
     io,

@@ -1,9 +1,9 @@
-//! Keeps the cloud that this host belongs to, and its identity there: written once by `join`, read at every start.
+//! Stores which cloud this host belongs to, and its identity there. `join` writes it once, and every start reads it.
 //!
 //! ```text
 //! DATA/member.json        cloud, node id, names, key of the heartbeats
-//! DATA/identity.pem       private key and certificates; the membership counts only with it
-//! DATA/former/            identities of before, see `trust::former`
+//! DATA/identity.pem       private key and certificates; the membership is valid only with this file
+//! DATA/former/            earlier identities, see `trust::former`
 //! DATA/controllers.json   the controllers as the quorum last named them
 //! DATA/authority.json     see `trust`
 //! DATA/journal.json       see `journal`

@@ -1,8 +1,8 @@
-//! The metadata service: a guest asks 169.254.169.254 who it is, as on other clouds (IMDSv2). Also the way by which the directors of load
-//! balancers hear what to do.
+//! The metadata service: a guest reads its own metadata from 169.254.169.254, as on other clouds (`IMDSv2`). The directors of
+//! load balancers also get their configuration here.
 //!
-//! Each network has a listener of its own in its namespace. So the listener says which network asks, and the sender's address which
-//! guest: no guest can send under another's.
+//! Each network has its own listener in its namespace. So the listener identifies the network, and the source address identifies
+//! the guest. A guest cannot spoof another's address.
 
 use std::{
     collections::{BTreeMap, HashMap},

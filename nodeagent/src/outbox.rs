@@ -1,4 +1,4 @@
-//! Holds what the host has to tell the quorum, and hands it to the session frame by frame.
+//! Queues the host's reports for the quorum, and passes them to the session frame by frame.
 //!
 //! Deliberately not here: which reports go into a frame, and for how long they are kept (`model::steps::Unconfirmed`).
 

@@ -1,17 +1,17 @@
-//! Joins the sockets of two hosts while a guest moves from one to the other, through the agents' own connection.
+//! Relays the migration sockets of two hosts through the agents' own connection.
 //!
 //! ```text
 //!  source's libvirtd, QEMU ──▶ vm-17.control ┐                              ┌──▶ libvirtd's own socket
 //!                          ──▶ vm-17.memory  ├─ agent ── mutual TLS ─ agent ┼──▶ vm-17.memory ◀── QEMU listens
 //!                          ──▶ vm-17.disk    ┘                              └──▶ vm-17.disk   ◀── QEMU listens
 //! ```
-//! This way no hypervisor listens on a network, and libvirt needs neither certificates nor ports of its own. Through
-//! `control` the source's libvirtd may do on the destination whatever a client of libvirtd may; that is how libvirt
-//! migrates. Therefore only the host that the quorum named as the source may connect, for one machine under one
-//! placement, and only until the guest has come or was given up.
+//! So no hypervisor listens on a network, and libvirt needs neither certificates nor ports of its own. libvirt's migration gives
+//! the source's libvirtd the full rights of a libvirt client on the destination, through `control`. Therefore only the host that
+//! the quorum named as the source may connect, for one machine under one placement, and only until the migration completes or is
+//! aborted.
 //!
-//! Here is the destination's side; the source's is in `departure`. A machine that is off needs no sockets: its disk goes
-//! through the same connection in one call (`disk`). Deliberately not here: when a guest moves.
+//! This file is the destination's side; `departure` is the source's. A stopped machine needs no sockets: its disk goes through
+//! the same connection in one call (`disk`). Deliberately not here: when a guest migrates.
 
 use std::{
     collections::BTreeMap,

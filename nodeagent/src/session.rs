@@ -1,17 +1,16 @@
-//! The agent's session with the leader: it finds the leader, says what the host is, hears what it should be, and
-//! delivers reports.
+//! The agent's session with the leader: finds the leader, describes the host, receives its desired state, and delivers reports.
 //!
 //! ```text
-//!   for each controller: attach ──► refused: not the leader (it may name who is) ──► the next one
+//!   for each controller: attach ──► refused: not the leader (it may name the leader) ──► the next one
 //!                          │
-//!                          ├── Hello ──► Welcome{incarnation, where to beat, and under which key}
-//!                          ├── Stock, when it is asked for
+//!                          ├── Hello ──► Welcome{incarnation, addresses and key for heartbeats}
+//!                          ├── Stock (the host's guests), on request
 //!                          ├── reports ──► Reported
-//!                          ◄── what is new of the assignment, whenever it changes
+//!                          ◄── the new parts of the assignment, whenever it changes
 //!                          └── ended ──► start over, after a short pause
 //! ```
 //!
-//! A lost session stops nothing on the host. Deliberately not here: what to do about an assignment.
+//! A lost session stops nothing on the host. Deliberately not here: acting on an assignment.
 
 use std::{
     fmt, future,

@@ -1,12 +1,12 @@
-//! A host that is shut down or rebooted as planned: the quorum hears that it comes back, and its guests are shut down while libvirt
-//! and the network are still there.
+//! Handles a planned shutdown or reboot of the host. Tells the quorum that the host will come back, and shuts the guests down
+//! while libvirt and the network are still up.
 //!
 //! ```text
 //!   the unit trefoil-guests, when the machine goes down ── socket ──┐
-//!   `trefoil node reboot`, through a controller ── data server ─────┴─► tell the quorum ─► buttons, then plugs ─► off ─► reboot
+//!   `trefoil node reboot`, through a controller ── data server ─────┴─► tell the quorum ─► shut down, then force off ─► reboot
 //! ```
-//! From the first moment on the executor does nothing to machines and only says what became of them: the next agent, after the
-//! boot, starts them. Where no agent runs, the unit's command shuts the guests down by itself.
+//! Once a shutdown has begun, the executor only reports the machines' state and does not act on them. The next agent starts them
+//! after the boot. If no agent is running, the unit's command shuts the guests down itself.
 
 use std::{
     collections::BTreeMap,

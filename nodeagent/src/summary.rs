@@ -1,4 +1,4 @@
-//! The period summary: what the host's load was, condensed from the samples that the heartbeats carry.
+//! Summarizes the host's load over a period, from the samples that the heartbeats carry.
 
 use model::{NodeSummary, Timestamp, telemetry::NodeStatus};
 

@@ -1,10 +1,8 @@
-//! Decides which certificates this host accepts, and which identity it shows to others.
+//! Decides which certificates this host accepts, and which identity it presents.
 //!
-//! Authorities are numbered.
-//! The host refuses any below the highest that it has seen. A lower one belongs to a quorum that was given up, or that
-//! has removed a controller since. Only the recovery key makes a higher one, so nobody else can turn the host away from
-//! its quorum. Only controllers may command this host.
-//! Other hosts may only transfer data.
+//! Certificate authorities are numbered, and the host refuses any below the highest that it has seen. A lower one belongs to a
+//! quorum that was abandoned, or that has removed a controller since. Only the recovery key can create a higher one, so nobody
+//! else can take the host away from its quorum. Only controllers may command this host. Other hosts may only transfer data.
 
 use std::{
     fs, io,

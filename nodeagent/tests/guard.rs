@@ -1,5 +1,5 @@
-//! The guard as a process, with processes that carry a guest's arguments and do nothing: an agent that is stopped or
-//! killed, a guard that is killed or stuck, a lease that comes back. What ran when is read from `/proc`, not asked for.
+//! Tests the guard as a process, against idle processes that have a guest's arguments. The cases: a stopped or killed agent, a
+//! killed or stuck guard, and a lease that is granted again. The tests read from `/proc` what ran when, and ask no process.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! The guard against real QEMU processes while libvirtd hangs, and what becomes of a guest that it has stopped.
+//! Tests the guard against real QEMU processes while libvirtd hangs, and what happens to a guest that it has stopped.
 //!
 //! Needs root, libvirtd and QEMU; without them it counts as skipped.
 #![cfg(feature = "libvirt")]

@@ -1,7 +1,7 @@
-//! The hypervisor's contract against a real libvirtd, private to the test: in namespaces of its own, as a host is.
+//! Runs the hypervisor's contract suite against a real libvirtd. The libvirtd is private to the test, in its own namespaces.
 //!
-//! Needs root, libvirtd and QEMU; without them it counts as skipped. With TREFOIL_TEST_IMAGE naming a bootable
-//! qcow2 image whose guest obeys ACPI, that is tested too; otherwise the disk is blank and its machine only runs a BIOS.
+//! Needs root, libvirtd and QEMU; without them it counts as skipped. If `TREFOIL_TEST_IMAGE` names a bootable qcow2 image whose
+//! guest handles ACPI, that is tested too. Otherwise the disk is blank and the machine only runs a BIOS.
 #![cfg(feature = "libvirt")]
 
 use std::{

@@ -1,7 +1,7 @@
-//! Increments on a real libvirtd with a real guest: much smaller than a full copy, enough to make the machine again on
-//! another host, and refused when a file of the chain is damaged or names what it should not.
+//! Tests incremental backups on a real libvirtd with a real guest. They are much smaller than a full copy, and suffice to restore
+//! the machine on another host. They are refused if a file of the chain is damaged or refers to a file that it should not.
 //!
-//! Needs root, libvirtd, QEMU and TREFOIL_TEST_IMAGE; without them it counts as skipped.
+//! Needs root, libvirtd, QEMU and `TREFOIL_TEST_IMAGE`; without them it counts as skipped.
 #![cfg(feature = "libvirt")]
 
 use std::{fs, process::Command, time::Duration};

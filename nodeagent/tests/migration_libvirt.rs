@@ -1,7 +1,7 @@
-//! Guests that move between two real hosts, each with a libvirtd of its own: through sockets that the test joins, and
-//! through the agents' own connection.
+//! Tests migration between two real hosts, each with its own libvirtd: through sockets that the test relays, and through the
+//! agents' own connection.
 //!
-//! Skipped, with the reason, where `hypervisor_libvirt` is.
+//! It is skipped, with the reason, wherever `hypervisor_libvirt` is skipped.
 #![cfg(feature = "libvirt")]
 
 use std::{

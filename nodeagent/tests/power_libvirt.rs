@@ -1,7 +1,7 @@
-//! What a guest feels when it is rebooted, put to sleep, out of room or paused: real guests on a libvirtd of the test's own.
+//! Tests what a real guest sees when it is rebooted, put to sleep, out of disk space or paused. Uses a private libvirtd.
 //!
-//! Needs root, libvirtd, QEMU, and TREFOIL_TEST_IMAGE naming the image that `image/build.sh` makes.
-//! Without them it counts as skipped. Software emulation is enough.
+//! Needs root, libvirtd, QEMU, and `TREFOIL_TEST_IMAGE` naming the image that `image/build.sh` makes. Without them it counts as
+//! skipped. Software emulation is enough.
 #![cfg(feature = "libvirt")]
 
 use std::{

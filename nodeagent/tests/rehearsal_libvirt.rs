@@ -1,6 +1,7 @@
-//! Rehearsals of backups on a real libvirtd with real guests: what is proof of life, what is not, and that nothing stays.
+//! Tests rehearsals (test boots of backups) on a real libvirtd with real guests: what counts as proof of life, what does not, and
+//! that nothing is left behind.
 //!
-//! Needs root, libvirtd, QEMU and TREFOIL_TEST_IMAGE; without them it counts as skipped.
+//! Needs root, libvirtd, QEMU and `TREFOIL_TEST_IMAGE`; without them it counts as skipped.
 #![cfg(feature = "libvirt")]
 
 use std::{process::Command, sync::Arc, thread, time::Duration};

@@ -1,9 +1,9 @@
-//! The time that a leader stamps into log entries. It runs on CLOCK_BOOTTIME and is steered towards the wall clock (ADR 0028).
+//! The time that a leader stamps into log entries. It runs on `CLOCK_BOOTTIME` and is steered towards the wall clock (ADR 0028).
 //!
-//! A wrong wall clock must not make the cloud's time jump: bills, schedules and expiries depend on it. A controller
-//! that starts goes on from the log's time. It adopts its own wall clock when a majority of the voters has the same
-//! time. From then on the time runs as fast as CLOCK_BOOTTIME, and up to one part in [`FOLLOWS`] faster or slower
-//! until it equals the wall clock again. It is never behind the log's time.
+//! A wrong wall clock must not make the cloud's time jump, because bills, schedules and expiries depend on it. A starting
+//! controller continues from the log's time. It adopts its own wall clock when a majority of the voters has the same time. From
+//! then on the time runs at the rate of `CLOCK_BOOTTIME`, slewed by up to one part in [`FOLLOWS`] until it equals the wall clock
+//! again. It is never behind the log's time.
 
 use std::{
     sync::{Mutex, PoisonError},

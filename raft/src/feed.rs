@@ -1,9 +1,11 @@
-//! The latest changes, entry by entry, for watchers. Every replica keeps the same ones, in memory.
+//! The latest changes, entry by entry, for watchers. Every replica keeps the same window of changes in memory.
 //!
 //! ```text
 //!   apply: index, changed rows ──► window of the newest changes ──► any number of readers, each with its own position
 //! ```
-//! A reader is only an index, not a queue. A slow one therefore costs nothing, and gets an error when the window has moved on.
+//!
+//! A reader has only an index, not a queue. A slow reader therefore costs nothing, and gets an error when the window has moved
+//! past it.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -8,8 +8,8 @@
 //!   linearize ──► one read-index round for all who wait ──► local applied index catches up ──► read(|state| …)
 //! ```
 //!
-//! Deliberately not here: the meaning of entries (model), permissions (controller), the format on disk (storage).
-//! Lease reads do not exist: a read is a read-index round or says that it is stale.
+//! Deliberately not here: the meaning of entries (`model`), permissions (`controller`), the format on disk (`storage`). There are
+//! no lease-based reads: a read either uses a read-index round or is marked as stale.
 
 mod proto {
     #![allow(clippy::all)]

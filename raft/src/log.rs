@@ -1,4 +1,4 @@
-//! Implements openraft's log on the one that storage keeps. Also keeps its last entries in memory.
+//! Implements openraft's log interface on top of the log in `storage`. Also caches the last entries in memory.
 
 use std::{
     fmt::Debug,

@@ -1,7 +1,8 @@
-//! The state machine: the model's `State` in memory, its changed rows to disk, its hash for comparison.
+//! The Raft state machine. It holds the model's `State` in memory, writes changed rows to disk, and has the state's hash for
+//! comparison between replicas.
 //!
-//! A chunk of entries changes memory under the write lock. Its changed rows then go to disk in one write. Only after
-//! that are the proposers answered, and the applied index moves.
+//! A chunk of entries changes the memory under the write lock. Its changed rows then go to disk in one write. Only then do the
+//! proposers get their replies, and the applied index advances.
 
 use std::{
     collections::{BTreeSet, VecDeque},

@@ -1,8 +1,8 @@
-//! Changes of the quorum's members: joining, voting, leaving, handing leadership over. The leader makes them; any
-//! controller takes the request.
+//! Membership changes: adding a learner, promoting it to voter, removing a member, and transferring leadership. Any controller
+//! accepts the request; the leader makes the change.
 //!
 //! ```text
-//!  add_learner ──► learner, catching up ──► promote ──► voter ──► remove ──► gone for ever (a new id comes back)
+//!  add_learner ──► learner, catching up ──► promote ──► voter ──► remove ──► gone for good (rejoining needs a new id)
 //! ```
 
 use std::{

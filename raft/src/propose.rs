@@ -1,14 +1,16 @@
-//! Proposals: limited in number, forwarded to the leader, stamped with its time, answered when they are applied.
+//! Handles proposals: limits their number, forwards them to the leader, stamps them with its time, and replies once they are
+//! applied.
 //!
 //! ```text
 //! propose ─ permit ─┬─ this replica leads: queue ─► one append for all that queued ─► Committed
 //!                   └─ another leads: queue ─► one call for all that queued ─► there: the same
 //! ```
-//! Proposals form a batch while they wait for a turn; no timer is involved. `append` does this on the leader, `forward` on a
+//!
+//! Proposals form a batch while they wait for their turn; no timer is involved. `append` does this on the leader, `forward` on a
 //! follower.
 //!
-//! Errors are exact: `NoQuorum`, `NotLeader` and `Overloaded` mean that nothing was proposed. A proposal with a
-//! request id is tried again here while its proposer waits, because the state machine recognises the request.
+//! Errors are exact: `NoQuorum`, `NotLeader` and `Overloaded` mean that nothing was proposed. A proposal with a request id is
+//! retried here while its proposer waits. That is safe because the state machine recognises a repeated request.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One member of the quorum, from its start to its end.
+//! One member of the quorum, from startup to shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Answers the calls of other controllers. Refuses everybody else before a message is read.
+//! Serves calls from other controllers. Refuses every other caller before it reads a message.
 
 use std::{pin::Pin, time::Duration};
 

@@ -1,10 +1,10 @@
 //! Elects a new leader early when the old leader's process has ended.
 //!
-//! Silence alone may be a slow network, so an election begins only after the lease. But when the stream of entries
-//! breaks and the leader's port then *refuses* a connection, its host is up and nobody listens: the process has
-//! ended. Its leadership has ended too, because a restarted leader must be elected again. The follower then gives up
-//! the lease and asks for a pre-vote. Voters that did not see the same still hold their lease and refuse, so one
-//! follower's error does not disturb a leader that a majority hears.
+//! Silence alone may be a slow network, so an election normally begins only after the leader's lease has expired. But if the
+//! replication stream breaks and the leader's port then *refuses* a connection, the host is up and the process has ended. Its
+//! leadership has ended too, because a restarted leader must be elected again. The follower then drops the lease and starts a
+//! pre-vote. Voters that did not observe the same still honour the lease and refuse. So one follower's mistake does not disturb a
+//! leader that a majority can hear.
 //!
 //! Safety does not depend on leases anywhere: reads are confirmed by a quorum. This module decides only when an
 //! election may begin.

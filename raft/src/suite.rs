@@ -1,4 +1,4 @@
-//! Runs openraft's own test suite for storage on ours.
+//! Runs openraft's own storage test suite against our storage.
 
 use std::sync::Arc;
 

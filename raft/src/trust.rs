@@ -1,7 +1,7 @@
 //! Decides which certificates belong to members of this quorum, for incoming and outgoing connections.
 //!
-//! A certificate names its cluster epoch, and only the recovery key can make an authority of a later one. Meeting a
-//! member of a later epoch therefore proves that the quorum was rebuilt without this one; nothing else does.
+//! A certificate names its cluster epoch, and only the recovery key can create an authority for a later epoch. So contact with a
+//! member of a later epoch proves that the quorum was rebuilt without this controller. Nothing else proves that.
 
 use std::sync::Arc;
 

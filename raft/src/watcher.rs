@@ -1,4 +1,4 @@
-//! Watches a replica: the leader, whether consensus still runs, and whether all replicas are equal.
+//! Monitors a replica: who leads, whether consensus still runs, and whether all replicas have the same state.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Floating IPs and gateways: what people ask of them, and the rule that an address has one owner.
+//! Floating IPs and gateways: users' requests for them, and the rule that an address has one owner.
 //!
-//! A host that is cut off keeps its claim, and yields on the wire to a higher epoch. So an address has one owner as long as
-//! epochs order all claims, and the quorum's owner has the highest.
+//! A partitioned host keeps its claim to an address, but yields on the network to a claim with a higher epoch. So an address has
+//! one owner as long as epochs order all claims, and the owner that the quorum chose has the highest epoch.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

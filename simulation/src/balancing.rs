@@ -1,4 +1,5 @@
-//! A load balancer under steady load, with directors that hear their wish late and two scalers that do not know each other.
+//! Simulates a load balancer under steady load. Its directors get their desired state late, and two independent autoscalers
+//! resize it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! When nothing goes wrong any more, everything that fits must run, and nothing may be left over.
+//! Checks the cloud after all faults have ended: every VM that fits must run, and nothing may be left over.
 
 use model::{
     Capacity, CloudCommand, Command, DiskSource, Node, NodeCommand, NodeId, NodeState, Phase, Status, Vm, VmCommand,

@@ -1,4 +1,4 @@
-//! The parts of a simulated cloud together, and one tick of it.
+//! Combines the parts of a simulated cloud, and advances it by one tick.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

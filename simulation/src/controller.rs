@@ -1,6 +1,6 @@
-//! A controller: a lagging replica, and its telemetry. While it believes that it leads, also the planning loop, the rounds
-//! that confirm its lead, and the sessions with agents. `model` decides everything; this is what `controller/src/lead.rs`,
-//! `hear.rs` and `session.rs` do around it.
+//! A simulated controller: a lagging replica and its telemetry. While it believes that it leads, it also runs the planning loop,
+//! the rounds that confirm its leadership, and the sessions with agents. `model` decides everything. This file mirrors the code
+//! around it in `controller/src/lead.rs`, `heartbeats.rs` and `session.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

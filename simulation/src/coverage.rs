@@ -1,4 +1,4 @@
-//! Counts of what really happened in a run. A run in which nothing went wrong proves nothing.
+//! Counts the events that occurred in a run, because a run in which nothing went wrong proves nothing.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -1,4 +1,4 @@
-//! Chance from a seed, and clocks that drift: the only sources of either in a simulation.
+//! Seeded random numbers and drifting clocks. A simulation has no other source of randomness or time.
 
 /// A random number generator (SplitMix64). It is small, and gives the same numbers on every machine.
 #[derive(Clone, Debug)]

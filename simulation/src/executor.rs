@@ -1,4 +1,5 @@
-//! Joins the product's `Ledger` to a simulated host: looks at it for the ledger, and begins there what the ledger chooses.
+//! Connects the product's `Ledger` to a simulated host: inspects the host for the ledger, and starts the steps that the ledger
+//! chooses.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A host: its guests, the guard that stops them at the end of a lease whatever the agent does, and the ground truth of
-//! what runs. Power may go, the whole machine may freeze, the agent may hang or die.
+//! A simulated host: its guests, its guard, and the ground truth of what runs. The guard stops the guests when the lease expires,
+//! whatever the agent does. The host may lose power or freeze, and its agent may hang or die.
 
 use std::collections::{BTreeMap, BTreeSet};
 

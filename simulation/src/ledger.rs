@@ -1,4 +1,4 @@
-//! Bills computed a second way: from what hosts have reported, entry by entry, without a look at any meter.
+//! Computes bills a second way: from the hosts' reports, entry by entry, without reading any meter.
 
 use std::collections::BTreeMap;
 

@@ -1,19 +1,18 @@
-//! A whole cloud in one thread, from one seed: many hosts, lagging replicas, changing leaders, a network that loses,
-//! delays, reorders and doubles, clocks that drift and step, machines that die, and people who ask for things.
+//! Simulates a whole cloud in one thread, from one seed. It has many hosts, lagging replicas, changing leaders, machines that
+//! die, and users who send requests. The network drops, delays, reorders and duplicates messages. Clocks drift and step.
 //!
 //! ```text
 //!   seed ─► dice ─► faults, people ─► 3 controllers: State::apply, plan, Telemetry  ┐
-//!                                       ▲ │ beats, sessions                         ├─► after every tick: the truth
-//!                                       │ ▼                                         │   after the faults: all is well
+//!                                       ▲ │ beats, sessions                         ├─► after every tick: check the rules
+//!                                       │ ▼                                         │   after the faults: check convergence
 //!                                     hosts: accept, steps, permit, the guard       ┘
 //! ```
 //!
-//! The functions that decide are the product's own, unchanged: everything of `model`. What is simulated is what they
-//! stand in. The same seed is the same run to the last bit, so a failure is replayed with its
-//! story told.
+//! All decisions are made by the product's own code in `model`, unchanged. Only its environment is simulated. The same seed gives
+//! exactly the same run, so a failure can be replayed with a readable trace.
 //!
-//! Deliberately not here: consensus. One log in one order is taken as given; see `quorum`. Real processes under faults
-//! are `jepsen/`. `scale` is apart: no faults, but a million machines.
+//! Deliberately not here: consensus. The simulation assumes one log in one order; see `quorum`. `jepsen/` tests real processes
+//! under faults. `scale` is separate: it has no faults, but a million VMs.
 
 pub mod calm;
 pub mod cloud;

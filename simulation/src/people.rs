@@ -1,4 +1,4 @@
-//! Owners and operators: they ask for anything at any time, and repeat a request when its answer does not come.
+//! Simulated owners and operators. They send any request at any time, and retry when no reply comes.
 
 use std::net::Ipv4Addr;
 

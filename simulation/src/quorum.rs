@@ -1,8 +1,8 @@
 //! The simulated consensus: one log in one order, a leader for each term, and which majority can be reached. Raft itself is
-//! taken as given; `jepsen/` looks at it under faults.
+//! assumed to be correct; `jepsen/` tests it under faults.
 //!
-//! The truth about the log is kept here too: the state after each entry, what each came to, and the hash that every
-//! replica must show at the same index.
+//! This module also keeps the ground truth about the log: the state after each entry, each entry's result, and the hash that
+//! every replica must have at the same index.
 
 use std::collections::BTreeMap;
 

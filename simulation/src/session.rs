@@ -1,4 +1,4 @@
-//! The controller's end of a session with an agent, as `controller/src/session.rs` keeps it.
+//! The controller's end of a session with an agent. It mirrors `controller/src/session.rs`.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,5 @@
-//! Surroundings of every part of a simulated cloud: true time, chance, the network, the log, and what is written down.
+//! The environment that all parts of a simulated cloud share: true time, randomness, the network, the log, and the records of the
+//! run.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Rules about what is true on the hosts, checked after every tick, whatever anybody believes.
+//! Rules about the actual state of the hosts, whatever controllers and agents believe. They are checked after every tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The guard's beats for a silent agent, which prolong the permit that the agent left in force. Same as in
-//! `nodeagent/src/guard/vigil.rs`; the guard's other work is in `host.rs`.
+//! The heartbeats that the guard sends while the agent is silent. They extend the permit that the agent left in force. This
+//! mirrors `nodeagent/src/guard/vigil.rs`; the guard's other work is in `host.rs`.
 
 use model::{
     NodeId,

@@ -1,5 +1,5 @@
-//! The network between controllers and hosts: links that are cut in one direction or both, datagrams that are lost,
-//! late, out of order or doubled, and streams that keep their order and stall while a link is cut.
+//! The network between controllers and hosts. Links can be cut in one direction or both. Datagrams can be lost, delayed,
+//! reordered or duplicated. Streams keep their order, and stall while a link is cut.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

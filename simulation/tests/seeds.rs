@@ -1,5 +1,5 @@
-//! A cloud from each of some seeds, under faults: nothing that must not be ever is, and all is well afterwards. The
-//! environment variable SEEDS asks for more of them; `make simulate` tells the story of one that fails.
+//! Simulates a cloud under faults for each of several seeds. No rule may ever be broken, and the cloud must converge afterwards.
+//! The environment variable `SEEDS` asks for more seeds; `make simulate` prints the trace of one that fails.
 
 use simulation::{coverage::Coverage, run, run_all};
 

@@ -1,4 +1,4 @@
-//! Opens RocksDB with one of two sets of options, because a log and a cache of the log need opposite things.
+//! Opens RocksDB with one of two sets of options. The log and the state tables (a cache of the log) have opposite needs.
 
 use std::path::Path;
 

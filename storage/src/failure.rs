@@ -1,7 +1,7 @@
-//! Handles a failing disk: the controller stops, loudly and at once.
+//! Handles a disk error: the controller reports it and stops at once.
 //!
-//! A failed write or sync is never retried. The kernel marks the pages of a failed sync clean, so that a second sync
-//! succeeds without having written anything; only a restart, which reads what is really there, can be believed.
+//! A failed write or sync is never retried. The kernel marks the pages of a failed sync as clean, so a second sync succeeds
+//! without writing anything. Only a restart, which reads what is really on disk, gives a trustworthy state.
 
 use std::{io::Write, path::PathBuf, sync::Arc};
 

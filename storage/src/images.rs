@@ -1,13 +1,13 @@
 //! Content-addressed blobs of a host: `DIR/images/<blake3 hex>`, written once and never changed.
 //!
-//! A blob gets its name only after all of it was written, hashed and synced. A crash at any moment therefore leaves
-//! either the whole blob or a `.partial` file. Each transfer writes a file of its own, and the first one that is
-//! whole and right gets the name: nobody can block a blob by knowing its digest. An interrupted fetch of this host
-//! continues where it ended; so does a resumable upload, and any other is deleted at once.
-//! Every blob that is opened was hashed by this
-//! process, and is hashed again if its file has changed since.
+//! A blob gets its final name only after it is fully written, hashed and synced. A crash therefore leaves either the whole blob
+//! or a `.partial` file. Each transfer writes its own file, and the first complete and correct file gets the name. So nobody can
+//! block a blob by knowing its digest. An interrupted fetch by this host resumes where it stopped, and so does a resumable
+//! upload. Any other interrupted transfer is deleted at once. This process opens only blobs that it has hashed, and hashes a blob
+//! again if its file has changed since.
 //!
-//! Calls block. Deliberately not here: which blobs are wanted (`model::steps`) and how bytes travel (`nodeagent`).
+//! All calls are blocking. Deliberately not here: which blobs are wanted (`model::steps`) and how they are transferred
+//! (`nodeagent`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,18 +1,20 @@
-//! Storage of controllers and hosts on disk. The only crate that knows RocksDB.
+//! On-disk storage for controllers and hosts. This is the only crate that uses RocksDB.
 //!
 //! A controller's data directory:
+//!
 //! ```text
 //! DATA/raft-log/    the Raft log: synced before it is acknowledged              [`log`]
 //! DATA/state-N/     the state tables: one write per applied batch, no sync      [`state`]
-//! DATA/CURRENT      which N counts; replaced by rename when a snapshot is installed
+//! DATA/CURRENT      which N is in use; replaced by rename when a snapshot is installed
 //! DATA/snapshots/   the last snapshot: hard links into the state tables         [`snapshot`]
 //! ```
-//! The log is the durable part. The tables lag behind it on disk by what has not been flushed; after a crash that is
-//! replayed, so the log is never purged beyond what the tables have flushed ([`state::Flushed`] is the proof).
 //!
-//! A disk error is not retried: after a failed sync the kernel calls the pages clean ([`failure`]).
+//! The log is the durable part. The tables on disk lag behind it by whatever has not been flushed. That part is replayed after a
+//! crash, so the log is never purged beyond what the tables have flushed ([`state::Flushed`] is the proof).
 //!
-//! Deliberately not here: consensus (no openraft type), what the rows mean (model), waiting (no async).
+//! A disk error is not retried, because the kernel marks the pages as clean after a failed sync ([`failure`]).
+//!
+//! Deliberately not here: consensus (no openraft type), the meaning of rows (`model`), and async code.
 
 pub mod images;
 

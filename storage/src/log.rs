@@ -1,13 +1,14 @@
-//! The Raft log: entries by index, the vote, how far it is committed and how far it is purged.
+//! The Raft log: the entries by index, the vote, and the committed and purged positions.
 //!
-//! One writer thread makes writes durable. While it syncs, further writes queue up and share the next sync. There is
-//! one sync for each batch, whatever the load.
+//! One writer thread makes writes durable. While it syncs, further writes queue up and share the next sync. So each batch needs
+//! one sync, whatever the load.
 //!
 //! ```text
 //! append: encode, write (readable now) ──► queue ──► writer: one flush_wal(sync) for all that queued ──► callbacks
 //! ```
-//! Not synced on their own: `committed` (a hint for the restart) and a purge (the order within RocksDB's write-ahead log
-//! puts it before whatever is synced next).
+//!
+//! Two writes get no sync of their own. `committed` is only a hint for a restart. A purge becomes durable with the next sync,
+//! because RocksDB's write-ahead log keeps writes in order.
 
 use std::{
     ops::Range,

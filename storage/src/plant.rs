@@ -1,10 +1,10 @@
-//! Begins a quorum from the remains of another: reads the data of a stopped controller, and plants a state as the
-//! whole of a new quorum.
+//! Starts a new quorum from the remains of an old one. Reads the data of a stopped controller, and plants a state: writes it as
+//! the entire data of a new quorum.
 //!
-//! A planted directory holds the state at a position of its own. Its log was purged up to there, as if a snapshot
-//! covered everything before. A controller that opens it is the only voter. Reading the remains does not change their
-//! content. But their log is opened as a controller opens it, which writes files of the database, so it must be done
-//! as the controller's user.
+//! A planted directory holds the state at a log position of its own. Its log is purged up to that position, as if a snapshot
+//! covered everything before. A controller that opens the directory is the only voter. Reading the old data does not change its
+//! content. But the old log is opened as a controller would open it, which writes database files. So this code must run as the
+//! controller's user.
 
 use std::{path::Path, sync::mpsc};
 

@@ -1,5 +1,5 @@
-//! Format of one log slot, of the vote and of the membership. It is our own, so that the library that runs consensus
-//! may change its types without changing what is on disk.
+//! The on-disk format of a log slot, the vote and the membership. The format is our own, so that the Raft library can change its
+//! types without changing what is on disk.
 //!
 //! ```text
 //! record = version u8 | kind u8 | term u64 | leader u64 | index u64 | body | checksum [u8; 8]     integers big-endian

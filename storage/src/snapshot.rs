@@ -1,11 +1,12 @@
-//! Snapshots: a directory of files that RocksDB never changes again, with a manifest that says what they are.
+//! Snapshots. Each is a directory of immutable RocksDB files, with a manifest that describes them.
 //!
 //! ```text
 //! build:   building-N  ◄─ checkpoint (hard links) ─ manifest last ─► rename snapshot-INDEX-N
 //! receive: incoming-N  ◄─ bytes of all files in order ─ each verified and synced ─► rename snapshot-INDEX-N
 //! ```
-//! A snapshot is streamed as its files, never as one value. The newest one is kept; an older one disappears when
-//! nobody reads it any more. What an interrupted build or transfer leaves is removed at the next start.
+//!
+//! A snapshot is streamed as its files, never as one value. The newest snapshot is kept; an older one is deleted when it has no
+//! readers left. Leftovers of an interrupted build or transfer are removed at the next start.
 
 use std::{
     fs::{self, File},

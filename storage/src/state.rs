@@ -1,10 +1,10 @@
 //! The state tables on disk: the rows of the model's `State`, their log position, and the membership.
 //!
-//! Each applied batch is one atomic write without a sync. The tables on disk therefore have some earlier applied
-//! position. The log is replayed from there, and never purged beyond it: [`Flushed`] is the only way to purge.
+//! Each applied batch is one atomic write without a sync. The tables on disk may therefore be at an earlier applied position. The
+//! log is replayed from there, and never purged beyond it: a purge requires a [`Flushed`].
 //!
-//! `DATA/CURRENT` names the directory in use. A received snapshot becomes a new directory beside it, is loaded and
-//! checked, and only then named.
+//! `DATA/CURRENT` names the directory in use. A received snapshot becomes a new directory beside it. `DATA/CURRENT` switches to
+//! that directory only after it has been loaded and checked.
 
 use std::{
     fs,

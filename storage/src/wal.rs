@@ -1,8 +1,8 @@
 //! Checks RocksDB's write-ahead log before it is opened.
 //!
-//! In the last 32 KiB of the file RocksDB takes a damaged length for a torn tail, and silently drops the acknowledged
-//! records behind it. A tail that a crash tore has nothing intact behind the tear, so an intact record there means
-//! damage. (The file systems in use write data before they extend a file over it, so a crash leaves no such record.)
+//! In the last 32 KiB of the file, RocksDB mistakes a corrupt length for a torn tail, and silently drops the acknowledged records
+//! after it. A crash leaves nothing intact after the tear, so an intact record there means corruption. (The file systems in use
+//! write data before they extend a file over it, so a crash leaves no such record.)
 //!
 //! The format is that of RocksDB's `db/log_format.h`: blocks of 32 KiB with records that do not cross them,
 //! `masked crc32c of type and payload u32 | length u16 | type u8 | payload`, little-endian. Log files are not recycled

@@ -1,6 +1,6 @@
-//! What a controller of this version leaves on its disk, kept as files: log, state tables and a snapshot. Every later
-//! version reads them and comes to the same state. `UPDATE=1 cargo test -p storage --test golden` writes them anew, which
-//! after a release means that an upgrade is broken.
+//! Golden files of what a controller of this version leaves on disk: log, state tables and a snapshot. Every later version must
+//! read them and reach the same state. `UPDATE=1 cargo test -p storage --test golden` rewrites them. If that is needed after a
+//! release, upgrades are broken.
 
 use std::{
     fs,

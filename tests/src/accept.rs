@@ -1,8 +1,8 @@
-//! `make accept`: tries what the product promises, on clouds that it makes and removes again. A line for each promise: what was
-//! tried, the bar, what was seen, the verdict.
+//! `make accept`: the acceptance tests. They test the product's promises on temporary clouds. Each promise gets one line of
+//! output: what was tested, the pass criterion, the observation, the verdict.
 //!
-//! A part is a file with its [`Line`]s. The attempts are plain functions, which the process tests call too: they panic with
-//! what is wrong, or return what they have seen.
+//! Each part is a file with its [`Line`]s. The checks are plain functions, which the process tests call too. They panic with what
+//! is wrong, or return their observation.
 
 use std::{
     any::Any,

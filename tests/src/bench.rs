@@ -1,8 +1,8 @@
-//! Measurements of a real three-controller cloud, beside a three-member etcd on the same disk in the same minutes, and
-//! of machines beside plain libvirt on the same host.
+//! Benchmarks. A real three-controller cloud is compared with a three-member etcd, on the same disk in the same minutes. Machines
+//! are compared with plain libvirt on the same host.
 //!
-//! Absolute figures tell about the machine; the ratios tell about the code. Each cell is measured in several rounds,
-//! the two systems in turn, so that what else the machine does falls on both.
+//! Absolute figures describe the hardware; the ratios describe the code. Each cell of the result table is measured in several
+//! rounds. The two systems alternate, so that background load affects both.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,4 @@
-//! A real Chromium, driven over WebDriver. Things are found as a screen reader finds them: by role and name.
+//! A real Chromium, driven over `WebDriver`. Elements are found by role and name, as a screen reader finds them.
 
 use std::{
     cell::Cell,

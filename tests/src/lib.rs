@@ -1,7 +1,7 @@
-//! Drivers of the real binaries: the demonstration, the measurements, what the product promises, and the harness of the process
+//! Code that drives the real binaries: the demonstration, the benchmarks, the acceptance tests, and the harness of the process
 //! tests.
 //!
-//! The tests themselves are in `tests/`, one file a subject.
+//! The tests themselves are in `tests/`, one file per subject.
 
 pub mod accept;
 pub mod bench;

@@ -1,4 +1,4 @@
-//! Machines with systemd, made on this machine by `scripts/machines`, to install the product on as a person does.
+//! Containers with systemd, started by `scripts/machines`. Tests install the product on them as a person would.
 
 use std::{
     fs,

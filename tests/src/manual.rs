@@ -1,5 +1,5 @@
-//! The commands of docs/operating.md, as a reader copies them. A block that a test runs has a name after its language, which no page
-//! shows: ```` ```sh first-controller ````.
+//! Extracts the commands of docs/operating.md, as a reader would copy them. A code block that a test runs has a name after its
+//! language, which the rendered page does not show: ```` ```sh first-controller ````.
 
 use std::{cell::RefCell, collections::BTreeMap, path::Path};
 

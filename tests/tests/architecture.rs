@@ -1,5 +1,5 @@
-//! The picture in ARCHITECTURE.md, held by a test: who may import whom, what `model` may not touch, what no file of
-//! this repository may carry; and that the manual knows every setting.
+//! Enforces ARCHITECTURE.md: which crate may import which, what `model` may not use, and what no file of this repository may
+//! contain. Also checks that the manual lists every setting.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Load balancers by the command line. Simulated directors spread nothing: `make demo` has a real one.
+//! Tests load balancers through the command line. Simulated directors forward no traffic; `make demo` has a real one.
 
 use tests::stage::{Stage, until};
 

@@ -1,6 +1,6 @@
-//! Datagrams at a real controller's port: recorded, cut, changed, none of them is answered or believed twice; at whatever address
-//! of its machine it is asked, it answers from there; and what they tell a leader of its own clock. A controller's clock that is
-//! wrong from the start.
+//! Tests heartbeats at a real controller's port. Replayed, truncated or altered datagrams are neither answered nor believed. A
+//! controller answers from the address that it was contacted at. Heartbeats show a leader that its own clock drifts. One test
+//! starts a controller with a wrong clock.
 
 use std::{net::UdpSocket, path::Path, process::Command, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The demonstration runs as a test where the machine can carry it: real libvirt, real guests, real networks.
+//! Runs the demonstration as a test, if the machine supports it: real libvirt, real guests, real networks.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A disk that fails under a controller: it stops loudly, tries nothing again, and nothing acknowledged is lost.
+//! Tests a controller whose disk fails: it stops with a clear error, retries nothing, and loses nothing that was acknowledged.
 
 use std::{
     os::unix::process::ExitStatusExt,

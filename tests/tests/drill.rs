@@ -1,5 +1,5 @@
-//! `trefoil drill` on a cloud of simulated hosts: it proves what it says, heals when it is stopped, and is never green
-//! without proof.
+//! Tests `trefoil drill` on a cloud of simulated hosts. A drill proves its claims, repairs its faults when it is interrupted, and
+//! never passes without proof.
 
 use std::{
     fs,

@@ -1,4 +1,5 @@
-//! What a stopped controller has on its disk is shown as it is, and left as it is; what cannot be believed is refused.
+//! Tests the dump of a stopped controller's disk: the data is shown accurately and not modified, and untrustworthy data is
+//! refused.
 
 use std::{collections::BTreeMap, path::Path};
 

@@ -1,4 +1,5 @@
-//! One tenant never costs the others anything: what a member with a valid token does on purpose, and what others then see.
+//! Tests that one tenant cannot harm the others: a member with a valid token misbehaves on purpose, and the tests check what the
+//! others see.
 
 use std::{
     fs,

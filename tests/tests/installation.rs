@@ -1,5 +1,5 @@
-//! Three machines with systemd, installed by the manual's own commands; then what happens to such machines: restarts, another
-//! program, a lost controller, a lost quorum.
+//! Installs three machines with systemd by the manual's own commands. Then tests restarts, a replaced binary, a lost controller
+//! and a lost quorum.
 
 use std::{fs, path::Path, process::Command};
 

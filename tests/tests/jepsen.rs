@@ -1,4 +1,4 @@
-//! Short runs of the Jepsen-style tests; `make jepsen` is the standing one.
+//! Short runs of the Jepsen-style tests; `make jepsen` is the regular run.
 
 use jepsen::{
     cluster::{shim::Shim, switch::Switch},

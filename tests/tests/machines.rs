@@ -1,4 +1,4 @@
-//! Machines on simulated hosts: their whole life, and what does not happen to them when processes die.
+//! Tests machines on simulated hosts: their whole life cycle, and that they are unaffected when processes die.
 
 use api::{
     client::new_request_id,

@@ -1,4 +1,4 @@
-//! Machines on simulated hosts that go from one to another, by the commands that an operator types.
+//! Tests the migration of machines between simulated hosts, through the commands that an operator types.
 
 use std::collections::BTreeSet;
 

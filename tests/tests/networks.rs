@@ -1,4 +1,4 @@
-//! Addresses, security groups and the hosts' own networks, by the command line.
+//! Tests addresses, security groups and the hosts' own networks, through the command line.
 
 use tests::stage::{Stage, until};
 

@@ -1,4 +1,4 @@
-//! Nodes that are not heard, looked at by real controllers and agents: a dead one is told from one that hangs.
+//! Tests the probing of silent nodes, with real controllers and agents. The probe distinguishes a dead node from a hung one.
 
 use serde_json::Value;
 use tests::stage::{Stage, until};

@@ -1,4 +1,4 @@
-//! Controllers as processes: made, killed, wiped, added, removed. Nothing that was acknowledged is lost.
+//! Creates, kills, wipes, adds and removes controller processes, and checks that nothing acknowledged is lost.
 
 use std::sync::{
     Arc,

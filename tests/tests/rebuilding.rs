@@ -1,5 +1,5 @@
-//! Quorums that are made again: from a backup when all controllers are lost, from one survivor when a majority is. Hosts
-//! and people know them again, no machine runs twice, and what is left of the old quorum is shut out for ever.
+//! Tests rebuilding a quorum: from a backup when all controllers are lost, and from one survivor when a majority is lost. Hosts
+//! and users accept the new quorum, no machine runs twice, and the remains of the old quorum are fenced permanently.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 

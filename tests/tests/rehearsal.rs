@@ -1,5 +1,5 @@
-//! Rehearsals of backups on simulated hosts: what an owner sees of them, and that they survive the death of the leader
-//! and of the host that has them.
+//! Tests rehearsals (test boots of backups) on simulated hosts: what an owner sees of them, and that they survive the death of
+//! the leader and of their host.
 
 use serde_json::{Value, json};
 use tests::stage::{Stage, TENANT, until};

@@ -1,4 +1,4 @@
-//! What comes from outside: retries, mistakes, nonsense. One clear sentence and a stable code; nothing is lost.
+//! Tests retried, invalid and malformed requests. An error is one clear sentence with a stable code, and nothing is lost.
 
 use std::{
     io::Write,

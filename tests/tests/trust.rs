@@ -1,5 +1,6 @@
-//! Who is believed: a thief with the whole directory of a removed controller ends nothing, a host is no controller, keys are renewed and
-//! the authority exchanged while all goes on, and who was off meanwhile or was fenced by mistake comes back.
+//! Tests authentication. A thief with the whole directory of a removed controller can shut nothing down. A host cannot act as a
+//! controller. Keys and the authority are rotated without interruption. A member that was off meanwhile, or was fenced by
+//! mistake, can rejoin.
 
 use api::{
     proto::{GetImageBytesRequest, node_data_client::NodeDataClient},

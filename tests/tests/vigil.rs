@@ -1,4 +1,4 @@
-//! An agent that is away: its guard, a process of its own, speaks for the host.
+//! Tests that the guard, a separate process, sends the host's heartbeats while the agent is down.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! A watch tells every change once, in order, across the death of controllers, and nobody more than they may see.
+//! Tests that a watch delivers every change once and in order, even when controllers die, and only what its user may see.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! The one program: joins the commands of `cli` and `lab`, runs one, and ends with its exit status.
+//! The single binary: combines the commands of `cli` and `lab`, runs one, and exits with its status.
 //!
-//! `arguments` defines the whole command line, `completion` teaches it to a shell, `logging` writes the log.
+//! `arguments` defines the whole command line, `completion` generates shell completions, `logging` writes the log.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Logging on the error stream, controlled by `TREFOIL_LOG`: a server always logs, a client when it is asked to.
+//! Logging to stderr, controlled by `TREFOIL_LOG`. A server always logs; a client logs only on request.
 
 use std::{
     fmt,

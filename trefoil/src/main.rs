@@ -1,4 +1,4 @@
-//! `trefoil`: the program that a person runs. Tests can link everything it does: see the library.
+//! The entry point of `trefoil`. All its code is in the library, so that tests can link it.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `trefoil man`: makes manual pages of the commands' help.
+//! `trefoil man`: generates manual pages from the commands' help.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! The command line as a whole: every command parses, explains itself, and ends with the status of its error.
+//! Tests the whole command line: every command parses, has help, and exits with the status of its error.
 
 use std::collections::BTreeSet;
 

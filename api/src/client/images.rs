@@ -1,7 +1,7 @@
-//! Image bytes to and from the cloud: streams with progress, tried again when a controller is lost.
+//! Uploads and downloads images as streams with progress reports, and retries when a controller is lost.
 //!
-//! Not here: what is in the bytes. The caller knows format, size and digest before an import; an export returns the
-//! digest of what was written, for the caller to compare.
+//! Not here: the contents of an image. The caller knows format, size and digest before an import. An export returns the digest of
+//! the written bytes, for the caller to compare.
 
 use std::{
     fs::File,

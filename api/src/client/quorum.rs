@@ -1,5 +1,5 @@
-//! Exchanges the cloud's authority, and downloads backups of the quorum. A backup has its name only when it is whole
-//! and verified.
+//! Rotates the cloud's certificate authority, and downloads backups of the quorum. A backup file gets its final name only when it
+//! is complete and verified.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! Lists machines as one stream, which continues where it broke.
+//! Lists VMs as one stream, which resumes after an interruption.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A watch, opened at whichever controller answers. It tells a quiet controller from one that has silently ended.
+//! A watch (a stream of changes) on whichever controller answers. It distinguishes an idle controller from one that died
+//! silently.
 
 use std::time::Duration;
 

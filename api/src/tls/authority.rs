@@ -3,11 +3,12 @@
 //!
 //! ```text
 //!   recovery key (the operator's, on paper) ── signs ──► authority 0.1 ── signs ──► controller-1, node-1, …
-//!        its certificate: everybody trusts it        └──► authority 0.2, when 0.1 was exchanged
-//!                                                    └──► authority 1800000000.1, when the quorum was made again
+//!        its certificate: everybody trusts it        └──► authority 0.2, when 0.1 was replaced
+//!                                                    └──► authority 1800000000.1, when the quorum was rebuilt
 //! ```
-//! Controllers hold the key of the authority, and so does anybody who took one away. Certificates by that key are not
-//! valid any more as soon as there is a higher authority, and only the recovery key makes one.
+//!
+//! Controllers hold the authority's key, and so does anybody who has stolen a controller. Certificates signed with that key
+//! become invalid as soon as an authority with a higher number exists. Only the recovery key can create one.
 
 use std::{fmt, path::Path, str::FromStr};
 

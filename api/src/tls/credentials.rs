@@ -1,4 +1,5 @@
-//! The identity that a process shows to others, which can be replaced while connections are open; and the TLS side of servers.
+//! The TLS identity that a process presents, and the TLS side of servers. The identity can be replaced while connections are
+//! open.
 
 use std::{
     fmt, io,

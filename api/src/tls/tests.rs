@@ -1,4 +1,4 @@
-//! Certificates, identities and connections, tried over real sockets.
+//! Tests certificates, identities and connections over real sockets.
 
 use std::{os::unix::fs::PermissionsExt, sync::Arc};
 

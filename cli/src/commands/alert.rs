@@ -1,4 +1,4 @@
-//! `trefoil alert`: what needs a person now.
+//! `trefoil alert`: lists the conditions that need an operator's attention now.
 
 use api::{error::ApiError, proto::Alert};
 use clap::Subcommand;

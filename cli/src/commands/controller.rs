@@ -1,4 +1,4 @@
-//! `trefoil controller`: makes a cloud, joins one, runs a controller, and shows what a stopped one has on its disk.
+//! `trefoil controller`: creates a cloud, joins one, runs a controller, and dumps a stopped controller's disk.
 
 use std::{fs::File, net::SocketAddr, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! `trefoil flavor`: the sizes that machines may have, and how they weigh on the bill.
+//! `trefoil flavor`: the sizes that machines may have, and their billing weights.
 
 use api::{
     error::ApiError,

@@ -1,4 +1,4 @@
-//! `trefoil gateway`: hosts that lead a whole network out.
+//! `trefoil gateway`: hosts that route a whole network's outbound traffic.
 
 use api::{
     error::ApiError,

@@ -1,6 +1,6 @@
 //! `trefoil login`: gets a session for the command line from the web console, for people who use single sign-on.
 //!
-//! The browser brings a token that works once to a port of loopback (RFC 8252, section 7.3). So its history holds no secret.
+//! The browser delivers a one-time token to a loopback port (RFC 8252, section 7.3). So the browser's history holds no secret.
 
 use std::{
     io::IsTerminal,

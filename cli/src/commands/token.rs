@@ -1,4 +1,4 @@
-//! `trefoil token`: further tokens of a user, with fewer rights or an end.
+//! `trefoil token`: additional tokens of a user, with fewer rights or an expiry time.
 
 use std::time::Duration;
 

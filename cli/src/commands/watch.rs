@@ -1,4 +1,4 @@
-//! `trefoil watch`: prints one line per change, and continues at another controller when one ends.
+//! `trefoil watch`: prints one line per change, and continues at another controller when its controller goes down.
 
 use std::{ops::ControlFlow, time::Duration};
 

@@ -1,6 +1,6 @@
-//! Takes the disk out of a tar archive: the one that an OVA's descriptor names (DMTF DSP0243), or the archive's only file.
+//! Extracts the disk from a tar archive: the file that an OVA's descriptor names (DMTF DSP0243), or the archive's only file.
 //!
-//! Members are read through a pipe, so their names never become paths on this machine.
+//! Archive members are read through a pipe, so their names never become paths on this machine.
 
 use std::{collections::BTreeMap, fs::File, process::Command};
 

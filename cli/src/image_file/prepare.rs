@@ -1,4 +1,4 @@
-//! Makes an image of what people bring (ADR 0051).
+//! Turns a user's file or URL into an image (ADR 0051).
 //!
 //! ```text
 //! file or URL ─► vendor's digest ─► unpack, as often as needed ─► convert to qcow2 ─► check, and read the partition table

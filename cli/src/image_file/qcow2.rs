@@ -1,8 +1,9 @@
-//! A qcow2 image, read as in QEMU's docs/interop/qcow2.txt: the disk that it holds, and whether all that its tables name is in
-//! the file. Half a download has a good header, and a machine made from it runs with an empty console.
+//! Parses a qcow2 image as specified in QEMU's docs/interop/qcow2.txt. Finds the disk that it holds, and checks that everything
+//! its tables refer to is in the file. A truncated download has a valid header, and a machine made from it runs with an empty
+//! console.
 //!
-//! An image that points at other files (a backing file, external data) is refused: the cloud would get a part of a disk, or
-//! read a host's files for a guest.
+//! An image that refers to other files (a backing file, external data) is refused. The cloud would get only a part of a disk, or
+//! would let a guest read a host's files.
 
 use std::{fs::File, os::unix::fs::FileExt};
 

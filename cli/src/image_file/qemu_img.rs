@@ -1,6 +1,7 @@
-//! Reads disks by `qemu-img`, with limits on memory and processor time, and never as root (ADR 0051).
+//! Reads disks with `qemu-img`, with limits on memory and processor time, and never as root (ADR 0051).
 //!
-//! The format is always named, and the files are passed open. Errors are the rest of a sentence that begins with the image's name.
+//! The format is always given explicitly, and the files are passed as open descriptors. An error message continues a sentence
+//! that begins with the image's name.
 
 use std::{
     fs::{File, Permissions},

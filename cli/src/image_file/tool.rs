@@ -1,6 +1,6 @@
-//! Runs the programs that fetch and unpack images, and keeps their output in files without a name.
+//! Runs the programs that fetch and unpack images, and keeps their output in anonymous temporary files.
 //!
-//! Errors are the rest of a sentence that begins with the image's name.
+//! An error message continues a sentence that begins with the image's name.
 
 use std::{
     fs::File,

@@ -3,9 +3,9 @@
 //! | field | meaning |
 //! | --- | --- |
 //! | `_do` | the call and its fixed fields, on the button: `SetVmPower?wanted=stopped` |
-//! | `_each` | `ID NAME` of each ticked machine; the call is made for each |
+//! | `_each` | `ID NAME` of each selected VM; the call is made for each |
 //! | `_then` | the page to show afterwards; `{id}` is the id in the reply |
-//! | `_sure`, `_confirm` | what the person must type, and has typed |
+//! | `_sure`, `_confirm` | the text that the user must type to confirm, and the text that was typed |
 //! | `_form` | which form of the page was sent |
 //! | `_request` | makes the request id, so that a form that is sent twice counts once |
 

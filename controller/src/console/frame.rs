@@ -1,4 +1,4 @@
-//! The frame around every page: navigation, tenant, search, and what became of the last form.
+//! The frame around every page: navigation, tenant, search, and the result of the last form.
 
 use hyper::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};

@@ -1,4 +1,4 @@
-//! The first page: what needs attention, and what is used. It works without a majority of the controllers.
+//! The start page: what needs attention, and resource usage. It works without a majority of the controllers.
 
 use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! Pages of tenants, of users and their tokens, and of what they did.
+//! Pages for tenants, for users and their tokens, and for the audit trail.
 
 use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};

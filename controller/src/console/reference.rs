@@ -1,4 +1,4 @@
-//! The page `/api`: the OpenAPI document for people, one noun at a time.
+//! The page `/api`: shows the OpenAPI document in readable form, one kind of resource at a time.
 
 use std::collections::BTreeSet;
 

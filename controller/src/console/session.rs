@@ -1,4 +1,4 @@
-//! Signing in and out. A session is a token of its own in a cookie, so every controller knows it.
+//! Signs users in and out. A session is a separate token, kept in a cookie, so every controller recognises it.
 
 use api::{
     client::{TOKEN_KEY, new_request_id},

@@ -1,4 +1,4 @@
-//! One request for a page: who asks, what the address and the form say, and calls of the API in that user's name.
+//! One request for a page: the user, the values in the URL and the form, and API calls on that user's behalf.
 
 use api::{RequestId, error::ApiError, proto};
 use bytes::Bytes;

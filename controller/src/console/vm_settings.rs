@@ -1,4 +1,4 @@
-//! The page of what is seldom changed of a machine: name, flavor, protection, disks and network cards.
+//! The page for a VM's rarely changed settings: name, flavor, protection, disks and network cards.
 
 use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! Pages of machines: the list, a new one, one of them, and its consoles.
+//! Pages for VMs: the list, the creation form, a VM's details, and its consoles.
 
 use api::{error::ApiError, proto, quantity::duration_text, size_text};
 use hyper::{Response, StatusCode};

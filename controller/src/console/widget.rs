@@ -1,4 +1,4 @@
-//! Small parts that several pages have.
+//! Small components that several pages share.
 
 use api::{invoice::decimal, moment::moment_text};
 use maud::{Markup, html};

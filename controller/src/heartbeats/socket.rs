@@ -1,5 +1,5 @@
-//! The heartbeat socket (UDP). A reply leaves from the address that the heartbeat came to: an agent accepts no other,
-//! and the kernel would use the machine's first address.
+//! The heartbeat socket (UDP). A reply is sent from the address that the heartbeat was sent to, because an agent accepts no
+//! other. By default the kernel would use the machine's first address.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},

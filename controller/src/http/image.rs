@@ -1,4 +1,4 @@
-//! The bytes of images over HTTP. They stream through the calls that gRPC has for them, and no controller stores them.
+//! Transfers images over HTTP. The bytes stream through the same calls as for gRPC, and no controller stores them.
 
 use std::{convert::Infallible, ops::Range};
 

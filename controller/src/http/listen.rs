@@ -1,4 +1,4 @@
-//! The listeners for people: a TCP port with TLS, and a unix socket without, for a proxy on the same machine.
+//! The HTTP listeners for users: a TCP port with TLS, and a unix socket without TLS for a proxy on the same machine.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

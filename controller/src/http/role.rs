@@ -1,4 +1,4 @@
-//! The least role that each call needs, for the API's description. The gate and `model::access` enforce it.
+//! The minimum role that each call needs, for the API's description. `gate` and `model::access` enforce it.
 
 use model::{Role, Scope, TenantId};
 

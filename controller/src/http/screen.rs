@@ -1,4 +1,4 @@
-//! The graphical console over a WebSocket (RFC 6455). VNC is a stream of bytes, so the borders of messages mean nothing.
+//! The graphical console over a WebSocket (RFC 6455). VNC is a byte stream, so message boundaries have no meaning.
 
 use std::{io, time::Duration};
 

@@ -1,6 +1,7 @@
-//! Shares the connections of a listener out: among addresses until they show a token, and among tenants from then on.
+//! Limits a listener's connections: per source address until a connection presents a token, and per tenant from then on.
 //!
-//! So strangers take nothing from who is signed in, and neither one address nor one tenant closes the port for the others.
+//! So unauthenticated clients cannot crowd out signed-in users, and no single address or tenant can block the port for the
+//! others.
 
 use std::{
     net::{IpAddr, Ipv6Addr},

@@ -1,4 +1,4 @@
-//! The public API over gRPC: one line a call; the work is in `service`.
+//! The public API over gRPC, one line per call. `service` does the work.
 
 use std::pin::Pin;
 

@@ -1,4 +1,4 @@
-//! The ways into a guest that need no network. Calls go to the machine's host; only their audit records enter the log.
+//! Access to a guest without using its network. Calls go to the VM's host; only their audit records enter the log.
 
 use std::{sync::Arc, time::Duration};
 

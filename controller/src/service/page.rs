@@ -1,4 +1,4 @@
-//! Pages: how many rows, and where the next page begins.
+//! Pagination: the number of rows on a page, and where the next page begins.
 
 use api::error::ApiError;
 

@@ -1,4 +1,5 @@
-//! Disks that nodes set aside: listed, copied into images, deleted. For operators, because a node's folder knows no tenants.
+//! Lists quarantined disks, copies them into images, and deletes them. Only operators may do so, because a node's quarantine
+//! folder does not record tenants.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Rehearsals of a restore, requested by the name of a backup or of its machine.
+//! Rehearsals (test boots of a backup), requested by the name of a backup or of its VM.
 
 use api::{error::ApiError, proto};
 use model::{Command, Image, ImageCommand, State, Vm};

@@ -1,4 +1,4 @@
-//! Checks that an address has one owner: MAC, IP and VNI in what the cloud lists at any index, and IPs also on the hosts.
+//! Checks that every address has one owner: MAC, IP and VNI in the cloud's lists at any log index, and IPs also on the hosts.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Checks in every answer that no host has promised more than it has and no tenant uses more than its quota, and that
-//! everything is given back at the end.
+//! Checks in every answer that no host has reserved more than its limit and no tenant uses more than its quota. Also checks that
+//! everything is released at the end.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A floating IP has one owner. Of two hosts that answer for it the lower epoch yields, so epochs must order all its owners.
+//! Checks that a floating IP has one owner. If two hosts answer for it, the lower epoch yields, so epochs must order all owners.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Checks the leases of hosts as locks: a machine that must not run twice runs on one host at any instant, and no older
-//! placement of it runs after a newer one. Tolerance: none, since one clock orders everything.
+//! Checks that host leases work as locks. A machine that must not run twice runs on at most one host at any instant, and an older
+//! placement never runs after a newer one. There is no tolerance, because one clock orders all events.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Checks that an acknowledged image has all its bytes: at every export, and after calm on as many hosts as it should be.
+//! Checks that an acknowledged image is complete at every export, and has all its replicas once the faults have ended.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Checks that the bill is the integral of what was used: each line is exact to the unit, no moment is charged twice, every
-//! status that anybody saw is charged from the millisecond at which the cloud says that it began, and nobody is charged before
-//! a host ran anything.
+//! Checks that the bill is the integral of the usage. Each line is exact to the unit, and no moment is charged twice. Every
+//! observed status is charged from the millisecond at which the cloud says it began. Nothing is charged before a host ran
+//! anything.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Checks what the controllers' disks hold after a run, against each other and against what clients were told: an oracle that
-//! does not believe the API.
+//! Compares the controllers' disks after a run with each other and with the answers that clients got. This oracle does not trust
+//! the API.
 //!
-//! The disks also tell what clients could not know: a request is in the state's memory of requests, or it never happened.
+//! The disks also resolve unknown outcomes: a request is either among the state's remembered requests, or it never happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 

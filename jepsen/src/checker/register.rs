@@ -1,8 +1,8 @@
-//! Searches for an order in which one register explains everything that clients of one key saw.
+//! Checks linearizability: searches for an order of operations on one register that explains all that a key's clients saw.
 //!
-//! The algorithm of Wing and Gong (1993) with the memory of Lowe (2017): calls are tried in turn, each at a point
-//! between its start and its end; a set of operations already taken together with the register's value is never
-//! tried twice. Operations with unknown outcome may be taken at any later point, or never.
+//! It uses the algorithm of Wing and Gong (1993) with the memoization of Lowe (2017). Calls are tried in turn, each at a point
+//! between its start and its end. The same set of linearized operations with the same register value is never tried twice. An
+//! operation with unknown outcome may take effect at any later point, or never.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,5 +1,5 @@
-//! Checks that a request is carried out once, however often it is sent: its retries get its first answer, and another request
-//! under its id is refused.
+//! Checks that a request is executed once, however often it is sent. Retries get the first answer, and a different request with
+//! the same id is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 

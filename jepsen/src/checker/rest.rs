@@ -1,5 +1,5 @@
-//! Checks that after calm every machine rests: what was asked for is so, what was deleted is gone, and every controller says
-//! so.
+//! Checks that every machine converges once the faults have ended: it is in the requested state, or gone if it was deleted, on
+//! every controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 

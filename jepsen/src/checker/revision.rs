@@ -1,7 +1,7 @@
 //! Checks registers a second way, in linear time: the log index in each answer must move forwards in real time.
 //!
-//! This check believes the indexes that the cloud tells, which the search in `register` does not need: the two can be wrong in
-//! different ways.
+//! This check trusts the indexes that the cloud reports, and the search in `register` does not use them. So the two checks can be
+//! wrong in different ways.
 
 use std::collections::HashMap;
 

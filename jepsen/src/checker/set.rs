@@ -1,4 +1,4 @@
-//! Checks that every acknowledged element is there for ever, and that every element was asked for.
+//! Checks that no acknowledged element of the set is ever lost, and that every element was added by a client.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Operations made by hand, for the histories on which checkers are tried.
+//! Builds operations by hand, for the histories in the checkers' own tests.
 
 use serde_json::Value;
 

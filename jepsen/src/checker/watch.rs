@@ -1,8 +1,8 @@
-//! Checks watches: every change is told once, in order, with none missing, the same by every controller, and with all that was
-//! acknowledged.
+//! Checks watches: every change is delivered once, in order and without gaps. All controllers deliver the same changes, including
+//! every acknowledged one.
 //!
-//! Each operation is one message: it covers the indexes after `after`, which was asked for, up to `rev`, and its events lie
-//! between. An event that one stream tells of an index must come from every other stream that covers the index.
+//! Each operation is one message. It covers the indexes from the requested `after` (exclusive) up to `rev`, and its events lie in
+//! that range. An event that one stream has at an index must be in every other stream that covers the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The hosts of a cluster: agents with simulated guests, so that a power cut costs no machine.
+//! The hosts of a cluster. They are agents with simulated guests, so that a power cut needs no real machine.
 
 use std::{
     fs::OpenOptions,

@@ -1,4 +1,4 @@
-//! Changes the members of the quorum, and what stands between them and the machine, while clients work.
+//! Changes the quorum's members, and the shims between them and the machine, while clients work.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,4 @@
-//! A real process: started with its output in a file, signalled and measured by its own id.
+//! A child process. Its output goes to a file, and it is signalled and measured by its own pid.
 
 use std::{
     fs::File,

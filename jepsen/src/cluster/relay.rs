@@ -1,16 +1,15 @@
-//! Stands on the way of heartbeats, and of nothing else: it loses, doubles, delays and replays what agents send to controllers,
-//! and what these answer.
+//! A relay for heartbeats only. It drops, duplicates, delays and replays the agents' heartbeats and the controllers' answers.
 //!
 //! ```text
 //!   agent ── beat ──► controller's host :PORT ─nft─► front :PORT + 1 ──► back ── loopback ──► controller :PORT
 //!         ◄─ from :PORT ─nft─ front ◄──────────────────────── back ◄──────── answer ──────┘
 //! ```
 //!
-//! On the host of each controller two rules turn the port of datagrams that come over the switch, and turn it back in what
-//! goes out. Neither end is told: names, keys and addresses are what they are without it. A host that is cut off from the
-//! switch is cut off from here too; what is played again from here still reaches the controllers.
+//! On each controller's host, two nft rules rewrite the port of datagrams that arrive from the switch, and restore it in the
+//! answers. Neither end notices: names, keys and addresses stay the same. A host that is cut off from the switch is cut off from
+//! the relay too, but replayed datagrams still reach the controllers.
 //!
-//! Deliberately not here: what a datagram says. It could not be forged without the host's key; that is the point.
+//! Deliberately not here: the content of a datagram. It cannot be forged without the host's key.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,9 +1,8 @@
-//! A shim between a controller and its disk and clocks: a small, preloaded library that obeys a page of shared memory. So one
-//! process of a machine can have a full disk, a failing sync, a power cut or a wrong clock.
+//! A small preloaded library between a controller and its disk and clocks, controlled through a page of shared memory. It gives a
+//! single process a full disk, a failing sync, a power cut or a wrong clock.
 //!
-//! A power cut is SIGKILL, and then every file of the controller is cut to what its last successful sync covered. Not
-//! imitated: a directory that was not synced, whose new names a real power cut could lose; and a torn sector, which the
-//! tests of `storage` have.
+//! A power cut sends SIGKILL, then truncates every file of the controller to what its last successful sync covered. Two effects
+//! are not simulated: the loss of new names in an unsynced directory, and a torn sector, which the tests of `storage` cover.
 
 use std::{
     collections::HashMap,

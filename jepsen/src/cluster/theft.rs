@@ -1,4 +1,4 @@
-//! Members that were removed, and whose disks a thief has: what is on them is tried against the cloud, and run.
+//! Plays a thief who has the disks of removed members: tries their contents against the cloud, and runs processes on them.
 
 use std::{process::Command, time::Duration};
 

@@ -1,12 +1,12 @@
-//! The history for the checkers that the field uses: EDN, one map a line.
+//! Exports the history for Jepsen's standard checkers: EDN, one map per line.
 //!
 //! ```text
 //! knossos/KEY.edn   one register: :read, :write, :cas [old new]; for Knossos with the model cas-register
 //! elle.edn          all registers as transactions on rw-register: a compare-and-set reads the old and writes the new value
 //! set.edn           the set: :add, :read; for the set-full checker
 //! ```
-//! Written values lose their letter (`v17` becomes 17), as these checkers like numbers. Deliberately not here: what other
-//! workloads do; Knossos and Elle have no model of it.
+//! Written values lose their letter (`v17` becomes 17), because these checkers prefer numbers. Deliberately not here: the other
+//! workloads; Knossos and Elle have no model of them.
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! States of the links between controllers, told from the leader's point of view.
+//! States of the links between controllers, described from the leader's point of view.
 
 use std::time::Duration;
 

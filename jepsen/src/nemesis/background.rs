@@ -1,4 +1,4 @@
-//! A fault that goes on by itself, on and off, until it is told to stop.
+//! A fault that switches itself on and off in the background until it is stopped.
 
 use std::sync::{
     Arc,

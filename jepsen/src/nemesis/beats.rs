@@ -1,8 +1,8 @@
-//! Faults of heartbeats, and of nothing else: [`crate::cluster::relay`] loses, doubles, reorders, delays or replays them.
+//! Faults that affect only heartbeats: [`crate::cluster::relay`] drops, duplicates, reorders, delays or replays them.
 //!
-//! Two things must hold. While enough heartbeats arrive, no host is given up. And old heartbeats keep no host alive: a host
-//! whose heartbeats do not arrive is given up and its machines run elsewhere, whatever is replayed at controllers and host. The
-//! effect log shows whether a replay prolonged a lease.
+//! Two things must hold. First, no host is declared lost while enough heartbeats arrive. Second, old heartbeats keep no host
+//! alive: a host whose new heartbeats do not arrive is declared lost and its machines run elsewhere, whatever is replayed to
+//! controllers and host. The effect log shows whether a replay extended a lease.
 
 use std::{
     collections::BTreeSet,

@@ -1,6 +1,6 @@
-//! Disks that are full, fail, are slow, lose their power, or have a flipped byte.
+//! Disk faults: a full, failing or slow disk, a power loss, a flipped byte.
 //!
-//! A controller whose disk fails must stop by itself; one whose disk is damaged must refuse to start, and is replaced by
+//! A controller whose disk fails must stop by itself. A controller whose disk is corrupt must refuse to start, and is replaced by
 //! a new member on an empty disk.
 
 use std::{

@@ -1,7 +1,7 @@
-//! Hosts that are hurt: their agents killed or stopped, their links cut, their power gone.
+//! Host faults: a killed or stopped agent, a cut link, a power loss.
 //!
-//! Hosts are simulated, and so is their guard: what it would have stopped at the end of a lease counts as stopped then,
-//! also while the agent is dead or stopped. What a real guard does is tested on real hosts.
+//! Hosts and their guards are simulated. A guest that the guard would have stopped at the end of a lease counts as stopped from
+//! then, even while the agent is dead or stopped. The real guard is tested on real hosts.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Links that carry nothing, or not everything.
+//! Network faults: links that are cut, flap, or drop or delay packets.
 
 use std::time::Duration;
 
@@ -45,8 +45,8 @@ impl Shape {
     pub const WEAK: [Self; 6] =
         [Self::DeafLeader, Self::MuteLeader, Self::Flapping, Self::Lossy, Self::DeafFollower, Self::Late];
 
-    /// Returns the shapes that cut links in both directions. Leaves out shapes that are the same as another in a quorum of this
-    /// size.
+    /// Returns the two-way cuts to try in a quorum of this size. With three controllers, `LeaderInMinority`, `Ring` and
+    /// `Bridge` add nothing new.
     pub fn cuts(controllers: usize) -> Vec<Self> {
         match controllers {
             ..=3 => vec![Self::LeaderAlone, Self::OneLink, Self::Halves, Self::FollowerAlone],

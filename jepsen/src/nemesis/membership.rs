@@ -1,5 +1,4 @@
-//! Changes of the quorum's members while clients work: leadership is handed over, members come and go, binaries are exchanged
-//! one by one.
+//! Changes the quorum while clients work: transfers leadership, adds and removes members, and replaces binaries one by one.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Processes that are killed, stopped, or hardly run.
+//! Process faults: a process is killed, stopped, or allowed to run only rarely.
 
 use std::{fmt, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Stolen identities, tried against the cloud again and again: those on the disks of a removed controller and a removed host,
-//! and that of a host that lives. Nothing may open to them, and nobody may obey them.
+//! Repeatedly tries stolen identities against the cloud: those of a removed controller, a removed host, and an active host. They
+//! must gain no access, and no member may obey them.
 //!
-//! The checks after any fault apply here too: no process ends, machines run on, and every other promise holds.
+//! The checks after any fault apply here too: no process exits, machines keep running, and every other guarantee holds.
 
 use std::{
     fmt,

@@ -1,5 +1,5 @@
-//! The three pictures that users of Jepsen expect, as SVG: every operation's latency, its quantiles over time, and the rate;
-//! the time of each fault shaded, and that of healing lighter. Pure.
+//! Draws Jepsen's three usual charts as SVG: every operation's latency, latency quantiles over time, and throughput. Fault
+//! periods are shaded, and healing periods are shaded lighter. The code is pure.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 

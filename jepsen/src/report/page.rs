@@ -1,7 +1,7 @@
-//! The report as one page for a browser, whole in itself: no script, no font, no picture from elsewhere. Pure.
+//! Renders the report as one self-contained HTML page, with no script, font or image from elsewhere. The code is pure.
 //!
-//! For a sceptic: first the verdict and what it rests on, then the pictures, then what was done with the proof that it was
-//! done, then the operations that speak against a promise, and how to have it all again.
+//! The page is for a sceptical reader. It shows the verdict and its basis, the charts, what was done with the evidence for it,
+//! the operations that violate a guarantee, and how to reproduce the run.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,4 @@
-//! Load balancers, one after the other: each is made, has servers added, removed and created by several clients at once, and is
-//! deleted.
+//! Creates and deletes load balancers, one after the other. In between, several clients at once add, remove and create servers.
 
 use std::time::{Duration, Instant};
 

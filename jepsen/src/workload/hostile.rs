@@ -1,9 +1,9 @@
-//! A hostile member of another tenant. Without end it makes networks and deletes them, writes parameters, wants machines before
-//! everybody else, sends values of a megabyte, and holds uploads that hardly come, downloads that it does not read, and
+//! A hostile member of another tenant. It endlessly creates and deletes networks, writes parameters, requests machines ahead of
+//! everybody else, and sends values of a megabyte. It also holds open very slow uploads, downloads that it does not read, and
 //! watches.
 //!
-//! The answers to the member are not judged. The other workloads are the other tenant, and their promises hold beside it. After
-//! the run all that it holds is still open, and every controller must serve the others as if it were not there.
+//! The answers to this member are not checked. The other workloads belong to the other tenant, and their guarantees must still
+//! hold. Its streams stay open after the run, and every controller must serve the others as if it were not there.
 
 use std::{any::Any, collections::VecDeque, time::Duration};
 

@@ -24,7 +24,7 @@ use crate::{
 
 /// Copies of an image in a new cloud.
 const REPLICAS: usize = 2;
-/// Size of an image: several chunks of a disk's cache, but negligible for the network.
+/// Size of a test image: several pages of 4 KiB, but negligible for the network.
 const BYTES: usize = 48 << 10;
 /// Pause between two operations, so that hosts spend most of their time on machines.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -1,7 +1,7 @@
-//! Machines that are made, stopped, started, moved and deleted while hosts and controllers are hurt: more of them than the
-//! tenant may have, more than fit when a host is lost, on a network with hardly more addresses.
+//! Creates, stops, starts, migrates and deletes machines during host and controller faults. The clients request more machines
+//! than the quota allows and more than fit when a host is lost, on a network with hardly any spare addresses.
 //!
-//! Everything that can be promised of a machine is judged from these same clients: each fault is paid for once.
+//! All guarantees about machines are checked from these same clients, so that each fault tests all of them.
 
 use std::time::{Duration, Instant, SystemTime};
 

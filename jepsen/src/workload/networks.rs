@@ -1,4 +1,4 @@
-//! Networks that are made and deleted, so that a run has more than one VNI and VNIs that became free.
+//! Creates and deletes networks, so that a run has several VNIs, and some that were freed.
 
 use std::time::Instant;
 

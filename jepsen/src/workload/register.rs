@@ -1,7 +1,7 @@
-//! Registers on parameters: linearizable reads, writes, and compare-and-set by the version that a parameter had when it was read.
+//! Uses parameters as registers: linearizable reads, writes, and compare-and-set on the version that was read.
 //!
-//! Written values are unique, so that a lost or stale value cannot hide behind an equal one. A key is retired after
-//! some hundred operations, so that a checker can decide it.
+//! Written values are unique, so that a lost or stale value cannot be mistaken for an equal one. A key is retired after a few
+//! hundred operations, so that checking it stays feasible.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! A set of parameters that only grows: each is created once, under its own name; sometimes all are listed.
+//! A grow-only set of parameters. Each is created once under its own name, and sometimes all are listed.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Watchers: each follows all that changes at one controller, and goes on at another one after a while, and whenever the
-//! one it is at is silent or ends. Every message is one operation: asked for what came after an index, told up to another.
+//! Watchers. Each follows all changes at one controller. It switches to another one after a while, and whenever its controller is
+//! silent or exits. Every message is one operation, which covers the log from the requested index up to another.
 
 use std::time::{Duration, Instant};
 

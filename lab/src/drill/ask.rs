@@ -1,4 +1,4 @@
-//! Requests of drills, each to whichever controller answers.
+//! Sends a drill's API requests, each to any controller that answers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The drill of a backup: a machine is backed up, another one is made from it, runs, and both are removed.
+//! The backup drill: backs up a machine, creates and runs another machine from the backup, and removes both.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! The drill of a wall clock that is stepped: the leader's, by an hour forward and then by an hour back behind the true time.
-//! Nothing may follow from it: no host is lost, no machine touched, and the cloud's time goes on as fast as time does, so that
-//! nobody is charged for an hour that was not (ADR 0028).
+//! The clock drill: steps the leader's wall clock an hour forward, then to an hour behind the true time. This must have no
+//! effect: no host is lost and no machine is touched. The cloud's time must keep its normal rate, so that nobody is charged for
+//! an hour that did not pass (ADR 0028).
 //!
-//! The kernel has one wall clock for all controllers of one machine. One of them gets its own by Debian's libfaketime, which
-//! answers for the C library when the controller asks for CLOCK_REALTIME, from a file that the drill writes; the clocks that
-//! leases go by stay true. Not here: an agent's wall clock, which decides nothing.
+//! All controllers on one machine share the kernel's wall clock. Debian's libfaketime gives one of them its own: it intercepts
+//! the C library's reads of `CLOCK_REALTIME`, and answers from a file that the drill writes. The clocks that leases use stay
+//! correct. Not here: an agent's wall clock, which affects no decision.
 
 use std::{
     fs,

@@ -1,6 +1,7 @@
-//! Repairs what a drill broke. Each repair is written down before its fault is made, so that an interrupted drill heals too.
+//! Repairs what a drill broke. Each repair is recorded before its fault is injected, so that an interrupted drill is repaired
+//! too.
 //!
-//! Each repair succeeds when there is nothing to heal.
+//! A repair also succeeds when nothing is broken.
 
 use std::{fmt, time::Duration};
 

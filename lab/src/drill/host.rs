@@ -1,5 +1,5 @@
-//! Drills of a host: its power is cut, its cable is pulled, its agent hangs. Its machines must run elsewhere, and none of
-//! those that may never run twice may do so.
+//! The host drills: a host loses power, loses its network link, or its agent hangs. Its machines must then run elsewhere, and no
+//! exclusive machine may ever run twice.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 

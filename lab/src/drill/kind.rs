@@ -1,4 +1,4 @@
-//! The list of drills: what each does, what it takes, and where it may run.
+//! The list of drills: what each does, what it needs, and where it may run.
 
 use clap::ValueEnum;
 use serde::Serialize;

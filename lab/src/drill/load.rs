@@ -1,9 +1,8 @@
-//! The background client: it writes and reads as a user would, and remembers what each attempt came to.
+//! The background client of a drill: writes and reads as a user would, and records the outcome of each attempt.
 //!
-//! Four workers, two that write one parameter each and two that read it linearizably, each one request every 20 ms or as fast
-//! as answers come. A request goes from controller to controller for two seconds, as every client of this program does, and
-//! counts as unanswered then. A read must show at least the newest version that was acknowledged before it began: that is
-//! checked here, for every read.
+//! Two workers write one parameter each, and two read it linearizably. Each sends one request every 20 ms, or as fast as answers
+//! come. Like every client of this program, a request tries one controller after another; after two seconds it counts as
+//! unanswered. Every read is checked: it must show at least the newest version that was acknowledged before it began.
 
 use std::{
     sync::{

@@ -1,13 +1,13 @@
-//! The drill of a majority that is lost for ever: all controllers but one are killed and their data destroyed, the one that is
-//! left goes on alone (`trefoil quorum recover`), others join it, and an old voter must not come back.
+//! The drill of a permanently lost majority. All controllers but one are killed and their data is destroyed. The survivor
+//! continues alone (`trefoil quorum recover`), and new controllers join it. An old voter must not be able to come back.
 //!
 //! ```text
-//!   as many as can be missed are killed ─► a write is acknowledged without them ─► the leader and the rest are killed
-//!   ─► no majority: a write is refused ─► the one that is left is the whole quorum ─► writes, hosts say what they hold
+//!   the largest minority is killed ─► a write is acknowledged without them ─► the leader and the rest are killed
+//!   ─► no majority: a write is refused ─► the survivor becomes the whole quorum ─► writes, hosts report their guests
 //!   ─► an old voter starts from a kept copy: FENCED ─► the others join under new ids
 //! ```
-//! The write in between makes any lost write a broken rule: the survivor was needed for it, so the survivor has all that was
-//! ever acknowledged. When a majority is lost at one blow the newest writes may be lost with it (`operating.md`).
+//! The write between the two kills needed the survivor, so the survivor has every acknowledged write. Any lost write is therefore
+//! a violation. When a majority is lost all at once, the newest writes may be lost with it (`operating.md`).
 
 use std::{collections::BTreeSet, fs, time::Duration};
 

@@ -1,7 +1,7 @@
-//! The report as one page for a browser, whole in itself: no script, no font, no picture from elsewhere. Pure.
+//! Renders the report as one self-contained HTML page, with no script, font or image from elsewhere. The code is pure.
 //!
-//! Written for somebody who was not there: first the verdict and what was done, then the picture, then the story in
-//! order, then how it was measured. `chart` draws the picture, `lanes` says what is in it.
+//! The page is for a reader who did not watch the drill. It shows the verdict and what was done, then the chart, then the events
+//! in order, then the method of measurement. `chart` draws the chart, and `lanes` computes its rows.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Drills of one controller: the leader is killed or hands over, one loses its data, one has a full disk.
+//! Drills that hit one controller: the leader is killed or hands over, a controller loses its data, or its disk is full.
 
 use std::time::Duration;
 

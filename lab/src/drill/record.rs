@@ -1,4 +1,4 @@
-//! The record of a drill: all observers write here what they saw, by the drill's clock.
+//! The record of a drill. All observers write their observations here, timestamped by the drill's clock.
 
 use std::{
     sync::{

@@ -1,7 +1,7 @@
-//! The report of a drill, and its verdict. Pure: the same observations give the same report.
+//! The report of a drill, and its verdict. The code is pure: the same observations give the same report.
 //!
-//! Unknown is never green: without proof that the fault happened, or without having looked well enough, the verdict is
-//! `unknown`. What broke is told before what is not known.
+//! The verdict is `unknown` if the fault is not proved to have happened, or if the observations are insufficient. That never
+//! counts as a pass. Failures are reported before unknowns.
 
 use std::{collections::BTreeSet, fmt};
 

@@ -1,5 +1,5 @@
-//! Runs one drill from its preconditions to its report, and several in a row. Always heals: also after an error, and when a
-//! person stops it.
+//! Runs one drill from its preconditions to its report, or several in a row. Faults are always repaired, also after an error or
+//! when the user interrupts the drill.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

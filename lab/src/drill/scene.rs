@@ -1,5 +1,5 @@
-//! Prepares what a drill needs: a tenant for the background client and, when there is an image, machines to lose, each backed
-//! up. Everything is removed when all runs are over.
+//! Prepares what a drill needs: a tenant for the background client and, if there is an image, expendable machines with backups.
+//! Everything is removed when all runs are over.
 
 use std::{path::Path, time::Duration};
 

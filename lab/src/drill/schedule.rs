@@ -1,7 +1,7 @@
-//! `trefoil drill schedule`: writes, lists and removes a service and a timer of systemd that run a drill by the calendar, on
-//! this machine, with a token that can be revoked.
+//! `trefoil drill schedule`: writes, lists and removes a systemd service and timer that run a drill on a schedule. The drill runs
+//! on this machine, with a revocable token.
 //!
-//! Nothing in the cloud runs drills by itself: ADR 0025 says why.
+//! The cloud never runs drills by itself; ADR 0025 says why.
 
 use std::{
     fs, io,

@@ -1,7 +1,7 @@
-//! Observations of a drill, on one monotonic clock, and what follows from them. Pure.
+//! A drill's observations, on one monotonic clock, and the facts derived from them. The code is pure.
 //!
-//! Times are microseconds since the drill began. An observed state lasts until the next observation of the same thing.
-//! `truth`, `watch` and `load` make the observations, and `report` judges them.
+//! Times are microseconds since the drill began. An observed state lasts until the next observation of the same thing. `truth`,
+//! `watch` and `load` make the observations, and `report` judges them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Watches what the machines of a cloud on this machine really do, many times a second, by the monotonic clock. It has a thread
-//! of its own, so that nothing holds it up. `lab::homes` reads the processes.
+//! Samples the actual state of the machines of a local cloud, many times a second, by the monotonic clock. It has its own thread,
+//! so that nothing delays it. `lab::homes` reads the processes.
 
 use std::{
     process::{Command, Stdio},

@@ -1,7 +1,7 @@
 //! Watches what the cloud reports during a drill: its leader, its hosts and its machines.
 //!
-//! Every controller is asked for the leader, every tenth of a second; the newest term counts. The rest is read
-//! linearizably: while there is no quorum nothing is known, and nothing is noted.
+//! Every controller is asked for the leader ten times a second, and the answer with the newest term counts. The rest is read
+//! linearizably, so nothing is recorded while there is no quorum.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Load balancers: made with their director, joined and left by servers.
+//! Load balancers: creates them together with their director VM, and adds and removes servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
-//! Backups that stand on earlier ones: what an increment needs, and what must stay because of it.
+//! Chains of incremental backups: which parents an increment needs, and which backups must therefore be kept.
 //!
 //! ```text
-//! full ◄── increment ◄── increment        a chain: the last is of use only with all that it stands on
+//! full ◄── increment ◄── increment        a chain: the last backup is usable only with all earlier ones
 //! ```
-//! A chain is never broken: nobody can delete an image that another one stands on.
+//!
+//! A chain is never broken: nobody can delete an image that another image depends on.
 
 use std::{collections::BTreeSet, iter};
 

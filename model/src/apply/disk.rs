@@ -1,4 +1,4 @@
-//! Data disks: they change while their VM is stopped, or failed or lost and meant to be stopped (ADR 0075).
+//! Changes data disks. The VM must be stopped, or be failed or lost with the desired state "stopped" (ADR 0075).
 
 use super::{Applied, Moment, check, snapshot::must_not_be_copied};
 use crate::{

@@ -1,4 +1,4 @@
-//! Floating IPs: given out of the operators' pool, pointed at machines.
+//! Floating IPs: allocates them from the operators' pool and points them at VMs.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Images: the record of bytes that are already on nodes.
+//! Images: records an image whose bytes are already stored on nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

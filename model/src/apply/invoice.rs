@@ -1,4 +1,4 @@
-//! Invoices: one entry closes a tenant's period, and moves its lines from memory to the archive.
+//! Invoices: one log entry closes a tenant's billing period and moves its bill lines from memory to the archive.
 
 use super::{Applied, Moment, check};
 use crate::{

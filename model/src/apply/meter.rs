@@ -1,4 +1,4 @@
-//! Meters open and close with the entries that change what is used, at the entry's time.
+//! Usage meters. A log entry that changes resource usage opens or closes a meter, at the entry's time.
 
 use crate::{FloatingIp, Image, Line, Meter, Phase, Resource, State, Timestamp, Vm, Wanted, bill, setting};
 

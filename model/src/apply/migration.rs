@@ -1,12 +1,12 @@
-//! A machine goes to another host, while it runs or while it is stopped, and is handed over once: when its source has said
-//! that it is off there because it left, *and* its destination that all of it is there. ADR 0022 says why it needs both.
+//! Migrates a running or stopped VM to another host. The VM is handed over once, after two reports. The source must report that
+//! the VM is off because it left, *and* the destination that all of it has arrived. ADR 0022 explains why both are needed.
 //!
 //! ```text
-//!             begin: the entry's index is the next epoch, room is kept on both hosts
+//!             begin: the entry's index is the next epoch, room is reserved on both hosts
 //!               │
 //!               ▼        left and arrived
 //!            Moving ───────────────────────► HandedOver ── the source has nothing left ──► settled
-//!               │ a failure, a deadline, a loss, a cancellation, another wish of its owner
+//!               │ a failure, a deadline, a loss, a cancellation, a new desired state from its owner
 //!               └──────────────────────────► GivenUp ── the destination has nothing left ──► settled
 //! ```
 

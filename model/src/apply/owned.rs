@@ -1,4 +1,4 @@
-//! The checks that are the same for everything that a tenant owns under a name.
+//! Checks that are shared by all named resources of a tenant.
 
 use super::{Moment, check};
 use crate::{Owned, Rejection, State, TenantId};

@@ -1,4 +1,4 @@
-//! The cloud's first entry, and the list of present and former controllers. The consensus layer itself keeps the voters.
+//! Applies the cloud's first log entry, and keeps the list of current and former controllers. Raft itself tracks the voters.
 
 use super::{Applied, Moment, check};
 use crate::{

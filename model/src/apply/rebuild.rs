@@ -1,9 +1,9 @@
-//! Rebuilds the quorum from a backup or from one survivor, and takes in what the hosts report that they hold.
+//! Rebuilds the quorum from a backup or from one surviving controller, and processes the hosts' reports of their guests.
 //!
-//! The lost quorum may have decided more than this state knows. So no id is given out twice: the log begins above every old
-//! index (`INDICES_PER_SECOND`), and ids, MAC addresses and VNIs leave a gap. And no VM runs twice: until every host has
-//! reported what it holds, no older VM is placed or recovered. A guest with a newer placement than the known one is adopted;
-//! an unknown guest is left alone and listed.
+//! The lost quorum may have committed more than this state contains. Two rules make that safe. First, no id is issued twice: the
+//! log starts above every old index (`INDICES_PER_SECOND`), and ids, MAC addresses and VNIs skip a range. Second, no VM runs
+//! twice: no older VM is placed or recovered until every host has reported its guests. A guest with a newer placement than the
+//! known one is adopted. An unknown guest is listed and left alone.
 
 use std::collections::BTreeSet;
 

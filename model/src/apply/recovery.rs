@@ -1,7 +1,7 @@
 //! Lost hosts, and the recovery of the VMs on them.
 //!
-//! A disk is given up only when nobody counts on it: it never held anything, its VM is disposable, or there is a safe backup
-//! and the VM's policy allows it. Otherwise the VM waits until its host is back or somebody says `ReplaceDisk`.
+//! A disk is abandoned only when nobody relies on it: it never held data, its VM is disposable, or a safe backup exists and the
+//! VM's policy allows it. Otherwise the VM waits until its host returns or somebody issues `ReplaceDisk`.
 
 use super::{Applied, Moment, check};
 use crate::{

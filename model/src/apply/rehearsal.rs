@@ -1,4 +1,5 @@
-//! Rehearsals of a restore: asked for, given to a host, ended by its report, by its owner or by the clock.
+//! Rehearsals (test boots of a backup): requests them and places them on a host. The host's report, the owner or a timeout ends
+//! one.
 
 use super::{Applied, Moment, check};
 use crate::{

@@ -1,4 +1,4 @@
-//! Reports of hosts: the evidence that changes a VM's phase and frees a host's resources.
+//! Applies reports from hosts. They are the evidence that changes a VM's phase and frees a host's resources.
 
 use super::{Applied, Moment};
 use crate::{

@@ -1,4 +1,4 @@
-//! Security groups: made, changed, and given to VMs.
+//! Security groups: creates and changes them, and assigns them to VMs.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Named copies of a VM's disk, and the way back to a snapshot. Hosts make them as full backups (ADR 0068).
+//! Makes named copies of a VM's disk, and reverts a VM to a snapshot. Hosts make the copies as full backups (ADR 0068).
 
 use super::{Applied, Moment, check};
 use crate::{

@@ -1,7 +1,7 @@
 //! Users, their tokens, and sessions of the web console.
 //!
-//! A request that is repeated after it was forgotten makes the same secret. Each token is therefore bound to its log index,
-//! which keeps a deleted one from working again.
+//! A request that is retried after its cached reply was evicted produces the same secret. Each token is therefore bound to its
+//! log index, so that such a retry cannot revive a deleted token.
 
 use super::{Applied, Moment, check};
 use crate::{Actor, Digest, Noun, Rejection, Reply, Role, Scope, State, Timestamp, Token, User, UserCommand};

@@ -1,4 +1,4 @@
-//! What hosts are told of load balancers: the wish of a director, and what a card may do with a VIP.
+//! The load balancer parts of an assignment: a director's desired state, and what a network card may do with a VIP.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 

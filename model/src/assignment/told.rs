@@ -1,4 +1,4 @@
-//! Assignments as a person reads them: one line for each thing.
+//! Formats assignments as readable text, one line per item.
 
 use std::fmt;
 

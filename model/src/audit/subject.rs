@@ -1,6 +1,6 @@
-//! The thing that a user's command is about, and those of its facts that the audit trail may show.
+//! The resource that a user's command is about, and which of its fields the audit trail may show.
 //!
-//! Facts are named one by one, so that no secret gets into the trail with a new field.
+//! The fields are listed explicitly, so that a new field cannot leak a secret into the trail.
 
 use crate::{
     Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, DiskChange, FlavorCommand, FloatingIp,

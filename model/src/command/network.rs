@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cidr, FloatingIpId, NetworkId, Outside, Range6, Rule, SecurityGroupId, TenantId, VmId};
 
-/// Networks.
+/// Commands that change networks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkCommand {
     Create {

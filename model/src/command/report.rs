@@ -1,4 +1,4 @@
-//! Reports of a host about what it was asked for.
+//! A host's reports on the work that it was assigned.
 
 use std::fmt;
 

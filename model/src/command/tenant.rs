@@ -21,7 +21,7 @@ pub enum TenantCommand {
     },
 }
 
-/// Users.
+/// Commands that change users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserCommand {
     /// Create a user. `token` is the digest of the secret. The token is made from that secret and the index of this entry.
@@ -75,7 +75,7 @@ pub enum UserCommand {
     },
 }
 
-/// Invoices.
+/// Commands that change invoices.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvoiceCommand {
     /// Set the issuer of invoices. The currency cannot change after the first invoice.
@@ -86,14 +86,14 @@ pub enum InvoiceCommand {
     Credit { tenant: TenantId, nano: u64, reason: String },
 }
 
-/// Flavors.
+/// Commands that change flavors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FlavorCommand {
     Create { name: String, size: Capacity, weight_milli: u64 },
     Delete { name: String },
 }
 
-/// Parameters.
+/// Commands that change parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ParameterCommand {
     /// Write a parameter. If `expected` is set, write only when the current version equals it; 0 means that the parameter must not

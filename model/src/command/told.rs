@@ -1,4 +1,4 @@
-//! Commands as a person reads them.
+//! Formats commands as readable text.
 
 use std::fmt;
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DiskSource, ImageId, NetworkId, NewNic, NodeId, Recovery, SecurityGroupId, TenantId, VmId, Wanted};
 
-/// Machines.
+/// Commands that change machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VmCommand {
     /// Create a VM. The reply has its id and is sent before the VM has a host.

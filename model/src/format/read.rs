@@ -1,4 +1,4 @@
-//! Bytes to values.
+//! Decodes bytes into values.
 
 use std::fmt::Display;
 

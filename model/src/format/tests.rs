@@ -1,4 +1,4 @@
-//! Two versions of one type read each other.
+//! Tests that two versions of a type can read each other's encoding.
 
 use std::collections::BTreeMap;
 

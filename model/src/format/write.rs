@@ -1,4 +1,4 @@
-//! Values to bytes.
+//! Encodes values as bytes.
 
 use std::fmt::Display;
 

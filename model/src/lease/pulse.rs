@@ -1,5 +1,5 @@
-//! Beats of a host to one controller: what was sent, and what an answer is worth. Shared by the agent, the guard that speaks
-//! for an agent that is away, and the simulation.
+//! Tracks a host's heartbeats to one controller: which were sent, and what an ack grants. The agent and the simulation use this
+//! code, and so does the guard, which sends heartbeats while the agent is down.
 
 use std::collections::VecDeque;
 

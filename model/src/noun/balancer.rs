@@ -1,4 +1,4 @@
-//! Load balancers: an address whose connections are spread over VMs that do not know each other.
+//! Load balancers: an address whose connections are spread over independent VMs.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! Data disks, and the parts of a backup beside the root disk (ADR 0075).
+//! Data disks, and the parts of a backup other than the root disk (ADR 0075).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What an image needs of a machine.
+//! The requirements that an image places on a VM.
 
 use std::{fmt, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! How hosts reach provider networks, and what their kernels lack (ADR 0059).
+//! How hosts connect to provider networks, and which network features their kernels lack (ADR 0059).
 
 use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! The quorum's own row: its cluster epoch, its feature level, and what is still open after a rebuilding.
+//! The quorum's own row: its cluster epoch, its feature level, and what is still unresolved after a rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
 

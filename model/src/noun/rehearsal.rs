@@ -1,5 +1,5 @@
-//! Rehearsals of a restore: a backup is booted on a host, apart from everything, watched until it has come up, and
-//! removed. A rehearsal is no machine: nobody owns, names or pays for it.
+//! Rehearsals: test boots of a backup. A host boots the backup in isolation, watches until it has come up, and removes it. A
+//! rehearsal is not a VM: it has no owner and no name, and is not charged.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Security groups: the traffic that VMs let in. All else is dropped, also between VMs of one network.
+//! Security groups: the inbound traffic that VMs accept. All other traffic is dropped, even between VMs of one network.
 
 use std::{
     fmt,

@@ -1,4 +1,4 @@
-//! The tenants that may use an image beside its owner.
+//! The tenants, other than its owner, that may use an image.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! An upload in progress: only its tenant's quota and the hosts that receive it know of it.
+//! An upload in progress. It affects only its tenant's quota and the hosts that receive it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! A VM: what its owner wants, which host has it, what that host reports, and what people read.
+//! A VM: its desired state, its host, the state that the host reports, and the status that users see.
 
 use std::{fmt, str::FromStr};
 

@@ -1,7 +1,7 @@
-//! Finds the idlest node that has room, for many VMs in one plan.
+//! Finds the least loaded node that has room, for many VMs in one plan.
 //!
-//! The nodes are ranked once a plan, at the first question, and each promise moves one of them; so a burst of machines
-//! costs the number of nodes once and not for each machine.
+//! The nodes are ranked once per plan, at the first query, and each planned placement re-ranks one node. So a burst of VMs costs
+//! one pass over the nodes, not one pass per VM.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},

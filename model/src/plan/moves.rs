@@ -1,7 +1,7 @@
-//! Plans moves: of one VM that somebody wants to move, of all VMs on a draining node, and of those that would even out what
-//! the nodes are promised.
+//! Plans migrations: of one VM on request, of all VMs on a draining node, and of VMs whose move would balance the nodes' reserved
+//! resources.
 //!
-//! Deliberately not here: whether it is done. `apply` checks each move again, and the hosts carry it out.
+//! Deliberately not here: the final decision. `apply` checks each migration again, and the hosts carry it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

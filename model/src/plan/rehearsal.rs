@@ -1,4 +1,4 @@
-//! Chooses the host that rehearses a backup, and gives late rehearsals up.
+//! Chooses the host for a rehearsal (a test boot of a backup), and expires overdue rehearsals.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! Affinity groups: a group belongs on the node that one of its VMs was last given to (ADR 0076).
+//! Affinity groups: a group belongs on the node where one of its VMs was most recently placed (ADR 0076).
 
 use std::collections::{BTreeMap, BTreeSet};
 

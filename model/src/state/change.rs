@@ -1,6 +1,6 @@
-//! Changed rows as watchers of the cloud see them: a thing of some kind that is there or gone.
+//! Changed rows as the watch API shows them: the kind of resource, and whether it still exists.
 //!
-//! Only things that a list of the API shows. Not here: who watches, and how long changes are kept.
+//! Only resources that the API can list are included. Not here: who watches, and how long changes are kept.
 
 use crate::{Noun, TenantId, owned::Owned};
 

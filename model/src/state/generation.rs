@@ -1,4 +1,4 @@
-//! Finds the hosts that have to be told of a change. Their assignments get a new generation.
+//! Finds the hosts that a change affects. Their assignments get a new generation (version number).
 
 use std::collections::BTreeSet;
 

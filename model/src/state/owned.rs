@@ -1,4 +1,4 @@
-//! Ids and rows of the kinds that need no counter and no index of their own.
+//! Allocates ids and stores rows for the kinds of resource that need no counter and no index of their own.
 
 use super::State;
 use crate::owned::{Owned, Stored};

@@ -1,7 +1,7 @@
 //! VMs that wait for a host. Tenants take turns; a tenant's own VMs are served by priority, then age.
 //!
-//! A tenant's VMs with equal needs and an equal recorded reason form one line. When the first of a line finds no room, the
-//! planner skips the rest of it, and the equal lines of other tenants.
+//! A tenant's VMs with equal needs and the same recorded reason for waiting form one line (a queue). When the first VM of a line
+//! finds no room, the planner skips the rest of that line, and the equal lines of other tenants.
 
 use std::{
     cmp::Reverse,

@@ -1,4 +1,4 @@
-//! Replies that are remembered for retries: a limited number for each tenant, whatever the others ask for.
+//! Caches replies for retries. Each tenant has its own limit, which other tenants' requests do not affect.
 
 use super::{State, forget};
 use crate::{Remembered, RequestId, Timestamp, setting};

@@ -1,4 +1,5 @@
-//! Stores gateways and lingerings. Their hosts are members of the network, as those of its VMs are.
+//! Stores gateways, and lingerings (a host still forwards the connections of a VM that migrated away). Their hosts are members of
+//! the network, like the hosts of its VMs.
 
 use super::{Index, State, forget};
 use crate::{FloatingIp, Lingering, NetworkId, NodeId, Placement, VmId};

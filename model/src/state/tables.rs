@@ -1,4 +1,4 @@
-//! Code that is the same for every table, made from the one list of them in `state.rs`.
+//! Code that is the same for every table, generated from the list of tables in `state.rs`.
 
 use serde::Serialize;
 

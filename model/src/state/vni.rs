@@ -1,12 +1,12 @@
-//! VNIs: one is given again only when no host can have anything left of the network that had it before.
+//! Allocates VNIs. A VNI is reused only when no host can still have remains of the network that had it before.
 //!
 //! ```text
-//!   a machine of the network comes to a host ──► the host is a carrier of the VNI
-//!   the network is deleted ──────────────────► of each carrier it is noted which wish is the first without the network
-//!   a host says that it was swept under that wish or a later one, or is removed ──► it carries the VNI no more
+//!   a VM of the network comes to a host ──► the host becomes a carrier of the VNI
+//!   the network is deleted ───────────────► each carrier's first assignment without the network is recorded
+//!   a host reports its cleanup under that assignment or a later one, or is removed ──► it is no longer a carrier
 //! ```
 //!
-//! A host that is away keeps what it carries. Nobody waits for it: there are other VNIs.
+//! An unreachable host stays a carrier. Nothing waits for it, because other VNIs are available.
 
 use std::ops::RangeInclusive;
 

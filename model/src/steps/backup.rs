@@ -1,4 +1,4 @@
-//! A copy of a machine's disk: made once for each number that is asked for, and told whatever came of it.
+//! Backs up a VM's disk once per requested backup number, and reports the result, whether success or failure.
 
 use super::{Next, Observed, Step, Subject, next};
 use crate::{BackupWish, Power, Report, VmWish, command::BackupReport};

@@ -1,4 +1,4 @@
-//! Limits how many steps may be under way at once: steps that take long must leave room for quick ones.
+//! Limits how many steps may run at once, so that slow steps leave room for quick ones.
 
 use std::{collections::BTreeMap, mem::discriminant};
 

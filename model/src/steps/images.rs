@@ -1,4 +1,5 @@
-//! Images that a host has to fetch, and reports about its replicas. A replica may be in the host's bucket; a base may not.
+//! Finds the images that a host has to fetch, and reports on its replicas. A replica may be in the host's S3 bucket; the base
+//! image of a disk may not.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
-//! The memory of an executor, and the rules by which it changes. The agent and the simulation both keep one.
+//! The ledger: the state that an executor keeps, and the rules for updating it. The agent and the simulation each have one.
 //!
 //! ```text
 //!   assignment ──► obey ──┐
 //!   the host ────► see ───┴──► turn ──► steps to begin ──► (journal, then act) ──► finish
 //! ```
 //!
-//! All times are milliseconds on the host's clock. Deliberately not here: looking, acting and writing the journal.
+//! All times are milliseconds on the host's clock. Deliberately not here: inspecting the host, running steps and writing the
+//! journal.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

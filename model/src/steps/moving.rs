@@ -1,13 +1,14 @@
-//! Both ends of a move between hosts. The guest runs on one side at any instant: what has left does not run here again
-//! unless the move is given up, and what has arrived does not run here before it was handed over. One that is wished
-//! stopped goes as it lies on the disk, by the same steps.
+//! The steps on both ends of a migration. The guest never runs on both hosts at once. A guest that has left runs on the source
+//! again only if the migration is aborted. A guest that has arrived runs on the destination only after the hand-over. A VM whose
+//! desired state is stopped moves as its disk file, by the same steps.
 //!
 //! ```text
-//!  source:       on or off ── migrate, once ──► moved ── told ──► given up: cancel, and it goes on or boots
-//!  destination:  nothing ── prepare ──► arriving ──► arrived ── told ──►   handed over: finish; given up: remove
+//!  source:       on or off ── migrate, once ──► moved ── report ──► aborted: cancel, and the guest resumes or boots
+//!  destination:  nothing ── prepare ──► arriving ──► arrived ── report ──► handed over: finish; aborted: remove
 //! ```
-//! A move is tried once: what a first try wrote into the disk over there would stay in it. Another is another move, under
-//! another placement. Deliberately not here: when a guest moves, and who has it.
+//!
+//! A migration is tried only once, because data from the first try would stay in the destination's disk. A retry is a new
+//! migration with a new placement. Deliberately not here: when a guest moves, and which host owns it.
 
 use super::{FoundPower, Memory, Next, Observed, Step, Subject, next};
 use crate::{

@@ -1,7 +1,7 @@
-//! Power: the next step that brings a guest to the state that its owner wants.
+//! Computes the next step that brings a guest to its desired power state.
 //!
-//! A guest is asked to go down by its power button, and again while it does not hear; when its grace is over, the plug is pulled,
-//! or the reset line for a reboot. One that goes down for a reboot is started again.
+//! To shut a guest down, the agent presses its power button, and repeats that while the guest does not react. After the grace
+//! period the guest is powered off by force, or reset for a reboot. A guest that shuts down for a reboot is started again.
 
 use super::{FoundPower, Memory, Next, Observed, PRESS_AGAIN_MILLIS, Step, report, rest, start};
 use crate::{Assignment, Phase, Power, Recovery, VmWish};

@@ -1,5 +1,5 @@
-//! Rehearsals: begun once the backup's bytes are here, and reported once there is a result. The executor ends a rehearsal
-//! that is in no wish any more.
+//! Starts a rehearsal (a test boot of a backup) once the backup is on this host, and reports its result. The executor ends a
+//! rehearsal that is no longer in the assignment.
 
 use super::{Observed, Step, Subject};
 use crate::{Assignment, Report};

@@ -1,4 +1,4 @@
-//! Steps that a host can take towards its assignment: data, and one line when printed.
+//! The steps that a host can take towards its assignment. Each is plain data and prints as one line.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Steps at their edges.
+//! Tests the edge cases of steps.
 
 use std::net::Ipv4Addr;
 

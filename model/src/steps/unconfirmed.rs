@@ -1,7 +1,7 @@
 //! Reports that are not in the quorum's log yet.
 //!
-//! A newer report replaces an older one of its topic, so there are never more than the assignment has things. One frame is
-//! under way at a time: a VM that changes all the time then cannot hold up the others.
+//! A newer report replaces an older one on the same topic, so there are never more reports than items in the assignment. Only one
+//! frame of reports is in flight at a time, so a VM that changes constantly cannot delay the others.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Measures how fast a host's clock runs beside this controller's, from the times that its beats carry.
+//! Measures the drift of a host's clock against this controller's, from the timestamps in its heartbeats.
 //!
 //! ```text
 //!   host        s ──── beat ────┐              s − r = offset − delay,  delay ≥ 0
@@ -7,12 +7,12 @@
 //!   first window ├──────────── span ────────────┤ last window      change of the best ± DELAY = change of the offset
 //! ```
 //!
-//! Nothing is averaged: what is concluded holds whatever the delays were, as long as in each window one beat took no
-//! longer than `DELAY_NANOS`. So a host is called unfit only when no such delays could explain what was heard, and fit
-//! again only when none could hide a drift. A clock that stood still for a while, of a machine that was paused, counts as
-//! one that drifts: a lease would have been counted on it.
+//! Nothing is averaged. The result holds for any network delays, as long as one heartbeat in each window took at most
+//! `DELAY_NANOS`. So a host's clock is declared unfit only when no such delays could explain the samples, and fit again only when
+//! none could hide a drift. A clock that stopped for a while, as on a paused machine, counts as drifting, because a lease would
+//! have been timed with it.
 //!
-//! Deliberately not here: what follows from it.
+//! Deliberately not here: the consequences of an unfit clock.
 
 use std::collections::VecDeque;
 

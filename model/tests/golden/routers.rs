@@ -1,4 +1,4 @@
-//! Rows that take two working hosts: a gateway, and a lingering after a move.
+//! Example rows that need two working hosts: a gateway, and a host that lingers after a migration.
 
 use model::{
     command::{MoveOutcome, MoveReport, VmReport},

@@ -1,5 +1,5 @@
-//! What use costs, computed a second way: from the phases as they were between one entry and the next, and the price
-//! of each moment in between. It never looks at a meter or a line.
+//! Computes charges a second way: from the VMs' phases between one entry and the next, and the price at each moment in between.
+//! It never reads a meter or a bill line.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Random logs that are mostly plausible: each die is read against the state that the log has reached so far, so that
-//! ids, names, epochs and incarnations are real ones far more often than not.
+//! Generates random logs that are mostly plausible. Each random number is interpreted against the state that the log has reached
+//! so far, so that most ids, names, epochs and incarnations are real ones.
 
 use std::collections::VecDeque;
 

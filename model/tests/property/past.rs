@@ -1,4 +1,4 @@
-//! Undoing the entries of any log, newest first, passes through every state that the log had.
+//! Tests that undoing the entries of any log, newest first, passes through every earlier state.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What hosts say, true or not.
+//! Generates reports from hosts, both true and false.
 
 use model::{command::*, *};
 

@@ -1,4 +1,4 @@
-//! Uploads that begin, go on and break off.
+//! Generates uploads that start, continue and are interrupted.
 
 use model::{Command, Digest, ImageCommand, NodeId, RequestId, TenantId};
 

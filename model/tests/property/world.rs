@@ -1,4 +1,4 @@
-//! What stands around the state in these tests: a disk, a look at its rows, and hosts that do as they are told.
+//! The environment of the state in these tests: a disk, a listing of the state's rows, and hosts that follow their assignments.
 
 use std::collections::BTreeMap;
 

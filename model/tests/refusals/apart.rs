@@ -1,4 +1,4 @@
-//! Anti-affinity groups: their machines never share a host, whoever proposes it. Affinity groups: theirs do.
+//! Tests that the VMs of an anti-affinity group never share a host, whoever proposes it, and that those of an affinity group do.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Load balancers: what their directors are told, who may serve, and what is left when they go.
+//! Tests load balancers: their directors' desired state, which VMs may be servers, and what remains after deletion.
 
 use std::collections::BTreeMap;
 

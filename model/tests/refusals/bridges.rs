@@ -1,4 +1,4 @@
-//! Networks on bridges of the hosts: for operators, for free addresses, and on hosts that have the bridge.
+//! Tests networks on host bridges: they are only for operators, use only free addresses, and need hosts that have the bridge.
 
 use std::net::Ipv4Addr;
 

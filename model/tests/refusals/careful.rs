@@ -1,4 +1,5 @@
-//! Copies that nobody sees, backups that nobody can read, sums that are sent in one message.
+//! Tests less obvious hazards: copies of a VM on lost hosts, backups that are unreachable, and totals that must fit in one
+//! message.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Backups that stand on others: whatever is made, deleted, dropped, copied or lost in any order, no chain is broken, and a
-//! machine is made again from the newest backup that can be opened elsewhere.
+//! Tests incremental backups. No chain breaks, in whatever order backups are made, deleted, dropped, copied or lost. A VM is
+//! re-created from the newest backup that can be opened on another host.
 
 use model::{
     command::{BackupMade, BackupReport, ImageReport, VmReport},

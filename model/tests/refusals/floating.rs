@@ -1,4 +1,4 @@
-//! Who has which floating IP, and where it leads.
+//! Tests who owns each floating IP, and where it forwards to.
 
 use super::*;
 

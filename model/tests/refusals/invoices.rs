@@ -1,4 +1,4 @@
-//! Invoices and the open bill together charge each moment once.
+//! Tests that the invoices and the open bill together charge each moment exactly once.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Commands that change several things change all of them or none.
+//! Tests that a command with several changes makes all of them or none.
 
 use super::*;
 

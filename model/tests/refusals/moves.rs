@@ -1,4 +1,4 @@
-//! When a machine changes hands, and when it must not.
+//! Tests when a migration hands a VM over to another host, and when it must not.
 
 use super::*;
 

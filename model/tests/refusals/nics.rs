@@ -1,4 +1,4 @@
-//! Network cards: the size of their packets, their limits, and the price of their floating IPs.
+//! Tests network cards: their packet size, their limits, and the price of their floating IPs.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Bytes of images count for their tenant before any of them is written.
+//! Tests that an image's bytes count against the tenant's quota before any of them is written.
 
 use model::{
     command::{BackupMade, BackupReport},

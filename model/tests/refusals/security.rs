@@ -1,4 +1,4 @@
-//! Which traffic VMs let in, and who hears of a change.
+//! Tests which traffic VMs accept, and which hosts are notified of a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

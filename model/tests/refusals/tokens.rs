@@ -1,4 +1,4 @@
-//! A token that was taken back stays so, and nobody gives away more than they have.
+//! Tests that a revoked token stays revoked, and that nobody can grant more than they have themselves.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A VNI has one network at a time, and no host that still carries an earlier one.
+//! Tests that a VNI belongs to one network at a time, and is not reused while a host has remains of an earlier network.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The language of the stories: one command a line, names as a person writes them.
+//! The language of the scenario files: one command per line, with names as a user writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

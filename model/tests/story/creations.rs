@@ -1,4 +1,4 @@
-//! The lines of a story that create images and machines.
+//! The scenario commands that create images and VMs.
 
 use model::*;
 

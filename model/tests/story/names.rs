@@ -1,4 +1,4 @@
-//! What a story calls things.
+//! Resolves the names that a scenario uses.
 
 use model::{Digest, Node, Request, RequestId, TenantId, VmId};
 

@@ -1,4 +1,4 @@
-//! What a person reads of the cloud, one line a thing, and what of it is new.
+//! Describes the cloud as text, one line per resource, and finds the lines that have changed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A whole agent against controllers that only play their part of the protocol.
+//! Tests a whole agent against fake controllers that only speak the protocol.
 
 use std::{
     net::Ipv4Addr,

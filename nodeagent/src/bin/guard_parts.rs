@@ -1,5 +1,5 @@
-//! The processes that the guard's tests start, stop and kill: a guard, and an agent that does nothing but renew its
-//! lease. A test needs a program for them, because a process cannot kill a part of itself.
+//! A helper program for the guard's tests. It runs as a guard, or as an agent that only renews its lease. The tests start, stop
+//! and kill these, so they must be separate processes.
 
 use std::{env, path::Path, process::exit, thread::sleep, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Serves the ways into a guest, within bounds: a guest decides how long a call to it takes.
+//! Serves calls into a guest (console, screen, guest agent). They are limited, because the guest controls how long they take.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,7 +1,7 @@
-//! Lists disks that were set aside, copies them into the image store, and deletes them: always on request.
+//! Lists quarantined disks, copies them into the image store, and deletes them, always on request.
 //!
-//! A copy may take hours, and the client may turn to another controller meanwhile. So this host keeps the job under the
-//! entry's name: each call returns the progress, and the call that finds the copy done gets the image's digest.
+//! A copy may take hours, and the client may switch to another controller meanwhile. So this host keeps the job under the
+//! quarantine entry's name. Each call returns the progress, or the image's digest once the copy is done.
 
 use std::{
     collections::BTreeMap,

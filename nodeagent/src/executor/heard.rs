@@ -1,8 +1,8 @@
-//! Obeys the session even while the host is being looked at.
+//! Handles messages from the session even while a scan of the host is running.
 //!
-//! A look may last until a hung libvirtd is given up, or until every image of the host is hashed; a lease is shorter
-//! (ADR 0015). So a new assignment takes effect at once, and with it the permit of its incarnation. The look goes on:
-//! it observes the host, not the desired state, and a look that began anew with each assignment might never end.
+//! A scan can outlast a lease (ADR 0015): it may wait for a hung libvirtd to time out, or hash every image of the host. So a new
+//! assignment takes effect at once, together with the permit of its incarnation. The scan continues, because it does not depend
+//! on the desired state. A scan that restarted with each assignment might never finish.
 
 use std::{io, pin::pin, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Releases images that this host no longer has to keep. They go at once, because nobody pays for them.
+//! Releases images that this host no longer has to keep. They are deleted at once, because nobody pays for them.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
-//! Moves a guest to another host, or prepares for one that arrives: the parts that take long, and how they are ended.
+//! Runs and ends the long steps of a migration: sending a guest to another host, and preparing for an incoming guest.
 //!
-//! Deliberately not here: when it goes (`model::steps`), and how its bytes travel (`relay`, `hypervisor::migration`).
+//! Deliberately not here: when a guest migrates (`model::steps`), and how its data is transferred (`relay`,
+//! `hypervisor::migration`).
 
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A look at the host: guests, networks and images as they are now. Nothing is remembered here.
+//! Scans the host for the current state of its guests, networks and images. The scan keeps no state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,8 @@
-//! Floating IPs of machines that may not run here any longer.
+//! Withdraws the floating IPs of machines that may no longer run on this host.
 //!
-//! A host that is cut off from the quorum may still reach the outside. The guard stops its exclusive machines when the lease ends, and
-//! they are started elsewhere (ADR 0015). Their floating IPs go with them, so this host must not answer for them either.
+//! A host that is cut off from the quorum may still reach the outside. The guard stops its exclusive machines when the lease
+//! ends, and they are started elsewhere (ADR 0015). Their floating IPs move with them, so this host must stop answering for
+//! those.
 
 use std::{collections::BTreeSet, sync::Arc};
 

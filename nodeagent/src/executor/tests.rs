@@ -1,4 +1,4 @@
-//! The executor in a simulated host, against what the quorum would see.
+//! Tests the executor on a simulated host, by checking what the quorum would see.
 
 use std::{
     net::{IpAddr, Ipv4Addr},

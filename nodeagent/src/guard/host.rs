@@ -1,5 +1,5 @@
-//! Asks the kernel to schedule the guard first, keep it in memory, kill it last, and wake it in time. When the host
-//! refuses one of the first three, the guard works all the same, and says so.
+//! Asks the kernel for four things: schedule the guard first, keep it in memory, kill it last, and wake it on time. If the kernel
+//! refuses one of the first three, the guard reports that and keeps working.
 
 use std::{
     fs, io,

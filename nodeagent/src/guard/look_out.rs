@@ -1,5 +1,5 @@
-//! Keeps the roster: looks for guests' processes, sees whether those that were stopped stand still, writes the guard's
-//! sign and the list of what it stopped, and has it told. All of it may block, so nothing urgent is here.
+//! The look-out thread maintains the roster. It scans for guests' processes, checks that signalled ones have stopped, writes the
+//! guard's status and the list of stopped processes, and reports them. All of this may block, so nothing urgent is here.
 
 use std::{
     collections::BTreeSet,

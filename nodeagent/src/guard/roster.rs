@@ -1,5 +1,5 @@
-//! The guests' processes that are known, and what was done to each. The look-out keeps it; the deadline thread only
-//! sends signals along it.
+//! The roster: the known guest processes, and what was done to each. The look-out thread maintains it; the deadline thread only
+//! signals the processes in it.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,

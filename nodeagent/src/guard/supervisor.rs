@@ -1,5 +1,5 @@
-//! Keeps one guard at work: starts one when there is none, adopts one that runs, and replaces one that is stuck or of
-//! another build. The guard outlives the agent.
+//! Keeps one guard running: starts one if there is none, adopts a running one, and replaces one that is stuck or of another
+//! build. The guard outlives the agent.
 
 use std::{fs, io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Sends heartbeats for an agent that is away, so that a host whose guests run is not given up. Runs in a thread of its
-//! own: it may have to resolve names and read files, and nothing urgent waits for it.
+//! Sends heartbeats while the agent is silent, so that a host with running guests is not declared lost. Runs in its own thread,
+//! because it may have to resolve names and read files, and nothing urgent may wait for that.
 //!
-//! The node's id, the controllers and the key come from the agent's directory. They are read again and again, because
-//! the quorum may exchange the key while the guard works.
+//! The node's id, the controllers and the key come from the agent's directory. They are reread regularly, because the quorum may
+//! rotate the key while the guard runs.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,15 +1,15 @@
-//! The machine's watchdog, hardware or `softdog`: it resets the host when nobody feeds it, so it closes the case that
-//! guard and agent are gone, or the kernel stands still, while guests run on.
+//! Feeds the host's watchdog (hardware or `softdog`), which resets the host when it is not fed. This covers the case that guests
+//! keep running while guard and agent are dead, or while the kernel hangs.
 //!
 //! ```text
-//!   fed ─ fed ─ fed ───┐ not fed: the lease may end within its patience
-//!                      └─────── lease ends ── all stand still: fed ─ fed
-//!                                         └── or not: reset, before the machines may be given away
+//!   fed ─ fed ─ fed ───┐ not fed: the lease may end within the watchdog's timeout
+//!                      └─────── lease ends ── all guests stopped: fed ─ fed
+//!                                         └── or not: reset, before the machines may be placed elsewhere
 //! ```
 //!
-//! The guard feeds it only while its timeout, counted from now, ends before the quorum may give anything away, or when
-//! the look-out has just seen that nothing runs that may not. It is never disarmed: a guard that ends without a
-//! successor is the very case that it is for.
+//! The guard feeds it in two cases only: its timeout, counted from now, ends before the quorum may place any machine elsewhere;
+//! or the look-out thread has just seen that no guest runs without a permit. The watchdog is never disarmed, because it exists
+//! for the case that a guard exits without a successor.
 
 use std::{
     fs::{File, OpenOptions},

@@ -1,4 +1,4 @@
-//! The ways into a guest that need no network. Owners use them directly; they are no part of an assignment.
+//! Access to a guest that needs no network (console, screen, guest agent). Owners use it directly, not through an assignment.
 
 use std::{net::IpAddr, os::unix::net::UnixStream};
 

@@ -1,7 +1,7 @@
 //! Tests what every hypervisor must do: one suite that runs against each implementation.
 //!
-//! Panics with the name of the broken promise. Conditions are waited for by name, with generous deadlines, because the
-//! hosts that run the suite are busy.
+//! A failure panics with the name of the violated guarantee. The suite waits for named conditions with generous timeouts, because
+//! the hosts that run it are busy.
 
 use std::{
     fs,

@@ -1,8 +1,8 @@
-//! Describes a guest to libvirt: the domain XML as a pure function, and the mark by which the guest is found again.
+//! Builds a guest's libvirt domain XML as a pure function. The XML includes the mark by which the agent finds the guest again.
 //!
-//! Every machine is the same modest PC: BIOS or UEFI, i440FX, a virtio disk over the base image, data disks, a read-only seed disk,
-//! virtio NICs, a serial console that is logged, the guest agent's channel. Deliberately not here: talking to libvirt, and
-//! anything that differs from host to host except the kind of hypervisor.
+//! Every machine is the same simple PC: BIOS or UEFI, i440FX, a virtio disk over the base image, data disks, a read-only seed
+//! disk, virtio NICs, a logged serial console, and the guest agent's channel. Deliberately not here: calls to libvirt, and
+//! anything host-specific except the kind of hypervisor.
 
 use std::{
     borrow::Cow,

@@ -1,10 +1,10 @@
-//! The frozen machines of one host, as files. They are a cache: any of them may be deleted at any time (ADR 0064).
+//! Stores this host's frozen machines (saved guests for warm starts). They are a cache and may be deleted at any time (ADR 0064).
 //!
 //! ```text
 //! DIR/warm/boot/   the machine that boots to be frozen
 //! DIR/warm/KEY/    disk.qcow2  memory  frozen.json
 //! ```
-//! Nothing is synced: both files are compared with their digests whenever they are used.
+//! Nothing is synced. Instead, both files are checked against their digests on every use.
 
 use std::{
     fs::{self, File},

@@ -1,11 +1,11 @@
-//! Keeps guests' files on the host's disk: one folder each, a small record in it, and the folder of what was set aside.
+//! Stores guests' files on the host's disk: one folder per guest with a small record in it, and a folder for quarantined guests.
 //!
 //! ```text
-//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json  (data-1.qcow2  backup.qcow2  variables.fd)
+//! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json (data-1.qcow2  backup.qcow2  variables.fd)
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```
-//! Records are replaced whole and synced. Deliberately not here: what a record means; each hypervisor has its own.
+//! Records are replaced atomically and synced. Deliberately not here: a record's content; each hypervisor defines its own.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},

@@ -1,4 +1,4 @@
-//! Work on a guest that takes long: the worker counts its progress, others may read it, and anyone may cancel the work.
+//! A long-running job on a guest. The worker updates its progress, others can read it, and anyone can cancel the job.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},

@@ -1,9 +1,9 @@
-//! Guests by libvirt: persistent domains, so that a host that comes back finds them, and everything about a guest's
-//! disk in one folder.
+//! The libvirt hypervisor. Guests are persistent domains, so that a rebooted host finds them. All of a guest's disk files are in
+//! one folder.
 //!
-//! A guest is removed or set aside in the order switch off, move its folder, undefine: whatever is cut short leaves a
-//! domain that is listed and dealt with again. Deliberately not here: events. The agent looks often enough, and
-//! looking is what survives restarts of either side.
+//! Removal and quarantine first switch the guest off, then move its folder, then undefine it. So an interruption leaves a listed
+//! domain, which is handled again. Deliberately not here: libvirt events. The agent polls often enough, and polling survives
+//! restarts of either side.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,22 +1,21 @@
-//! Data that two hosts exchange when a guest moves from one to the other, and the sockets that it moves through.
+//! The data that two hosts exchange during a migration, and the sockets that the migration uses.
 //!
 //! ```text
 //!  source                                        quorum                      destination
 //!  Running                                                                   prepare_migration: disk, seed
 //!  migrate ──── disk and memory, through three unix sockets ───────────────▶ Arriving
-//!  Off(Moved)  ── told ──▶        both were told: hand over       ◀── told ─ Arrived: complete, paused
-//!  remove                          (or neither: give it up)                  finish_migration: Running
+//!  Off(Moved)  ─ report ─▶        both reported: hand over       ◀─ report ─ Arrived: complete, paused
+//!  remove                          (or neither: abort)                       finish_migration: Running
 //! ```
-//! A guest that is off goes as a file: `disk_at_rest`, the agents' own connection, `take_in`, `let_go`; the rest is the
+//! A stopped guest moves as a file: `disk_at_rest`, the agents' own connection, `take_in`, `let_go`. The other steps are the
 //! same.
 //!
-//! The guest runs on one side at any instant, whatever fails: libvirt stops it on the source before the destination has
-//! all of it, and the destination never runs it before the quorum has handed it over. That is why it arrives paused.
-//! Without that, libvirt itself leaves a gap: when the connection breaks just after the destination was told to go on,
-//! the source goes on too. A migration is given up with `cancel_migration` on the source and `remove` on the
-//! destination, in any order, at any time before the hand-over.
+//! The guest never runs on both sides, whatever fails. libvirt pauses it on the source before the destination has all of it, and
+//! the destination does not run it before the quorum has handed it over. That is why it arrives paused. libvirt alone has a race:
+//! if the connection breaks just after the destination was told to resume, the source resumes too. To abort a migration, call
+//! `cancel_migration` on the source and `remove` on the destination, in any order, at any time before the hand-over.
 //!
-//! Deliberately not here: deciding any of it, and how the sockets of two hosts are joined (`relay`).
+//! Deliberately not here: the decisions, and how the sockets of two hosts are connected (`relay`).
 
 use std::path::{Path, PathBuf};
 

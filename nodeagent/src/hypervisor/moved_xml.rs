@@ -1,8 +1,7 @@
-//! A guest's definition as its destination needs it: the source's own, with the files, bridges and placement changed.
+//! Rewrites the source's domain XML for the destination of a migration. Only the files, bridges and placement change.
 //!
-//! The definition must be the source's own, because the two sides of a migration must agree on every device and its
-//! address; a definition made anew could differ after an upgrade of the agent. Everything that is not changed here is
-//! kept as it is.
+//! The XML must come from the source, because both sides must agree on every device and its address. Newly generated XML could
+//! differ after an upgrade of the agent.
 
 use std::{io, path::Path};
 

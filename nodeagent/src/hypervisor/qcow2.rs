@@ -1,8 +1,8 @@
-//! Reads from a qcow2 file's header what it stands on, before any program follows it. QEMU opens whatever files a
-//! header names, so a header that names others would let a guest read the host's.
+//! Reads the backing file from a qcow2 header, before any program follows it. QEMU opens any file that a header names, so a
+//! crafted header would let a guest read the host's files.
 //!
-//! An image stands alone, or is an increment of a machine's backup: then it names its parent by the parent's digest,
-//! which is a file beside it in every host's store, and nothing else. Deliberately not here: the guests' data.
+//! An image is either standalone or an incremental backup. An increment may name only its parent, by digest; that is the name of
+//! a file beside it in every host's store. Deliberately not here: the guests' data.
 
 use std::{
     fs::File,

@@ -1,14 +1,14 @@
-//! The QEMU processes of this cloud's guests on this host, found and held without asking libvirtd.
+//! Finds and signals the QEMU processes of this cloud's guests on this host, without libvirtd.
 //!
-//! When libvirtd hangs, a guest can still be stopped: its process takes SIGSTOP and SIGKILL like any other. It is known
-//! by three arguments that libvirt gives it, which all must agree: the domain's name, its UUID, and a disk in this
-//! agent's folder; so another cloud's guests, and those of another agent that can be seen from here, are never touched.
+//! SIGSTOP and SIGKILL can stop a guest even while libvirtd hangs. A process is recognized by three arguments from libvirt, which
+//! must all match: the domain's name, its UUID, and a disk in this agent's folder. So the guests of another cloud, or of another
+//! agent whose processes are visible here, are never touched.
 //!
-//! A process is held by a pidfd, which stays bound to it: a signal never meets another process that got its number
-//! since. Reading `/proc` can block on a process that is stuck in the kernel, and a record on a disk that is; so whoever
-//! must act in time looks while all is well, keeps what was found, and only sends signals then.
+//! Signals go through a pidfd, so they never hit another process that has reused the pid. Reading `/proc` can block on a process
+//! that is stuck in the kernel, and reading a guest's record can block on a stuck disk. So a caller with a deadline scans in
+//! advance, keeps the handles, and only sends signals at the deadline.
 //!
-//! Deliberately not here: deciding which guests must stop, and what libvirt should be told about it.
+//! Deliberately not here: deciding which guests must stop, and informing libvirt.
 
 use std::{
     fs, io,

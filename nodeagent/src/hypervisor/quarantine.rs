@@ -1,5 +1,5 @@
-//! Lists and deletes what was set aside on this host: disks of machines that were given away or that nobody wants here.
-//! The newest few of each machine are kept, until its owner deletes it.
+//! Lists and deletes this host's quarantined disks: those of machines that were placed elsewhere or are not wanted here. The
+//! newest few of each machine are kept until its owner deletes it.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path, path::PathBuf};
 

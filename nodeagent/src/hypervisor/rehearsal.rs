@@ -1,13 +1,13 @@
-//! A restore that is only tried: what is booted, what was seen of it, and what may be concluded from that.
+//! A rehearsal is a test boot of a backup. This module defines what is booted, the observations, and the verdict from them.
 //!
 //! ```text
 //!   proof of life    its guest agent answers · its console asks for a login, or says what was expected     ok
-//!   proof of death   its console tells of a panic or an emergency shell · it went off · it read nothing    failed
+//!   proof of death   its console shows a panic or an emergency shell · it went off · it read nothing    failed
 //!   neither in time  it read its disk, perhaps wrote to it: a boot loader, a kernel, no more is known      unknown
 //! ```
 //!
-//! A guest that writes to its disk has mounted a file system, but so has a kernel that replays a journal and then finds
-//! no programs: that is no proof. Deliberately not here: how a guest is booted and looked at; each hypervisor has its own.
+//! Disk writes do not prove life. They show a mounted file system, but a kernel that replays a journal and then finds no programs
+//! writes too. Deliberately not here: how a guest is booted and observed; each hypervisor does that itself.
 
 use std::time::Duration;
 

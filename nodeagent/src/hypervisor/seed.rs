@@ -1,9 +1,8 @@
-//! The seed disk: what a guest reads about itself at its first boot, in the form of cloud-init's NoCloud source.
+//! Builds the seed disk, from which a guest reads its configuration at its first boot (cloud-init's `NoCloud` source).
 //!
-//! A FAT volume labelled `CIDATA` with `meta-data` and `user-data`. Keys travel in `meta-data`, so that they reach the
-//! guest whatever its owner wrote as `user-data`; only a guest with several cards gets a `network-config`.
-//! A password travels in `vendor-data`, which the owner's text overrides.
-//! The same guest gives the same bytes.
+//! The seed is a FAT volume labelled `CIDATA` with `meta-data` and `user-data`. SSH keys are in `meta-data`, so that they reach
+//! the guest whatever its owner wrote as `user-data`. Only a guest with several NICs gets a `network-config`. A password is in
+//! `vendor-data`, which the owner's user data overrides. The same guest always gives the same bytes.
 
 use std::io::{Cursor, Write};
 

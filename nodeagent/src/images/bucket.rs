@@ -1,10 +1,10 @@
-//! A host's replicas in an S3-compatible bucket; its disk then is a cache (ADR 0070).
+//! Keeps a host's replicas in an S3-compatible bucket. The host's disk is then a cache (ADR 0070).
 //!
 //! ```text
-//!   file ── note: begun ── put ── read back ── note: verified ── the file may go
+//!   file ── note: begun ── put ── read back ── note: verified ── the file may be evicted
 //!   not kept any more ── note: begun ── delete ── no note
 //! ```
-//! Objects are `CLOUD/NODE/DIGEST/NUMBER`. The notes in `DATA/bucket/` say which exist, also while the server is away.
+//! Objects are named `CLOUD/NODE/DIGEST/NUMBER`. The notes in `DATA/bucket/` record which exist, even while the server is down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,9 @@
-//! Hosts that fetch one image at the same time pass its bytes on while they receive them (ADR 0069).
+//! Hosts that fetch one image at the same time forward its bytes to each other while they receive them (ADR 0069).
 //!
 //! ```text
 //!   holder ──► first ──► second ──► third        each link carries the image once in each direction
 //! ```
-//! The holder only remembers who asked, and in which order. Every receiver verifies the whole image for itself.
+//! The holder only remembers which hosts requested the image, and in which order. Every receiver verifies the whole image itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},

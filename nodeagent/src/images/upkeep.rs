@@ -1,4 +1,4 @@
-//! Background work on a host's images: deletes leftovers of transfers, reads all copies again, and fills the bucket.
+//! Background work on a host's images: deletes partial transfers, scrubs all copies, and uploads to the bucket.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,19 +1,19 @@
-//! Carries messages between the agent and the guard: a small file in the data directory that both have mapped, so that
-//! neither waits for the other.
+//! The lease page: a small file in the data directory that the agent and the guard both map. They communicate through it without
+//! waiting for each other.
 //!
 //! ```text
-//! word 0           the permits written so far; the last one is in slot (that number modulo 2)
+//! word 0           number of permits written; the last one is in slot (that number modulo 2)
 //! slot 0, slot 1   boot, incarnation, until, number of machines, then (vm, epoch, standing) each
-//! the guard's      its process, when it last looked, what it is, number of guests that it stopped, then (pid, start) each;
+//! guard status     its process, time of its last check, its build, number of guests that it stopped, then (pid, start) each;
 //!                  whether it feeds a watchdog
-//! the vigil's      when the agent last sent a beat; the incarnation for which the guard was granted a lease, and until when
+//! heartbeats       when the agent last sent a beat; the incarnation for which the guard was granted a lease, and until when
 //! ```
 //!
-//! The agent writes the slot that is not in force, then counts up: a writer that is killed in the middle leaves the old
-//! permit whole, and a reader whose count has not moved has read one permit. A permit of another boot of the machine
-//! counts as none: its clock was another. The guard reads what it has locked in memory, so reading never waits.
+//! The agent writes the inactive slot, then increments the counter. So a writer that is killed midway leaves the old permit
+//! intact, and a reader that sees an unchanged counter has read a consistent permit. A permit from another boot of the host is
+//! ignored, because it used another clock. The guard locks the page in memory, so its reads never block.
 //!
-//! An agent and a guard of two versions share the page. So no word ever moves: new ones come at the end (ADR 0040).
+//! An agent and a guard of different versions may share the page. So no word ever moves, and new words go at the end (ADR 0040).
 
 use std::{
     fs::OpenOptions,

@@ -1,4 +1,4 @@
-//! Tests what the agent leaves in force on the page. The rule itself is tested in `model::permit`.
+//! Tests which permit the agent writes to the lease page. The rule itself is tested in `model::permit`.
 
 use model::{Recovery, VmId};
 

@@ -1,6 +1,6 @@
-//! The names that a cloud gives to things on a host, so that several clouds can share one (ADR 0048).
+//! Names a cloud's devices and other objects on a host, so that several clouds can share the host (ADR 0048).
 //!
-//! A device's name has at most 15 bytes: three say its kind, four the cloud, and eight the network or the card.
+//! A device's name has at most 15 bytes: three for its kind, four for the cloud, and eight for the network or the NIC.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The source's side: three sockets, and for each connection to one of them a call to the destination's agent.
+//! The source's side of a migration: listens on three sockets, and relays each connection as a call to the destination's agent.
 
 use std::{
     fs, io,

@@ -1,12 +1,12 @@
-//! The disk of a machine that is off, from its host to another: one file through one call, hashed on both sides.
+//! Sends the disk of a stopped machine to another host: one file in one call, hashed on both sides.
 //!
 //! ```text
 //!  source:       read, hash ──▶ header, bytes or runs of zeros, digest ──▶ destination: write, hash
 //!                Ok: let go ◀── answer ─────────────────────────────────── the digests are equal: sync, take in
 //! ```
-//! The machine has arrived when the destination has taken the file in, and not before: a stream without its digest, or
-//! with another one, leaves nothing. What breaks off is not gone on with; another move begins anew. Deliberately not
-//! here: when a machine goes, and what it takes that nobody starts it meanwhile (`model::steps`).
+//! The machine has arrived only once the destination has accepted the file. A stream with a missing or wrong digest leaves
+//! nothing behind. An interrupted transfer is not resumed; the next migration starts over. Deliberately not here: when a machine
+//! moves, and what keeps it from being started meanwhile (`model::steps`).
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,4 +1,4 @@
-//! Tests which guests may come in, and that bytes come through as they went in.
+//! Tests which guests the relay accepts, and that it passes bytes on unchanged.
 
 use api::tls::{CertificateAuthority, RecoveryKey};
 

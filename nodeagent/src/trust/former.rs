@@ -1,7 +1,7 @@
-//! Identities that this host had before its key was renewed, in `DATA/former/`, one folder each, by rising numbers.
+//! Keeps the identities that this host had before its key was renewed, in `DATA/former/`, in folders with rising numbers.
 //!
-//! A quorum that is made again, from a backup or from a controller that others had fenced, knows each host by the key of
-//! that time. With no more than its newest key a host would stay outside for ever.
+//! A quorum that is rebuilt from a backup or from a fenced controller knows each host by its key of that time. A host with only
+//! its newest key would be locked out for ever.
 
 use std::{fs, path::Path};
 

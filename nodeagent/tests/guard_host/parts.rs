@@ -1,4 +1,4 @@
-//! What the tests of the guard share: a member's directory, the processes beside it, and what `/proc` says of them.
+//! Shared fixtures of the guard's tests: a host's data directory, its processes, and their state according to `/proc`.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! The last entries of the log in memory. Each is read once for every follower and once for `apply`, moments after it
-//! was written. The disk has the truth; this only saves reading, checking and decoding an entry again.
+//! Caches the last entries of the log in memory. Shortly after an entry is written, it is read once per follower and once for
+//! `apply`. The disk is authoritative; the cache only saves reading, checking and decoding an entry again.
 
 use std::{collections::VecDeque, ops::Range};
 

@@ -1,8 +1,8 @@
-//! On the leader: proposals that come while a batch is on its way to the disks go into the next one.
+//! Batches proposals on the leader. Proposals that arrive while a batch is being written go into the next batch.
 //!
-//! A batch costs the same whatever its size: one sync on each member, one message to each follower, one write to the
-//! state tables. Without turns, openraft would append each proposal as it comes, in batches of a few. With turns a
-//! batch is as large as the load, and a lone proposal still goes at once.
+//! A batch costs the same whatever its size: one sync on each member, one message to each follower, one write to the state
+//! tables. If batches did not take turns, openraft would append proposals as they arrive, a few at a time. With turns, batches
+//! grow with the load, and a single proposal is still appended at once.
 
 use std::{sync::Arc, time::Duration};
 

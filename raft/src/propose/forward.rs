@@ -1,4 +1,4 @@
-//! On a follower: proposals that come while calls to the leader are under way share the next call.
+//! Forwards a follower's proposals to the leader. Proposals that arrive while calls are in flight share the next call.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Members that do not belong together: of different cluster epochs, or of versions that know different feature levels;
-//! and a leader that is alone.
+//! Tests incompatible members (different cluster epochs, or versions with different feature levels), and an isolated leader.
 
 use std::time::{Duration, Instant};
 

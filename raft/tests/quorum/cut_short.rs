@@ -1,4 +1,4 @@
-//! What was begun and not ended: a change of members whose maker is gone, entries for a member that is down.
+//! Tests unfinished work: a membership change whose initiator is gone, and entries for a member that is down.
 
 use std::{
     net::TcpListener,

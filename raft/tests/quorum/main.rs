@@ -1,4 +1,4 @@
-//! What a quorum promises while its members die, come back, lose their disks and hand over.
+//! Tests a quorum's guarantees while its members die, restart, lose their disks and transfer leadership.
 
 mod apart;
 mod cut_short;

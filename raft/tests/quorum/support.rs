@@ -1,5 +1,5 @@
-//! A quorum in one process: every member has its own runtime, directory, certificate and port, speaks TLS to the
-//! others over loopback, and is killed by dropping its runtime in the middle of what it does.
+//! Runs a quorum in one process. Every member has its own runtime, directory, certificate and port, and talks TLS to the others
+//! over loopback. A test kills a member by dropping its runtime in the middle of its work.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
-//! `make scale`: what a cloud costs at a thousand, ten thousand, … machines. A table, and a bar for each figure that
-//! should not grow.
+//! `make scale`: measures the time and memory that a cloud needs with a thousand, ten thousand, … VMs. Prints a table, and a bar
+//! chart for each figure that should not grow.
 
 use clap::Parser;
 use simulation::scale::{Cost, measure};

@@ -1,4 +1,4 @@
-//! `make simulate`: a cloud from each of many seeds, or the story of one.
+//! `make simulate`: runs a simulated cloud for each of many seeds, or prints the trace of one seed.
 
 use std::{process::ExitCode, time::Instant};
 

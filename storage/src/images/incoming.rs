@@ -1,4 +1,4 @@
-//! A blob on its way into the store, and the file that it is written to until it is whole.
+//! A blob that is being received, and the file that it is written to until it is complete.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,4 +1,4 @@
-//! Uploads that go on after a break. Each has a file under its key, which names its tenant too (ADR 0067).
+//! Uploads that can resume after an interruption. Each has a file named by its key, which also identifies its tenant (ADR 0067).
 
 use std::{
     collections::BTreeSet,

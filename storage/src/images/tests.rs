@@ -1,4 +1,4 @@
-//! Blobs survive torn writes, resumed transfers and flipped bytes.
+//! Tests blobs against torn writes, resumed transfers and flipped bytes.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Durability and damage, on real files.
+//! Tests durability and the handling of corruption, on real files.
 
 use std::{fs, path::Path, sync::mpsc::channel};
 

@@ -1,4 +1,4 @@
-//! A snapshot is complete and intact, or it is not a snapshot.
+//! Tests that only a complete and intact snapshot is accepted.
 
 use super::*;
 use crate::{failure::OnFailure, state::Batch};

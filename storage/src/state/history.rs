@@ -1,4 +1,4 @@
-//! The history on disk, by log index (ADR 0071). It is written with the rows and travels in snapshots, but not in backups.
+//! The history on disk, by log index (ADR 0071). It is written with the rows, and is included in snapshots but not in backups.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The tables come back as they were flushed, and never half.
+//! Tests that the tables reopen as they were flushed, and never half-written.
 
 use std::collections::BTreeMap;
 

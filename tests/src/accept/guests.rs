@@ -1,4 +1,4 @@
-//! `make accept PART=guests`: images, the ways into a guest, and many machines at once.
+//! `make accept PART=guests`: images, access to guests, and many machines at once.
 
 use std::{
     fs::File,

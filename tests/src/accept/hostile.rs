@@ -1,5 +1,5 @@
-//! Measures what one tenant pays for another that means harm: its latencies beside it, and beside the same client with as many
-//! harmless calls.
+//! Measures how much a hostile tenant slows another tenant down. It compares that tenant's latencies beside the hostile client
+//! with those beside the same client making as many harmless calls.
 
 use std::{
     process::{Command, Stdio},

@@ -1,4 +1,4 @@
-//! The web console in a real browser: twelve tasks that a person finishes without a manual, and how fast it is.
+//! Tests the web console in a real browser: twelve tasks that a person can finish without a manual, and the console's speed.
 
 use std::{
     fs,

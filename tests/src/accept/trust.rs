@@ -1,4 +1,4 @@
-//! Tests of trust: stolen disks, tokens and wrong clocks are tried against a cloud, and nothing may come of it.
+//! Tests of trust: stolen disks, tokens and wrong clocks are tried against a cloud, and must have no effect.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
-//! A three-member etcd with its own defaults, on loopback: without TLS, its fastest form, and with TLS between members
-//! and to clients, as Trefoil always has it.
+//! A three-member etcd with its default settings, on loopback. It runs without TLS, which is fastest, or with TLS between members
+//! and to clients, which Trefoil always uses.
 
 use std::{path::Path, process::Command, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Measures how long no write is acknowledged after `kill -9` of the leader, and while it hands over.
+//! Measures how long no write is acknowledged after `kill -9` of the leader, and during a leadership transfer.
 //!
-//! Clients try every member every few milliseconds, each attempt on its own, as many clients together would; the
-//! figure is the time from the kill to the first acknowledgement of a write that was begun after it. A handover is
-//! polite: there the figure is the longest time between two acknowledgements, and no attempt may fail.
+//! Clients try every member every few milliseconds with independent attempts, as many clients together would. The result is the
+//! time from the kill to the first acknowledgement of a write that began after it. For a leadership transfer, the result is the
+//! longest time between two acknowledgements, and no attempt may fail.
 
 use std::{
     sync::{

@@ -1,8 +1,8 @@
-//! Hosts with nothing behind them: each has joined, keeps a session with the leader and sends heartbeats. From [`Fleet::obey`]
-//! on each reports of every machine that it is given that the machine is in its desired state.
+//! Fake hosts. Each has joined, keeps a session with the leader and sends heartbeats. After [`Fleet::obey`], each reports every
+//! machine that is assigned to it as being in its desired state.
 //!
-//! The controllers' work for them is real. Many hosts fit in one process because they start nothing, so the cell tells what
-//! hosts cost the quorum, and nothing about agents.
+//! The controllers do real work for them. Many hosts fit in one process because they start nothing. So the result shows what
+//! hosts cost the quorum, and says nothing about agents.
 
 use std::{
     sync::{

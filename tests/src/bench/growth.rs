@@ -1,5 +1,5 @@
-//! Measures a cloud with many machines and many hosts: what a list costs, how soon a burst of machines has hosts, what the
-//! hosts' heartbeats cost each controller, and how soon all is well again after a controller went down.
+//! Measures a cloud with many machines and many hosts: what a list costs, how soon a burst of machines is placed, what the hosts'
+//! heartbeats cost each controller, and how soon the cloud recovers after a controller went down.
 
 use std::{
     collections::HashSet,

@@ -1,4 +1,4 @@
-//! Closed loops of clients, each with one request at a time, and what they saw.
+//! Generates closed-loop load, in which each client has one request at a time, and collects the clients' results.
 
 use std::{
     fmt,

@@ -1,9 +1,9 @@
-//! Measures the time from an accepted `vm create` until the quorum knows that the machine runs, beside plain libvirt on the
-//! same host: the same domain without its mark, an overlay over the same base image, made by `qemu-img`, `virsh define` and
+//! Measures the time from an accepted `vm create` until the quorum knows that the machine runs. The baseline is plain libvirt on
+//! the same host: the same domain without its mark and an overlay on the same base image, made by `qemu-img`, `virsh define` and
 //! `start`.
 //!
-//! Most of the time is work that both have to do. The rest is what the cloud adds: placing the machine, telling its host,
-//! looking before and after, and getting the report into the log.
+//! Most of the time is work that both have to do. The rest is the cloud's overhead: placing the machine, notifying its host,
+//! scanning the host before and after, and getting the report into the log.
 
 use std::{
     io::{BufRead, BufReader, Write},

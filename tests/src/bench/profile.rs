@@ -1,5 +1,5 @@
-//! Shows which functions take the controllers' CPU time while clients write: those at the top of a flame graph, each with its
-//! own time only, as `perf` samples them.
+//! Shows which functions take the controllers' CPU time while clients write. It lists the functions at the top of a flame graph,
+//! each with its self time as sampled by `perf`.
 
 use std::{
     path::Path,

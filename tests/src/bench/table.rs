@@ -1,4 +1,4 @@
-//! The results as a table with ratios, for a terminal and for the README.
+//! Formats the results as a table with ratios, for a terminal and for the README.
 
 use super::{
     ETCD, ETCD_TLS, Results,

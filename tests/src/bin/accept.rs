@@ -1,4 +1,4 @@
-//! `make accept`: tries what the product promises on clouds of its own; the exit status says whether all of it was reached.
+//! `make accept`: runs the acceptance tests on temporary clouds. The exit status says whether all of them passed.
 
 use std::process::ExitCode;
 

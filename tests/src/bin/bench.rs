@@ -1,4 +1,4 @@
-//! `make bench`: a table on the terminal and the same as JSON.
+//! `make bench`: runs the benchmarks, prints a table on the terminal and writes the same as JSON.
 
 use std::process::ExitCode;
 

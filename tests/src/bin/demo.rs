@@ -1,4 +1,4 @@
-//! `make demo`: the whole cloud on this machine, told step by step. Whatever happens, it cleans up.
+//! `make demo`: runs the whole cloud on this machine and explains each step. It always cleans up.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! `make sabotage`: tests of the tests. Each line of `tests/sabotages.toml` breaks the product in one place, and the test that
-//! is named there must notice it. A sabotage that nobody notices is a missing test.
+//! `make sabotage`: tests of the tests. Each entry of `tests/sabotages.toml` breaks the product in one place, and the test that
+//! it names must fail. An undetected sabotage means that a test is missing.
 //!
 //! The work tree is never touched: everything happens in a copy beside the build folder.
 

@@ -1,8 +1,8 @@
-//! `make jepsen-selftest`: can the Jepsen tests fail? Each bug of `tests/seeded-bugs.toml` must end in a violation that
-//! the named checker found, and the same run without the bug must pass.
+//! `make jepsen-selftest`: checks that the Jepsen tests can fail. For each bug of `tests/seeded-bugs.toml`, the named checker
+//! must find a violation, and the same run without the bug must pass.
 //!
-//! All bugs are put into one copy of the tree, each behind a switch in the environment, and built once. The product's
-//! own source has neither the bugs nor the switch, so no release can have them.
+//! All bugs are put into one copy of the tree, each behind an environment switch, and built once. The product's own source has
+//! neither the bugs nor the switch, so no release can have them.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! `make upgrade`: this version and one that knows more fields take turns on every controller and host, one by one, while
-//! clients work. Every promise of the Jepsen-style runs holds meanwhile.
+//! `make upgrade`: tests rolling upgrades. Controllers and hosts switch, one by one, between this version and a later one with
+//! more fields, while clients work. Every guarantee of the Jepsen-style runs must hold meanwhile.
 //!
 //! The later version is this one with the changes of `tests/later-version.toml`, built in a copy of the tree.
 

@@ -1,4 +1,4 @@
-//! A load balancer of the demonstration: LVS and keepalived in a machine of the cloud, and machines behind it that know nothing of it.
+//! The demonstration's load balancer: LVS and keepalived in a machine of the cloud, in front of machines that are unaware of it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

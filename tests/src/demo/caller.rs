@@ -1,7 +1,7 @@
-//! A client in a tenant's network that counts what it loses.
+//! A client in a tenant's network that counts its losses.
 //!
-//! An emulated guest is too slow to measure with. So a namespace takes the place of a stopped machine: its cable has the name of that
-//! machine's tap, and the host treats it by the same rules.
+//! An emulated guest is too slow to measure with, so a namespace replaces a stopped machine. Its veth has the name of that
+//! machine's tap, so the host applies the same rules to it.
 
 use std::{
     collections::BTreeMap,

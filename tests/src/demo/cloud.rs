@@ -1,4 +1,4 @@
-//! The cloud of the demonstration, through the command line that a person would type.
+//! Controls the demonstration's cloud through the same command line that a person would type.
 
 use std::{
     collections::BTreeSet,

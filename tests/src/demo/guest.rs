@@ -1,4 +1,4 @@
-//! A machine of the demonstration: created, asked over HTTP, asked from the inside.
+//! Creates a machine of the demonstration, and queries it over HTTP and from the inside.
 
 use std::time::Duration;
 

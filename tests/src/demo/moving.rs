@@ -1,4 +1,4 @@
-//! A machine of the demonstration goes to another host while it runs, and answers all the time but for a moment.
+//! Live-migrates a machine of the demonstration. The machine keeps answering, except for a short pause.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! The controllers, as the demonstration sees and hurts them.
+//! Observes the demonstration's controllers, and injects faults into them.
 
 use std::time::Duration;
 

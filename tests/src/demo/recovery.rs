@@ -1,4 +1,4 @@
-//! A host of the demonstration loses its power; another one is parted from the quorum together with the leader.
+//! Steps of the demonstration: one host loses power; another host and the leader are partitioned from the quorum.
 
 use std::{
     collections::BTreeMap,

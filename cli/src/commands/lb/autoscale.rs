@@ -1,4 +1,4 @@
-//! `trefoil lb autoscale`: a client of the public API that creates and deletes servers by their load.
+//! `trefoil lb autoscale`: a client of the public API that creates and deletes servers according to their load.
 
 use std::{
     collections::{BTreeMap, VecDeque},

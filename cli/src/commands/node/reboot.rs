@@ -1,4 +1,4 @@
-//! `trefoil node reboot`: the machines of a node are shut down, or moved away, then it is rebooted and starts them again.
+//! `trefoil node reboot`: shuts down or migrates a node's machines, then reboots the node, which starts its machines again.
 
 use std::{io::IsTerminal, time::Duration};
 

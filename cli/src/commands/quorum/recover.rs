@@ -1,4 +1,4 @@
-//! `trefoil quorum recover`: when a majority of the controllers is lost for ever, one that is left goes on alone.
+//! `trefoil quorum recover`: makes one surviving controller the whole quorum, after a majority was lost permanently.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! `trefoil vm list`: its filters, and the changes that follow it.
+//! `trefoil vm list`: filters the list of machines, and watches it for changes.
 
 use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A machine's page: what `vm show` prints of it.
+//! Formats the details of a machine for `vm show`.
 
 use api::proto::{DataDisk, Guest, GuestProcess, Vm};
 

@@ -1,4 +1,4 @@
-//! Every kind of file that people bring, made by the real tools.
+//! Tests every kind of input file, each created by the real tools.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Disks that agree and disks that do not.
+//! Tests the checker on disks that agree and on disks that do not.
 
 use serde_json::{Value, json};
 

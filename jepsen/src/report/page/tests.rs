@@ -1,4 +1,4 @@
-//! The page is whole in itself, and hides nothing.
+//! Tests that the page is self-contained and hides nothing.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A client that only looks: at machines, hosts and quota, at one controller after another.
+//! A read-only client. It reads machines, hosts and quota from one controller after another.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Floating IPs that go from machine to machine, and a gateway that goes from host to host.
+//! Moves floating IPs between machines, and a gateway between hosts.
 
 use api::proto::{FloatingIpRequest, FloatingPool, ListRequest, SetGatewayRequest, SetUplinkRequest};
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
-//! An owner of machines: makes, stops, starts, moves and deletes its own, one request at a time, each until it is answered.
+//! A client that creates, stops, starts, migrates and deletes its own machines. It sends one request at a time, until it is
+//! answered.
 //!
-//! A request is sent again under the same id, to the next controller, when nobody answered it; sometimes its first answer
-//! is not waited for, sometimes it is sent once more although it was answered, and sometimes another one is sent under
-//! its id, which must be refused.
+//! An unanswered request is retried under the same id at the next controller. Sometimes the client does not wait for the first
+//! answer, or repeats an answered request. Sometimes it sends a different request under the same id, which must be refused.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The picture of a drill as SVG: phases behind everything, lanes, and below them what the client felt. Pure.
+//! Draws a drill's chart as SVG: the phases as background, the lanes, and below them what the client measured. The code is pure.
 
 use std::fmt::Write as _;
 

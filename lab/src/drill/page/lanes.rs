@@ -1,4 +1,4 @@
-//! The lanes of the picture: a row each for the leader, each host, and each machine on each host. Pure.
+//! Computes the chart's lanes: one row for the leader, for each host, and for each machine on each host. The code is pure.
 
 use super::super::timeline::{Micros, Run, Timeline};
 

@@ -1,4 +1,4 @@
-//! The end of a step: what a success changes, and how long a failure pauses its subject.
+//! Handles a finished step: what a success changes, and how long its subject backs off after a failure.
 
 use super::Ledger;
 use crate::{

@@ -1,4 +1,4 @@
-//! Backups: made once for each number, and told whatever came of them.
+//! Tests that a backup is made once per number, and that every result is reported.
 
 use super::*;
 use crate::{BackupWish, assignment::ParentWish};

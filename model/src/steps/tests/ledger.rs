@@ -1,4 +1,4 @@
-//! The rules by which an executor remembers.
+//! Tests how an executor's ledger is updated.
 
 use super::*;
 use crate::{BackupWish, Consistency, command::BackupMade};

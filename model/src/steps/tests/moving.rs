@@ -1,4 +1,4 @@
-//! Both ends of a move.
+//! Tests both ends of a migration.
 
 use super::*;
 use crate::{

@@ -1,4 +1,4 @@
-//! Switching off: by the button, by the plug, or by the guest itself.
+//! Tests switching a guest off: by its power button, by force, or by the guest itself.
 
 use super::*;
 use crate::steps::power::last_words;

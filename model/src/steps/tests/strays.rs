@@ -1,4 +1,4 @@
-//! Guests that are in no wish.
+//! Tests guests that are not in the assignment.
 
 use super::*;
 

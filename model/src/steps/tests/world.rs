@@ -1,4 +1,4 @@
-//! A small world in which the ledger and its steps must always come to rest.
+//! A small simulated environment in which the ledger and its steps must always converge.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! A whole agent with a machine that must not run twice: it runs while a leader grants leases, and not without.
+//! Tests a whole agent with a machine that must not run twice. The machine runs only while a leader grants leases.
 
 use model::{Leaving, Recovery, Why, lease::Grant};
 

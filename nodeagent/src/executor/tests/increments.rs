@@ -1,4 +1,5 @@
-//! Machines that are made from increments: from all of the chain that the quorum names, or not at all.
+//! Tests machines created from incremental backups. A machine is created from the whole chain that the quorum names, or not at
+//! all.
 
 use model::assignment::ParentWish;
 

@@ -1,4 +1,4 @@
-//! A disk that vanished under a machine that has run.
+//! Tests a machine whose disk disappears after the machine has run.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A simulated hypervisor that can be told to misbehave, and counts what cannot be seen afterwards.
+//! A simulated hypervisor with fault injection. It also counts events that leave no other trace.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Networks of machines that are here, and of those that come.
+//! Tests the networks of machines that are on this host or are migrating to it.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Rehearsals of backups, from the wish to the report, and to the end of one that is wished no more.
+//! Tests rehearsals (test boots of backups) from assignment to report, and the end of a rehearsal that is no longer assigned.
 
 use model::{ImageId, Verdict, assignment::RehearsalWish, command::RehearsalReport};
 

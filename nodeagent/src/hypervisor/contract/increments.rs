@@ -1,4 +1,4 @@
-//! Backups that hold what was written since the last one: where it is known, and a full copy wherever it is not.
+//! Tests incremental backups. A backup is incremental if the writes since the last one are known, and a full copy otherwise.
 
 use std::{fs, path::Path};
 

@@ -1,7 +1,6 @@
-//! Tests what two hypervisors must do with a guest that moves between them: the suite for the four calls of a
-//! migration.
+//! Tests what two hypervisors must do when a guest migrates between them. The suite covers the four calls of a migration.
 //!
-//! After every step both sides are asked: the guest is on at one of them at most.
+//! After every step it checks that the guest is on at no more than one side.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The XML beside its golden files, and the mark read back.
+//! Compares the domain XML with golden files, and parses the mark back.
 
 use std::fs;
 

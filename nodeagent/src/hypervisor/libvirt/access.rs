@@ -1,4 +1,4 @@
-//! The ways into a real guest. Console output is read from QEMU's log, and input goes to QEMU's socket (ADR 0050).
+//! Access to a real guest. Console output is read from QEMU's log, and input goes to QEMU's socket (ADR 0050).
 
 use std::{
     collections::BTreeMap,

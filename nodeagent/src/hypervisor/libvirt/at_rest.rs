@@ -1,7 +1,7 @@
-//! A guest that is off goes to another host as the file that its disk is. libvirt has no part in that: here it stays
-//! defined until it is removed, and there it is defined when its disk has come.
+//! Offline migration: a stopped guest moves to another host as its disk file, without libvirt's migration. The domain stays
+//! defined on the source until it is removed, and is defined on the destination once its disk has arrived.
 //!
-//! Deliberately not here: how the bytes travel (`relay::disk`).
+//! Deliberately not here: how the bytes are transferred (`relay::disk`).
 
 use std::path::{Path, PathBuf};
 

@@ -1,15 +1,15 @@
-//! A guest's disk, copied as it is at one moment, into a file that stands alone; or what was written since an earlier
-//! backup, into one that stands on that.
+//! Backs up a guest's disk at one point in time. A full backup is a standalone file. An incremental backup holds only the writes
+//! since an earlier backup, and has that one as its backing file.
 //!
-//! Running, it is QEMU that copies (libvirt's push mode): the moment is when the copy begins, and whatever the guest
-//! overwrites later is copied first. Around that moment the guest's file systems are frozen, when its agent answers.
-//! Off, `qemu-img` copies, always all of it. A full copy is base and overlay in one file, so that it needs nothing else.
-//! An increment names its parent by digest alone: in every host's store that is the file beside it.
-//! Data disks are copied at the same moment, and appended to that file (`parts`).
+//! QEMU copies the disk of a running guest (libvirt's push mode). The backup shows the disk at the start of the copy: QEMU copies
+//! a block before the guest overwrites it. The guest's file systems are frozen around that moment, if its guest agent answers.
+//! `qemu-img` copies the disk of a stopped guest, always in full. A full copy merges base and overlay into one file. An increment
+//! names its parent only by digest, which is the name of a file beside it in every host's store. Data disks are copied at the
+//! same moment, and appended to the backup file (`parts`).
 //!
-//! An agent that is killed meanwhile may leave a job, a file or a frozen guest. They are cleared by the next agent's
-//! first look that finds the guest's process not stopped, and by the next backup. Deliberately not here: how it is
-//! known what was written (`increment`).
+//! An agent that is killed during a backup may leave a job, a file or frozen file systems behind. The next agent cleans up at its
+//! first scan that finds the guest's process not stopped. The next backup cleans up too. Deliberately not here: tracking the
+//! written blocks (`increment`).
 
 use std::{
     ffi::OsStr,

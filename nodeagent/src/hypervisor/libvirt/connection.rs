@@ -1,7 +1,7 @@
-//! The connection to libvirtd: opened when needed, dropped when dead, and errors in our words.
+//! The connection to libvirtd. It is opened on demand and dropped when dead. libvirt's errors are converted to this crate's.
 //!
-//! libvirtd may restart at any moment; its guests do not notice. A call that meets a dead connection fails as
-//! `Unreachable`, and the next one opens anew. Calls on one connection may run side by side.
+//! libvirtd may restart at any moment without affecting its guests. A call on a dead connection fails as `Unreachable`, and the
+//! next call reconnects. Calls on one connection may run concurrently.
 
 use std::{
     sync::{Mutex, OnceLock},

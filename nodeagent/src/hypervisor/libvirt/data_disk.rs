@@ -1,4 +1,4 @@
-//! Data disks: qcow2 files that stand alone, beside the guest's root disk (ADR 0075).
+//! Data disks: standalone qcow2 files beside the guest's root disk (ADR 0075).
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! A guest's disk: a thin qcow2 file over the verified base image.
+//! A guest's disk: a thin qcow2 overlay on the verified base image.
 //!
-//! There is no Rust library that writes qcow2 overlays, so `qemu-img` makes them: 25 to 60 ms. What it is given was
-//! looked at first (`qcow2`), because QEMU follows whatever files a qcow2 header names.
+//! No Rust library writes qcow2 overlays, so `qemu-img` creates them, in 25 to 60 ms. Its input is checked first (`qcow2`),
+//! because QEMU opens any file that a qcow2 header names.
 
 use std::{
     ffi::OsStr,

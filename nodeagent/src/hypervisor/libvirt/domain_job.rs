@@ -1,7 +1,7 @@
-//! Jobs, as libvirt calls them: the one long thing that a domain does at a time, a backup or a migration.
+//! libvirt's domain jobs. A domain runs one long operation at a time: a backup or a migration.
 //!
-//! The `virt` crate has no call to begin a backup, to end a job or to freeze a guest, and its `job_stats` can end the process. So
-//! the calls are made here, on `virt::sys`.
+//! The `virt` crate has no call to begin a backup, end a job or freeze a guest, and its `job_stats` can crash the process. So
+//! this module makes those calls through `virt::sys`.
 
 use std::{
     ffi::{CStr, CString, c_int},

@@ -1,8 +1,8 @@
-//! Freezes a machine for each warm image and size that had to boot cold here, one at a time (ADR 0064).
+//! Creates a frozen machine for each warm image and size that had to boot cold on this host, one at a time (ADR 0064).
 //!
 //! ```text
-//!  asked for ── the cold boot has finished, and there is room ──▶ booting ── "TREFOIL-ASLEEP" ──▶ saved
-//!                                                                    └── no word, or no room any more: given up for a while
+//!  requested ── the cold boot has finished, and there is room ──▶ booting ── "TREFOIL-ASLEEP" ──▶ saved
+//!                                                                    └── no message, or no room left: given up for a while
 //! ```
 
 use std::{

@@ -1,4 +1,4 @@
-//! Plugs vCPUs and memory into a running guest. Its next start defines it anew, with its whole size (ADR 0065).
+//! Hot-plugs vCPUs and memory into a running guest. The guest's next start redefines the domain with its full size (ADR 0065).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Wraps a domain, with the calls that are made on it again and again.
+//! Wraps a libvirt domain with the frequently used calls.
 
 use virt::{connect::Connect, domain::Domain, error::Error, sys};
 

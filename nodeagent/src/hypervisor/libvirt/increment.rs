@@ -1,14 +1,14 @@
-//! Tracks what a guest has written since its last backup: QEMU keeps a bitmap in its disk, which libvirt calls a
+//! Tracks what a guest has written since its last backup. QEMU keeps a dirty bitmap in the disk, which libvirt calls a
 //! checkpoint.
 //!
 //! ```text
-//!            backup begins           its bytes have a name (`backed_up`)
+//!            backup begins           its digest is known (`backed_up`)
 //!  since ──► since, begun ─────────► since := begun, under the digest; the older one is deleted
 //!                 │ it failed
 //!                 └──► begun is deleted; what was written meanwhile counts for `since` again (libvirt joins the two)
 //! ```
-//! Nothing is promised about bitmaps. A QEMU that was killed leaves broken ones, a guest that moves leaves them behind, and
-//! then libvirt refuses the increment: a full copy is made. Whatever is not remembered under a digest is deleted.
+//! Bitmaps can be lost: a killed QEMU leaves broken ones, and a migration leaves them behind. libvirt then refuses the
+//! incremental backup, and a full copy is made. A checkpoint that is not recorded with a backup's digest is deleted.
 
 use std::{
     ffi::{CStr, c_int},

@@ -1,7 +1,7 @@
-//! A guest's memory in a snapshot, and the start from it (ADR 0075).
+//! Saves a guest's memory in a snapshot, and starts a guest from saved memory (ADR 0075).
 //!
 //! ```text
-//!  copy the disks while it runs ──▶ pause ──▶ copy what it wrote meanwhile ──▶ save its memory ──▶ go on
+//!  copy the disks while it runs ──▶ pause ──▶ copy what it wrote meanwhile ──▶ save its memory ──▶ resume
 //! ```
 
 use std::{

@@ -1,13 +1,13 @@
-//! A guest goes to another host while it runs: libvirt's own migration, from daemon to daemon, with a copy of its disk.
+//! Live migration: libvirt's own peer-to-peer migration between two daemons, with a copy of the disk.
 //!
-//! All of it goes through unix sockets that the agents join, so that no hypervisor listens on a network. It ends paused
-//! on the destination (`super::super::migration` says why). What libvirt says there while it comes, as was seen:
+//! All traffic goes through unix sockets that the agents relay, so that no hypervisor listens on a network. The guest arrives
+//! paused (`super::super::migration` says why). These states of libvirt were observed on the destination:
 //!
 //! ```text
 //! paused (starting up), paused (migrating)       transient      Arriving
 //! paused (user)                                  persistent     Arrived: made persistent in its last step
 //! ```
-//! Only what the overlay holds is copied, onto an overlay on the same base.
+//! Only the overlay's data is copied, into an overlay on the same base image.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

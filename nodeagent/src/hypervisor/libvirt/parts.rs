@@ -1,9 +1,9 @@
-//! The parts of a backup beside its root disk: a ZIP archive at the end of its qcow2 file (ADR 0075).
+//! Stores the parts of a backup other than the root disk, in a ZIP archive at the end of its qcow2 file (ADR 0075).
 //!
 //! ```text
 //!  root disk, qcow2 │ NAME.qcow2 of each data disk │ variables.fd │ memory │ memory.json │ directory
 //! ```
-//! QEMU ignores the archive. It is opened only for parts that the quorum names, so never in an image that somebody uploaded.
+//! QEMU ignores the archive. The agent opens it only for parts that the quorum names, and so never in an uploaded image.
 
 use std::{
     fs::{self, File},

@@ -1,7 +1,8 @@
-//! Pauses guests and lets them go on: suspended by their owner, asleep by themselves, or without room for what they
-//! write. A guest's clock stands still with it, so its agent is told the time.
+//! Pauses and resumes guests. A guest pauses when its owner suspends it, when it goes to sleep, or when the host has no space for
+//! its writes. Its clock stops too, so the time is set through its guest agent afterwards.
 //!
-//! Deliberately not here: the pauses of the guard. It stops the process and not the machine in it, whose clock goes on.
+//! Deliberately not here: the guard's pauses. The guard stops the QEMU process, not the VM in it, so the VM's clock keeps
+//! running.
 
 use std::{
     path::Path,

@@ -1,7 +1,7 @@
-//! Tells whether a guest is on, and if not, why: libvirt's answer joined with what this agent remembers.
+//! Determines whether a guest is on, and if not, why. Combines libvirt's answer with this agent's record of the guest.
 //!
-//! libvirt forgets why a domain is off when its daemon restarts, and cannot tell a button that was pressed for us from
-//! a guest's own decision. So the record of a guest keeps what was asked and what was seen last:
+//! libvirt forgets why a domain is off when its daemon restarts. It also cannot distinguish a shutdown that the agent requested
+//! from one that the guest began. So the record keeps the last request and the last observed state:
 //!
 //! ```text
 //!            start asked          running                   seen off, once

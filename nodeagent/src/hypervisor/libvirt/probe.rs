@@ -1,8 +1,8 @@
-//! Finds the kind of hypervisor that works here, by trying.
+//! Tests whether KVM works on this host, to choose the kind of hypervisor.
 //!
-//! A device node says little: KVM can be there and refuse, or run each instruction a thousand times too slowly.
-//! So a small machine runs a boot sector of ours that writes `A` to its serial port, counts, and writes `B`; KVM is used
-//! when `B` comes in time. Hardware too old to run real mode by itself (before 2010) fails this, and is used without KVM.
+//! The device node proves little: KVM can be present and fail, or run each instruction a thousand times too slowly. So a small VM
+//! runs a test boot sector that writes `A` to its serial port, counts, and writes `B`. KVM is used if `B` arrives in time. CPUs
+//! that cannot virtualize real mode (before 2010) fail this test, and are used without KVM.
 
 use std::{
     fs::{self, File},

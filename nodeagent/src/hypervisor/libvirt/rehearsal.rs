@@ -1,9 +1,8 @@
-//! A backup booted apart from everything: a transient domain without a network, on an overlay of its own, watched and
-//! destroyed.
+//! Test-boots a backup in isolation. A transient domain without a network runs on its own overlay, is watched, and is destroyed.
 //!
-//! The domain carries no mark, so it counts as no guest: it is in no list, and the guard does not know it. libvirtd
-//! destroys it when the connection that made it closes, so it does not outlive its agent. If both die at once, the next
-//! agent's first look clears away what is left.
+//! The domain has no mark, so it does not count as a guest: it is in no list, and the guard ignores it. libvirtd destroys it when
+//! the connection that created it closes, so it does not outlive its agent. If agent and libvirtd die together, the next agent's
+//! first scan removes the leftovers.
 
 use std::{
     fs::{self, DirBuilder},

@@ -1,4 +1,4 @@
-//! Makes a guest's disk and switches the guest on: warm where that works, else by a boot.
+//! Creates a guest's disk and starts the guest: by a warm start if possible, else by a normal boot.
 
 use super::{
     super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image},

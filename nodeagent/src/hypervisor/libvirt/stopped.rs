@@ -1,6 +1,6 @@
-//! Guests whose process the guard has stopped, behind libvirt's back. libvirt takes them for running, and whatever asks
-//! their QEMU for something waits as long as they stand still. So they are not asked, and are ended without libvirt
-//! when they must end.
+//! Handles guests whose process the guard has stopped without libvirt's knowledge. libvirt reports them as running, and any
+//! request to their QEMU blocks while they are stopped. So they get no requests, and are killed without libvirt when they must
+//! end.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Measures what a running guest uses. A value that cannot be had counts as 0: a guest that is going down is no error.
+//! Measures what a running guest uses. An unavailable value counts as 0, because a guest that is shutting down is not an error.
 
 use std::path::Path;
 

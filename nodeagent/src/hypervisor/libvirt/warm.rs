@@ -1,8 +1,8 @@
 //! Starts a new machine from a frozen one (ADR 0064).
 //!
 //! ```text
-//!  copy disk and memory ──▶ restore, paused ──▶ plug the card in ──▶ resume ──▶ "TREFOIL-AWAKE"
-//!           └────────── any error, or no word: destroy, make the disk anew, boot cold
+//!  copy disk and memory ──▶ restore, paused ──▶ hot-plug the NIC ──▶ resume ──▶ "TREFOIL-AWAKE"
+//!           └────────── any error, or no message: destroy, recreate the disk, boot cold
 //! ```
 
 use std::{

@@ -1,5 +1,5 @@
-//! Processes that carry a guest's arguments and do nothing: what is taken for ours, and what a signal does to it.
-//! Real ones are in `tests/hypervisor_libvirt.rs`.
+//! Tests with idle processes that have a guest's arguments: which ones are recognized as guests, and what signals do to them.
+//! Tests with real QEMU processes are in `tests/hypervisor_libvirt.rs`.
 
 use std::{
     fs,

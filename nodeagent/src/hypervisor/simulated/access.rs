@@ -1,4 +1,4 @@
-//! The ways into a simulated guest. Its console says that it is simulated, and echoes what is typed.
+//! Access to a simulated guest. Its console says that it is simulated, and echoes its input.
 
 use std::{fs::File, io::Write};
 

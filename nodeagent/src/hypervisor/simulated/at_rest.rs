@@ -1,5 +1,5 @@
-//! The disk of a simulated guest that is off, on its way to another host. It holds nothing but a sentence, which is
-//! written when it first goes and is carried along from then on, so that a test can see whose disk came.
+//! Offline migration of a simulated guest. Its disk holds only one sentence, which is written at the first migration and copied
+//! by later ones. So a test can see whose disk arrived.
 
 use std::{
     fs,

@@ -1,6 +1,5 @@
-//! Backs up a disk that exists only on paper: the header of an empty qcow2 file of its size, its parent, and the name
-//! of its guest. The backup since which writes are known is remembered as for real guests: over a stop, not over a
-//! crash or a move.
+//! Backs up a simulated disk. The backup holds the header of an empty qcow2 file of the disk's size, its parent, and the guest's
+//! name. As with real guests, write tracking since the last backup survives a stop, but not a crash or a migration.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Lets a test tell simulated guests of another process to misbehave: a file that is obeyed once and removed.
+//! Lets a test inject faults into the simulated guests of another process, through a file that is applied once and removed.
 //!
 //! `DIR/sim-control.json`: `{"crash": ["vm-1"], "shut_down": ["vm-2"], "ignore_power_button": ["vm-3"],
 //! "sleep": ["vm-4"], "power_failure": false}`, each part optional. Write it under another name and rename it.

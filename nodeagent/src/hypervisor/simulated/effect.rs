@@ -1,8 +1,8 @@
-//! Logs what really happened to simulated guests, on one clock: a checker compares it with what was reported.
+//! Logs what really happened to simulated guests, on one clock. A checker compares this log with what was reported.
 //!
-//! Only a harness asks for the log (`--simulated-effects`). Hosts that share a machine may share the file, since a line
-//! is one write at its end. A guest that starts takes the addresses that its line names, and lets them go when it
-//! stops. Lines are in the order in which they were written; the effects are ordered by their time.
+//! Only test harnesses enable the log (`--simulated-effects`). Hosts on one machine may share the file, because each line is a
+//! single append. A guest holds the addresses in its start line until it stops. Lines are in the order of writing, but the
+//! effects are ordered by their timestamps.
 
 use std::{
     fs::OpenOptions,

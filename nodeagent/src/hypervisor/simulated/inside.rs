@@ -1,5 +1,4 @@
-//! Makes simulated guests act by themselves, or come to harm: on the word of a test in this process, or of the control
-//! file.
+//! Triggers a simulated guest's own actions and failures, on request of a test in this process or of the control file.
 
 use model::VmId;
 

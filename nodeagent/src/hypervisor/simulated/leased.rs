@@ -1,5 +1,5 @@
-//! Stands in for a guard that nothing holds up: guests count as stopped at the end of the lease, even when this process
-//! was not there to see it.
+//! Simulates a guard that is never delayed: guests count as stopped at the end of the lease, even if this process was not running
+//! at that time.
 
 use super::{super::Result, Simulated, effect::Effect, now_nanos};
 use crate::{

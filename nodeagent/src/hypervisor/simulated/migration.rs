@@ -1,5 +1,5 @@
-//! A simulated guest goes from one folder to another of the same machine: the source writes into the destination's
-//! folder how far it is, as a real one's memory and disk would come through sockets.
+//! Simulates a migration between two folders on one machine. The source writes its progress into the destination's folder, in
+//! place of sending memory and disk through sockets.
 
 use std::{fs, io, path::Path};
 

@@ -1,7 +1,7 @@
-//! A simulated host seen from outside, by whoever runs a cloud of them: what its guests do in truth, without asking its
-//! agent, and how its power is cut while no agent runs.
+//! Outside access to a simulated host, for programs that run a simulated cloud. It reads the guests' true state without asking
+//! the agent, and cuts the host's power while no agent runs.
 //!
-//! Deliberately not here: the agent's own view. That one can be wrong, which is what this is compared with.
+//! Deliberately not here: the agent's own view. That view can be wrong, and is compared with this one.
 
 use std::{fs, io, path::Path};
 

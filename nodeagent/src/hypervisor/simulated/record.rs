@@ -1,4 +1,4 @@
-//! A simulated guest as it lies on disk.
+//! The on-disk record of a simulated guest.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Simulates a rehearsal: a disk image comes up after as long as a guest takes, and says so on its console.
+//! Simulates a rehearsal (a test boot of a backup): the image comes up after a guest's boot time, and says so on its console.
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! The contract, and what only the simulation does: failures by seed, a control file, an effect log.
+//! Runs the contract suite, and tests the simulation's own features: seeded failures, the control file, the effect log.
 
 use std::fs;
 

@@ -1,6 +1,6 @@
-//! The cable between a network's bridge and a bridge that operators have set up on this host.
+//! The veth pair between a network's bridge and a bridge that operators have set up on this host.
 //!
-//! It takes the tunnel's place and its name, so all rules for what comes from other hosts hold for it too.
+//! It replaces the tunnel and takes its name, so all rules for traffic from other hosts apply to it too.
 
 use rtnetlink::{
     LinkMessageBuilder, LinkUnspec, LinkVeth,

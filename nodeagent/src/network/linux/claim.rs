@@ -1,7 +1,8 @@
-//! Settles which of two hosts answers for a floating IP, when one of them no longer hears the quorum (ADR 0058).
+//! Decides which of two hosts answers for a floating IP, when one of them is cut off from the quorum (ADR 0058).
 //!
-//! A host's ARP announcements carry the cloud's tag and the address's epoch, in the padding of the frame. A rule in the kernel of
-//! a host with a lower epoch sees that, and drops ARP requests for the address from then on. That needs no agent there.
+//! A host's ARP announcements carry the cloud's tag and the address's epoch in the frame's padding. On a host with a lower epoch,
+//! a kernel rule matches that frame and drops ARP requests for the address from then on. This works without an agent on that
+//! host.
 
 use std::{collections::BTreeMap, fmt::Write as _, io, net::Ipv4Addr, os::fd::AsRawFd, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Deletes connections from the kernel's table, by ctnetlink. A connection keeps its first translation, whatever becomes of the rules.
+//! Deletes conntrack entries through ctnetlink. A tracked connection would keep its first NAT mapping even after the rules
+//! change.
 
 use std::{
     io, iter,

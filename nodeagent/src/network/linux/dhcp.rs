@@ -1,12 +1,13 @@
-//! The DHCP server of one network on this host: dnsmasq in the gateway's namespace, with the leases of the machines on
-//! this host and none else. It gives address, MTU and host name, and answers for the names of all machines in the network. Where the
-//! network has a way out, it also gives the router, and asks the host's own name servers for other names.
+//! The DHCP server of one network on this host: dnsmasq in the gateway's namespace, with leases only for this host's machines. It
+//! hands out address, MTU and host name, and resolves the names of all machines in the network. If the network has outbound
+//! access, it also hands out the router, and forwards other DNS queries to the host's name servers.
 //!
-//! Everything that the running server was told is in its directory, so any agent can tell whether it is up to date:
-//! `dnsmasq.conf`, and three directories that the server watches, with a file for each address: `names`, `cards` and `card-options`.
+//! The running server's whole configuration is in its directory, so any agent can check whether it is up to date: `dnsmasq.conf`,
+//! and three directories that the server watches, with one file per address: `names`, `cards` and `card-options`.
 //!
-//! The server forgets a name with its file, but never a card. So the files of a card that has left stay, and the server is replaced
-//! when one of them is in the way. It gets no signal to read them again: dnsmasq 2.90 was seen to die of that.
+//! dnsmasq forgets a name when its file is deleted, but never forgets a NIC. So the files of a removed NIC stay, and the server
+//! is restarted when one of them causes a conflict. It gets no signal to reload them, because dnsmasq 2.90 was seen to crash on
+//! that.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
-//! The node's own foot in a tenant network: a namespace with one cable into the bridge, holding the gateway's address.
+//! The host's gateway in a tenant network: a namespace that holds the gateway address, with one veth pair to the bridge.
 //!
-//! The namespace keeps equal ranges of different tenants apart on one host.
+//! The namespace separates equal ranges of different tenants on one host.
 
 use std::{
     io,

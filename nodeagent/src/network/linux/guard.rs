@@ -1,33 +1,34 @@
-//! The rules for what crosses a cloud's networks on this host: one nft table for frames on bridges, one for tunnels.
+//! The firewall of a cloud's networks on this host: one nft table for frames on bridges, and one for tunnels.
 //!
 //! ```text
-//!   bridge  prerouting  own      from a guest's tap   under its own MAC and IP address, or not at all
-//!                       opens    then                 is remembered, when the guest begins something
+//!   bridge  prerouting  own      from a guest's tap   only from its own MAC and IP address
+//!                       opens    then                 records a connection that the guest opens
 //!           forward     admits   to a guest's tap     what its security groups let in, and replies
 //!                       serves   then, to a server    a load balancer's address becomes the guest's own (`vip`)
 //!           both        apart    over a tunnel        no DHCP, and nothing from or to the gateway
 //!           input                from any port        nothing: guests do not reach the host itself
-//!   inet    input       peers    a tunnel's packet    from hosts that have a VM in the network now
+//!   inet    input       peers    a tunnel's packet    only from hosts that have a VM in the network now
 //! ```
-//! Two verdict maps lead each frame to the chains of its two ports alone. So a frame passes as many rules on a host
-//! with a thousand guests as on one with three.
+//! Two verdict maps send each frame only to the chains of its two ports. So a frame passes as many rules on a host with a
+//! thousand guests as on one with three.
 //!
-//! The name of each chain and set ends with a digest of its content. None is ever changed: another one takes its place, and the
-//! names alone tell whether the rules are right.
+//! The name of each chain and set ends with a digest of its content. They are replaced, never modified, so the names alone show
+//! whether the rules are up to date.
 //!
-//! *Own*: a tap's rules are there before the tap, so that not even its first packet is under another's address. In a network without
-//! an IPv6 range, guests send no IPv6 at all.
+//! *Own*: a tap's rules are installed before the tap exists, so that not even its first packet can be spoofed. In a network
+//! without an IPv6 range, guests cannot send IPv6 at all.
 //!
 //! *Apart*: each host has its own gateway with the same address, and its own DHCP server with its own guests' leases.
 //!
-//! *Opens, admits*: sets hold the connections that a guest has begun. The kernel's connection tracking is not used: many kernels lack
-//! it for bridges. What a security group lets in is not remembered, and so ends with the rule.
+//! *Opens, admits*: sets hold the connections that a guest has opened. The kernel's connection tracking is not used, because many
+//! kernels lack it for bridges. Connections that a security group admits are not recorded, so they end when the rule is removed.
 //!
-//! *Input*: the bridge has no address, but the kernel would answer on it for every address that the host has elsewhere, and take
-//! packets for them: into other tenants' tunnels, for one. Gateway and DHCP server are in a namespace, and so are not the host.
+//! *Input*: the bridge has no address, but the kernel would still answer on it for all the host's other addresses, and accept
+//! packets for them, for example into other tenants' tunnels. The gateway and the DHCP server are in a namespace, so they do not
+//! count as the host.
 //!
-//! *Peers*: a host that was given up as lost and goes on all the same would answer for addresses that are elsewhere. What it sends
-//! ends at the hosts that know better.
+//! *Peers*: a host that was declared lost but keeps running would answer for addresses that have moved. The up-to-date hosts drop
+//! its packets.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Finds what this host's kernel lacks, by trying each part in a namespace that nobody else sees.
+//! Finds the features that this host's kernel lacks, by trying each in a private namespace.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Named network namespaces, kept where `ip netns` keeps them, so that an operator can look inside with it.
+//! Named network namespaces. They are stored where `ip netns` expects them, so that an operator can inspect them with it.
 //!
-//! A thread that enters a namespace never comes back: each piece of work inside gets a thread of its own, and sockets
-//! and child processes made there stay there.
+//! A thread that enters a namespace never leaves it, so each task inside gets its own thread. Sockets and child processes stay in
+//! the namespace that they were created in.
 
 use std::{
     fs::{self, File},

@@ -1,7 +1,7 @@
-//! The port from a network's bridge to a physical interface of this host: a VLAN device, or a macvlan that passes all untagged
-//! frames through (ADR 0059).
+//! Connects a network's bridge to a physical interface of this host, through a VLAN device or a macvlan that passes all untagged
+//! frames (ADR 0059).
 //!
-//! It takes the tunnel's place and its name, so all rules for what comes from other hosts hold for it too.
+//! The device replaces the tunnel and takes its name, so all rules for traffic from other hosts apply to it too.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! The short way for a change of security groups' members, which reaches every host of a network: one call of nft, and no look
-//! at the other parts before or after it.
+//! The fast path for a change of a security group's members, which reaches every host of a network. It takes one call of nft, and
+//! no scan of the network's other parts before or after.
 
 use std::{
     collections::BTreeMap,

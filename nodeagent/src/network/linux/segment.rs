@@ -1,5 +1,5 @@
-//! The Ethernet of one network on this host: the bridge, the VXLAN device with a flood entry for each peer host, and
-//! the taps of the guests.
+//! The layer-2 segment of one network on this host: the bridge, the VXLAN device with a flood entry for each peer host, and the
+//! taps of the guests.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -1,7 +1,8 @@
-//! The way between the routers that a network has on its hosts: to a gateway, to a host that lingers, and back (ADR 0058).
+//! Connects a network's routers on different hosts: to and from a gateway host, or a host that still forwards the connections of
+//! a migrated machine (ADR 0058).
 //!
-//! The router's MAC and IP address are the same on every host, and never cross a tunnel. So a second device on its cable has
-//! addresses that follow from the host's id. No guest may send from them, or to them.
+//! The router's MAC and IP address are the same on every host, and never cross a tunnel. So a second device on its veth has
+//! addresses derived from the host's id. No guest may send from or to these addresses.
 
 use std::{fmt::Write as _, fs, net::Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! Tests that a disk comes as it went, or not at all.
+//! Tests that a disk arrives unchanged, or not at all.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Warm images on real hosts: how much sooner their machines answer, and that each is a machine of its own.
+//! Tests warm images on real hosts: how much sooner their machines answer, and that each machine has its own identity.
 
 use std::{
     fs::{self, File},

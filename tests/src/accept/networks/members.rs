@@ -1,4 +1,5 @@
-//! A member joins a large security group. Real controllers tell 101 hosts; one of them has the agent's real networks, in namespaces.
+//! Adds a member to a large security group. Real controllers update 101 hosts. One of the hosts runs the agent's real networks,
+//! in namespaces.
 
 use std::{
     process::Command,

@@ -1,4 +1,4 @@
-//! Outside tools judge the pages, the API, the metrics, the invoices and the packages. An error says why one cannot be had.
+//! Validates the pages, API, metrics, invoices and packages with third-party tools. An error says why a tool is unavailable.
 
 use std::{
     fs,

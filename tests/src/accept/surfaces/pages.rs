@@ -1,4 +1,5 @@
-//! The cost of open pages. Each makes the requests that `console.js` makes: a hundred browsers would measure the machine.
+//! Measures the cost of open console pages. Each page is simulated by the requests that `console.js` makes, because a hundred
+//! real browsers would measure the test machine instead.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! Single sign-on in a real browser, at the certified provider `oidc-provider`.
+//! Tests single sign-on in a real browser, against the certified provider `oidc-provider`.
 
 use std::{
     fs,

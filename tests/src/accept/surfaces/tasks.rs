@@ -1,4 +1,4 @@
-//! The twelve tasks of the web console, each with its steps counted, and a use of the other forms.
+//! Performs the twelve tasks of the web console and counts the steps of each. Also uses the other forms.
 
 use std::{fs, process::Command, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A host: how it becomes a member, and its session with the leader, which it finds again as an agent does.
+//! One fake host. It joins the cloud and keeps a session with the leader, reconnecting as an agent does.
 
 use std::{
     collections::BTreeMap,

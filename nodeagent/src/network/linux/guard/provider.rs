@@ -1,4 +1,4 @@
-//! The rules for provider networks, above all for those whose addresses another DHCP server gives.
+//! The rules for provider networks, mainly for those whose addresses come from an external DHCP server.
 
 use model::{NetworkWish, NicWish};
 

@@ -1,11 +1,11 @@
-//! The rules for the addresses of load balancers (ADR 0061).
+//! The rules for the addresses (VIPs) of load balancers (ADR 0061).
 //!
 //! ```text
 //!   caller ──► director ── same packet, server's MAC ──► admits ──► serves: VIP → own address ──► server
 //!   caller ◄──────────────────────────────────────────────────────── own: own address → VIP ◄──────┘
 //! ```
-//! A reply does not tell whether its caller used the VIP. The host remembers the connections that did *not*: so those that did need
-//! no state, and outlast a migration and any flood.
+//! A reply does not show whether its caller used the VIP. The host records the connections that did *not*. So connections to the
+//! VIP need no state, and survive a migration and any flood.
 
 use std::net::Ipv4Addr;
 

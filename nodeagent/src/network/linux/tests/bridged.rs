@@ -1,4 +1,4 @@
-//! Networks on a bridge that the host has: a namespace behind the bridge stands for the router of an office.
+//! Tests networks on an existing bridge of the host. A namespace behind the bridge acts as an office router.
 
 use std::slice;
 

@@ -1,4 +1,4 @@
-//! What a card gets beside its first address: IPv6, rate limits, the network's MTU.
+//! Tests a NIC's settings other than its first address: IPv6, rate limits, the network's MTU.
 
 use std::time::Instant;
 

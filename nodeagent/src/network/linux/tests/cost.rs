@@ -1,6 +1,6 @@
-//! What the rules cost a packet. `make accept PART=networks` runs these measurements, and judges the lines that begin with `seen`.
+//! Measures the rules' cost per packet. `make accept PART=networks` runs this, and evaluates the lines that begin with `seen`.
 //!
-//! Each case has a host of its own, and the cases take turns. The sender's thread carries a packet all the way.
+//! Each case has its own host, and the cases alternate. The sender's thread processes a packet along its whole path.
 
 use std::{
     io::{Read, Write},

@@ -1,4 +1,4 @@
-//! Open connections when a floating IP, a fixed address or a rule goes. The last host of each test stands for the outside.
+//! Tests open connections when a floating IP, a fixed address or a rule is taken away. Each test's last host acts as the outside.
 
 use std::{
     net::{IpAddr, UdpSocket},

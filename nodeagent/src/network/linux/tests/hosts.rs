@@ -1,4 +1,4 @@
-//! Hosts for the tests: threads with namespaces of their own, and guests that are namespaces with a cable into a bridge.
+//! Test hosts and guests. A host is a thread with its own namespaces; a guest is a namespace with a veth pair to a bridge.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The DHCP server while cards come and go.
+//! Tests the DHCP server while NICs are added and removed.
 
 use super::hosts::{Guest, lab};
 use crate::network::contract::{mac, wish};

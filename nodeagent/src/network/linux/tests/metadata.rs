@@ -1,4 +1,4 @@
-//! The way from a guest to the metadata service of its network.
+//! Tests the path from a guest to the metadata service of its network.
 
 use crate::network::{Network, contract::wish};
 

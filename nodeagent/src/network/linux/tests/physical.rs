@@ -1,4 +1,4 @@
-//! Provider networks on a physical interface: a namespace at the other end of its cable stands for switch and router.
+//! Tests provider networks on a physical interface. A namespace at the other end of the link acts as switch and router.
 
 use model::{Attachment, HostBridge, KernelFeature, NetworkWish, Outside, Wiring};
 

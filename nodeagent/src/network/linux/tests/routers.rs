@@ -1,4 +1,5 @@
-//! Traffic that passes two hosts: after a live migration, and by a gateway. The last host of each test stands for the outside.
+//! Tests traffic that crosses two hosts: after a live migration, and through a gateway. Each test's last host acts as the
+//! outside.
 
 use std::net::{IpAddr, Ipv4Addr};
 

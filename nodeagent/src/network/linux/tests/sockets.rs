@@ -1,4 +1,4 @@
-//! TCP connections between guests and hosts of the tests, with both ends in the test's hands.
+//! TCP connections between test guests and test hosts. The test controls both ends.
 
 use std::{
     io::{Read, Write},

@@ -1,4 +1,5 @@
-//! The address of a load balancer. A guest that routes it to the server stands for the director: direct routing is no more than that.
+//! Tests a load balancer's address. A guest that routes it to the server acts as the director, since that is all direct routing
+//! does.
 
 use model::assignment::VipWish;
 
