@@ -3,7 +3,11 @@
 //! A slow watcher delays nobody and costs no memory: when the window has moved past its position, the stream ends
 //! with `compacted`. Events do not carry the new state of a row; clients read that.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use api::{error::ApiError, proto, share::Place};
 use model::{
@@ -34,13 +38,16 @@ pub(crate) const WATCHERS_OF_A_TENANT: usize = 400;
 const EVENTS_AT_ONCE: usize = 256;
 /// Pause after each message, to batch changes. A busy cloud then wakes a watcher at most a hundred times a second.
 const GATHER: Duration = Duration::from_millis(10);
-/// Pause after each scan for a filtered watcher, such as an open console page. Most of those scans find nothing.
-const GATHER_SOME: Duration = Duration::from_millis(200);
+/// Interval between the scans of filtered watchers, such as open console pages. Most of those scans find nothing.
+const TICK: Duration = Duration::from_millis(200);
 /// Limits the kinds and ids in one watcher's filter. It is enough for several pages of rows.
 const MOST_NAMED: usize = 256;
 /// Longest silence on a stream. After it, the watcher is sent its revision, confirmed by a majority. So a watcher can tell an idle
 /// cloud from a broken connection or an isolated controller, and reconnect elsewhere.
 const MARK_EVERY: Duration = Duration::from_secs(5);
+
+/// All filtered watchers scan at the same ticks. So the process wakes once for all of them, and they share one round of the quorum.
+static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Changes that a watcher may see.
 #[derive(Clone, Copy)]
@@ -142,7 +149,7 @@ impl Watcher {
                 continue;
             }
             if !self.only.is_empty() {
-                sleep(GATHER_SOME).await;
+                sleep_until(next_tick(*FIRST_TICK, Instant::now())).await;
             }
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
@@ -164,11 +171,16 @@ impl Watcher {
         if !access::still(&self.core, &self.token, &self.caller) {
             return Err(ApiError::unauthenticated("the token of this watch is not valid any more"));
         }
-        let is_named = |change: &Change| self.only.contains(&change.id) || self.only.contains(&change.noun.to_string());
+        let is_named = |change: &Change| self.only.contains(&change.id) || self.only.contains(change.noun.word());
         let wanted = |change: &Change| self.scope.shows(change) && (self.only.is_empty() || is_named(change));
         let read = self.core.replica.changes(self.told, EVENTS_AT_ONCE, wanted);
         read.map_err(|compacted| too_old(self.told, compacted))
     }
+}
+
+/// Returns the first tick after `now`.
+fn next_tick(first: Instant, now: Instant) -> Instant {
+    now + TICK - Duration::from_nanos(((now - first).as_nanos() % TICK.as_nanos()) as u64)
 }
 
 fn event((revision, change): (u64, Change)) -> proto::WatchEvent {
@@ -186,4 +198,17 @@ fn too_old(after: u64, Compacted { kept_after }: Compacted) -> ApiError {
             "changes after {after} are not kept any more, only those after {kept_after}: read anew, then watch from there"
         ),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watchers_that_pause_at_different_moments_wake_together() {
+        let first = Instant::now();
+        for paused in [Duration::ZERO, TICK / 3, TICK - Duration::from_nanos(1)] {
+            assert_eq!(next_tick(first, first + TICK * 7 + paused), first + TICK * 8);
+        }
+    }
 }

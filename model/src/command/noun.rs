@@ -1,6 +1,6 @@
-//! Kinds of things that a refusal can be about, by the word that people read.
+//! The kinds of resource that a rejection can be about, each with the word that users see.
 //!
-//! On disk and between controllers a noun is its word, so that adding one changes no stored reply.
+//! A noun is encoded as its word, on disk and between controllers, so that adding one changes no stored reply.
 
 use std::fmt;
 
@@ -18,7 +18,8 @@ macro_rules! nouns {
         impl Noun {
             pub(crate) const ALL: [Self; [$($word),*].len()] = [$(Self::$Noun),*];
 
-            const fn word(self) -> &'static str {
+            /// Returns the word that people read and that is stored.
+            pub const fn word(self) -> &'static str {
                 match self {
                     $(Self::$Noun => $word,)*
                 }
