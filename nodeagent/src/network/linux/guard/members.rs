@@ -1,6 +1,6 @@
-//! The sets of security groups' members. A set keeps its name, so a new member changes no rule.
+//! The nft sets that hold the members of security groups. A set keeps its name, so a new member changes no rule.
 //!
-//! An empty set beside it has the digest of the members in its name. Both change in one transaction.
+//! A second, empty set has the digest of the members in its name. Both sets change in one transaction.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -10,7 +10,12 @@ use super::{Names, Piece, Result, nft, table};
 
 /// Names the set of a group's addresses of IP version 4 or 6; `None` when the wish lacks the group.
 pub(super) fn set(wish: &NetworkWish, group: SecurityGroupId, version: u8) -> Option<String> {
-    wish.groups.contains_key(&group).then(|| format!("group{version}_{}_{}", wish.network.0, group.0))
+    wish.groups.get(&group).map(|members| format!("group{version}_{}_{}_{}", wish.network.0, group.0, room(members)))
+}
+
+/// Returns the size of a group's sets: 256, doubled until the members fit. A set with a size is a plain hash table, which is faster.
+fn room(members: &[Ipv4Addr]) -> usize {
+    members.len().next_power_of_two().max(256)
 }
 
 fn sets(wish: &NetworkWish, group: SecurityGroupId) -> impl Iterator<Item = (u8, String)> {
@@ -42,7 +47,7 @@ pub(super) fn pieces(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
         let mut seal = seal(names, group, members);
         for (version, name) in sets(wish, group) {
             seal.text += &format!("flush set bridge {table} {name}\n");
-            let text = format!("add set bridge {table} {name} {{ type ipv{version}_addr; }}\n");
+            let text = format!("add set bridge {table} {name} {{ type ipv{version}_addr; size {}; }}\n", room(members));
             pieces.push(Piece { family: "bridge", name, text });
         }
         seal.text += &elements("add", names, wish, group, members);
@@ -51,10 +56,11 @@ pub(super) fn pieces(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
     pieces
 }
 
-/// Returns whether two wishes differ in members of groups, and in nothing else.
+/// Returns whether two wishes differ in members of groups, and in nothing else. The sets must also keep their sizes.
 pub fn alone_differ(before: &NetworkWish, now: &NetworkWish) -> bool {
     before.groups != now.groups
         && before.groups.keys().eq(now.groups.keys())
+        && before.groups.values().zip(now.groups.values()).all(|(old, new)| room(old) == room(new))
         && NetworkWish { groups: now.groups.clone(), ..before.clone() } == *now
 }
 

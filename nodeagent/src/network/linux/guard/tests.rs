@@ -1,4 +1,4 @@
-//! The rules as text, without a kernel.
+//! Tests the text of the rules, without a kernel.
 
 use super::*;
 use crate::network::contract;
@@ -52,12 +52,12 @@ fn only_what_has_changed_is_told_to_the_kernel() {
         [
             format!("delete element bridge trefoil_test admits {{ \"{tap}\" }}"),
             format!("delete chain bridge trefoil_test admits_5_{tap}_"),
-            "add set bridge trefoil_test group4_5_4 { type ipv4_addr; }".into(),
+            "add set bridge trefoil_test group4_5_4_256 { type ipv4_addr; size 256; }".into(),
             "add set bridge trefoil_test members_5_4_ { type mark; }".into(),
-            "flush set bridge trefoil_test group4_5_4".into(),
-            "add element bridge trefoil_test group4_5_4 { 10.0.0.11 }".into(),
+            "flush set bridge trefoil_test group4_5_4_256".into(),
+            "add element bridge trefoil_test group4_5_4_256 { 10.0.0.11 }".into(),
             format!("add chain bridge trefoil_test admits_5_{tap}_"),
-            format!("add rule bridge trefoil_test admits_5_{tap}_ tcp dport 80-81 ip saddr @group4_5_4 accept"),
+            format!("add rule bridge trefoil_test admits_5_{tap}_ tcp dport 80-81 ip saddr @group4_5_4_256 accept"),
             format!("add rule bridge trefoil_test admits_5_{tap}_ icmp type echo-request accept"),
         ]
     );

@@ -1,4 +1,4 @@
-//! Security groups: what guests let in, and that it ends with the rule.
+//! Tests security groups: which traffic reaches a guest, and that it stops when the rule is removed.
 
 use model::{Outside, Rule, SecurityGroupId, Sender, assignment::NetworkWish};
 
@@ -163,12 +163,23 @@ fn a_member_more_or_less_is_one_element() {
             assert!(agent.found(&wishes).await.expect("a look")[0].complete);
         });
         assert_eq!(one.complete(&with(members)), [(7, true)]);
-        let set = one.shell("nft list set bridge trefoil_test group4_7_4");
+        let set = one.shell("nft list set bridge trefoil_test group4_7_4_256");
         [12, 13, 99].map(|last| set.contains(&format!("10.0.0.{last}")))
     };
     assert_eq!(members_after(&[12]), [true, false, false]);
-    one.shell("nft add element bridge trefoil_test group4_7_4 { 10.0.0.99 }");
+    one.shell("nft add element bridge trefoil_test group4_7_4_256 { 10.0.0.99 }");
     assert_eq!(members_after(&[13]), [false, true, true], "the set was not filled anew");
     one.shell("nft delete table bridge trefoil_test");
     assert_eq!(members_after(&[12, 13]), [true, true, false], "what the agent remembers was wrong");
+    // A full set swaps a member, is filled anew, grows and shrinks.
+    for (members, is_remembered) in [(0..256, true), (1..257, true), (2..258, false), (1..258, true), (0..2, true)] {
+        let (agent, mut wishes) = (agent.clone(), with(&[]));
+        wishes[0].groups.insert(GROUP, members.map(|number| (0x0a01_0000 + number).into()).collect());
+        let wish = wishes[0].clone();
+        match is_remembered {
+            true => one.run(async move || agent.ensure(&wish, local).await.expect("the network")),
+            false => one.ensure(&wishes),
+        }
+        assert_eq!(one.complete(&wishes), [(7, true)]);
+    }
 }
