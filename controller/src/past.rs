@@ -1,7 +1,7 @@
 //! Answers reads from an earlier state (ADR 0071).
 //!
-//! The gate builds the state that a call asks for, and runs the call `within` it. `Core::read` then shows that state, and
-//! `Core::with_telemetry` no telemetry. So each noun has one piece of code for the present and the past.
+//! `gate` builds the state that a call asks for, and runs the call `within` it. `Core::read` then returns that state, and
+//! `Core::with_telemetry` returns no telemetry. So the same code serves the current and earlier states of each resource.
 
 use std::{
     sync::{
@@ -22,33 +22,9 @@ use crate::{
     core::{Core, boottime},
 };
 
-/// Calls that read only tables with a history.
-pub(crate) const CALLS: &[&str] = &[
-    "GetVm",
-    "ListVms",
-    "StreamVms",
-    "GetImage",
-    "ListImages",
-    "ListNetworks",
-    "GetBalancer",
-    "ListBalancers",
-    "ListSecurityGroups",
-    "ExplainTraffic",
-    "ListFloatingIps",
-    "ListGateways",
-    "GetNode",
-    "ListNodes",
-    "ListTenants",
-    "ListUsers",
-    "ListFlavors",
-    "ListSettings",
-    "ListPrices",
-    "GetFloatingPool",
-    "ListInvoices",
-    "GetInvoice",
-    "GetRecovery",
-];
-/// The other calls that read, and why they read only the present.
+/// The first words of the calls that read.
+const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum"];
+/// The calls that read only the present, and why. All other calls that read use only tables with a history.
 const PRESENT: &[(&[&str], &str)] = &[
     (&["GetParameter", "ListParameters"], "parameters have no history"),
     (&["GetUpload"], "uploads have no history"),
@@ -114,6 +90,14 @@ pub(crate) fn carried<T>(parts: impl Stream<Item = Result<T, ApiError>>) -> impl
     })
 }
 
+/// Returns why a call cannot read the past; `None` if it can.
+pub(crate) fn why_not(method: &str) -> Option<&'static str> {
+    if !READS.iter().any(|verb| method.starts_with(verb)) {
+        return Some("only calls that show or list can read the past");
+    }
+    PRESENT.iter().find(|(calls, _)| calls.contains(&method)).map(|(_, why)| *why)
+}
+
 /// Returns the earlier state that a call asks for, if any.
 pub(crate) async fn asked(
     core: &Arc<Core>,
@@ -123,9 +107,7 @@ pub(crate) async fn asked(
 ) -> Result<Option<Arc<Past>>, ApiError> {
     let Some(text) = headers.get(AT_KEY) else { return Ok(None) };
     let at: At = text.to_str().unwrap_or_default().parse().map_err(ApiError::invalid)?;
-    if !CALLS.contains(&method) {
-        let why = PRESENT.iter().find(|(calls, _)| calls.contains(&method));
-        let why = why.map_or("only calls that show or list can read the past", |(_, why)| why);
+    if let Some(why) = why_not(method) {
         return Err(ApiError::invalid(format!("at is '{at}', but must be left out: {why}")));
     }
     Box::pin(state_at(core, caller, at)).await.map(Some)
@@ -205,8 +187,6 @@ pub(crate) async fn trim(core: Arc<Core>) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use futures::StreamExt;
     use model::{CloudCommand, Command, RequestId};
 
@@ -214,15 +194,13 @@ mod tests {
     use crate::{fixture::Fixture, gate::Admitted};
 
     #[test]
-    fn each_call_that_reads_takes_at_or_says_why_not() {
+    fn calls_that_read_take_at_unless_a_reason_is_listed() {
         let pool = prost_reflect::DescriptorPool::decode(api::proto::DESCRIPTORS).unwrap();
         let service = pool.get_service_by_name("trefoil.v1.Trefoil").unwrap();
-        let verbs = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum"];
-        let names = service.methods().map(|method| method.name().to_owned());
-        let reads: BTreeSet<String> = names.filter(|name| verbs.iter().any(|verb| name.starts_with(verb))).collect();
-        let decided = CALLS.iter().chain(PRESENT.iter().flat_map(|(calls, _)| *calls)).map(|name| (*name).to_owned());
-        let odd = &reads ^ &decided.collect();
-        assert!(odd.is_empty(), "CALLS and PRESENT must name the calls that read, and no others: {odd:?}");
+        for call in PRESENT.iter().flat_map(|(calls, _)| *calls) {
+            assert!(service.methods().any(|method| method.name() == *call), "there is no call {call}");
+        }
+        assert_eq!(["ListVms", "GetBill", "DeleteVm"].map(|call| why_not(call).is_none()), [true, false, false]);
     }
 
     #[tokio::test]

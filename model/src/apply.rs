@@ -1,7 +1,7 @@
-//! The only code that changes the state: total, deterministic, without effects.
+//! The only code that changes the state. It is deterministic, has no side effects, and gives a result for every entry.
 //!
-//! Every handler checks first and changes afterwards, so that a rejection changes nothing but the time, the audit trail
-//! and the replies remembered for retries. Commands are dispatched here; the handlers are below, by noun.
+//! Every handler validates before it changes anything, so a rejection changes only the time, the audit trail and the replies
+//! cached for retries. This file dispatches commands to the handlers in its submodules, one per noun.
 
 use crate::{
     Actor, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand, NetworkCommand,
@@ -12,7 +12,7 @@ use crate::{
 mod backup;
 mod balancer;
 mod chain;
-mod check;
+pub(crate) mod check;
 mod disk;
 mod floating;
 mod gateway;

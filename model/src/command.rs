@@ -1,4 +1,4 @@
-//! Every way the cloud can change: a closed enum, by noun, one sentence each.
+//! Every way the cloud can change: a closed enum of commands, grouped by noun, each described in one sentence.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, Role, SecurityGroupId,
-    TenantId, Timestamp, VmId, amount::over_quota,
+    TenantId, Timestamp, VmId, amount::over_quota, apply::check,
 };
 
 pub use balancer::BalancerCommand;
@@ -115,6 +115,71 @@ impl Command {
             | Self::Node(_)
             | Self::Cloud(_)
             | Self::Host(_) => 1,
+        }
+    }
+
+    /// Refuses input that is invalid in any state, so that it does not enter the log. Covers only tenants' commands that can be long.
+    ///
+    /// # Errors
+    /// Names the invalid field.
+    pub fn check(&self) -> Result<(), Rejection> {
+        match self {
+            Self::Vm(VmCommand::Create {
+                name,
+                flavor,
+                ssh_keys: keys,
+                user_data: data,
+                anti_affinity_group: group,
+                nics: cards,
+                extras: more,
+                ..
+            }) => {
+                check::label("name", name)?;
+                check::label("flavor", flavor)?;
+                check::anti_affinity_group(group)?;
+                check::nics(cards)?;
+                check::extras(more)?;
+                check::seed(keys, data)
+            }
+            Self::Vm(VmCommand::SetSeed { ssh_keys, user_data, .. }) => {
+                check::seed(ssh_keys.as_deref().unwrap_or_default(), user_data.as_deref().unwrap_or_default())
+            }
+            Self::Network(NetworkCommand::Create { name, .. })
+            | Self::Vm(VmCommand::Set { name: Some(name), .. } | VmCommand::ChangeDisk { name, .. })
+            | Self::SecurityGroup(SecurityGroupCommand::Create { name, .. }) => check::label("name", name),
+            Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
+                check::dotted("name", name)
+            }
+            Self::Image(ImageCommand::AbortUpload { name, .. }) | Self::Vm(VmCommand::CopyDisk { name, .. }) => {
+                check::dotted("name", name)
+            }
+            Self::Image(ImageCommand::Share { add, remove, .. }) => {
+                check::between("tenants", (add.len() + remove.len()) as u64, 0, crate::Sharing::MOST)
+            }
+            Self::Image(ImageCommand::Rehearse { expect, .. }) => check::expected(expect),
+            Self::Parameter(ParameterCommand::Set { key, value, .. }) => check::parameter(key, value),
+            Self::User(UserCommand::Create { name, .. } | UserCommand::CreateToken { name, .. }) => {
+                check::dotted("name", name)
+            }
+            Self::User(UserCommand::Delete { name }) => check::dotted("name", name),
+            Self::User(UserCommand::DeleteToken { user, name }) => {
+                check::dotted("user", user).and(check::dotted("name", name))
+            }
+            Self::Vm(_)
+            | Self::Network(_)
+            | Self::FloatingIp(_)
+            | Self::SecurityGroup(_)
+            | Self::Balancer(_)
+            | Self::Image(_)
+            | Self::Parameter(_)
+            | Self::Tenant(_)
+            | Self::User(_)
+            | Self::Invoice(_)
+            | Self::Gateway(_)
+            | Self::Flavor(_)
+            | Self::Node(_)
+            | Self::Cloud(_)
+            | Self::Host(_) => Ok(()),
         }
     }
 }

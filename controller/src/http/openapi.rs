@@ -39,8 +39,8 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
             );
         }
     }
-    if crate::past::CALLS.contains(&method.name()) {
-        parameters.push(in_query("at", "Answers as of this time (2026-11-22T14:05:00Z) or log index."));
+    if crate::past::why_not(method.name()).is_none() {
+        parameters.push(in_query("at", "Answers as of this time (2026-11-22T14:05:00Z), age (2h) or log index."));
     }
     if verb != Method::GET {
         let (about, schema) = (

@@ -1,9 +1,6 @@
-//! Checks of what people type: each refusal names the field, the value and what is allowed.
+//! Validates user input. Each rejection names the field, the value and what is allowed.
 
-use crate::{
-    Capacity, Command, DataDisk, DataDisks, ImageCommand, NetworkCommand, Noun, ParameterCommand, Rejection,
-    SecurityGroupCommand, UserCommand, VmCommand, VmExtras,
-};
+use crate::{Capacity, DataDisk, DataDisks, Noun, Rejection, VmExtras};
 
 /// Limits user data to what cloud-init reads in one go; larger things belong in an image.
 pub const MAX_USER_DATA_BYTES: usize = 64 << 10;
@@ -14,65 +11,14 @@ const MOST_EXPECT_CHARS: usize = 200;
 /// Longest value that an error message repeats.
 const SHOWN: usize = 80;
 
-impl Command {
-    /// Refuses input that is invalid in any state, so that it does not enter the log. Covers only tenants' commands that can be long.
-    ///
-    /// # Errors
-    /// Names the invalid field.
-    pub fn check(&self) -> Result<(), Rejection> {
-        match self {
-            Self::Vm(VmCommand::Create {
-                name,
-                flavor,
-                ssh_keys: keys,
-                user_data: data,
-                anti_affinity_group: group,
-                nics: cards,
-                extras: more,
-                ..
-            }) => {
-                label("name", name)?;
-                label("flavor", flavor)?;
-                anti_affinity_group(group)?;
-                nics(cards)?;
-                extras(more)?;
-                seed(keys, data)
-            }
-            Self::Vm(VmCommand::SetSeed { ssh_keys, user_data, .. }) => {
-                seed(ssh_keys.as_deref().unwrap_or_default(), user_data.as_deref().unwrap_or_default())
-            }
-            Self::Network(NetworkCommand::Create { name, .. })
-            | Self::Vm(VmCommand::Set { name: Some(name), .. } | VmCommand::ChangeDisk { name, .. })
-            | Self::SecurityGroup(SecurityGroupCommand::Create { name, .. }) => label("name", name),
-            Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
-                dotted("name", name)
-            }
-            Self::Image(ImageCommand::AbortUpload { name, .. }) | Self::Vm(VmCommand::CopyDisk { name, .. }) => {
-                dotted("name", name)
-            }
-            Self::Image(ImageCommand::Share { add, remove, .. }) => {
-                between("tenants", (add.len() + remove.len()) as u64, 0, crate::Sharing::MOST)
-            }
-            Self::Image(ImageCommand::Rehearse { expect, .. }) => expected(expect),
-            Self::Parameter(ParameterCommand::Set { key, value, .. }) => parameter(key, value),
-            Self::User(UserCommand::Create { name, .. } | UserCommand::CreateToken { name, .. }) => {
-                dotted("name", name)
-            }
-            Self::User(UserCommand::Delete { name }) => dotted("name", name),
-            Self::User(UserCommand::DeleteToken { user, name }) => dotted("user", user).and(dotted("name", name)),
-            _ => Ok(()),
-        }
-    }
-}
-
 /// Checks a parameter's key and value; an empty value is valid.
-pub(super) fn parameter(key: &str, value: &str) -> Result<(), Rejection> {
+pub(crate) fn parameter(key: &str, value: &str) -> Result<(), Rejection> {
     line("key", key, MOST_KEY_BYTES)?;
     if value.is_empty() { Ok(()) } else { secret_line("value", value, MOST_VALUE_BYTES) }
 }
 
 /// Checks the phrase that a rehearsal expects on the console; an empty one is valid.
-pub(super) fn expected(text: &str) -> Result<(), Rejection> {
+pub(crate) fn expected(text: &str) -> Result<(), Rejection> {
     if text.is_empty() { Ok(()) } else { line("expect", text, MOST_EXPECT_CHARS) }
 }
 
@@ -97,21 +43,21 @@ pub(super) fn is_device(name: &str) -> bool {
 }
 
 /// Checks a DNS label, because names become host names of guests.
-pub(super) fn label(field: &str, name: &str) -> Result<(), Rejection> {
+pub(crate) fn label(field: &str, name: &str) -> Result<(), Rejection> {
     named(field, name, "-", "a DNS label")
 }
 
-pub(super) fn anti_affinity_group(name: &str) -> Result<(), Rejection> {
+pub(crate) fn anti_affinity_group(name: &str) -> Result<(), Rejection> {
     if name.is_empty() { Ok(()) } else { label("anti_affinity_group", name) }
 }
 
-pub(super) fn seed(keys: &[String], data: &str) -> Result<(), Rejection> {
+pub(crate) fn seed(keys: &[String], data: &str) -> Result<(), Rejection> {
     ssh_keys(keys)?;
     ssh_keys_together(keys)?;
     user_data(data)
 }
 
-pub(super) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
+pub(crate) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
     let names = [("affinity_group", &extras.affinity_group), ("node_label", &extras.node_label)];
     names.into_iter().filter(|(_, name)| !name.is_empty()).try_for_each(|(field, name)| label(field, name))?;
     data_disks(&extras.disks)
@@ -135,7 +81,7 @@ pub(super) fn data_disks(disks: &[DataDisk]) -> Result<(), Rejection> {
 }
 
 /// Checks a label that may also hold dots and underscores: `debian-12.5`.
-pub(super) fn dotted(field: &str, name: &str) -> Result<(), Rejection> {
+pub(crate) fn dotted(field: &str, name: &str) -> Result<(), Rejection> {
     named(field, name, "-._", "a name")
 }
 
@@ -182,7 +128,7 @@ fn of_a_line(most: usize) -> String {
     format!("1 to {most} bytes of text without control characters")
 }
 
-pub(super) fn between(field: &str, value: u64, min: u64, max: u64) -> Result<(), Rejection> {
+pub(crate) fn between(field: &str, value: u64, min: u64, max: u64) -> Result<(), Rejection> {
     if (min..=max).contains(&value) { Ok(()) } else { Err(invalid(field, value, format!("{min} to {max}"))) }
 }
 
@@ -256,6 +202,6 @@ pub(super) fn in_use(noun: Noun, name: &str, by: String) -> Rejection {
     Rejection::InUse { noun, name: name.into(), by }
 }
 
-pub(super) fn nics(nics: &[crate::NewNic]) -> Result<(), Rejection> {
+pub(crate) fn nics(nics: &[crate::NewNic]) -> Result<(), Rejection> {
     between("nics", nics.len() as u64, 1, crate::Nic::MOST as u64)
 }
