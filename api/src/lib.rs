@@ -68,6 +68,17 @@ pub use model::{
     Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity, scaling,
 };
 
+/// Parses a point in the history: a log index, a time, or an age such as `2h` or `7d ago`.
+///
+/// # Errors
+/// With a sentence that says what is allowed.
+pub fn parse_at(text: &str, now_millis: u64) -> Result<At, String> {
+    let before_now = |age: std::time::Duration| At::Second((now_millis / 1000).saturating_sub(age.as_secs()));
+    text.parse().or_else(|_| quantity::duration(text.trim_end_matches(" ago")).map(before_now)).map_err(|_| {
+        format!("at is '{text:.80}', but must be a time (2026-11-22T14:05:00Z), an age (2h) or a log index")
+    })
+}
+
 impl From<&model::DataDisk> for proto::DataDisk {
     fn from(disk: &model::DataDisk) -> Self {
         Self { name: disk.name.clone(), size_bytes: disk.bytes }

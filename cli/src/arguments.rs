@@ -43,12 +43,8 @@ pub struct Global {
     pub at: Option<At>,
 }
 
-fn at(text: &str) -> Result<At, &'static str> {
-    let ago = |_| {
-        duration(text.trim_end_matches(" ago"))
-            .map(|ago| At::Second((now_millis() / 1000).saturating_sub(ago.as_secs())))
-    };
-    text.parse().or_else(ago).map_err(|_| "write 2026-11-22T14:05:00Z, 2h for two hours ago, or a log index")
+fn at(text: &str) -> Result<At, String> {
+    api::parse_at(text, now_millis())
 }
 
 fn request_id(text: &str) -> Result<RequestId, &'static str> {

@@ -1,10 +1,12 @@
-//! The public API as HTTP/JSON. No call is written twice: a request becomes a message by the descriptor of the gRPC service, and goes to that
-//! service in this process, with the same token, the same checks and the same codes.
+//! The public API as HTTP/JSON. No call is implemented twice: the gRPC service's descriptor converts a request into a message,
+//! which goes to that service in this process. The token, the checks and the error codes are the same.
 //!
-//! `trefoil.proto` says which path is which call. Parts of a path and of the query are fields of its message, and the body has the rest.
-//! Answers have the fields that the command line prints with `--output json`. A stream is sent as server-sent events.
+//! `trefoil.proto` maps paths to calls. Path segments and query parameters are fields of the call's message, and the body has the
+//! other fields. Replies have the fields that the command line prints with `--output json`. A stream is sent as server-sent
+//! events.
 //!
-//! Images and screens are bytes and not JSON, and have modules of their own. Deliberately not here: the calls that repair a quorum.
+//! Images and graphical consoles are bytes, not JSON, and have their own modules. Deliberately not here: the calls that repair a
+//! quorum.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -227,7 +229,8 @@ impl Api {
         if let Some(seen) = seen.filter(|_| method.is_server_streaming()) {
             fields.push(("after".into(), seen.into()));
         }
-        let at = fields.extract_if(.., |(name, _)| name == "at").last().map(|(_, text)| text.parse::<api::At>());
+        let at = fields.extract_if(.., |(name, _)| name == "at").last();
+        let at = at.map(|(_, text)| api::parse_at(&text, self.core.replica.now().0));
         let at = at.transpose().map_err(ApiError::invalid)?.and_then(|at| HeaderValue::try_from(at.to_string()).ok());
         let message = prost::Message::encode_to_vec(&message(method, body, fields)?);
         let headers = [headers.get(TOKEN_KEY), id, at.as_ref().or(headers.get(AT_KEY))];

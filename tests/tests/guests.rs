@@ -1,4 +1,4 @@
-//! What an owner does with a guest, on simulated hosts. `guests_libvirt.rs` does the same with guests that boot.
+//! Tests an owner's operations on a guest, on simulated hosts. `guests_libvirt.rs` does the same with guests that boot.
 
 use std::{fs::File, process::Command, time::Duration};
 
@@ -193,6 +193,8 @@ async fn a_password_is_shown_to_its_request_and_kept_nowhere() {
     assert!(shown["login"].is_null() && shown["guest"]["hostname"] == "web", "{shown}");
     let next = done(&stage, "vm set-password web --user ann");
     assert_ne!(next["password"], login["password"]);
+    let trail = done(&stage, "audit list --on web --limit 1");
+    assert_eq!(trail["records"][0]["action"], "vm set-password (requested)");
     assert!(done(&stage, "vm console web --log").to_string().contains("password changed for ann"));
     assert!(refused(&stage, "vm set-password web --user a:b").contains("user is 'a:b'"));
     let reader = done(&stage, "user create rita --role reader");

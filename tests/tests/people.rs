@@ -1,4 +1,4 @@
-//! Roles, tokens, invoices and the audit trail, by the command line; the port for people, by `curl`.
+//! Tests roles, tokens, invoices and the audit trail through the command line, and the HTTP port for users through `curl`.
 
 use std::{
     fs,
@@ -184,6 +184,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
     let stage = Stage::furnished(1).await;
     for line in [
         "vm create web --image disk --flavor tiny --network blue --wait",
+        "security-group create web --in tcp/80",
         "lb image disk",
         "lb create shop --network blue --port 80",
         "invoice seller Example --currency EUR",
@@ -193,7 +194,15 @@ async fn every_command_that_lists_or_shows_prints_json() {
     }
     let (pages, node) = (stage.folder().join("man"), format!("node show {}", stage.cluster.agent_name(0)));
     ok(&stage, &format!("man {}", pages.display()));
-    let named = ["vm show web", "image show disk", "lb show shop", "invoice show invoice-1", &node];
+    let named = [
+        "vm show web",
+        "image show disk",
+        "lb show shop",
+        "invoice show invoice-1",
+        "network show blue",
+        "security-group show web",
+        &node,
+    ];
     let mut tried = 0;
     for page in fs::read_dir(pages).unwrap() {
         let page = fs::read_to_string(page.unwrap().path()).unwrap().replace("\\-", "-");
@@ -206,6 +215,15 @@ async fn every_command_that_lists_or_shows_prints_json() {
         }
     }
     assert!(tried >= 30, "only {tried} commands were found");
+
+    assert_eq!(ok(&stage, "security-group show web")["rules"][0], "tcp/80");
+    stage.refuses("network show red", "network 'red' does not exist [not-found]");
+    ok(&stage, "tenant create bolt");
+    let other = ok(&stage, "network create blue --range 10.9.0.0/24 --tenant bolt");
+    assert_eq!(ok(&stage, "network show blue")["range"], "10.0.0.0/24");
+    let of_any_tenant = |name| stage.cluster.trefoil(&["network", "show", name]).output().unwrap();
+    assert!(String::from_utf8_lossy(&of_any_tenant("blue").stderr).contains("several tenants"));
+    assert!(String::from_utf8_lossy(&of_any_tenant(other["id"].as_str().unwrap()).stdout).contains("10.9.0.0/24"));
     stage.strike().await;
 }
 

@@ -1,4 +1,4 @@
-//! Images on their way and on the hosts' disks, snapshots, and sharing. One tenant never costs the others anything.
+//! Tests image transfers, images on the hosts' disks, snapshots, and sharing. One tenant must not be able to harm the others.
 
 use std::time::Duration;
 
@@ -205,6 +205,10 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     stage.refuses("snapshot delete golden", "no snapshot");
     stage.typed("snapshot delete new");
     assert_eq!(stage.typed("snapshot list --vm web").as_array().unwrap().len(), 1);
+    for noun in ["snapshot", "backup"] {
+        let table = String::from_utf8(stage.trefoil(&[noun, "list"]).stdout).unwrap();
+        assert!(table.lines().any(|row| row.split_whitespace().take(2).eq(["old", "web"])), "{table}");
+    }
 
     assert_eq!(stage.typed("vm add-nic web data,ip=10.1.0.9")["nics"][1]["ip"], "10.1.0.9");
     stage.refuses("vm add-nic web data", "has no card yet");

@@ -7,8 +7,8 @@ use api::{
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, change, delete, list, read},
-    output::Rows,
+    context::{Context, change, delete, list, only, read},
+    output::{Rows, details},
 };
 
 #[derive(Debug, Subcommand)]
@@ -50,6 +50,12 @@ pub enum NetworkCommand {
     /// Lists networks
     #[command(after_help = "Example:\n  trefoil network list")]
     List,
+    /// Shows one network
+    #[command(after_help = "Example:\n  trefoil network show blue")]
+    Show {
+        /// Name or id
+        network: String,
+    },
     /// Says whether traffic reaches a machine, and why
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
                             trefoil network explain 198.51.100.7 --to web --port 443")]
@@ -100,6 +106,7 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
             context.print(&network, || format!("{} '{}' {}", network.id, network.name, ranges(&network)))
         }
         NetworkCommand::List => list(context).await,
+        NetworkCommand::Show { network } => show(&network, context).await,
         NetworkCommand::Explain { from, to, port } => {
             let traffic = if port.bytes().all(|b| b.is_ascii_digit()) { format!("tcp/{port}") } else { port };
             let body = ExplainTrafficRequest { tenant: context.tenant.clone(), from, to, traffic };
@@ -118,18 +125,42 @@ fn ranges(network: &Network) -> String {
     format!("{} {}", network.range, network.range6).trim_end().into()
 }
 
+fn way_out(network: &Network) -> String {
+    match &network.bridge {
+        Some(HostBridge { device, vlan: Some(id), .. }) => format!("{device}.{id}"),
+        Some(bridge) => bridge.device.clone(),
+        None if network.isolated => "no".into(),
+        None => "yes".into(),
+    }
+}
+
+fn used(network: &Network) -> String {
+    format!("{} of {}", network.addresses_used, network.addresses_total)
+}
+
+async fn show(name: &str, context: &Context) -> Result<(), ApiError> {
+    let all = list!(context, list_networks, networks).networks;
+    let network = only(all.iter().filter(|it| it.name == name || it.id == name), "network", name)?;
+    let bridge = network.bridge.clone().unwrap_or_default();
+    let pairs = [
+        ("id", network.id.clone()),
+        ("name", network.name.clone()),
+        ("tenant", network.tenant.clone()),
+        ("range", ranges(network)),
+        ("way out", way_out(network)),
+        ("router", bridge.router),
+        ("pool", if bridge.external_dhcp { "external DHCP".into() } else { bridge.pool }),
+        ("vni", network.vni.to_string()),
+        ("mtu", if network.mtu == 0 { String::new() } else { network.mtu.to_string() }),
+        ("addresses used", used(network)),
+    ];
+    context.print(network, || details(&pairs, None))
+}
+
 async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = list!(context, list_networks, networks);
-    let row = |network: &Network| {
-        let used = format!("{} of {}", network.addresses_used, network.addresses_total);
-        let out = match &network.bridge {
-            Some(HostBridge { device, vlan: Some(id), .. }) => &format!("{device}.{id}"),
-            Some(bridge) => bridge.device.as_str(),
-            None if network.isolated => "no",
-            None => "yes",
-        };
-        vec![network.id.clone(), network.name.clone(), ranges(network), out.into(), network.vni.to_string(), used]
-    };
+    let row =
+        |it: &Network| vec![it.id.clone(), it.name.clone(), ranges(it), way_out(it), it.vni.to_string(), used(it)];
     context.print(&reply, || {
         Rows::new(&["ID", "NAME", "RANGE", "WAY OUT", ">VNI", ">ADDRESSES USED"], reply.networks.iter().map(row))
             .of_tenants(reply.networks.iter().map(|network| network.tenant.as_str()))

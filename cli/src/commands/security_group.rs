@@ -7,8 +7,8 @@ use api::{
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, change, delete, list},
-    output::Rows,
+    context::{Context, change, delete, list, only},
+    output::{Rows, details},
 };
 
 const RULE: &str = "\
@@ -33,6 +33,12 @@ pub enum SecurityGroupCommand {
     /// Lists security groups with their rules
     #[command(after_help = "Example:\n  trefoil security-group list")]
     List,
+    /// Shows one security group, with a line for each rule
+    #[command(after_help = "Example:\n  trefoil security-group show web")]
+    Show {
+        /// Name or id
+        group: String,
+    },
     /// Adds and removes rules; connections that a removed rule let in end
     #[command(after_help = "Example:\n  trefoil security-group set web --add tcp/8080 --remove tcp/80")]
     Set {
@@ -60,6 +66,7 @@ pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(),
             print(context, &change!(context, create_security_group, body)?)
         }
         SecurityGroupCommand::List => list(context).await,
+        SecurityGroupCommand::Show { group } => show(&group, context).await,
         SecurityGroupCommand::Set { group, add, remove } => {
             let body = SecurityGroupRequest { tenant, name: group, add, remove };
             print(context, &change!(context, set_security_group, body)?)
@@ -73,6 +80,18 @@ fn print(context: &Context, group: &SecurityGroup) -> Result<(), ApiError> {
         let rules = if group.rules.is_empty() { "nothing".to_owned() } else { group.rules.join(", ") };
         format!("{} '{}' lets in {rules}", group.id, group.name)
     })
+}
+
+async fn show(name: &str, context: &Context) -> Result<(), ApiError> {
+    let all = list!(context, list_security_groups, security_groups).security_groups;
+    let group = only(all.iter().filter(|it| it.name == name || it.id == name), "security-group", name)?;
+    let pairs = [
+        ("id", group.id.clone()),
+        ("name", group.name.clone()),
+        ("tenant", group.tenant.clone()),
+        ("lets in", if group.rules.is_empty() { "nothing".into() } else { group.rules.join("\n") }),
+    ];
+    context.print(group, || details(&pairs, None))
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {

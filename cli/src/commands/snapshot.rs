@@ -1,4 +1,4 @@
-//! `trefoil snapshot`: named copies of a machine's disk, and the way back to them.
+//! `trefoil snapshot`: creates named copies of a machine's disk, and reverts the machine to them.
 
 use api::{
     error::ApiError,
@@ -6,7 +6,10 @@ use api::{
 };
 use clap::{Args, Subcommand};
 
-use super::{backup::backups, vm::follow};
+use super::{
+    backup::{backups, print_list},
+    vm::follow,
+};
 use crate::{
     context::{Context, change, delete, read},
     moment::moment_text,
@@ -75,7 +78,7 @@ pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiE
         SnapshotCommand::List { vm } => {
             let mut images = backups(vm, context).await?;
             images.retain(|image| image.snapshot);
-            context.print(&images, || table(&images).render(None))
+            print_list(images, table, context).await
         }
         SnapshotCommand::Revert { vm, snapshot, discard_changes, wait } => {
             let body = RevertVmRequest { tenant: context.tenant.clone(), vm, snapshot, discard_changes };

@@ -1,4 +1,4 @@
-//! HTTP/JSON against a controller in this process.
+//! Tests HTTP/JSON against a controller in this process.
 
 use std::collections::BTreeSet;
 
@@ -54,10 +54,13 @@ async fn a_call_by_http_is_the_same_call() {
     let (status, listed) = ask("GET", "/v1/networks?tenant=acme&limit=5", "").await;
     assert_eq!((status, &listed["networks"][0]["addresses_used"]), (200, &0.into()), "{listed}");
     assert_eq!(ask("GET", &before, "").await.1["networks"], json!([]));
+    assert_eq!(ask("GET", "/v1/networks?at=0s", "").await.1["networks"], listed["networks"]);
     for (verb, path, body, status, code) in [
         ("POST", "/v1/networks?tenant=acme", network, 409, "already-exists"),
         ("GET", "/v1/vms/web?tenant=acme", "", 404, "not-found"),
         ("GET", "/v1/networks?at=2001-01-01", "", 410, "compacted"),
+        ("GET", "/v1/networks?at=5m", "", 410, "compacted"),
+        ("GET", "/v1/networks?at=7d+ago", "", 410, "compacted"),
         ("GET", "/v1/networks?at=soon", "", 400, "invalid-argument"),
         ("PUT", "/v1/tenants/acme/quota", "{}", 400, "invalid-argument"),
         ("GET", "/v1/nothing", "", 404, "not-found"),

@@ -1,4 +1,4 @@
-//! Reads audit trails, newest record first, and notes in them what changes no row.
+//! Reads audit trails, newest record first. Also records accesses that change no row.
 
 use api::{error::ApiError, proto};
 use model::{
@@ -71,5 +71,7 @@ fn shown(record: Record) -> proto::AuditRecord {
     let changes =
         changes.into_iter().map(|(field, before, after)| proto::AuditChange { field, before, after }).collect();
     let request = request.to_string();
+    // This record is written before the guest is asked, so it does not know the outcome.
+    let action = if action == "vm set-password" { format!("{action} (requested)") } else { action };
     proto::AuditRecord { index, at_millis: at.0, user, request, action, tenant, id, name, changes, refusal, token }
 }
