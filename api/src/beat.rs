@@ -1,18 +1,18 @@
-//! Heartbeats: the datagrams that agents send and controllers answer, and the guard against replayed ones.
+//! Heartbeats: the datagrams that agents send and controllers answer, and the protection against replay.
 //!
 //! ```text
 //!   datagram = magic (3) | kind (1) | node id (8, little endian) | body | BLAKE3 keyed MAC (32)
 //!
-//!   agent ── Beat{seq, boottime, nonce: 0} ──► controller      the nonce is not its own: believed in nothing,
-//!         ◄── Ack{seq, boottime, nonce: N} ──                  but answered, so that the agent learns N
-//!         ── Beat{seq + 1, nonce: N, status} ─►                believed once
+//!   agent ── Beat{seq, boottime, nonce: 0} ──► controller      wrong nonce: the contents are ignored,
+//!         ◄── Ack{seq, boottime, nonce: N} ──                  but it is answered, so that the agent learns N
+//!         ── Beat{seq + 1, nonce: N, status} ─►                accepted once
 //! ```
 //!
-//! The MAC uses a key of each node (`CertificateAuthority::beat_key`) and covers the kind, so that an ack cannot be
-//! sent back as a beat. Each controller process draws a nonce when it starts. A process that was started later
-//! therefore refuses a recorded datagram, and the same process accepts it only once.
+//! The MAC uses a per-node key (`CertificateAuthority::beat_key`) and covers the kind, so that an ack cannot be sent back as a
+//! beat. Each controller process picks a random nonce when it starts. A later process therefore rejects a recorded datagram, and
+//! the same process accepts it only once.
 //!
-//! Not here: sockets and clocks. Decoders are total: any bytes give a message or an error.
+//! Not here: sockets and clocks. The decoders return a message or an error for any input.
 
 use std::collections::HashMap;
 
@@ -33,8 +33,8 @@ const MAGIC: [u8; 3] = *b"TB1";
 const HEADER_BYTES: usize = 12;
 const MAC_BYTES: usize = 32;
 /// Longest encoding of a heartbeat without its machines, in bytes. The terms are: the guard flag (1), five integers (10 each), the
-/// option tag (1), `part` and `parts` (5 each), the node status (56) and the list length (3).
-const FIXED_BODY_BYTES: usize = 1 + 50 + 1 + 10 + 56 + 3;
+/// option tag (1), `part` and `parts` (5 each), the node status (58) and the list length (3).
+const FIXED_BODY_BYTES: usize = 1 + 50 + 1 + 10 + 58 + 3;
 /// Bytes of a datagram that are left for machines.
 const VM_BUDGET_BYTES: usize = MAX_DATAGRAM_BYTES - HEADER_BYTES - MAC_BYTES - FIXED_BODY_BYTES;
 

@@ -115,6 +115,8 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         underlay: node.underlay.to_string(),
         hypervisor: hypervisor(node.hypervisor).into(),
         no_uplink: node.no_uplink,
+        uplink_down: node.uplink != model::Uplink::Up,
+        uplink_bypassed: node.uplink == model::Uplink::Bypassed,
         lingering: state.lingerings_on(node.id) as u64,
         interfaces: node.wiring.interfaces.iter().cloned().collect(),
         kernel_lacks: node.wiring.lacks.iter().map(ToString::to_string).collect(),

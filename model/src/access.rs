@@ -1,6 +1,6 @@
-//! Access rights: one line a command.
+//! Access rights: who may issue each command, one line per command.
 //!
-//! Ownership is checked by the handler that looks a row up: for a member, rows of other tenants do not exist.
+//! The handler that looks up a row checks its ownership. For a member of a tenant, the rows of other tenants do not exist.
 
 use crate::{
     Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, GatewayCommand, HostCommand,
@@ -102,7 +102,9 @@ impl Command {
             Self::Gateway(command) => match command {
                 GatewayCommand::SetAddress { .. } => Right::Member,
                 GatewayCommand::SetUplink { .. } => Right::Operator,
-                GatewayCommand::Place { .. } | GatewayCommand::EndLingering { .. } => Right::Controller,
+                GatewayCommand::Place { .. }
+                | GatewayCommand::EndLingering { .. }
+                | GatewayCommand::RecordUplink { .. } => Right::Controller,
             },
             Self::SecurityGroup(command) => match command {
                 S::Create { .. } | S::Change { .. } | S::Delete { .. } => Right::Member,

@@ -1,9 +1,9 @@
 //! Alerts: conditions that need a person. They are derived from the state, so each ends when its cause does.
 
-use crate::{AutoRecovery, Node, NodeState, State, Status, Vm};
+use crate::{AutoRecovery, Node, NodeState, State, Status, Uplink, Vm};
 
 /// Every kind of alert. The controller adds the first three, which are about the quorum.
-pub const KINDS: [&str; 15] = [
+pub const KINDS: [&str; 16] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -13,6 +13,7 @@ pub const KINDS: [&str; 15] = [
     "node-lost",
     "node-silent",
     "agent-away",
+    "uplink-down",
     "clock-drifts",
     "vm-failed",
     "vm-lost",
@@ -60,6 +61,7 @@ pub fn of_cloud(state: &State) -> Vec<Alert> {
 }
 
 fn of_node(node: &Node) -> Option<Alert> {
+    const MEND_UPLINK: &str = "Check its default route, and the cable and switch port of that device.";
     let (kind, what, remedy) = match node.state {
         _ if node.maintenance => return None,
         NodeState::Lost => {
@@ -68,6 +70,12 @@ fn of_node(node: &Node) -> Option<Alert> {
         NodeState::Silent => ("node-silent", "sends no heartbeats", "Check its power and its network."),
         NodeState::AgentAway => {
             ("agent-away", "runs its guests without an agent", "Run 'systemctl restart trefoil-agent' on it.")
+        }
+        _ if node.uplink == Uplink::Down => {
+            ("uplink-down", "has lost its uplink, and no other node has one", MEND_UPLINK)
+        }
+        _ if node.uplink == Uplink::Bypassed => {
+            ("uplink-down", "has lost its uplink: its machines go out by gateways", MEND_UPLINK)
         }
         _ if node.clock_drifts => ("clock-drifts", "has a clock that drifts", "Check its clock source and NTP."),
         NodeState::Up | NodeState::Joined => return None,

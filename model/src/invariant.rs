@@ -1,5 +1,5 @@
-//! Invariants of the state, one named function each. The property tests check them after every entry, and `trefoil quorum
-//! check` on a living cloud.
+//! Invariants of the state, one named function each. The property tests check them after every entry, and `trefoil quorum check`
+//! checks them on a running cloud.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ fn floating_ips_are_unique(state: &State) -> Result<(), String> {
 
 fn gateways_reach_the_outside(state: &State) -> Result<(), String> {
     for (network, Placement { node, .. }) in state.gateways().iter() {
-        if !state.networks().contains(network) || state.nodes().get(node).is_none_or(|node| node.no_uplink) {
+        if !state.networks().contains(network) || !state.has_uplink(*node) {
             return Err(format!("the gateway of {network} is on {node}"));
         }
     }

@@ -1,4 +1,4 @@
-//! The things a cloud is made of, one row type per noun. Rows are plain data; `apply` alone changes them.
+//! The resources of a cloud, one row type per kind (noun). Rows are plain data; only `apply` changes them.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ pub use backup::{BackupOf, Consistency, CopyKind, Reverted};
 pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
 pub use disk::{DataDisk, DataDisks, DiskChange, Extent, ImageParts};
 pub use floating::FloatingIp;
-pub use gateway::{GatewayCommand, Lingering};
+pub use gateway::{GatewayCommand, Lingering, Uplink};
 pub use invoice::{Credit, Invoice, Seller};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
@@ -244,9 +244,15 @@ pub struct Node {
     pub labels: Vec<String>,
     /// The highest feature level that the agent knows; 0 before its first session.
     pub level: u32,
+    pub uplink: Uplink,
 }
 
 impl Node {
+    /// Returns whether the host routes the outbound traffic of its own VMs.
+    pub fn has_uplink(&self) -> bool {
+        !self.no_uplink && self.uplink != Uplink::Bypassed
+    }
+
     /// Returns whether the host may be away without being lost: it gets nothing new, and its VMs wait for it.
     pub fn may_be_away(&self) -> bool {
         self.maintenance || self.shut_down

@@ -1,7 +1,8 @@
-//! Planners: the commands that the leader should propose next. Planners may be wrong about the present; `apply` never is.
+//! Planners: they compute the commands that the leader should propose next. A planner's view may be stale; that of `apply` never
+//! is.
 //!
-//! Each is a small pure function; none remembers anything. Work is found through the state's indexes, and each
-//! planner proposes at most a batch, so that a burst neither floods the log nor delays the others.
+//! Each planner is a small, stateless, pure function. It finds its work through the state's indexes and proposes at most one
+//! batch, so that a burst neither floods the log nor delays the other planners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ const REPLICA_PAUSE_MILLIS: u64 = 10 * 60_000;
 /// Time for which a node's clock must drift before the node is marked as drifting. Within twenty seconds it is known whether other
 /// nodes seem to drift too, which would mean that the leader's own clock drifts.
 const BLAMED_AFTER_NANOS: u64 = 30 * 1_000_000_000;
-/// Replaces `BLAMED_AFTER_NANOS` when the leader's own clock seems to drift. Such a leader has handed over by then. If it has not,
-/// or leads again, other controllers measured the same drift.
+/// Replaces `BLAMED_AFTER_NANOS` when the leader suspects its own clock. The longer wait lets the leader hand over first. If it
+/// still leads afterwards, or leads again, the nodes are taken to be the ones that drift.
 const ALL_BLAMED_AFTER_NANOS: u64 = 10 * BLAMED_AFTER_NANOS;
 
 /// Returns everything that should be proposed at `now` (the leader's wall clock).
@@ -60,6 +61,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     commands.extend(clocks(state, telemetry));
     commands.extend(sweep(state, telemetry));
     commands.extend(invoice::due(state));
+    commands.extend(gateways::uplinks(state, telemetry));
     commands.extend(gateways::place(state));
     commands.into_iter().collect()
 }

@@ -1,7 +1,7 @@
-//! Which host leads a VM's traffic out, and which one answers for a floating IP (ADR 0058).
+//! Decides which host routes a VM's outbound traffic, and which one answers for a floating IP (ADR 0058).
 //!
 //! ```text
-//!   the VM's own host        as a rule
+//!   the VM's own host        by default
 //!   the network's gateway    when that host has no uplink, or the network has one fixed address
 //!   a host that lingers      for the connections that it translated before the VM moved
 //! ```
@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FloatingIp, NetworkId, NicWish, Node, NodeId, NodeState, Outside, Placement, Rule, State, Vm, VmId, Wanted,
+    FloatingIp, NetworkId, NicWish, Node, NodeId, NodeState, Outside, Placement, Rule, State, Uplink, Vm, VmId, Wanted,
     placement::takes_machines,
 };
 
@@ -58,7 +58,7 @@ pub struct FloatingWish {
 
 /// Returns whether a host may be given a gateway.
 pub(crate) fn takes_gateways(node: &Node) -> bool {
-    !node.no_uplink && takes_machines(node)
+    !node.no_uplink && node.uplink == Uplink::Up && takes_machines(node)
 }
 
 impl State {
@@ -107,8 +107,8 @@ impl State {
         self.networks.get(&network).is_some_and(|row| row.outside == Outside::Nat)
     }
 
-    fn has_uplink(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|node| !node.no_uplink)
+    pub(crate) fn has_uplink(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(Node::has_uplink)
     }
 
     /// Computes the desired state of the network's router on this host. `nics` are the host's cards in that network.

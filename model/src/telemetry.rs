@@ -1,4 +1,5 @@
-//! Telemetry: what a controller has heard lately. Soft: never replicated, lost with the process, rebuilt within a few heartbeats.
+//! Telemetry: the recent data that a controller has received from hosts. It is soft state: never replicated, lost with the
+//! process, and rebuilt within a few heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -172,6 +173,8 @@ pub struct NodeStatus {
     pub watchdog: bool,
     /// Generation of the newest assignment under which the host had cleaned up all unwanted networks; 0 if not seen yet.
     pub swept: u64,
+    /// Whether the host's uplink works. `None` while that is unknown, or has changed within the last seconds.
+    pub uplink_works: Option<bool>,
 }
 
 /// A VM's status as heartbeats carry it.

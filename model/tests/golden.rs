@@ -1,5 +1,5 @@
-//! Today's encoding of what outlives a process: log entries and rows. A byte that changes here is a log that yesterday's
-//! binary cannot read; `UPDATE=1 cargo test -p model --test golden` rewrites the files, and the diff is reviewed.
+//! Pins the encoding of persistent data: log entries and rows. If a byte changes here, an older binary cannot read the log.
+//! `UPDATE=1 cargo test -p model --test golden` rewrites the files; review the diff.
 
 use std::{fmt::Write, fs, path::Path};
 
@@ -93,7 +93,7 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `examples::name` fails to compile when a command is added.
-    assert_eq!(seen.len(), 107, "{seen:?}");
+    assert_eq!(seen.len(), 108, "{seen:?}");
 }
 
 #[test]

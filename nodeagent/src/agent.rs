@@ -1,16 +1,16 @@
-//! `trefoil agent`: joins a cloud once, then runs on the host and holds all the parts together.
+//! `trefoil agent`: joins a cloud once, then runs on the host and connects all parts of the agent.
 //!
 //! ```text
 //!   session ── assignment ──► executor ── acts on ──► hypervisor, network, images
 //!      ▲                        │   │
 //!      └──────── outbox ◄───────┘   └── view ──► beats (UDP, to every controller)
 //!   data server: images and consoles, for controllers and other agents
-//!   samplers: load of the host, use of the guests, a summary every two minutes
-//!   supervisor: keeps a guard at work, a process of its own that outlives this one
+//!   samplers: load of the host, usage of the guests, a summary every two minutes
+//!   supervisor: keeps the guard running, a separate process that outlives this one
 //! ```
 //!
-//! Each part is a task of its own, so that none waits for another's disk. The end of one ends the agent; its guests
-//! run on, and the next agent finds them.
+//! Each part is a separate task, so that no part waits for another's disk IO. The agent exits when any task ends. Its guests keep
+//! running, and the next agent finds them.
 
 use std::{
     future::Future,
@@ -294,6 +294,7 @@ pub async fn run_in(
     parts.spawn(remember(dir, heard.beat_targets.subscribe(), heard.beat_key.subscribe()));
     parts.spawn(sample_node(host.clone(), outbox));
     parts.spawn(sample_guests(host.clone()));
+    parts.spawn(crate::uplink::watch(host.clone()));
     parts.spawn(bound_consoles(host.clone()));
     parts.spawn(upkeep::run(host.clone()));
     match config.hypervisor {

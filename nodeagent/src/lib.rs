@@ -1,12 +1,11 @@
-//! A host's side of the cloud: it hears what the host should be, looks at what it is, and closes the difference.
+//! The host's side of the cloud: receives the host's desired state, scans its actual state, and reconciles the two.
 //!
-//! Reading order: `agent` (everything together), `membership` (the host's identity), `trust` (whose certificates it
-//! accepts), `session` and `beat` (its connections to the quorum), `lease` (until when it may run what must not run
-//! twice), `guard` (a process of its own that sees to that), `outbox` and `view` (what is reported), `executor`
-//! (carries out the steps that `model::steps` decided), `journal` (what survives a restart), `data` and `images` (bytes
-//! in and out), `relay` (guests in and out), `metadata` (what guests ask about themselves), `freezer` (frozen machines),
-//! `summary`, `clock`, `durable`. `hypervisor` and `network` are the host's
-//! world, each with a real and a simulated implementation behind one trait.
+//! Reading order: `agent` (connects the parts), `membership` (the host's identity), `trust` (whose certificates it accepts),
+//! `session` and `beat` (its connections to the quorum), `lease` (until when it may run machines that must not run twice),
+//! `guard` (a separate process that enforces this), `outbox` and `view` (what is reported), `executor` (runs the steps that
+//! `model::steps` chose), `journal` (what survives a restart), `data` and `images` (data transfers), `relay` (migration traffic),
+//! `metadata` (the metadata service for guests), `freezer` (frozen machines), `summary`, `clock`, `durable`. `hypervisor` and
+//! `network` act on the host; each has a real and a simulated implementation behind one trait.
 
 pub mod agent;
 pub mod beat;
@@ -31,4 +30,5 @@ pub mod session;
 pub mod shutdown;
 pub mod summary;
 pub mod trust;
+mod uplink;
 pub mod view;

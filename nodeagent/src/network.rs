@@ -1,7 +1,7 @@
-//! Tenant networks on this host: the trait, and the types that both implementations share.
+//! The trait for tenant networks on this host, and the types that both implementations share.
 //!
-//! A network is a bridge, a VXLAN device with one forwarding entry a peer host, and a DHCP server with static leases
-//! in a namespace of its own. Deliberately not here: which networks should exist; `model::steps` decides that.
+//! A network is a bridge, a VXLAN device with one forwarding entry per peer host, and a DHCP server with static leases in its own
+//! namespace. Deliberately not here: which networks should exist; `model::steps` decides that.
 
 use std::{future::Future, net::IpAddr, pin::Pin};
 
@@ -51,6 +51,8 @@ pub trait Network: Send + Sync {
     fn bridges(&self) -> Pending<'_, Vec<String>>;
     /// The host's free interfaces, and what its kernel lacks.
     fn wiring(&self) -> Pending<'_, model::Wiring>;
+    /// Returns whether the host has a default route over a device with carrier. Returns `None` if that says nothing about its uplink.
+    fn uplink_works(&self) -> Pending<'_, Option<bool>>;
     /// Lists this cloud's networks on this host. Each is compared with `wanted` to decide whether it is complete.
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>>;
     /// Reconciles the network with the desired state: creates missing parts, repairs wrong parts, and leaves correct parts alone.

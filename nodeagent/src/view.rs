@@ -24,6 +24,7 @@ struct Seen {
     node: Option<NodeStatus>,
     /// See [`NodeStatus`].
     swept: u64,
+    uplink_works: Option<bool>,
     usage: BTreeMap<VmId, GuestUsage>,
     /// The machines on this host. `None` while the hypervisor does not answer; heartbeats then report no guests.
     machines: Option<Vec<Machine>>,
@@ -91,6 +92,10 @@ impl View {
         self.seen().swept = generation;
     }
 
+    pub fn set_uplink(&self, works: Option<bool>) {
+        self.seen().uplink_works = works;
+    }
+
     pub fn set_usage(&self, usage: Vec<(VmId, GuestUsage)>) {
         self.seen().usage = usage.into_iter().collect();
     }
@@ -117,7 +122,7 @@ impl View {
         let machines = seen.machines.as_ref()?;
         let vms = machines.iter().map(|machine| seen.vm_status(machine)).collect();
         let creating = machines.iter().any(|machine| machine.stage.is_some());
-        let node = NodeStatus { swept: seen.swept, ..seen.node.clone()? };
+        let node = NodeStatus { swept: seen.swept, uplink_works: seen.uplink_works, ..seen.node.clone()? };
         Some(Status { node, vms, creating })
     }
 

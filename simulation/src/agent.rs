@@ -1,5 +1,5 @@
-//! The agent of a host, as in `nodeagent/`: beats, its end of the session, the outbox. The way from wishes
-//! to steps is in `executor.rs`. Every decision is left to `model`.
+//! A host's simulated agent, as in `nodeagent/`: heartbeats, its end of the session, and the outbox of reports. `executor.rs`
+//! turns the desired state into steps. `model` makes every decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -137,6 +137,7 @@ impl Agent {
             disk_total_bytes: host.capacity.disk_bytes,
             watchdog: false,
             swept: self.swept,
+            uplink_works: None,
         }
     }
 

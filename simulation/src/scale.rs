@@ -1,7 +1,7 @@
-//! Costs of a cloud as it grows: `apply`, the planners and the bill on hosts and machines by the thousand, in one process,
+//! Measures how costs grow with the cloud. Runs `apply`, the planners and billing on thousands of hosts and VMs, in one process,
 //! without log, disk or network.
 //!
-//! Everything is brought about by the commands that a real quorum would see, in the batches in which it would see them.
+//! The state is built by the same commands, in the same batches, that a real quorum would see.
 
 use std::{
     fs,
@@ -183,6 +183,7 @@ impl Cloud {
             disk_total_bytes: capacity.disk_bytes,
             watchdog: false,
             swept: 0,
+            uplink_works: None,
         };
         self.telemetry.nodes.insert(node, Heard { at: 1, answered: Some(1), status, ..Heard::default() });
     }

@@ -1,4 +1,4 @@
-//! `trefoil node`: hosts, what they have and what they do.
+//! `trefoil node`: hosts, their resources and their activity.
 
 use api::{
     error::ApiError,
@@ -165,7 +165,7 @@ fn describe(node: &Node) -> String {
             ("labels", node.labels.join(" ")),
             ("address", node.address.clone()),
             ("underlay", node.underlay.clone()),
-            ("uplink", if node.no_uplink { "none: its machines go out by gateways" } else { "yes" }.into()),
+            ("uplink", uplink(node).into()),
             (
                 "lingers for",
                 if node.lingering == 0 { String::new() } else { format!("{} moved machines", node.lingering) },
@@ -203,6 +203,15 @@ fn state(node: &Node) -> String {
     let state = if node.state == "agent-away" { "up, agent away" } else { &node.state };
     let shut_down = if node.shut_down { ", shut down as planned" } else { "" };
     format!("{state}{cordoned}{maintenance}{shut_down}")
+}
+
+fn uplink(node: &Node) -> &'static str {
+    match node {
+        Node { no_uplink: true, .. } => "none: its machines go out by gateways",
+        Node { uplink_bypassed: true, .. } => "down: its machines go out by gateways",
+        Node { uplink_down: true, .. } => "down, and no other node has one",
+        _ => "yes",
+    }
 }
 
 fn heard(node: &Node) -> String {

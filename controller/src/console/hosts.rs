@@ -72,6 +72,7 @@ fn state(node: &proto::Node) -> Markup {
         (node.cordoned, "cordoned"),
         (node.draining, "draining"),
         (node.maintenance, "in maintenance"),
+        (node.uplink_down, "uplink down"),
         (node.clock_drifts, "clock drifts"),
     ];
     let marks: Vec<_> = marks.into_iter().filter_map(|(is, word)| is.then_some(word)).collect();

@@ -1,11 +1,11 @@
-//! Gateways, uplinks, and the traffic of a VM that is handed over.
+//! Gateways, uplinks, and the routing of a VM's traffic when a migration hands it over to another host.
 
 use std::collections::BTreeSet;
 
 use super::{Applied, Moment, check};
 use crate::{
-    FloatingIp, FloatingIpId, GatewayCommand, Lingering, Network, NetworkId, NodeId, Noun, Outside, Phase, Placement,
-    Rejection, Reply, State, Vm, VmId, routing::takes_gateways, setting,
+    FloatingIp, FloatingIpId, GatewayCommand, Lingering, Network, NetworkId, Node, NodeId, Noun, Outside, Phase,
+    Placement, Rejection, Reply, State, Uplink, Vm, VmId, routing::takes_gateways, setting,
 };
 
 impl State {
@@ -15,6 +15,7 @@ impl State {
             GatewayCommand::SetUplink { node, uplink } => self.set_uplink(m, node, uplink),
             GatewayCommand::Place { network, node } => self.place_gateway(m, network, node),
             GatewayCommand::EndLingering { vm, node } => self.end_lingering(m, vm, node),
+            GatewayCommand::RecordUplink { node, uplink } => self.record_uplink(m, node, uplink),
         }
     }
 
@@ -47,8 +48,25 @@ impl State {
     }
 
     fn set_uplink(&mut self, m: Moment, id: NodeId, uplink: bool) -> Applied {
-        self.changed_node(id, |node| node.no_uplink = !uplink)?;
-        if !uplink {
+        self.change_uplink(m, id, |node| (node.no_uplink, node.uplink) = (!uplink, Uplink::Up))
+    }
+
+    fn record_uplink(&mut self, m: Moment, id: NodeId, uplink: Uplink) -> Applied {
+        let has_way_out = || self.nodes.values().any(|other| other.id != id && takes_gateways(other));
+        if self.nodes.get(&id).is_some_and(|node| node.no_uplink) || (uplink == Uplink::Bypassed && !has_way_out()) {
+            return Err(Rejection::Stale(format!("the uplink of {id} stays as it is")));
+        }
+        self.change_uplink(m, id, |node| node.uplink = uplink)
+    }
+
+    /// Changes a host. If it gains or loses its way out, reroutes its VMs and gives their floating IPs new epochs.
+    fn change_uplink(&mut self, m: Moment, id: NodeId, change: impl FnOnce(&mut Node)) -> Applied {
+        let had_uplink = self.has_uplink(id);
+        self.changed_node(id, change)?;
+        if self.has_uplink(id) == had_uplink {
+            return Ok(Reply::Done);
+        }
+        if had_uplink {
             self.remove_routers_on(id);
         }
         let vms = self.wished_vms(id);

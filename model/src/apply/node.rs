@@ -1,11 +1,11 @@
-//! Hosts: joining, sessions, silence, cordons, leaving.
+//! Commands about hosts: joining, agent sessions, missed heartbeats, cordons and removal.
 
 use std::net::IpAddr;
 
 use super::{Applied, Moment, check};
 use crate::{
     Actor, Capacity, Digest, HypervisorKind, JoinRole, Keys, Node, NodeId, NodeState, NodeSummary, Noun, Rejection,
-    Reply, State, Wanted, Wiring,
+    Reply, State, Uplink, Wanted, Wiring,
 };
 
 /// Limits the bridges that are stored per host.
@@ -62,6 +62,7 @@ impl State {
             mtu: 0,
             labels: Vec::new(),
             level: 0,
+            uplink: Uplink::Up,
         });
         Ok(Reply::Node(id))
     }

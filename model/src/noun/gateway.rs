@@ -1,4 +1,5 @@
-//! Hosts that lead traffic out for VMs on other hosts: gateways, and hosts that linger after a live migration (ADR 0058).
+//! Hosts that route outbound traffic for VMs on other hosts: gateways, and hosts that linger (keep forwarding a VM's connections)
+//! after a live migration (ADR 0058).
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,18 @@ pub struct Lingering {
     pub until: Timestamp,
 }
 
-/// Gateways.
+/// The state of a host's uplink, by the reports of its agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Uplink {
+    /// No failure is known.
+    Up,
+    /// The uplink has failed, and no other host has a way out. The host keeps its traffic and its addresses.
+    Down,
+    /// The uplink has failed. The host's VMs go out by the gateways of their networks.
+    Bypassed,
+}
+
+/// Commands that change gateways.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayCommand {
     /// Set the floating IP that the network's outbound traffic uses. With `None` it uses the addresses of hosts again.
@@ -22,4 +34,6 @@ pub enum GatewayCommand {
     Place { network: NetworkId, node: Option<NodeId> },
     /// Stop a host's lingering for a VM, after its time has expired.
     EndLingering { vm: VmId, node: NodeId },
+    /// Record that a host's uplink has failed, or works again.
+    RecordUplink { node: NodeId, uplink: Uplink },
 }

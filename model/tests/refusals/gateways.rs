@@ -1,4 +1,4 @@
-//! Which host leads a machine out, and which one answers for an address.
+//! Tests which host routes a VM's outbound traffic, and which one answers for an address.
 
 use model::routing::RouterWish;
 
@@ -22,7 +22,25 @@ impl Cloud {
     }
 
     fn plan_gateways(&mut self) {
-        let planned = plan::plan(&self.state, &Telemetry::default(), Timestamp(self.index * 1000));
+        self.plan_gateways_on(&Telemetry::default());
+    }
+
+    /// Plans until nothing changes, after the hosts have reported whether their uplinks work. Returns the uplinks' states.
+    fn hear_uplinks(&mut self, works: [Option<bool>; 3]) -> [Uplink; 3] {
+        let mut telemetry = Telemetry::default();
+        for (node, works) in (1..).zip(works) {
+            telemetry.nodes.entry(NodeId(node)).or_default().status.uplink_works = works;
+        }
+        (0..3).for_each(|_| self.plan_gateways_on(&telemetry));
+        [1, 2, 3].map(|node| self.state.nodes().get(&NodeId(node)).unwrap().uplink)
+    }
+
+    fn alerts(&self) -> Vec<&'static str> {
+        alert::of_cloud(&self.state).iter().map(|alert| alert.kind).collect()
+    }
+
+    fn plan_gateways_on(&mut self, telemetry: &Telemetry) {
+        let planned = plan::plan(&self.state, telemetry, Timestamp(self.index * 1000));
         planned
             .into_iter()
             .filter(|command| matches!(command, Command::Gateway(_)))
@@ -130,4 +148,48 @@ fn a_gateway_stays_for_its_hosts_lease_and_leaves_a_lost_or_cordoned_host() {
     assert_eq!(cloud.routers(), ["", "-", "-"]);
     cloud.done(attach_address());
     assert!(matches!(cloud.apply(fixed(Some(ADDRESS))), Err(Rejection::InUse { .. })));
+}
+
+const WORKS: Option<bool> = Some(true);
+const FAILS: Option<bool> = Some(false);
+
+#[test]
+fn a_failed_uplink_is_bypassed_until_it_works_again() {
+    use Uplink::{Bypassed, Down, Up};
+    let mut cloud = Cloud::of_three();
+    cloud.done(attach_address());
+    let mut owners = vec![cloud.owner()];
+    assert_eq!(cloud.hear_uplinks([FAILS, WORKS, WORKS]), [Bypassed, Up, Up]);
+    assert_eq!(cloud.routers(), ["via 2", "for 1, translates, answers", "-"]);
+    assert_eq!(cloud.alerts(), ["uplink-down"]);
+    owners.push(cloud.owner());
+    assert_eq!(cloud.hear_uplinks([None, FAILS, WORKS]), [Bypassed, Bypassed, Up], "an unsteady link changes nothing");
+    assert_eq!(cloud.routers(), ["via 3", "-", "for 1, translates, answers"]);
+    owners.push(cloud.owner());
+    assert_eq!(cloud.hear_uplinks([FAILS; 3]), [Bypassed, Bypassed, Down]);
+    assert_eq!(Some(&cloud.owner()), owners.last(), "the last way out keeps its gateway");
+    assert_eq!(cloud.hear_uplinks([WORKS; 3]), [Up; 3]);
+    assert_eq!(cloud.routers(), ["translates, answers", "-", "-"]);
+    assert!(cloud.alerts().is_empty());
+    owners.push(cloud.owner());
+    assert!(owners.is_sorted_by(|a, b| a.node != b.node && a.epoch < b.epoch), "{owners:?}");
+}
+
+#[test]
+fn a_failed_uplink_moves_nothing_while_no_other_host_has_a_way_out() {
+    use Uplink::{Bypassed, Down, Up};
+    let mut cloud = Cloud::of_three();
+    cloud.done(attach_address());
+    let owner = cloud.owner();
+    let record = |node, uplink| Command::Gateway(GatewayCommand::RecordUplink { node: NodeId(node), uplink });
+    cloud.done(Command::Gateway(GatewayCommand::SetUplink { node: NodeId(3), uplink: false }));
+    assert!(is_stale(&cloud.apply(record(3, Down))), "it has no uplink that could fail");
+    assert_eq!(cloud.hear_uplinks([FAILS, None, WORKS]), [Down, Up, Up]);
+    assert_eq!(cloud.hear_uplinks([FAILS; 3]), [Down, Down, Up]);
+    assert_eq!(cloud.alerts(), ["uplink-down"; 2]);
+    assert!(is_stale(&cloud.apply(record(1, Bypassed))));
+    assert_eq!(cloud.hear_uplinks([None, WORKS, None]), [Down, Up, Up]);
+    assert_eq!(cloud.hear_uplinks([WORKS; 3]), [Up; 3]);
+    assert_eq!(cloud.owner(), owner);
+    assert_eq!(cloud.routers(), ["translates, answers", "-", "-"]);
 }

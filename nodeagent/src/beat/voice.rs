@@ -1,12 +1,12 @@
 //! Chooses who sends the heartbeats: the agent, or its guard while the agent is silent.
 //!
 //! ```text
-//!   agent ── beat ──► controllers        each beat is noted on the page
+//!   agent ── beat ──► controllers        each beat is noted on the lease page
 //!     ✕
-//!   guard: the last note is two beats old ── beat of the guard ──► controllers ── grant ──► page: the permit lasts on
+//!   guard: the last note is two beats old ── guard's beat ──► controllers ── grant ──► page: the permit is extended
 //! ```
 //!
-//! The guard speaks for the incarnation whose permit is in force, and prolongs nothing else: see ADR 0037.
+//! The guard sends heartbeats for the incarnation (agent session) of the current permit, and extends no other permit (ADR 0037).
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -36,6 +36,8 @@ pub struct AgentVoice {
     /// Receives the leader's address with each of its answers.
     pub leader: watch::Sender<Option<SocketAddr>>,
     status_at: u64,
+    /// The uplink in the last status. A change is sent at once.
+    uplink_works: Option<bool>,
     contact: Contact,
 }
 
@@ -104,7 +106,7 @@ impl AgentVoice {
         leader: watch::Sender<Option<SocketAddr>>,
     ) -> Self {
         let contact = Contact { heard_at: clock::boottime_millis(), lost: false };
-        Self { view, leases, incarnation, leader, status_at: 0, contact }
+        Self { view, leases, incarnation, leader, status_at: 0, uplink_works: None, contact }
     }
 
     fn parts(&mut self, has_targets: bool) -> Vec<Option<StatusPart>> {
@@ -113,8 +115,8 @@ impl AgentVoice {
         let now = clock::boottime_millis();
         let due = now.saturating_sub(self.status_at) >= STATUS_PERIOD_MILLIS;
         match self.view.status() {
-            Some(status) if due || status.creating => {
-                self.status_at = now;
+            Some(status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
+                (self.status_at, self.uplink_works) = (now, status.node.uplink_works);
                 split_status(&status.node, &status.vms).into_iter().map(Some).collect()
             }
             _ => vec![None],

@@ -1,9 +1,9 @@
-//! Guests that exist only on paper: the same trait with realistic delays and failures, for tests, for large clouds on
-//! one machine, and for machines without virtualisation.
+//! The simulated hypervisor: the same trait, with realistic delays and failures but no real guests. It serves tests, large clouds
+//! on one machine, and machines without virtualisation.
 //!
-//! A guest is a record in its folder, so it "runs" on while the agent is dead, and is found by the next one. What a
-//! real guest does by itself (obey the power button after a while, crash, shut down) happens when the records are next
-//! looked at. Whatever this backs says `simulated`. Deliberately not here: images, networks, and any real work.
+//! A guest is a record in its folder, so it keeps "running" while the agent is dead, and the next agent finds it. A guest's own
+//! actions (a delayed reaction to the power button, a crash, a shutdown) take effect when the records are next read. Everything
+//! that runs on it is labelled `simulated`. Deliberately not here: images, networks, and any real work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -227,6 +227,7 @@ impl Hypervisor for Simulated {
             disk_total_bytes: all.disk_bytes,
             watchdog: false,
             swept: 0,
+            uplink_works: None,
         })
     }
 

@@ -1,20 +1,19 @@
-//! The real tenant networks: kernel devices by rtnetlink, isolation rules by nft, leases by dnsmasq.
+//! The real tenant networks: kernel devices through rtnetlink, isolation rules through nft, DHCP leases through dnsmasq.
 //!
 //! ```text
 //!   guest taps   tfg5 ── eth0 10.0.0.1 in namespace tf-5: dnsmasq
-//!        │        │   a guest speaks under its own MAC and IP alone
-//!      ┌─┴────────┴─┐   and lets in what its security groups say: `guard`
-//!      │ bridge tfb5│   no DHCP and nothing of the gateway's crosses tfx5
+//!        │        │   a guest may send only from its own MAC and IP
+//!      ┌─┴────────┴─┐   and receives what its security groups allow: `guard`
+//!      │ bridge tfb5│   no DHCP or gateway traffic crosses tfx5
 //!      └─────┬──────┘
-//!           tfx5        VXLAN, one flood entry a peer host; packets of other hosts are dropped
+//!           tfx5        VXLAN, one flood entry per peer host; packets of other hosts are dropped
 //! ```
-//! The real names have the cloud's tag before the network's number, as in `tfbwxyz5`.
-//! From the namespace a cable leads out, when the network is not isolated: `exit`. A network on a bridge of the host has a
-//! cable to that bridge in the place of the tunnel.
+//! The real names have the cloud's tag before the network's number, as in `tfbwxyz5`. Unless the network is isolated, a veth pair
+//! leads out of the namespace (`exit`). A network on a host bridge has a veth pair to that bridge instead of the tunnel.
 //!
-//! Each part looks before it mends, so a second `ensure` touches nothing. Everything lives in the kernel and under
-//! `/run`, because it dies with the host anyway; nothing needs to be remembered in this process, so a restarted agent finds
-//! what is there. It works in the network namespace of the thread that opened it.
+//! Each part checks before it repairs, so a second `ensure` changes nothing. All state is in the kernel and under `/run`, because
+//! it need not survive a reboot. This process needs no state of its own, so a restarted agent finds what exists. The code works
+//! in the network namespace of the thread that opened it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +24,7 @@ use std::{
     net::IpAddr,
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
+    sync::atomic::AtomicBool,
     time::{Duration, Instant},
 };
 
@@ -56,6 +56,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 mod transit;
+mod uplink;
 mod way_in;
 
 /// Ends an `ensure`, `remove` or `found` that hangs in a child process: each takes well under a second.
@@ -85,6 +86,8 @@ pub struct LinuxNetwork {
     reminded: Mutex<Option<Instant>>,
     /// The MTU of each network that sets its own MTU or takes it from a host bridge.
     mtus: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
+    /// True once this process has seen a default route.
+    had_default_route: AtomicBool,
 }
 
 impl LinuxNetwork {
@@ -108,6 +111,7 @@ impl LinuxNetwork {
             recent: Mutex::default(),
             reminded: Mutex::default(),
             mtus: std::sync::Mutex::default(),
+            had_default_route: AtomicBool::new(false),
         })
     }
 
@@ -267,6 +271,9 @@ impl Network for LinuxNetwork {
             let nearby = subnet.chain(dhcp::resolvers().into_iter().map(|ip| (ip, ip))).collect();
             Ok(Wiring { interfaces: free.map(|link| link.name).collect(), lacks, nearby })
         })
+    }
+    fn uplink_works(&self) -> Pending<'_, Option<bool>> {
+        Box::pin(self.look_at_uplink())
     }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {
         Box::pin(self.in_turn("look for networks".into(), self.look_if_due(wanted)))

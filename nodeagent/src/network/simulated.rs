@@ -1,4 +1,4 @@
-//! Tenant networks that are only remembered: for hosts without rights, and for tests. They carry no packet.
+//! Simulated tenant networks, for unprivileged hosts and for tests. They are only records, and carry no packets.
 
 use std::{collections::BTreeMap, future::ready, net::IpAddr, sync::Mutex};
 
@@ -65,6 +65,9 @@ impl Network for SimulatedNetwork {
     }
     fn wiring(&self) -> Pending<'_, Wiring> {
         Box::pin(ready(Ok(Wiring { interfaces: [INTERFACE.into()].into(), ..Wiring::default() })))
+    }
+    fn uplink_works(&self) -> Pending<'_, Option<bool>> {
+        Box::pin(ready(Ok(None)))
     }
     fn found<'a>(&'a self, wanted: &'a [NetworkWish]) -> Pending<'a, Vec<FoundNetwork>> {
         let look = |(&network, made): (&NetworkId, &Made)| {

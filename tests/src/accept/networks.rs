@@ -1,4 +1,4 @@
-//! Networks: what rules cost, how soon changes are in force, and that a live migration cuts nothing.
+//! Tests networks: what rules cost, how soon changes take effect, and that a live migration breaks no connection.
 
 use std::{process::Command, time::Duration};
 
@@ -55,6 +55,16 @@ pub fn lines() -> Vec<Line> {
             "The host of a gateway loses power",
             "a connection under the network's fixed address goes on",
             booted::lose_gateway()
+        ),
+        line!(
+            "The host of a machine with a floating IP loses power",
+            "the address answers again within lease + margin + boot + 1 s",
+            booted::lose_host()
+        ),
+        line!(
+            "The uplink of a host goes down, and comes back",
+            "its guest stays, reaches the outside and answers at its floating IP; an alert meanwhile",
+            booted::lose_uplink()
         ),
         line!("A guest's card is limited to 8 Mbit/s while it runs", "TCP has 5 to 10, each way", booted::rates()),
         line!(

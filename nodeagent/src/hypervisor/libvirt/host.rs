@@ -1,4 +1,4 @@
-//! Reads what the host has and uses from `/proc` and the file system: libvirt need not be up for it.
+//! Reads the host's capacity and usage from `/proc` and the file system. This works while libvirtd is down.
 
 use std::{fs, path::Path};
 
@@ -51,6 +51,7 @@ pub fn status(dir: &Path, earlier: CpuTicks, now: CpuTicks) -> Result<NodeStatus
         disk_total_bytes,
         watchdog: false,
         swept: 0,
+        uplink_works: None,
     })
 }
 

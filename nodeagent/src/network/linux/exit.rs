@@ -1,17 +1,17 @@
-//! The way out of a network: each host is the gateway of its own machines.
+//! Outbound traffic of a network: each host is the gateway of its own machines.
 //!
 //! ```text
 //!  guests ── eth0 10.0.0.1 ┐                     ┌ 169.254.0.0 tfe5 ┐
 //!                          ├ namespace tf-5 ─────┤                  ├ host ── the device that leads there
 //!                    first translation: exit0 169.254.0.1          second translation
 //! ```
-//! The first translation gives the packets of each network an address of their own, so that equal ranges of two tenants cannot meet.
-//! The second one gives them the host's. Replies come back the same way; nobody outside begins a connection.
+//! The first NAT gives each network's packets a distinct source address, so that equal ranges of two tenants cannot collide. The
+//! second NAT gives them the host's address. Replies take the same path back. No connection can be opened from outside.
 //!
-//! Guests cannot reach the host itself, other networks, the tunnels between hosts, and link-local addresses, where a
-//! cloud that the host itself runs in would hand out its credentials.
+//! Guests cannot reach the host itself, other networks, the tunnels between hosts, or link-local addresses. If the host itself
+//! runs in a cloud, that cloud would serve the host's credentials at a link-local address.
 //!
-//! Deliberately not here: IPv6, and who may come in (`way_in`).
+//! Deliberately not here: IPv6, and inbound traffic (`way_in`).
 
 use std::{
     collections::BTreeSet,
@@ -61,11 +61,12 @@ pub struct Exit<'a> {
 impl Exit<'_> {
     pub async fn is_right(&self, links: &[Link], inside: &Inside, standing: &guard::Standing) -> Result<bool> {
         let uplinks = uplinks(&find_all(links), &self.netlink.addresses().await?);
-        Ok(self.host_end(links, inside, standing).await?.is_some() && self.is_told(inside, &uplinks).await?)
+        Ok(self.host_end(links, inside, standing).await?.is_some() && self.is_told(links, inside, &uplinks).await?)
     }
 
-    async fn is_told(&self, inside: &Inside, uplinks: &[String]) -> Result<bool> {
+    async fn is_told(&self, links: &[Link], inside: &Inside, uplinks: &[String]) -> Result<bool> {
         Ok(self.read() == self.told(inside, uplinks)
+            && way_in::answers(self.netlink, &self.wish.router.claims, links, uplinks).await?
             && (!self.wish.router.has_transit()
                 || transit::is_there(&netlink_in(&inside.namespace).await?.links().await?)))
     }
@@ -115,7 +116,7 @@ impl Exit<'_> {
         let links = self.netlink.links().await?;
         let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
         let told = self.told(inside, &uplinks);
-        if self.is_told(inside, &uplinks).await? {
+        if self.is_told(&links, inside, &uplinks).await? {
             return Ok(());
         }
         // Removes the file first, so that a half-applied change is not mistaken for the previous configuration.

@@ -1,6 +1,6 @@
-//! The few questions and requests that tenant networks put to the kernel over rtnetlink.
+//! The few rtnetlink queries and requests that tenant networks need.
 //!
-//! A `Netlink` speaks for the network namespace of the thread that opened it, for ever.
+//! A `Netlink` stays bound to the network namespace of the thread that opened it.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use rtnetlink::{
             BridgeStpState, InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
         },
         neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState},
-        route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage},
+        route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage},
     },
 };
 use tokio::{sync::Mutex, task::JoinHandle};
@@ -39,10 +39,14 @@ pub struct Link {
     pub name: String,
     pub kind: Option<InfoKind>,
     pub up: bool,
+    /// True if the device is up and has carrier.
+    pub running: bool,
     pub mtu: u32,
     pub mac: Vec<u8>,
     /// Index of the bridge that it is a port of.
     pub bridge: Option<u32>,
+    /// Index of the device that a VLAN is on.
+    pub parent: Option<u32>,
     pub as_bridge: BridgeOptions,
     pub as_vxlan: VxlanOptions,
 }
@@ -145,11 +149,30 @@ impl Netlink {
         request.execute().await.map_err(failed(format!("set the address {}", held.ip)))
     }
 
+    async fn routes(&self) -> Result<Vec<RouteMessage>> {
+        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        self.dump(|| self.handle.route().get(all).execute()).await.map_err(failed("list the routes"))
+    }
+
+    /// Returns the devices of the default route that is in use. The kernel lists the route with the lowest metric first.
+    pub async fn default_devices(&self) -> Result<Vec<u32>> {
+        let is_default = |RouteMessage { header, .. }: &RouteMessage| {
+            header.table == RouteHeader::RT_TABLE_MAIN
+                && header.destination_prefix_length == 0
+                && !header.flags.contains(RouteFlags::Dead)
+        };
+        let devices = |attribute| match attribute {
+            RouteAttribute::Oif(index) => vec![index],
+            RouteAttribute::MultiPath(hops) => hops.iter().map(|hop| hop.interface_index).collect(),
+            _ => Vec::new(),
+        };
+        let route = self.routes().await?.into_iter().find(is_default);
+        Ok(route.into_iter().flat_map(|route| route.attributes).flat_map(devices).collect())
+    }
+
     /// Returns whether the default route goes via the next hop `by`.
     pub async fn leads_out(&self, by: Ipv4Addr) -> Result<bool> {
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let routes: Vec<RouteMessage> =
-            self.dump(|| self.handle.route().get(all).execute()).await.map_err(failed("list the routes"))?;
+        let routes = self.routes().await?;
         let gateway = RouteAttribute::Gateway(RouteAddress::Inet(by));
         let leads =
             |route: &RouteMessage| route.header.destination_prefix_length == 0 && route.attributes.contains(&gateway);
@@ -163,9 +186,7 @@ impl Netlink {
 
     /// Returns the addresses that have a host route through this device.
     pub async fn led_to(&self, index: u32) -> Result<BTreeSet<Ipv4Addr>> {
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let routes: Vec<RouteMessage> =
-            self.dump(|| self.handle.route().get(all).execute()).await.map_err(failed("list the routes"))?;
+        let routes = self.routes().await?;
         let main = |route: &&RouteMessage| route.header.table == RouteHeader::RT_TABLE_MAIN;
         let here = |route: &&RouteMessage| route.attributes.contains(&RouteAttribute::Oif(index));
         let single = |route: &RouteMessage| match route.attributes.iter().find_map(|attribute| match attribute {
@@ -187,6 +208,20 @@ impl Netlink {
             false => self.handle.route().del(route).execute().await,
         };
         done.map_err(failed(format!("route {address}")))
+    }
+
+    /// Returns the device and the address of each proxy ARP entry.
+    pub async fn answered(&self) -> Result<BTreeSet<(u32, Ipv4Addr)>> {
+        let request = self.handle.neighbours().get().proxies().set_address_family(AddressFamily::Inet);
+        let messages: Vec<NeighbourMessage> =
+            self.dump(|| request.execute()).await.map_err(failed("list the proxy ARP entries"))?;
+        let entry = |message: &NeighbourMessage| {
+            message.attributes.iter().find_map(|attribute| match attribute {
+                NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => Some((message.header.ifindex, *ip)),
+                _ => None,
+            })
+        };
+        Ok(messages.iter().filter_map(entry).collect())
     }
 
     /// Enables or disables proxy ARP for the address on this device.
@@ -298,13 +333,15 @@ fn ip_of(bytes: &[u8]) -> Option<IpAddr> {
 impl From<LinkMessage> for Link {
     fn from(message: LinkMessage) -> Self {
         let up = message.header.flags.contains(LinkFlags::Up);
-        let mut link = Self { index: message.header.index, up, ..Self::default() };
+        let running = message.header.flags.contains(LinkFlags::Running);
+        let mut link = Self { index: message.header.index, up, running, ..Self::default() };
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Address(mac) => link.mac = mac,
                 LinkAttribute::Controller(index) => link.bridge = (index != 0).then_some(index),
+                LinkAttribute::Link(index) => link.parent = Some(index),
                 LinkAttribute::LinkInfo(infos) => infos.into_iter().for_each(|info| link.take(info)),
                 _ => {}
             }

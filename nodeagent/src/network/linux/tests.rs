@@ -1,5 +1,5 @@
-//! The real networks on hosts of their own: each host is a thread with its own network and mount namespace, two of
-//! them joined by a switch. Nothing of it touches the machine that the tests run on.
+//! Tests the real networks on isolated test hosts. Each host is a thread with its own network and mount namespace, and a switch
+//! connects two of them. The machine that runs the tests is not affected.
 //!
 //! Needs root, dnsmasq, nft, ip and a static busybox; without one of them each test says `skipped` and why.
 
@@ -31,6 +31,7 @@ mod physical;
 mod routers;
 mod second_kernel;
 mod sockets;
+mod uplinks;
 mod vips;
 
 #[test]

@@ -1,8 +1,8 @@
-//! The way into a network: floating IPs, answered by the host where their machine runs.
+//! Inbound traffic of a network: floating IPs. The host that runs a machine answers for its floating IP.
 //!
-//! The host says by ARP that the address is its own, sends what comes for it into the network's namespace, and there it is
-//! translated to the machine's own address, if its security groups let it in. Replies go back the same way. When the machine moves,
-//! its new host announces the address, so that neighbours do not ask the old one any longer.
+//! The host claims the address by ARP and routes its packets into the network's namespace. There they are translated to the
+//! machine's own address, if its security groups admit them. Replies take the same path back. When the machine moves, its new
+//! host announces the address, so that neighbours stop sending to the old host.
 
 use std::{
     collections::BTreeSet,
@@ -22,7 +22,7 @@ use super::{
     claim::{self, Claims},
     conntrack::Connection,
     failed, guard,
-    netlink::Netlink,
+    netlink::{Link, Netlink},
 };
 
 /// Conntrack mark for a connection from before the VM migrated here. The VM must have opened it, although a packet from outside was
@@ -95,6 +95,16 @@ pub fn is_stale(router: &RouterWish, own: &[IpAddr], connection: &Connection) ->
         || own.contains(&seen_as.into())
         || target(seen_as) == Some(caller);
     !(is_led_right && is_seen_right)
+}
+
+/// Returns whether the `uplinks` answer ARP for all claimed addresses. The kernel deletes the entries of a device that goes down.
+pub async fn answers(netlink: &Netlink, claims: &Claims, links: &[Link], uplinks: &[String]) -> Result<bool> {
+    if claims.is_empty() {
+        return Ok(true);
+    }
+    let answered = netlink.answered().await?;
+    let mut doors = links.iter().filter(|link| uplinks.contains(&link.name));
+    Ok(doors.all(|door| claims.keys().all(|address| answered.contains(&(door.index, *address)))))
 }
 
 /// Routes exactly the claimed addresses through the device `index` to the next hop `by`, and answers ARP for them on the `uplinks`.

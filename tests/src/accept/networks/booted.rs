@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use model::lease::{LEASE_NANOS, MARGIN_NANOS};
 use serde_json::Value;
 
 use super::{Seen, judged, percentile};
@@ -113,6 +114,68 @@ pub fn lose_gateway() -> Seen {
     judged(goes_on && host() != first, format!("from {first} to {}, silent for {:.0?}", host(), began.elapsed()))
 }
 
+/// The boot lasts from the machine's new placement until the guest answers inside its network.
+pub fn lose_host() -> Seen {
+    let lab = Lab::with(&["web"]);
+    lab.ask("vm recovery web exclusive --disposable true");
+    lab.ask("floating-ip create --vm web");
+    lab.answers_outside(ANSWER);
+    let began = Instant::now();
+    lab.cloud.run(&["lab", "poweroff", "h1"]).unwrap();
+    let (silence, boot) = thread::scope(|scope| {
+        let outside = scope.spawn(|| {
+            lab.answers_outside(BOOT);
+            began.elapsed()
+        });
+        let is_elsewhere = |vm: &Value| vm["node"] != "h1" && vm["node"] != "";
+        let vm =
+            until("it has another host", ANSWER, || Ok(Some(lab.ask("vm show web")).filter(is_elsewhere))).unwrap();
+        let (placed, host) = (Instant::now(), vm["node"].as_str().expect("a host"));
+        let url = format!("http://{}/cgi-bin/sh", vm["nics"][0]["ip"].as_str().expect("an address"));
+        until("it has booted", BOOT, || Ok(lab.cloud.http(host, "net-1", &url, Some("true"), Duration::from_secs(1))))
+            .unwrap();
+        let boot = placed.elapsed();
+        (outside.join().unwrap(), boot)
+    });
+    let bar = Duration::from_nanos(LEASE_NANOS + MARGIN_NANOS) + boot + Duration::from_secs(1);
+    judged(silence <= bar, format!("after {silence:.1?}, of which the boot took {boot:.1?}; the bar is {bar:.1?}"))
+}
+
+pub fn lose_uplink() -> Seen {
+    let lab = Lab::with(&["web"]);
+    let on = |host: &str, script: &str| drop(lab.cloud.run(&["lab", "exec", host, "sh", "-ec", script]).unwrap());
+    // The first host gets a second device, which is its only way to the outside. It answers no ARP for the underlay's address.
+    let make = format!(
+        "ip link add out0 link under0 type macvlan; ip address add 10.77.254.1/32 dev out0
+         echo 1 >/proc/sys/net/ipv4/conf/out0/arp_ignore; echo 2 >/proc/sys/net/ipv4/conf/out0/arp_announce
+         ip route add blackhole {ADDRESS} metric 9"
+    );
+    let plug =
+        format!("ip link set out0 up; ip route add {ADDRESS} dev out0; ip route add default via {ADDRESS} dev out0");
+    on("h1", &format!("{make}; {plug}"));
+    ["h2", "h3"].iter().for_each(|host| on(host, &format!("ip route add default via {ADDRESS}")));
+    lab.ask("floating-ip create --vm web");
+    // Waits until the agents have reported their uplinks.
+    thread::sleep(Duration::from_secs(15));
+    lab.answers_outside(ANSWER);
+    let reaches_out = || echoes(&lab.calls_out("web", 1)[0]);
+    let has_alert = || lab.ask("alert list").to_string().contains("uplink-down");
+    on("h1", "ip link set out0 down");
+    let began = Instant::now();
+    lab.answers_outside(ANSWER);
+    let silence = began.elapsed();
+    let bypassed = lab.ask("node show h1")["uplink_bypassed"] == true && has_alert() && reaches_out();
+    on("h1", &plug);
+    let has_no_gateway = || lab.ask("gateway list")["gateways"][0].is_null();
+    until("the gateway is gone", ANSWER, || Ok(has_no_gateway().then_some(()))).unwrap();
+    lab.answers_outside(ANSWER);
+    let back = !has_alert() && reaches_out() && lab.ask("vm show web")["node"] == "h1";
+    judged(
+        bypassed && back,
+        format!("silent for {silence:.1?}; by a gateway: {bypassed}; by its own host again: {back}"),
+    )
+}
+
 pub fn rates() -> Seen {
     const MBIT: usize = 8;
     let lab = Lab::with(&["web"]);
@@ -216,6 +279,12 @@ impl Lab {
             self.cloud.http(vm["node"].as_str()?, "net-1", &url, Some(script), ANSWER)
         };
         until(&format!("{name} answers"), BOOT, || Ok(ask())).unwrap()
+    }
+
+    /// Waits until the first floating IP accepts a connection from the outside.
+    fn answers_outside(&self, patience: Duration) {
+        let call = || self.outside.call(FLOATING[0], 80, Duration::from_millis(100)).map(Some);
+        until("the floating IP answers", patience, call).unwrap();
     }
 
     fn starts(&self, name: &str, command: &str) {

@@ -79,6 +79,7 @@ fn next_beat(host: &Host, seq: u64, nonce: u64) -> Vec<u8> {
         disk_total_bytes: 1 << 40,
         watchdog: false,
         swept: 0,
+        uplink_works: None,
     };
     let status = (seq % STATUS_EVERY == 1 || seq < STATUS_EVERY).then(|| StatusPart {
         node: idle,
