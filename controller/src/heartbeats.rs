@@ -131,12 +131,11 @@ impl Listener {
             });
         }
         self.core.with_telemetry(|telemetry| {
-            let heard = telemetry.nodes.entry(node).or_default();
             if let Some(part) = &beat.status {
-                heard.status = part.node.clone();
+                telemetry.note_status(node, &part.node);
             }
             if let Some(vms) = vms {
-                heard.vms = vms;
+                telemetry.nodes.entry(node).or_default().vms = vms;
             }
             telemetry.compare_clocks(node, incarnation, beat.boottime_nanos);
             telemetry.believe(node, incarnation, unanswered_millis, leader && standing)

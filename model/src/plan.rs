@@ -62,7 +62,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     commands.extend(sweep(state, telemetry));
     commands.extend(invoice::due(state));
     commands.extend(gateways::uplinks(state, telemetry));
-    commands.extend(gateways::place(state));
+    commands.extend(gateways::place(state, telemetry));
     commands.into_iter().collect()
 }
 

@@ -14,6 +14,9 @@ pub use drift::{Drift, Fitness, Rate};
 
 mod drift;
 
+/// Time for which a status counts as current. Agents send one every five seconds.
+const STATUS_COUNTS_NANOS: u64 = 7_000_000_000;
+
 /// Telemetry by node. Times are nanoseconds of this controller's CLOCK_BOOTTIME, which nobody steps.
 #[derive(Clone, Debug, Default)]
 pub struct Telemetry {
@@ -74,6 +77,21 @@ impl Telemetry {
         }
         heard.at = clock;
         self.grant(node, incarnation, standing)
+    }
+
+    /// Records the status that a heartbeat of `node` carries.
+    pub fn note_status(&mut self, node: NodeId, status: &NodeStatus) {
+        let heard = self.nodes.entry(node).or_default();
+        if heard.status.uplink_works != status.uplink_works {
+            heard.uplink_since = self.clock;
+        }
+        (heard.status, heard.status_at) = (status.clone(), self.clock);
+    }
+
+    /// Returns whether the host's uplink works; `None` if the host does not say, or its status is too old.
+    pub fn uplink_works(&self, node: NodeId) -> Option<bool> {
+        let heard = self.nodes.get(&node)?;
+        heard.status.uplink_works.filter(|_| self.clock.saturating_sub(heard.status_at) < STATUS_COUNTS_NANOS)
     }
 
     /// Records a heartbeat that the node's guard sent for an absent agent. It counts only if the guard watches the VMs of the
@@ -157,6 +175,10 @@ pub struct Heard {
     pub incarnation: u64,
     pub drift: Drift,
     pub status: NodeStatus,
+    /// The time at which the status arrived.
+    pub status_at: u64,
+    /// The time at which the status first said what it now says about the uplink.
+    pub uplink_since: u64,
     pub vms: BTreeMap<VmId, VmStatus>,
 }
 

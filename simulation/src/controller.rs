@@ -398,7 +398,7 @@ impl Controller {
                     let Beat { node, incarnation, unanswered_millis, .. } = *beat;
                     return telemetry.believe_guard(node, incarnation, unanswered_millis, standing, leader);
                 }
-                telemetry.nodes.entry(beat.node).or_default().status = beat.status.clone();
+                telemetry.note_status(beat.node, &beat.status);
                 telemetry.believe(beat.node, beat.incarnation, beat.unanswered_millis, leader && standing)
             });
         }

@@ -1,32 +1,39 @@
 //! Chooses the hosts of gateways, and decides when a host stops lingering (forwarding the connections of a migrated VM).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::BATCH;
 use crate::{
     Command, GatewayCommand, NetworkId, Node, NodeId, State, Telemetry, Timestamp, Uplink, routing::takes_gateways,
 };
 
-/// Finds hosts whose uplink has failed, or works again. A failed uplink is bypassed only when another host reports a working one.
+/// Finds hosts whose uplink has failed, or works again. A failed uplink is bypassed only when another host has reported a working
+/// one since the failure. An earlier report may come from a host that has failed too.
 pub(super) fn uplinks(state: &State, telemetry: &Telemetry) -> Vec<Command> {
-    let works = |node: &Node| telemetry.nodes.get(&node.id)?.status.uplink_works;
-    let mut has_way_out = None;
-    let find_way_out = || state.nodes().values().any(|node| works(node) == Some(true) && takes_gateways(node));
+    let is_way_out = |node: &&Node| telemetry.uplink_works(node.id) == Some(true) && takes_gateways(node);
+    let ways_out = || state.nodes().values().filter(is_way_out);
+    let last_worked = LazyCell::new(|| ways_out().map(|node| telemetry.nodes[&node.id].status_at).max());
     let judge = |node: &Node| {
-        let uplink = match works(node)? {
+        let uplink = match telemetry.uplink_works(node.id)? {
             true => Uplink::Up,
-            false if node.uplink == Uplink::Bypassed || *has_way_out.get_or_insert_with(find_way_out) => {
-                Uplink::Bypassed
-            }
-            false => Uplink::Down,
+            false if node.uplink == Uplink::Bypassed => return None,
+            false => match *last_worked {
+                None => Uplink::Down,
+                Some(at) if at < telemetry.nodes[&node.id].uplink_since => return None,
+                Some(_) => Uplink::Bypassed,
+            },
         };
         (uplink != node.uplink).then_some(Command::Gateway(GatewayCommand::RecordUplink { node: node.id, uplink }))
     };
     state.nodes().values().filter(|node| !node.no_uplink).filter_map(judge).take(BATCH).collect()
 }
 
-/// Places each gateway that needs a host on the host that routes least for others. Removes gateways that are not needed.
-pub(super) fn place(state: &State) -> Vec<Command> {
+/// Places each gateway that needs a host on the host that routes least for others. Hosts that report a working uplink come first.
+/// Removes gateways that are not needed.
+pub(super) fn place(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let cut_off = state.nodes().values().filter(|node| !node.has_uplink()).flat_map(|node| state.wished_vms(node.id));
     let mut networks: BTreeSet<NetworkId> = cut_off.flat_map(|vm| &vm.nics).map(|nic| nic.network).collect();
     networks.extend(state.index.floating_by_network.keys().chain(state.gateways().iter().map(|(network, _)| network)));
@@ -44,7 +51,7 @@ pub(super) fn place(state: &State) -> Vec<Command> {
             .get_or_insert_with(all_loads)
             .iter_mut()
             .filter(|(node, _)| state.carries(**node, network))
-            .min_by_key(|(_, load)| **load)?;
+            .min_by_key(|(node, load)| (telemetry.uplink_works(**node) != Some(true), **load))?;
         *load += 1;
         Some(GatewayCommand::Place { network, node: Some(*node) })
     };

@@ -28,10 +28,12 @@ impl Cloud {
     /// Plans until nothing changes, after the hosts have reported whether their uplinks work. Returns the uplinks' states.
     fn hear_uplinks(&mut self, works: [Option<bool>; 3]) -> [Uplink; 3] {
         let mut telemetry = Telemetry::default();
-        for (node, works) in (1..).zip(works) {
-            telemetry.nodes.entry(NodeId(node)).or_default().status.uplink_works = works;
-        }
-        (0..3).for_each(|_| self.plan_gateways_on(&telemetry));
+        (1..).zip(works).for_each(|(node, works)| hear(&mut telemetry, 0, node, works));
+        self.uplinks_after(&telemetry)
+    }
+
+    fn uplinks_after(&mut self, telemetry: &Telemetry) -> [Uplink; 3] {
+        (0..3).for_each(|_| self.plan_gateways_on(telemetry));
         [1, 2, 3].map(|node| self.state.nodes().get(&NodeId(node)).unwrap().uplink)
     }
 
@@ -192,4 +194,26 @@ fn a_failed_uplink_moves_nothing_while_no_other_host_has_a_way_out() {
     assert_eq!(cloud.hear_uplinks([WORKS; 3]), [Up; 3]);
     assert_eq!(cloud.owner(), owner);
     assert_eq!(cloud.routers(), ["translates, answers", "-", "-"]);
+}
+
+fn hear(telemetry: &mut Telemetry, second: u64, node: u64, uplink_works: Option<bool>) {
+    telemetry.clock = second * 1_000_000_000;
+    telemetry.note_status(NodeId(node), &model::telemetry::NodeStatus { uplink_works, ..Default::default() });
+}
+
+#[test]
+fn only_a_report_from_after_the_failure_shows_a_way_out() {
+    use Uplink::{Bypassed, Up};
+    let (mut cloud, mut telemetry) = (Cloud::of_three(), Telemetry::default());
+    cloud.done(attach_address());
+    hear(&mut telemetry, 1, 3, WORKS);
+    hear(&mut telemetry, 2, 1, FAILS);
+    assert_eq!(cloud.uplinks_after(&telemetry), [Up; 3], "the third host may have failed too");
+    hear(&mut telemetry, 6, 3, WORKS);
+    hear(&mut telemetry, 7, 1, FAILS);
+    assert_eq!(cloud.uplinks_after(&telemetry), [Bypassed, Up, Up]);
+    assert_eq!(cloud.routers(), ["via 3", "-", "for 1, translates, answers"], "the second host reports no uplink");
+    hear(&mut telemetry, 8, 1, WORKS);
+    hear(&mut telemetry, 20, 3, WORKS);
+    assert_eq!(cloud.uplinks_after(&telemetry), [Bypassed, Up, Up], "a new leader may have such an old report");
 }

@@ -23,6 +23,10 @@ use crate::{
 const STATUS_PERIOD_MILLIS: u64 = 5_000;
 /// Warns after all controllers were silent for ten beats.
 const ALERT_MILLIS: u64 = 5_000;
+/// Silence of all controllers after which the host counts as cut off: four beats.
+const CUT_OFF_MILLIS: u64 = 2_000;
+/// Time after a host was cut off in which it reports no failed uplink. The uplink may have come back too, and is checked meanwhile.
+const RECHECK_MILLIS: u64 = 5_000;
 
 pub enum Voice {
     Agent(AgentVoice),
@@ -105,7 +109,7 @@ impl AgentVoice {
         incarnation: watch::Receiver<u64>,
         leader: watch::Sender<Option<SocketAddr>>,
     ) -> Self {
-        let contact = Contact { heard_at: clock::boottime_millis(), lost: false };
+        let contact = Contact { heard_at: clock::boottime_millis(), lost: false, cut_off_at: None };
         Self { view, leases, incarnation, leader, status_at: 0, uplink_works: None, contact }
     }
 
@@ -114,7 +118,11 @@ impl AgentVoice {
         self.leases.page().write_beat(clock::boottime_nanos());
         let now = clock::boottime_millis();
         let due = now.saturating_sub(self.status_at) >= STATUS_PERIOD_MILLIS;
-        match self.view.status() {
+        let mut status = self.view.status();
+        if let Some(status) = &mut status {
+            status.node.uplink_works = self.contact.may_report(now, status.node.uplink_works);
+        }
+        match status {
             Some(status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
                 (self.status_at, self.uplink_works) = (now, status.node.uplink_works);
                 split_status(&status.node, &status.vms).into_iter().map(Some).collect()
@@ -146,6 +154,8 @@ impl GuardVoice {
 struct Contact {
     heard_at: u64,
     lost: bool,
+    /// The last time at which the host was cut off.
+    cut_off_at: Option<u64>,
 }
 
 impl Contact {
@@ -156,10 +166,34 @@ impl Contact {
         }
     }
 
+    /// Returns what may be reported of the uplink at `now`. A failure that also cut off the controllers may be over.
+    fn may_report(&mut self, now: u64, works: Option<bool>) -> Option<bool> {
+        if now.saturating_sub(self.heard_at) >= CUT_OFF_MILLIS {
+            self.cut_off_at = Some(now);
+        }
+        works.filter(|works| *works || self.cut_off_at.is_none_or(|at| now.saturating_sub(at) >= RECHECK_MILLIS))
+    }
+
     fn check(&mut self, has_targets: bool) {
         let silent = clock::boottime_millis().saturating_sub(self.heard_at) >= ALERT_MILLIS;
         if has_targets && silent && !std::mem::replace(&mut self.lost, true) {
             tracing::warn!("no controller answers heartbeats");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_uplink_is_not_reported_right_after_the_host_was_cut_off() {
+        let mut contact = Contact { heard_at: 0, lost: false, cut_off_at: None };
+        for (heard_at, now, is_reported) in
+            [(0, 500, true), (0, 8000, false), (8500, 9000, false), (12_500, 13_000, true)]
+        {
+            contact.heard_at = heard_at;
+            assert_eq!(contact.may_report(now, Some(false)).is_some(), is_reported, "at {now}");
         }
     }
 }

@@ -34,13 +34,15 @@ fn has_carrier(links: &[Link], index: u32) -> bool {
         }
         Some(InfoKind::Bridge) => {
             let is_port = |port: &&Link| {
-                port.bridge == Some(index) && port.kind != Some(InfoKind::Tun) && !port.name.starts_with("tf")
+                let is_virtual = matches!(port.kind, Some(InfoKind::Tun | InfoKind::Vxlan | InfoKind::Dummy));
+                port.bridge == Some(index) && !is_virtual && !port.name.starts_with("tf")
             };
             let (veths, cards): (Vec<&Link>, Vec<&Link>) =
                 links.iter().filter(is_port).partition(|port| port.kind == Some(InfoKind::Veth));
             // Beside a card, a veth leads to a container. Without one, the host itself is a container.
             let ports = if cards.is_empty() { veths } else { cards };
-            ports.iter().any(|port| port.running)
+            // Without such ports, the router is behind a tap or a tunnel.
+            ports.is_empty() || ports.iter().any(|port| has_carrier(links, port.index))
         }
         _ => true,
     }
@@ -56,13 +58,18 @@ mod tests {
         let mut links = [
             link(1, None, Some(2), None),
             link(2, Some(InfoKind::Bridge), None, None),
-            link(3, Some(InfoKind::Vlan), None, Some(2)),
+            link(3, Some(InfoKind::Vlan), Some(6), Some(2)),
             link(4, Some(InfoKind::Tun), Some(2), None),
             link(5, Some(InfoKind::Veth), Some(2), None),
+            link(6, Some(InfoKind::Bridge), None, None),
+            link(7, Some(InfoKind::Vxlan), Some(2), None),
+            link(8, Some(InfoKind::Bridge), None, None),
+            link(9, Some(InfoKind::Tun), Some(8), None),
         ];
         for running in [true, false] {
             links[0].running = running;
-            assert_eq!([1, 2, 3].map(|index| has_carrier(&links, index)), [running; 3]);
+            assert_eq!([1, 2, 3, 6].map(|index| has_carrier(&links, index)), [running; 4]);
+            assert!(has_carrier(&links, 8), "its router is a guest");
         }
     }
 }

@@ -22,9 +22,11 @@ fn sets(wish: &NetworkWish, group: SecurityGroupId) -> impl Iterator<Item = (u8,
     [4].into_iter().chain(wish.range6.map(|_| 6)).filter_map(move |version| Some((version, set(wish, group, version)?)))
 }
 
-/// Returns the group's seal: an empty set whose name contains the digest of the members.
+/// Returns the group's seal: an empty set whose name contains the digest of the members and of their sets' size.
 fn seal(names: &Names, group: SecurityGroupId, members: &[Ipv4Addr]) -> Piece {
-    let digest = blake3::hash(members.iter().map(Ipv4Addr::octets).collect::<Vec<_>>().as_flattened());
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&room(members).to_le_bytes());
+    let digest = hasher.update(members.iter().map(Ipv4Addr::octets).collect::<Vec<_>>().as_flattened()).finalize();
     let name = format!("members_{}_{}_{}", names.network.0, group.0, &digest.to_hex()[..16]);
     Piece { family: "bridge", text: format!("add set bridge {} {name} {{ type mark; }}\n", table(names.cloud)), name }
 }
