@@ -70,8 +70,11 @@ pub async fn measure(cluster: &Cluster, stores: &[Store], root: &Path, time: Dur
 }
 
 fn perf(words: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new("perf").args(words).output().context("running perf")?;
-    ensure!(output.status.success(), "perf {}: {}", words[0], String::from_utf8_lossy(&output.stderr));
+    // `perf` has hung on a busy machine.
+    let output =
+        Command::new("timeout").args(["-s", "KILL", "300", "perf"]).args(words).output().context("running perf")?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "perf {} ended with {}: {said}", words[0], output.status);
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

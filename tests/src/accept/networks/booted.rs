@@ -117,7 +117,7 @@ pub fn lose_gateway() -> Seen {
 /// The boot lasts from the machine's new placement until the guest answers inside its network.
 pub fn lose_host() -> Seen {
     let lab = Lab::with(&["web"]);
-    lab.ask("vm recovery web exclusive --disposable true");
+    lab.ask("vm recovery web available --disposable true");
     lab.ask("floating-ip create --vm web");
     lab.answers_outside(ANSWER);
     let began = Instant::now();
