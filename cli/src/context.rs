@@ -97,18 +97,6 @@ pub async fn all_pages<T>(
     }
 }
 
-/// Returns the only one of `found`, the resources that have the name or id `name`.
-///
-/// # Errors
-/// When there is none, or when several tenants have one.
-pub fn only<T>(mut found: impl Iterator<Item = T>, noun: &str, name: &str) -> Result<T, ApiError> {
-    match (found.next(), found.next()) {
-        (Some(row), None) => Ok(row),
-        (None, _) => Err(ApiError::not_found(format!("{noun} '{name}' does not exist"))),
-        _ => Err(ApiError::invalid(format!("several tenants have a {noun} '{name}': say which one, with --tenant"))),
-    }
-}
-
 /// `read!(context, get_vm, body)` makes a read-only call and returns its reply.
 macro_rules! read {
     ($context:expr, $method:ident, $body:expr) => {

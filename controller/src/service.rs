@@ -84,6 +84,17 @@ impl Service {
         self.shown(index, &reply, view).await
     }
 
+    /// Returns the resource that the call names, if the caller may see it.
+    async fn one_of<T: Owned, S>(
+        &self,
+        call: Call<proto::NamedRef>,
+        view: impl Fn(&State, &T) -> S,
+    ) -> Result<S, ApiError> {
+        let Call { caller, body, .. } = call;
+        let find = |state: &State| resolve::owned(state, &caller, &body.tenant, &body.name).map(|row| view(state, row));
+        self.core.read(body.stale.into(), find).await?.0
+    }
+
     /// Returns a page of tenants' resources that the caller may see, and the cursor of the next page.
     async fn page_of<T: Owned, S>(
         &self,

@@ -329,6 +329,7 @@ fn image_name(state: &State, id: model::ImageId, tenant: model::TenantId) -> Str
 pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let good = image.replicas.iter().filter(|(_, replica)| **replica == ReplicaState::Good);
     let chain: Vec<&Image> = state.chain(image).filter(|_| image.backup.is_some()).collect();
+    let machine = image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| model::Owned::is_there(*vm));
     proto::Image {
         id: image.id.to_string(),
         tenant: tenant_name(state, image.tenant),
@@ -343,6 +344,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
             .collect(),
         created_at_millis: image.created_at.0,
         backup_of: image.backup.map(|of| of.vm.to_string()).unwrap_or_default(),
+        backup_of_name: machine.map(|vm| vm.name.clone()).unwrap_or_default(),
         taken_at_millis: image.backup.map_or(0, |of| of.taken_at.0),
         consistency: image.backup.map(|of| of.consistency.to_string()).unwrap_or_default(),
         rehearsal: image.rehearsal.as_ref().map(|rehearsal| rehearsal_of(state, rehearsal)),

@@ -204,7 +204,8 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     stage.refuses("snapshot delete old", "in use");
     stage.refuses("snapshot delete golden", "no snapshot");
     stage.typed("snapshot delete new");
-    assert_eq!(stage.typed("snapshot list --vm web").as_array().unwrap().len(), 1);
+    let listed = stage.typed("snapshot list --vm web");
+    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["backup_of_name"]), (1, &"web".into()));
     for noun in ["snapshot", "backup"] {
         let table = String::from_utf8(stage.trefoil(&[noun, "list"]).stdout).unwrap();
         assert!(table.lines().any(|row| row.split_whitespace().take(2).eq(["old", "web"])), "{table}");

@@ -1,13 +1,11 @@
 //! `trefoil backup`: copies of machines' disks, and machines restored from them. A backup is an ordinary image, so `trefoil
 //! image` also shows, deletes and (for a full backup) exports it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use api::{
     error::ApiError,
-    proto::{
-        BackUpVmRequest, GetVmRequest, Image, ListVmsRequest, RehearseBackupRequest, Rehearsed, SetVmBackupRequest,
-    },
+    proto::{BackUpVmRequest, GetVmRequest, Image, RehearseBackupRequest, Rehearsed, SetVmBackupRequest},
 };
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
@@ -16,7 +14,7 @@ use super::vm::{CreateArgs, create};
 use crate::{
     context::{Context, all_pages, change, read},
     moment::moment_text,
-    output::{self, Format, Rows, printable},
+    output::{self, Rows, printable},
     quantity::{duration, duration_text, size_text},
     wait::{Goal, LOOK_EVERY, WaitArgs, progress_bar, until},
 };
@@ -106,7 +104,10 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
                 format!("a backup of {} {is}: 'trefoil backup list --vm {}' shows it", vm.name, vm.name)
             })
         }
-        BackupCommand::List { vm } => print_list(backups(vm, context).await?, table, context).await,
+        BackupCommand::List { vm } => {
+            let images = backups(vm, context).await?;
+            context.print(&images, || table(&images).render(None))
+        }
         BackupCommand::Restore { backup, machine } => create(backup, *machine, context).await,
         BackupCommand::Rehearse { backup, abort: true, .. } => {
             let image = change!(context, end_rehearsal, context.named(backup))?;
@@ -216,23 +217,9 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
     Ok(images)
 }
 
-/// Prints backups or snapshots. A table names their machines, but keeps the id of one that is deleted. JSON has only ids.
-pub(super) async fn print_list(
-    mut images: Vec<Image>,
-    table: fn(&[Image]) -> Rows,
-    context: &Context,
-) -> Result<(), ApiError> {
-    if context.format == Format::Table && !images.is_empty() {
-        let asked = ListVmsRequest { tenant: context.tenant.clone(), stale: context.stale, ..Default::default() };
-        let mut names = BTreeMap::new();
-        context.client.each_vms(asked, |vms| names.extend(vms.into_iter().map(|vm| (vm.id, vm.name)))).await?;
-        for image in &mut images {
-            if let Some(name) = names.get(&image.backup_of) {
-                image.backup_of.clone_from(name);
-            }
-        }
-    }
-    context.print(&images, || table(&images).render(None))
+/// Returns the name of a backup's machine, or its id once it is deleted.
+pub(super) fn machine(image: &Image) -> String {
+    if image.backup_of_name.is_empty() { &image.backup_of } else { &image.backup_of_name }.clone()
 }
 
 /// Formats a backup's chain: `full`, or `3 on backup-vm-3-11, 120 MiB` (chain length, parent, and size of the whole chain).
@@ -248,7 +235,7 @@ fn table(images: &[Image]) -> Rows {
     let row = |image: &Image| {
         vec![
             image.name.clone(),
-            image.backup_of.clone(),
+            machine(image),
             moment_text(image.taken_at_millis),
             image.consistency.clone(),
             size_text(image.size_bytes),

@@ -7,7 +7,7 @@ use api::{
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, change, delete, list, only, read},
+    context::{Context, change, delete, list, read},
     output::{Rows, details},
 };
 
@@ -106,7 +106,7 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
             context.print(&network, || format!("{} '{}' {}", network.id, network.name, ranges(&network)))
         }
         NetworkCommand::List => list(context).await,
-        NetworkCommand::Show { network } => show(&network, context).await,
+        NetworkCommand::Show { network } => show(network, context).await,
         NetworkCommand::Explain { from, to, port } => {
             let traffic = if port.bytes().all(|b| b.is_ascii_digit()) { format!("tcp/{port}") } else { port };
             let body = ExplainTrafficRequest { tenant: context.tenant.clone(), from, to, traffic };
@@ -138,9 +138,8 @@ fn used(network: &Network) -> String {
     format!("{} of {}", network.addresses_used, network.addresses_total)
 }
 
-async fn show(name: &str, context: &Context) -> Result<(), ApiError> {
-    let all = list!(context, list_networks, networks).networks;
-    let network = only(all.iter().filter(|it| it.name == name || it.id == name), "network", name)?;
+async fn show(name: String, context: &Context) -> Result<(), ApiError> {
+    let network = &read!(context, get_network, context.named(name))?;
     let bridge = network.bridge.clone().unwrap_or_default();
     let pairs = [
         ("id", network.id.clone()),

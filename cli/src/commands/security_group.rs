@@ -7,7 +7,7 @@ use api::{
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, change, delete, list, only},
+    context::{Context, change, delete, list, read},
     output::{Rows, details},
 };
 
@@ -66,7 +66,7 @@ pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(),
             print(context, &change!(context, create_security_group, body)?)
         }
         SecurityGroupCommand::List => list(context).await,
-        SecurityGroupCommand::Show { group } => show(&group, context).await,
+        SecurityGroupCommand::Show { group } => show(group, context).await,
         SecurityGroupCommand::Set { group, add, remove } => {
             let body = SecurityGroupRequest { tenant, name: group, add, remove };
             print(context, &change!(context, set_security_group, body)?)
@@ -82,16 +82,15 @@ fn print(context: &Context, group: &SecurityGroup) -> Result<(), ApiError> {
     })
 }
 
-async fn show(name: &str, context: &Context) -> Result<(), ApiError> {
-    let all = list!(context, list_security_groups, security_groups).security_groups;
-    let group = only(all.iter().filter(|it| it.name == name || it.id == name), "security-group", name)?;
+async fn show(name: String, context: &Context) -> Result<(), ApiError> {
+    let group = read!(context, get_security_group, context.named(name))?;
     let pairs = [
         ("id", group.id.clone()),
         ("name", group.name.clone()),
         ("tenant", group.tenant.clone()),
         ("lets in", if group.rules.is_empty() { "nothing".into() } else { group.rules.join("\n") }),
     ];
-    context.print(group, || details(&pairs, None))
+    context.print(&group, || details(&pairs, None))
 }
 
 async fn list(context: &Context) -> Result<(), ApiError> {

@@ -7,7 +7,7 @@ use api::{
 use clap::{Args, Subcommand};
 
 use super::{
-    backup::{backups, print_list},
+    backup::{backups, machine},
     vm::follow,
 };
 use crate::{
@@ -78,7 +78,7 @@ pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiE
         SnapshotCommand::List { vm } => {
             let mut images = backups(vm, context).await?;
             images.retain(|image| image.snapshot);
-            print_list(images, table, context).await
+            context.print(&images, || table(&images).render(None))
         }
         SnapshotCommand::Revert { vm, snapshot, discard_changes, wait } => {
             let body = RevertVmRequest { tenant: context.tenant.clone(), vm, snapshot, discard_changes };
@@ -114,7 +114,7 @@ fn table(images: &[Image]) -> Rows {
     let row = |image: &Image| {
         vec![
             image.name.clone(),
-            image.backup_of.clone(),
+            machine(image),
             moment_text(image.taken_at_millis),
             if image.has_memory { "with memory".into() } else { image.consistency.clone() },
             size_text(image.size_bytes),

@@ -84,7 +84,11 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let rows = html! { @for backup in &backups {
         tr id=(backup.id) {
             td { (backup.name) (owner(visit, &backup.tenant)) }
-            td { @if backup.snapshot { "snapshot" } @else { "backup" } @if backup.has_memory { small { "with memory" } } }
+            td {
+                @if backup.snapshot { "snapshot" } @else { "backup" }
+                @if !backup.backup_of_name.is_empty() { " of " (backup.backup_of_name) }
+                @if backup.has_memory { small { "with memory" } }
+            }
             td { (time(backup.taken_at_millis)) }
             td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
             td { (backup.replicas.join(", ")) }

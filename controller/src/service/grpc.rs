@@ -110,6 +110,7 @@ calls! { |it, call|
 
     create_network(CreateNetworkRequest) -> Network = it.network_create(call).await;
     list_networks(ListRequest) -> ListNetworksReply = it.network_list(call).await;
+    get_network(NamedRef) -> Network = it.one_of(call, view::network).await;
     delete_network(NamedRef) -> Done = it.do_change("DeleteNetwork", call, network::delete).await;
 
     create_balancer(BalancerRequest) -> Balancer = it.balancer_create(call).await;
@@ -125,6 +126,7 @@ calls! { |it, call|
     create_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_create(call).await;
     set_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_set(call).await;
     list_security_groups(ListRequest) -> ListSecurityGroupsReply = it.security_group_list(call).await;
+    get_security_group(NamedRef) -> SecurityGroup = it.one_of(call, view::security_group).await;
     delete_security_group(NamedRef) -> Done = it.do_change("DeleteSecurityGroup", call, security::delete).await;
     set_vm_security_groups(SetVmSecurityGroupsRequest) -> Vm =
         it.change_vm("SetVmSecurityGroups", call, security::set_of_vm).await;

@@ -164,6 +164,7 @@ fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Ima
     if tenant.is_some_and(|tenant| tenant != image.tenant) {
         shown.name = format!("{}/{}", shown.tenant, shown.name);
         shown.shared_with.clear();
+        shown.backup_of_name.clear();
     }
     shown
 }
