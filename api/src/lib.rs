@@ -65,7 +65,8 @@ mod pem_file;
 
 pub use model::history::At;
 pub use model::{
-    Capacity, Digest, Firmware, JoinRole, RequestId, amount::size_text, apply::ssh_keys, moment, quantity, scaling,
+    Capacity, Digest, Firmware, JoinRole, RequestId, VmId, amount::size_text, apply::ssh_keys, moment, quantity,
+    scaling,
 };
 
 /// Parses a point in the history: a log index, a time, or an age such as `2h` or `7d ago`.

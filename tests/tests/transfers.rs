@@ -202,9 +202,10 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     assert_eq!(stage.typed("snapshot revert web old --wait")["backups"]["restored_from"], "old");
     stage.refuses("snapshot create web none --wait", "start it first");
     stage.refuses("snapshot delete old", "in use");
+    assert_eq!(stage.typed("vm list --image old")["vms"][0]["name"], "web");
     stage.refuses("snapshot delete golden", "no snapshot");
     stage.typed("snapshot delete new");
-    let listed = stage.typed("snapshot list --vm web");
+    let listed = stage.typed("snapshot list --vm vm-1");
     assert_eq!((listed.as_array().unwrap().len(), &listed[0]["backup_of_name"]), (1, &"web".into()));
     for noun in ["snapshot", "backup"] {
         let table = String::from_utf8(stage.trefoil(&[noun, "list"]).stdout).unwrap();

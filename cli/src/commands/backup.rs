@@ -32,7 +32,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Lists backups
+    /// Lists backups; 'trefoil image delete' deletes one
     #[command(after_help = "Example:\n  trefoil backup list --vm web")]
     List {
         /// Only backups of this machine, name or id
@@ -199,6 +199,8 @@ pub(super) fn outcome(last: &Rehearsed) -> String {
 /// Lists the backups of one machine or of all machines, snapshots included.
 pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
     let of = match vm {
+        // Backups outlive their machine, so an id is not looked up.
+        Some(id) if id.parse::<api::VmId>().is_ok() => Some(id),
         Some(vm) => {
             let body = GetVmRequest { tenant: context.tenant.clone(), vm, stale: context.stale };
             Some(read!(context, get_vm, body)?.id)

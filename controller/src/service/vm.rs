@@ -270,7 +270,7 @@ async fn page_of_vms(
         let fits = |vm: &Vm| {
             !vm.ghost
                 && tenant.is_none_or(|tenant| vm.tenant == tenant)
-                && image.is_none_or(|image| vm.image == image.id)
+                && image.is_none_or(|image| vm.image == image.id || vm.restored_from == Some(image.id))
                 && network.is_none_or(|network| vm.nics.iter().any(|nic| nic.network == network.id))
                 && asked.no_backup_within_millis.is_none_or(|most| backup_age(vm).is_none_or(|age| age > most))
                 && (asked.node_label.is_empty() || has_label(vm) == Some(true))

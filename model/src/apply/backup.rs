@@ -236,9 +236,10 @@ impl State {
 
     /// The newest backup from which the machine could be made again if its host were lost now.
     pub fn safe_backup(&self, vm: &Vm) -> Option<&Image> {
-        // A recovery must not undo a revert, nor revert to a snapshot unasked.
-        let counts = |image: &Image| {
-            !image.is_snapshot() && vm.backups.reverted.is_none_or(|reverted| image.id > reverted.last_image)
+        // A recovery must not undo a revert, nor revert to a snapshot unasked. So only the snapshot of the last revert counts.
+        let counts = |image: &Image| match vm.backups.reverted {
+            Some(reverted) if image.id <= reverted.last_image => image.id == reverted.snapshot,
+            _ => !image.is_snapshot(),
         };
         self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
     }

@@ -308,6 +308,27 @@ fn a_failed_or_lost_machine_loses_no_data_disk_unasked_and_has_a_way_out() {
 }
 
 #[test]
+fn a_reverted_machine_is_recovered_from_that_snapshot_until_it_has_a_newer_backup() {
+    let mut cloud = with_db();
+    let copy_elsewhere = |cloud: &mut Cloud, image| {
+        cloud.done(Command::Image(ImageCommand::AddReplica { image, node: BETA }));
+        cloud.says(BETA, image, true);
+        cloud.state.safe_backup(cloud.vm()).map(|image| image.id)
+    };
+    cloud.done(copy_disk(CopyKind::Snapshot));
+    let snapshot = cloud.made(1, None).unwrap();
+    assert_eq!(copy_elsewhere(&mut cloud, snapshot), None);
+    let undone = cloud.back_up(true, true).unwrap();
+    assert_eq!(copy_elsewhere(&mut cloud, undone), Some(undone));
+
+    cloud.done(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true }));
+    cloud.is(Phase::Stopped);
+    assert_eq!(cloud.state.safe_backup(cloud.vm()).map(|image| image.id), Some(snapshot));
+    let newer = cloud.back_up(true, true).unwrap();
+    assert_eq!(copy_elsewhere(&mut cloud, newer), Some(newer));
+}
+
+#[test]
 fn a_disk_that_is_added_after_a_revert_begins_empty() {
     let mut cloud = with_db();
     cloud.done(copy_disk(CopyKind::Snapshot));
