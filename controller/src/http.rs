@@ -223,7 +223,11 @@ impl Api {
         body: &[u8],
     ) -> Result<Response<Body>, ApiError> {
         let (method, mut fields) = self.find(verb, uri.path())?;
-        fields.extend(pairs(uri.query().unwrap_or_default()));
+        let asked: Fields = pairs(uri.query().unwrap_or_default()).collect();
+        if let Some((name, text)) = asked.iter().find(|(name, _)| fields.iter().any(|(in_path, _)| in_path == name)) {
+            return Err(ApiError::invalid(format!("{name} is '{text}' in the query, but must be only in the path")));
+        }
+        fields.extend(asked);
         // A browser that reconnects to an event stream sends the position to resume from in this header.
         let seen = headers.get("last-event-id").and_then(|id| id.to_str().ok());
         if let Some(seen) = seen.filter(|_| method.is_server_streaming()) {

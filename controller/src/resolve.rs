@@ -40,7 +40,7 @@ pub(crate) fn customer(state: &State, caller: &Caller, name: &str) -> Result<(Te
     known.or_else(|missing| former().map(|(id, name)| (id, name.to_owned())).ok_or(missing))
 }
 
-/// Finds a tenant's resource by its name in the tenant, or by its id.
+/// Finds a tenant's resource by its name in the tenant, or by its id. An id needs no tenant, but must be of the one that is named.
 pub(crate) fn owned<'a, T: Owned>(
     state: &'a State,
     caller: &Caller,
@@ -51,7 +51,11 @@ pub(crate) fn owned<'a, T: Owned>(
         return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", T::NOUN)));
     }
     let row = match name.parse() {
-        Ok(id) => T::table(state).get(&id).filter(|row| caller.role.sees(row.tenant())),
+        Ok(id) => {
+            let meant = (!tenant_name.is_empty()).then(|| tenant(state, caller, tenant_name)).transpose()?;
+            let fits = |row: &&T| caller.role.sees(row.tenant()) && meant.is_none_or(|meant| meant.id == row.tenant());
+            T::table(state).get(&id).filter(fits)
+        }
         Err(()) => state.named(tenant(state, caller, tenant_name)?.id, name),
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))

@@ -221,6 +221,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
     ok(&stage, "tenant create bolt");
     let other = ok(&stage, "network create blue --range 10.9.0.0/24 --tenant bolt");
     assert_eq!(ok(&stage, "network show blue")["range"], "10.0.0.0/24");
+    stage.refuses(&format!("network delete {}", other["id"].as_str().unwrap()), "does not exist [not-found]");
     let of_any_tenant = |name| stage.cluster.trefoil(&["network", "show", name]).output().unwrap();
     assert!(String::from_utf8_lossy(&of_any_tenant("blue").stderr).contains("say which one is meant, with --tenant"));
     assert!(String::from_utf8_lossy(&of_any_tenant(other["id"].as_str().unwrap()).stdout).contains("10.9.0.0/24"));

@@ -63,6 +63,7 @@ async fn a_call_by_http_is_the_same_call() {
         ("GET", "/v1/networks?at=7d+ago", "", 410, "compacted"),
         ("GET", "/v1/networks?at=soon", "", 400, "invalid-argument"),
         ("PUT", "/v1/tenants/acme/quota", "{}", 400, "invalid-argument"),
+        ("DELETE", "/v1/networks/red?tenant=acme&name=blue", "", 400, "invalid-argument"),
         ("GET", "/v1/nothing", "", 404, "not-found"),
         ("DELETE", "/v1/vms", "", 400, "invalid-argument"),
         ("GET", "/v1/networks?limit=many", "", 400, "invalid-argument"),
