@@ -72,13 +72,14 @@ impl State {
             return Err(check::invalid("ranges", format!("{first}-{last}"), "addresses that a machine may have"));
         }
         // Only operators make networks on the hosts' own wires. A tenant's range does not count, or any tenant could block the pool.
-        for (network, given) in
-            self.networks.values().filter_map(|network| Some((network, network.outside.bridge()?.pool)))
-        {
-            if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, given)) {
-                let Network { name, id, .. } = network;
-                let allowed = format!("addresses that network '{name}' ({id}) does not give to its machines");
-                return Err(check::invalid("ranges", format!("{first}-{last}"), allowed));
+        for (Network { name, id, .. }, bridge) in self.bridged() {
+            let given = (bridge.pool, "does not give to its machines");
+            let router = bridge.router.map(|router| ((router, router), "does not have for its router"));
+            for (taken, use_of_it) in [given].into_iter().chain(router) {
+                if let Some((first, last)) = ranges.iter().find(|range| overlap(**range, taken)) {
+                    let allowed = format!("addresses that network '{name}' ({id}) {use_of_it}");
+                    return Err(check::invalid("ranges", format!("{first}-{last}"), allowed));
+                }
             }
         }
         self.cluster_mut(|cluster| cluster.floating_pool = ranges.to_vec());

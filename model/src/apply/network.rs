@@ -160,6 +160,10 @@ impl State {
         if let Some(router) = router.filter(|router| !usable(*router)) {
             return Err(check::invalid("router", router, format!("an address of {range}")));
         }
+        let floats = |ip: &Ipv4Addr| self.cluster().floating_pool.iter().any(|range| overlap(*range, (*ip, *ip)));
+        if let Some(router) = router.filter(floats) {
+            return Err(check::invalid("router", router, "outside of the pool that floating IPs are given from"));
+        }
         // With external DHCP a guest may send from any address of the range, so the pool covers the whole range.
         let refuse = |allowed| match external_dhcp {
             true => Err(check::invalid("range", range, allowed)),

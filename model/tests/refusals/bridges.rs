@@ -106,8 +106,12 @@ fn no_address_of_somebody_else_is_given_to_machines() {
     cloud.done(pool(60, 70));
     let floating = cloud.apply(office("office", "vmbr0", 254, (70, 80)));
     assert!(matches!(floating, Err(Rejection::Invalid { allowed, .. }) if allowed.contains("floating IPs")));
+    let floating = cloud.apply(office("office", "vmbr0", 65, (100, 110)));
+    assert!(matches!(floating, Err(Rejection::Invalid { field, .. }) if field == "router"));
     cloud.done(office("office", "vmbr0", 254, (100, 110)));
-    assert!(matches!(cloud.apply(pool(110, 120)), Err(Rejection::Invalid { field, .. }) if field == "ranges"));
+    for taken in [pool(110, 120), pool(250, 254)] {
+        assert!(matches!(cloud.apply(taken), Err(Rejection::Invalid { field, .. }) if field == "ranges"));
+    }
     // Another tenant may be on the same bridge, with addresses of its own.
     let quota = cloud.state.tenants().get(&TenantId(1)).unwrap().quota;
     cloud.done(Command::Tenant(TenantCommand::Create { name: "other".into(), quota }));
