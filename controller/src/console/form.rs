@@ -182,23 +182,38 @@ impl<'a> Form<'a> {
 
     fn field(&self, name: &str, label: &str, hint: &str, control: impl FnOnce(&str, &str, bool) -> Markup) -> Markup {
         let (id, about) = (format!("{}-{name}", self.id), format!("{}-{name}-about", self.id));
-        let value = self.value(name, "").trim();
-        let names_it = |error: &&ApiError| {
-            error.message.starts_with(name.trim_end_matches("_millis").trim_end_matches("_bytes").trim_end_matches('s'))
-                || (name != "_confirm" && !value.is_empty() && error.message.contains(&format!("'{value}'")))
-        };
-        let refusal = self.visit.refusals.iter().find(names_it).filter(|_| self.was_refused());
+        let fixed = self.visit.sent("_do").and_then(|action| action.split_once('?')).map_or("", |(_, fixed)| fixed);
+        let is_typed = |name: &str| !name.starts_with('_') && http::pairs(fixed).all(|(fixed, _)| fixed != name);
+        let typed = || self.visit.form.iter().filter(|(name, _)| is_typed(name));
+        let refusal = self.visit.refusals.iter().find(|error| blamed(&error.message, typed()) == Some(name));
+        let refusal = refusal.filter(|_| self.was_refused()).map(|error| {
+            let rest = error.message.strip_prefix(name).filter(|rest| rest.starts_with(':'));
+            sentence(&rest.map_or_else(|| error.message.clone(), |rest| format!("{label}{rest}")))
+        });
         html! {
             .field {
                 label for=(id) { (label) }
                 (control(&id, &about, refusal.is_some()))
                 @match refusal {
-                    Some(error) => small.refusal id=(about) { (sentence(&error.message)) },
+                    Some(sentence) => small.refusal id=(about) { (sentence) },
                     None => small id=(about) { (hint) },
                 }
             }
         }
     }
+}
+
+/// Returns the field that an error is about: the one that it opens with, or else the first one that it quotes, whole or in part.
+fn blamed<'a>(error: &str, fields: impl Iterator<Item = &'a (String, String)>) -> Option<&'a str> {
+    let place = |name: &str, value: &str| {
+        let noun = name.trim_end_matches("_millis").trim_end_matches("_bytes").trim_end_matches('s');
+        let items = value.split([',', '\n']).chain([value]).map(str::trim);
+        let parts = items.flat_map(|item| item.split('@').map(|part| part.trim_start_matches("group:")).chain([item]));
+        let quoted = parts.filter(|part| !part.is_empty()).filter_map(|part| error.find(&format!("'{part}'")));
+        if error.starts_with(noun) { Some(0) } else { quoted.min() }
+    };
+    let placed = fields.filter_map(|(name, value)| Some((place(name, value)?, name.as_str())));
+    placed.min_by_key(|(place, _)| *place).map(|(_, name)| name)
 }
 
 /// Renders a button that makes an API call. `of` names the affected resource for screen readers.
@@ -215,4 +230,23 @@ pub(super) fn button(label: &str, of: &str, action: &str) -> Markup {
 pub(super) fn delete(visit: &Visit, id: &str, name: &str, action: &str) -> Markup {
     let form = Form::new(visit, &format!("delete-{id}"));
     html! { @if visit.may_change() { (form.confirmed("Delete", name, "This cannot be undone.", &format!("Delete {name}"), action)) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_stands_at_one_field() {
+        for (form, error, field) in [
+            ("name=x&range=x", "range is 'x', but must be a range", Some("range")),
+            ("name=shop&anti_affinity_group=shop", "vm 'shop' exists already", Some("name")),
+            ("name=web&add=tcp/22,+tcp/99999", "rule is 'tcp/99999', but must be a port", Some("add")),
+            ("name=web&add=tcp/22@group:nope", "security-group 'nope' does not exist", Some("add")),
+            ("name=web&quota.memory_bytes=x", "quota.memory_bytes: 'x' is no size", Some("quota.memory_bytes")),
+            ("name=web&range=", "no leader", None),
+        ] {
+            assert_eq!(blamed(error, http::pairs(form).collect::<Fields>().iter()), field, "{error}");
+        }
+    }
 }
