@@ -21,6 +21,7 @@ use tokio_stream::StreamExt;
 
 use super::{Api, Body, IDLE, decoded, next, query, read, refusal, response, text, with};
 
+const LINGER: std::time::Duration = std::time::Duration::from_secs(2);
 const SECTOR: usize = 512;
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -29,12 +30,13 @@ pub(super) async fn upload(
     head: &Parts,
     name: &str,
     id: Option<&HeaderValue>,
-    mut body: Incoming,
+    body: Incoming,
 ) -> Result<Response<Body>, ApiError> {
+    let size_bytes = body.size_hint().exact();
+    let mut body = Lingering(Some(body));
     let [tenant, digest, format, firmware, login] =
         query(&head.uri, ["tenant", "digest", "format", "firmware", "login"])?;
-    let size_bytes =
-        body.size_hint().exact().ok_or_else(|| ApiError::invalid("the header content-length is missing"))?;
+    let size_bytes = size_bytes.ok_or_else(|| ApiError::invalid("the header content-length is missing"))?;
     let start = tokio::time::timeout(IDLE, first_sector(&mut body)).await.unwrap_or_default();
     let (format, virtual_bytes) = disk(&start, size_bytes, &format).map_err(ApiError::invalid)?;
     let needs = Some(proto::ImageNeeds { firmware, login, ..Default::default() });
@@ -62,11 +64,24 @@ pub(super) async fn upload(
     Ok(response(StatusCode::OK, "application/json", text(&read(&get.output(), image)?)?))
 }
 
-async fn data(body: &mut Incoming) -> Option<Bytes> {
-    body.frame().await?.ok()?.into_data().ok()
+/// The body of an upload. What a refused client still sends is discarded for `LINGER`.
+/// Closing at once would reset the connection, and the client would not read why it was refused.
+struct Lingering(Option<Incoming>);
+
+impl Drop for Lingering {
+    fn drop(&mut self) {
+        let rest = self.0.take().filter(|body| !body.is_end_stream());
+        if let (Some(mut rest), Ok(runtime)) = (rest, tokio::runtime::Handle::try_current()) {
+            runtime.spawn(tokio::time::timeout(LINGER, async move { while let Some(Ok(_)) = rest.frame().await {} }));
+        }
+    }
 }
 
-async fn first_sector(body: &mut Incoming) -> Vec<u8> {
+async fn data(body: &mut Lingering) -> Option<Bytes> {
+    body.0.as_mut()?.frame().await?.ok()?.into_data().ok()
+}
+
+async fn first_sector(body: &mut Lingering) -> Vec<u8> {
     let mut start = Vec::new();
     while start.len() < SECTOR
         && let Some(more) = data(body).await

@@ -220,9 +220,8 @@ fn needs_of(header: &proto::ImportImageHeader) -> Result<ImageNeeds, ApiError> {
 }
 
 fn digest_of(text: &str) -> Result<Digest, ApiError> {
-    text.parse().map_err(|()| {
-        ApiError::invalid("digest is not one, but must be the BLAKE3 digest of the file in 64 hexadecimal digits")
-    })
+    text.parse()
+        .map_err(|()| ApiError::invalid("digest must be the BLAKE3 digest of the file in 64 hexadecimal digits"))
 }
 
 fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
