@@ -239,7 +239,7 @@ pub enum Rejection {
     InUse { noun: Noun, name: String, by: String },
     #[error("{}", over_quota(tenant, what, *limit, *used, *asked))]
     Quota { tenant: String, what: String, limit: u64, used: u64, asked: u64 },
-    #[error("{node} has no room: {reason}")]
+    #[error("{node} cannot take it: {reason}")]
     NoRoom { node: String, reason: String },
     #[error("the version of parameter '{key}' is {actual}, not the expected {expected}")]
     Version { key: String, expected: u64, actual: u64 },

@@ -26,7 +26,8 @@ impl Service {
 fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) -> Result<Command, ApiError> {
     let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
     let refused = || {
-        let allowed = "an aligned IPv4 range with a prefix of 8 to 29, such as 10.0.0.0/24";
+        let allowed =
+            "an aligned IPv4 range with a prefix of 8 to 29, such as 10.0.0.0/24, outside of the reserved blocks";
         ApiError::invalid(format!("range is '{}', but must be {allowed}", body.range))
     };
     let range = body.range.parse().map_err(|()| refused())?;

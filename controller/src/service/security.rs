@@ -11,7 +11,7 @@ use super::Service;
 use crate::{access::Caller, call::Call, resolve, view};
 
 const SENDERS: &str =
-    "an IPv4 address, a range that begins with its first address such as 198.51.100.0/24, or group:NAME";
+    "an IP address, a range that begins with its first address such as 198.51.100.0/24, or group:NAME";
 
 impl Service {
     pub(super) async fn security_group_create(

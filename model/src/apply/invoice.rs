@@ -42,7 +42,10 @@ impl State {
 
     fn credit(&mut self, m: Moment, tenant: TenantId, nano: u64, reason: &str) -> Applied {
         self.customer(tenant).ok_or_else(|| check::missing(Noun::Tenant, tenant))?;
-        check::between("nano", nano, 1, MOST_CREDIT_NANO)?;
+        if !(1..=MOST_CREDIT_NANO).contains(&nano) {
+            let allowed = format!("more than 0 and at most {}", crate::quantity::nano_text(MOST_CREDIT_NANO));
+            return Err(check::invalid("amount", crate::quantity::nano_text(nano), allowed));
+        }
         check::line("reason", reason, 200)?;
         self.credits.put((tenant, m.index), Credit { at: m.now, nano, reason: reason.into() });
         Ok(Reply::Done)
