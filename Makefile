@@ -95,7 +95,7 @@ test:
 test-long:
 	@scripts/deps demo && scripts/rocksdb
 	cargo build --locked --workspace --bins
-	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen --test transfers -- --include-ignored --show-output
+	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen --test seeds --test transfers -- --include-ignored --show-output
 
 simulate:
 	@scripts/deps build && scripts/rocksdb

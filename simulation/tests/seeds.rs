@@ -1,9 +1,9 @@
 //! Simulates a cloud under faults for each of several seeds. No rule may ever be broken, and the cloud must converge afterwards.
-//! The environment variable `SEEDS` asks for more seeds; `make simulate` prints the trace of one that fails.
+//! The environment variable `SEEDS` sets the number of seeds; `make simulate` prints the trace of one that fails.
 
 use simulation::{coverage::Coverage, run, run_all};
 
-/// Number of seeds. It is enough for every event of `coverage::REQUIRED` to happen, some often, and takes a few seconds.
+/// Number of seeds. It is enough for every event of `coverage::REQUIRED` to happen, some often.
 const SEEDS: u64 = 64;
 
 #[test]

@@ -10,6 +10,7 @@ use jepsen::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes more than a minute: make test-long"]
 async fn some_faults_of_controllers_and_hosts_break_no_promise() {
     let mut families = vec![Family::Host, Family::Beats, Family::Partition, Family::Kill, Family::Pause];
     if let Some(obstacle) = Switch::obstacle() {

@@ -114,7 +114,7 @@ fn a_snapshot_outlives_retention_and_no_recovery_undoes_the_return_to_it() {
     let unsaved = cloud.apply(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: false }));
     assert_eq!(unsaved.unwrap_err().code(), "in-use", "the copy of its present disk is gone");
     cloud.done(Command::Vm(VmCommand::Revert { vm: VM, snapshot, discard: true }));
-    assert_eq!(cloud.state.safe_backup(cloud.vm()), None);
+    assert_eq!(cloud.state.safe_backup(cloud.vm()).map(|image| image.id), Some(snapshot));
     cloud.is_whole();
 
     cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
