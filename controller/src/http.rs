@@ -99,7 +99,14 @@ impl Api {
         let seat = Arc::new(seat);
         let answer = |request: Request<Incoming>| {
             let (api, seat) = (self.clone(), seat.clone());
-            async move { Ok::<_, Infallible>(api.answer(request, &seat).await.unwrap_or_else(|error| refusal(&error))) }
+            // An early refusal leaves the body unread, which may end an HTTP/1.1 connection. The client is told not to reuse it.
+            let closes =
+                request.version() == hyper::Version::HTTP_11 && !hyper::body::Body::is_end_stream(request.body());
+            let refused = move |error: ApiError| match closes {
+                true => with(refusal(&error), hyper::header::CONNECTION, "close"),
+                false => refusal(&error),
+            };
+            async move { Ok::<_, Infallible>(api.answer(request, &seat).await.unwrap_or_else(refused)) }
         };
         let mut server = auto::Builder::new(TokioExecutor::new());
         server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);

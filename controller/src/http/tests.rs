@@ -160,6 +160,17 @@ async fn a_member_is_refused_the_calls_that_are_described_as_needing_more() {
 }
 
 #[tokio::test]
+async fn a_refusal_before_the_body_says_that_the_connection_ends() {
+    let cloud = Fixture::new().await;
+    let (mut near, far) = tokio::io::duplex(64 << 10);
+    tokio::spawn(Arc::new(Api::new(&cloud.core).unwrap()).talk(far, seat()));
+    near.write_all(b"PUT /v1/recovery HTTP/1.1\r\nhost: x\r\ncontent-length: 17\r\n\r\n").await.unwrap();
+    let mut text = String::new();
+    near.read_to_string(&mut text).await.unwrap();
+    assert!(text.starts_with("HTTP/1.1 401") && text.contains("connection: close"), "{text}");
+}
+
+#[tokio::test]
 async fn a_connection_ends_with_its_token() {
     let cloud = Fixture::new().await;
     let api = Arc::new(Api { look_every: Duration::from_millis(200), ..Api::new(&cloud.core).unwrap() });
