@@ -471,12 +471,13 @@ impl Opened {
     }
 
     /// Returns the rules for packets that no security group allows, but that may belong to a connection from before the guest
-    /// migrated here.
+    /// migrated here. No packet that opens a connection passes, even between ports that are recorded.
     fn begun_elsewhere(&self) -> [String; 2] {
         let ([by_tcp, _], earlier) = (self.keys('s', 'd'), &self.earlier);
+        let under_way = "tcp flags & (syn|ack) != syn";
         [
-            format!("{by_tcp} @{earlier} update @{earlier} {{ {by_tcp} timeout 5d }} accept"),
-            format!("oifname @arrived tcp flags & (syn|ack) != syn add @{earlier} {{ {by_tcp} timeout 1m }} accept"),
+            format!("{under_way} {by_tcp} @{earlier} update @{earlier} {{ {by_tcp} timeout 5d }} accept"),
+            format!("oifname @arrived {under_way} add @{earlier} {{ {by_tcp} timeout 1m }} accept"),
         ]
     }
 }

@@ -48,6 +48,8 @@ pub fn rules(router: &RouterWish, outside: &str, inside: &str) -> Rules {
         // Hairpin NAT: when a machine connects to a neighbour's floating IP, the reply must pass the gateway to be translated
         // back.
         let _ = writeln!(postrouting, "    iifname \"{inside}\" oifname \"{inside}\" ct status dnat masquerade");
+        // Any caller can get this mark for a closed port, so it lets no caller open a connection.
+        let _ = writeln!(forward, "    ct mark {BEGUN_INSIDE} ct direction original tcp flags & (syn|ack) == syn drop");
         let _ = writeln!(forward, "    ct mark {BEGUN_INSIDE} accept");
     }
     let under_way = "tcp flags & (syn|ack) == ack";

@@ -1,8 +1,9 @@
-//! A guest that poses as its network's DHCP server, as its router, or as its neighbour.
+//! A guest that poses as its network's DHCP server, as its router, or as its neighbour; and a caller that poses as an old
+//! connection.
 
 use std::{
     iter,
-    net::{Ipv6Addr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
     time::Duration,
 };
 
@@ -11,9 +12,10 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use super::{
     hosts::lab,
-    routers::{boot, ip},
+    routers::{FLOATING, WEB, boot, ip, on},
+    sockets::Place,
 };
-use crate::network::contract::wish;
+use crate::network::contract::{float, wish};
 
 #[test]
 fn a_guest_sends_no_dhcp_answer_even_to_one_that_lets_all_in() {
@@ -59,4 +61,46 @@ fn a_guest_advertises_no_router_and_no_address_of_another() {
     assert!(!forged.iter().any(|message| arrives_within(message, 1)));
     one.shell("nft delete table bridge trefoil_test");
     assert!(forged.iter().all(|message| arrives_within(message, 30)), "without the rules they would");
+}
+
+/// Sends a packet that seems to belong to an open connection, then opens one between the same ports. Returns whether that is answered.
+fn opens_after_an_ack(caller: &impl Place, from: Ipv4Addr, to: Ipv4Addr, port: u16, seconds: u64) -> bool {
+    const SYN: u16 = 2;
+    const ACK: u16 = 16;
+    let raw = || socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Tcp);
+    let raw = UdpSocket::from(caller.enter(raw).unwrap());
+    for flags in [ACK, SYN] {
+        // RFC 9293, 3.1: a header without options, whose checksum also covers the addresses, the protocol and the length.
+        let mut words = [40_000, port, 0, 1, 0, u16::from(flags == ACK), 5 << 12 | flags, 1000, 0, 0];
+        let addresses = [from, to].map(|ip| (ip.to_bits() >> 16) + (ip.to_bits() & 0xffff));
+        let sum = words.iter().copied().map(u32::from).chain(addresses).chain([6, 20]).sum::<u32>();
+        words[8] = !u16::try_from(sum % 0xffff).unwrap();
+        raw.send_to(&words.map(u16::to_be_bytes).concat(), (to, 0)).unwrap();
+    }
+    raw.set_read_timeout(Some(Duration::from_secs(seconds))).unwrap();
+    // The socket receives each packet with its IP header of 20 bytes.
+    let accepts = |packet: [u8; 64]| packet[20..22] == port.to_be_bytes() && u16::from(packet[33]) == SYN | ACK;
+    let mut packet = [0; 64];
+    iter::from_fn(|| raw.recv(&mut packet).ok().map(|_| packet)).any(accepts)
+}
+
+#[test]
+fn a_closed_port_of_a_migrated_guest_takes_no_new_connection_under_the_ports_of_an_old_one() {
+    let Some([one, outside]) = lab() else { return };
+    let IpAddr::V4(far) = outside.underlay else { unreachable!("the lab's underlay is IPv4") };
+    let mut wish = on(1, &[11, 12]);
+    float(&mut wish, FLOATING, 12, &[WEB]);
+    (wish.nics[1].arriving, wish.router.floating[0].moved) = (true, true);
+    wish.router.claims = [(FLOATING, 2)].into();
+    one.ensure(&[wish]);
+    let [neighbour, migrated] = [11, 12].map(|last| boot(&one, last));
+    let _listening = [80, 81].map(|port| migrated.listen(port));
+    // The guest sends no resets, which would make the router forget the connection.
+    let quiet = "table ip quiet { chain out { type filter hook output priority 0; tcp flags rst drop; }; }";
+    assert!(migrated.does(&format!("nft '{quiet}'")));
+    let opens = |port, seconds| {
+        let from_inside = opens_after_an_ack(&neighbour, ip(11), ip(12), port, seconds);
+        [from_inside, opens_after_an_ack(&outside, far, FLOATING, port, seconds)]
+    };
+    assert_eq!((opens(80, 30), opens(81, 2)), ([true; 2], [false; 2]));
 }
