@@ -12,7 +12,7 @@ use crate::{
     membership,
 };
 
-/// Longest pause between two plans. A timer is needed because silent hosts and deadlines cause no log entry.
+/// Longest pause between two plans. A timer is needed because deadlines cause no log entry.
 const TICK: Duration = Duration::from_millis(500);
 /// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A host's lease is shortened
 /// by the age of the last confirmation.
@@ -25,7 +25,7 @@ const IN_VAIN: u32 = 10;
 /// Commands of a long plan that are proposed together. Other requests wait for at most this many.
 const AT_ONCE: usize = 1024;
 
-/// Shortest pause between two checks of the nodes, even if a busy log wakes the loop more often. Node timeouts take seconds anyway.
+/// Pause between two checks of the hosts, however busy or quiet the log is. A recovery starts at most this much after a lease's end.
 const WATCH: Duration = Duration::from_millis(100);
 
 /// Pause between two surveys of the voters' uptime. A voter that did not answer may have come back since.
@@ -116,14 +116,20 @@ async fn watch(core: &Core, term: u64) {
         }
         commands
     };
-    plan_on(core, term, look).await;
+    plan_on(core, term, WATCH, look).await;
 }
 
 async fn work(core: &Core, term: u64) {
-    plan_on(core, term, plan::work).await;
+    plan_on(core, term, TICK, plan::work).await;
 }
 
-async fn plan_on(core: &Core, term: u64, mut look: impl FnMut(&State, &Telemetry, Timestamp) -> Vec<Command>) {
+/// Plans after every change, and after `tick` without one.
+async fn plan_on(
+    core: &Core,
+    term: u64,
+    tick: Duration,
+    mut look: impl FnMut(&State, &Telemetry, Timestamp) -> Vec<Command>,
+) {
     let mut applied = core.replica.watch_applied();
     loop {
         applied.borrow_and_update();
@@ -141,8 +147,7 @@ async fn plan_on(core: &Core, term: u64, mut look: impl FnMut(&State, &Telemetry
         }
         // A planner that was interrupted measured too long a time; cap the pause.
         sleep(BREATH.max(IN_VAIN * in_vain).min(TICK)).await;
-        // Plan again after a change, or when time has passed.
-        let _ = timeout(TICK, applied.changed()).await;
+        let _ = timeout(tick, applied.changed()).await;
     }
 }
 

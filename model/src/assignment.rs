@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Capacity, Cidr, Digest, Firmware, Image, ImageFormat, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId,
-    Outside, Range6, Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
+    NodeState, Outside, Range6, Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, State, Vm, VmId,
+    Wanted, setting,
 };
 
 pub use balancer::{DirectorWish, VipWish};
@@ -166,7 +167,8 @@ pub struct ImageWish {
     pub format: ImageFormat,
     pub size_bytes: u64,
     pub virtual_bytes: u64,
-    /// `host:port` of agents that hold a good replica, this host not among them.
+    /// `host:port` of agents that hold a good replica, this host not among them. Hosts that are up come first, because a dead
+    /// one costs a timeout. The order is a hint: its change alone makes no new generation.
     pub sources: Vec<String>,
     /// Parents of an increment, the nearest first; the last is a full copy. The increment cannot be opened without them.
     pub parents: Vec<ParentWish>,
@@ -388,7 +390,9 @@ impl State {
     fn image_wish(&self, node: &Node, image: &Image) -> ImageWish {
         let sources = |image: &Image| {
             let holders = image.replicas.iter().filter(|(id, state)| **id != node.id && **state == ReplicaState::Good);
-            holders.filter_map(|(id, _)| self.nodes().get(id)).map(|holder| holder.address.clone()).collect()
+            let mut holders: Vec<_> = holders.filter_map(|(id, _)| self.nodes().get(id)).collect();
+            holders.sort_by_key(|holder| holder.state != NodeState::Up);
+            holders.iter().map(|holder| holder.address.clone()).collect()
         };
         let parent =
             |image: &Image| ParentWish { digest: image.digest, size_bytes: image.size_bytes, sources: sources(image) };

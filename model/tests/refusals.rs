@@ -191,6 +191,22 @@ fn only_the_running_incarnation_of_a_host_is_believed() {
 }
 
 #[test]
+fn a_recovered_machine_asks_the_lost_host_for_its_image_last() {
+    let mut cloud = Cloud::new();
+    let (token, third) = (Digest([3; 32]), NodeId(3));
+    cloud.done(Command::Cloud(CloudCommand::IssueJoinToken { token, role: JoinRole::Agent, valid_millis: 60_000 }));
+    cloud.done(Command::Node(NodeCommand::Join { token, name: "gamma".into() }));
+    cloud.attach(third);
+    cloud.done(Command::Image(ImageCommand::AddReplica { image: ImageId(1), node: NodeId(2) }));
+    let reports = vec![Report::Image(command::ImageReport { digest: Digest([5; 32]), good: true })];
+    cloud.done(Command::Host(HostCommand::Report { node: NodeId(2), incarnation: 1, reports }));
+    cloud.lose(1).unwrap();
+    cloud.recover(cloud.epoch()).unwrap();
+    cloud.done(Command::Vm(VmCommand::Place { vm: VM, node: third }));
+    assert_eq!(cloud.state.assignment(third).unwrap().vms[0].image.sources, ["node-2.test:7480", "node-1.test:7480"]);
+}
+
+#[test]
 fn a_report_about_an_earlier_placement_changes_nothing() {
     let mut cloud = Cloud::new();
     let old = cloud.epoch();

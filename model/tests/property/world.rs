@@ -55,6 +55,13 @@ pub fn rows_besides_memory(state: &State) -> Vec<String> {
 
 /// An assignment without hints, and without the sources of images that the host needs no more.
 pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
+    let of_vms = assignment.vms.iter_mut().map(|wish| &mut wish.image);
+    let of_rehearsals = assignment.rehearsals.iter_mut().map(|wish| &mut wish.base);
+    // The order of the sources is only a hint.
+    for image in of_vms.chain(of_rehearsals).chain(&mut assignment.images) {
+        image.sources.sort();
+        image.parents.iter_mut().for_each(|parent| parent.sources.sort());
+    }
     for wish in &mut assignment.vms {
         // The parent is only a hint. A host that uses an outdated parent learns that when it reports.
         wish.backup.iter_mut().for_each(|backup| backup.parent = None);
