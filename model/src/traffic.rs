@@ -1,7 +1,10 @@
 //! Computes the traffic that VMs accept, from their security groups. Also explains to a user whether one VM can reach another,
 //! and why.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use crate::{
     Balancer, Listener, NetworkId, Nic, Outside, Rates, Rule, SecurityGroup, SecurityGroupId, Sender, State, Traffic,
@@ -14,6 +17,8 @@ pub enum Caller<'a> {
     Vm(&'a Vm),
     /// An address outside of the cloud's networks.
     Outside(Ipv4Addr),
+    /// An IPv6 address, of a neighbour or from outside.
+    Ipv6(Ipv6Addr),
 }
 
 /// The answer to whether traffic reaches a VM.
@@ -24,6 +29,13 @@ pub struct Explanation {
     pub why: String,
     /// The command that would allow the traffic; empty when no command would.
     pub remedy: String,
+}
+
+impl Explanation {
+    /// Says that the traffic does not arrive, and that no command would change that.
+    fn never(why: String) -> Self {
+        Self { reaches: false, why, remedy: String::new() }
+    }
 }
 
 impl State {
@@ -129,13 +141,14 @@ impl State {
         };
         match caller {
             Caller::Vm(vm) => match meet(vm) {
-                Some(ip) => self.by_rules(to, traffic, ip, self.groups_of(vm).map(|group| group.id).collect()),
+                Some(ip) => self.by_rules(to, traffic, ip.into(), self.groups_of(vm).map(|group| group.id).collect()),
                 None => self.called_by_way_out(vm, to, traffic),
             },
             Caller::Outside(ip) => match self.neighbour(to, ip) {
                 Some(vm) => self.explain_traffic(Caller::Vm(vm), to, traffic),
                 None => self.called_from_outside(to, traffic, Some(ip)),
             },
+            Caller::Ipv6(ip) => self.called_by_ipv6(ip, to, traffic),
         }
     }
 
@@ -147,6 +160,7 @@ impl State {
                 Some(vm) => vm,
                 None => return self.called_from_outside(to, traffic, Some(ip)),
             },
+            Caller::Ipv6(_) => return Explanation::never("a floating IP takes only IPv4".into()),
         };
         // A VM in the same network keeps its own source address if its packets pass the router that has the floating IP.
         let owner = |vm: &Vm| Some(self.owner_of(self.floating_ip_of(vm.id)?)?.node);
@@ -171,9 +185,28 @@ impl State {
             self.knows_addresses(nic.network).then_some(nic.ip)
         } else {
             let why = format!("'{}' reaches nobody outside its networks: it has no way out", caller.name);
-            return Explanation { reaches: false, why, remedy: String::new() };
+            return Explanation::never(why);
         };
         self.called_from_outside(to, traffic, from)
+    }
+
+    /// Explains IPv6 traffic. It is never translated, so it comes from outside only on a bridged network.
+    fn called_by_ipv6(&self, from: Ipv6Addr, to: &Vm, traffic: Traffic) -> Explanation {
+        let networks = to.nics.iter().filter_map(|nic| self.networks().get(&nic.network));
+        let networks: Vec<_> = networks.filter_map(|network| Some((network, network.range6?))).collect();
+        let [.., a, b, c, d] = from.octets();
+        let ip = Ipv4Addr::new(a, b, c, d);
+        let own = networks.iter().find(|(_, range)| range.address(ip) == from);
+        let neighbour =
+            own.and_then(|(network, _)| self.vms().get(self.index.addresses.get(&network.id)?.get(&ip.into())?));
+        if networks.is_empty() {
+            Explanation::never(format!("'{}' has no IPv6 address", to.name))
+        } else if neighbour.is_some() || networks.iter().any(|(network, _)| network.outside.bridge().is_some()) {
+            let groups = neighbour.into_iter().flat_map(|vm| self.groups_of(vm)).map(|group| group.id);
+            self.by_rules(to, traffic, from.into(), groups.collect())
+        } else {
+            Explanation::never(format!("IPv6 from outside reaches only bridged networks, and '{}' is in none", to.name))
+        }
     }
 
     /// Finds the VM that has this address in a network of `to`.
@@ -198,7 +231,7 @@ impl State {
                 no(format!("nobody outside reaches '{}': its network '{name}' is isolated", to.name), String::new())
             }
             _ => {
-                let mut told = self.by_rules(to, traffic, from.unwrap_or(Ipv4Addr::UNSPECIFIED), Vec::new());
+                let mut told = self.by_rules(to, traffic, from.unwrap_or(Ipv4Addr::UNSPECIFIED).into(), Vec::new());
                 if !told.reaches && from.is_none() {
                     told.why += "; the caller has no fixed address, so a rule for it lets in everybody";
                 }
@@ -212,7 +245,7 @@ impl State {
         }
     }
 
-    fn by_rules(&self, to: &Vm, traffic: Traffic, from: Ipv4Addr, groups: Vec<SecurityGroupId>) -> Explanation {
+    fn by_rules(&self, to: &Vm, traffic: Traffic, from: IpAddr, groups: Vec<SecurityGroupId>) -> Explanation {
         let lets_in = |rule: &&Rule| {
             let sent = matches!(rule.from, Sender::Group(id) if groups.contains(&id)) || rule.from.has(from);
             sent && rule.traffic.covers(&traffic)
@@ -238,7 +271,11 @@ impl State {
             let group = self.security_groups().get(id);
             group.is_some_and(|group| group.name != SecurityGroup::DEFAULT)
         });
-        let sender = own.map_or(Sender::Range { first: from, prefix: 32 }, |id| Sender::Group(*id));
+        let alone = match from {
+            IpAddr::V4(first) => Sender::Range { first, prefix: 32 },
+            IpAddr::V6(first) => Sender::Range6 { first, prefix: 128 },
+        };
+        let sender = own.map_or(alone, |id| Sender::Group(*id));
         let sender = if from.is_unspecified() { Sender::Anyone } else { sender };
         let rule = self.rule_text(&Rule { traffic, from: sender });
         let names: Vec<String> = self.groups_of(to).map(|group| format!("'{}'", group.name)).collect();

@@ -60,7 +60,7 @@ pub enum NetworkCommand {
     #[command(after_help = "Examples:\n  trefoil network explain web --to db --port 5432\n  \
                             trefoil network explain 198.51.100.7 --to web --port 443")]
     Explain {
-        /// Source: a machine, or an address outside of the cloud's networks
+        /// Source: a machine or an address; an IPv6 address asks about IPv6
         from: String,
         /// Destination: a machine by name or address, a load balancer, or a floating IP
         #[arg(long, value_name = "VM")]

@@ -1,5 +1,7 @@
 //! Security groups, and why traffic reaches a machine or does not.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use api::{error::ApiError, proto};
 use model::{
     Command, FloatingIp, Owned, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender, State, Status,
@@ -45,7 +47,8 @@ impl Service {
         let look = |state: &State| {
             let (to, at_floating_ip) = called(state, &caller, &body)?;
             let from = match body.from.parse() {
-                Ok(address) => From::Outside(address),
+                Ok(IpAddr::V4(address)) => From::Outside(address),
+                Ok(IpAddr::V6(address)) => From::Ipv6(address),
                 Err(_) => From::Vm(resolve::owned::<Vm>(state, &caller, &body.tenant, &body.from)?),
             };
             let mut explained = match at_floating_ip {
@@ -73,7 +76,7 @@ fn called<'a>(
     caller: &Caller,
     body: &proto::ExplainTrafficRequest,
 ) -> Result<(&'a Vm, bool), ApiError> {
-    if let Ok(ip) = body.to.parse::<std::net::Ipv4Addr>()
+    if let Ok(ip) = body.to.parse::<Ipv4Addr>()
         && let Ok(tenant) = resolve::tenant(state, caller, &body.tenant)
     {
         let mut holders =

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
 };
 
@@ -74,11 +74,14 @@ impl Sender {
     }
 
     /// Returns whether this sender matches the address. A rule for anyone always matches, and a rule for a group never does.
-    pub fn has(&self, ip: Ipv4Addr) -> bool {
-        match self {
-            Self::Anyone => true,
-            Self::Range { first, prefix } => u32::from(ip) & mask(*prefix) == u32::from(*first),
-            Self::Group(_) | Self::Range6 { .. } => false,
+    pub fn has(&self, ip: impl Into<IpAddr>) -> bool {
+        match (*self, ip.into()) {
+            (Self::Anyone, _) => true,
+            (Self::Range { first, prefix }, IpAddr::V4(ip)) => u32::from(ip) & mask(prefix) == u32::from(first),
+            (Self::Range6 { first, prefix }, IpAddr::V6(ip)) => {
+                (ip.to_bits() ^ first.to_bits()).leading_zeros() >= prefix.into()
+            }
+            _ => false,
         }
     }
 }
@@ -166,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_range_has_the_addresses_that_begin_as_it_does() {
-        let has = |range: &str, ip: [u8; 4]| Sender::range(range).unwrap().has(ip.into());
+        let has = |range: &str, ip: [u8; 4]| Sender::range(range).unwrap().has(ip);
         assert!(has("198.51.100.0/24", [198, 51, 100, 255]) && !has("198.51.100.0/24", [198, 51, 101, 0]));
         assert!(has("198.51.100.7", [198, 51, 100, 7]) && !has("198.51.100.7", [198, 51, 100, 6]));
         assert!(has("0.0.0.0/0", [255; 4]) && !has("::/0", [255; 4]));

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn create(name: &str, count: Option<u32>) -> Command {
+pub fn create(name: &str, count: Option<u32>) -> Command {
     Command::Vm(VmCommand::Create {
         tenant: TenantId(1),
         name: name.into(),

@@ -195,3 +195,31 @@ fn a_machine_in_an_isolated_network_reaches_no_floating_ip() {
     let told = cloud.explained(Caller::Vm(cloud.state.vms().get(&db).unwrap()), VM, "tcp/80");
     assert_eq!((told.reaches, &*told.why), (false, "'db' reaches nobody outside its networks: it has no way out"));
 }
+
+#[test]
+fn ipv6_traffic_is_explained_by_the_rules_for_ipv6() {
+    let mut cloud = Cloud::new();
+    let (tenant, range6) = (TenantId(1), "fd00:7::/64".parse().ok());
+    let range = "10.1.0.0/24".parse().unwrap();
+    cloud.done(Command::Network(NetworkCommand::Create {
+        tenant,
+        name: "six".into(),
+        range,
+        outside: Outside::Nat,
+        range6,
+    }));
+    let from = |text: &str| Caller::Ipv6(text.parse().unwrap());
+    assert_eq!(cloud.explained(from("2001:db8::1"), VM, "tcp/80").why, "'web' has no IPv6 address");
+    let mut create = machines::create("db", Some(2));
+    if let Command::Vm(VmCommand::Create { nics, .. }) = &mut create {
+        *nics = vec![NetworkId(2).into()];
+    }
+    cloud.done(create);
+    let neighbour = range6.unwrap().address(cloud.state.vms().get(&VmId(3)).unwrap().nics[0].ip);
+    let rules = [("tcp/80", "10.1.0.0/24"), ("tcp/81", "fd00:7::/64"), ("tcp/82", "fd00:6::/64")];
+    cloud.group("default", &rules.map(|(traffic, from)| rule(traffic, Sender::range(from).unwrap()))).unwrap();
+    let told = |traffic| cloud.explained(Caller::Ipv6(neighbour), VmId(2), traffic);
+    assert_eq!(rules.map(|(traffic, _)| told(traffic).reaches), [false, true, false]);
+    assert_eq!(told("tcp/80").remedy, format!("trefoil security-group set default --add tcp/80@{neighbour}/128"));
+    assert!(cloud.explained(from("2001:db8::1"), VmId(2), "tcp/81").why.contains("only bridged networks"));
+}
