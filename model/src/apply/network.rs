@@ -116,7 +116,7 @@ impl State {
         let meets = |other: &&(Ipv4Addr, Ipv4Addr)| overlap(**other, (range.first, range.broadcast()));
         match self.nodes.values().flat_map(|node| &node.wiring.nearby).find(meets) {
             Some((first, last)) if first == last => return refuse(format!("{first}, which the cloud's hosts use")),
-            Some((first, last)) => return refuse(format!("{first}-{last}, the network of the cloud's hosts")),
+            Some((first, last)) => return refuse(format!("{first}-{last}, a network of the cloud's hosts")),
             None => {}
         }
         // Floating IPs that were given from an earlier pool stay.

@@ -10,8 +10,8 @@ use crate::{
 
 /// Limits the bridges that are stored per host.
 const MOST_BRIDGES: usize = 256;
-/// Limits the subnets and name servers that are stored per host. A usual host has one subnet and a few servers.
-const MOST_NEARBY: usize = 16;
+/// Limits the subnets and name servers that are stored per host. A usual host has a few of each.
+const MOST_NEARBY: usize = 64;
 
 pub(super) struct Host<'a> {
     pub address: &'a str,

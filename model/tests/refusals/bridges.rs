@@ -235,7 +235,7 @@ fn a_range_that_hides_the_hosts_is_refused() {
     let reserved = "outside of 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16 and 224.0.0.0/3";
     for (range, allowed) in [
         ("192.0.2.0/24", "one that does not overlap the addresses of the cloud's hosts"),
-        ("192.0.2.128/25", "one that does not overlap 192.0.2.0-192.0.2.255, the network of the cloud's hosts"),
+        ("192.0.2.128/25", "one that does not overlap 192.0.2.0-192.0.2.255, a network of the cloud's hosts"),
         ("10.5.0.0/24", "one that does not overlap 10.5.0.53, which the cloud's hosts use"),
         ("169.0.0.0/8", reserved),
         ("240.0.0.0/8", reserved),

@@ -266,10 +266,11 @@ impl Network for LinuxNetwork {
         Box::pin(async {
             let lacks = self.lacks.get_or_try_init(kernel::lacks).await?.clone();
             let (links, held) = (self.netlink.links().await?, self.netlink.addresses().await?);
-            let free = links.into_iter().filter(|link| physical::is_free(link, &held));
-            let subnet = held.iter().filter(|held| held.ip == self.local).filter_map(Held::subnet);
-            let nearby = subnet.chain(dhcp::resolvers().into_iter().map(|ip| (ip, ip))).collect();
-            Ok(Wiring { interfaces: free.map(|link| link.name).collect(), lacks, nearby })
+            let free = links.iter().filter(|link| physical::is_free(link, &held));
+            let is_own = |held: &&Held| links.iter().any(|link| link.index == held.index && exit::is_hosts(&link.name));
+            let subnets = held.iter().filter(is_own).filter_map(Held::subnet);
+            let nearby = subnets.chain(dhcp::resolvers().into_iter().map(|ip| (ip, ip))).collect();
+            Ok(Wiring { interfaces: free.map(|link| link.name.clone()).collect(), lacks, nearby })
         })
     }
     fn uplink_works(&self) -> Pending<'_, Option<bool>> {

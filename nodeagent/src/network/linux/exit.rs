@@ -277,10 +277,15 @@ fn find_all(links: &[Link]) -> Vec<(u32, &str)> {
     links.iter().map(|link| (link.index, link.name.as_str())).collect()
 }
 
+/// Returns whether a device is the host's own, and may lead to others.
+pub fn is_hosts(device: &str) -> bool {
+    device != "lo" && !device.starts_with("tf")
+}
+
 /// Returns the devices by which the host reaches others: those with an IPv4 address that are not Trefoil's.
 fn uplinks(links: &[(u32, &str)], held: &[Held]) -> Vec<String> {
     let has_address = |index: u32| held.iter().any(|held| held.index == index && held.ip.is_ipv4());
-    let leads_there = |(index, name): &&(u32, &str)| *name != "lo" && !name.starts_with("tf") && has_address(*index);
+    let leads_there = |(index, name): &&(u32, &str)| is_hosts(name) && has_address(*index);
     links.iter().filter(leads_there).map(|(_, name)| (*name).to_owned()).collect()
 }
 

@@ -26,8 +26,11 @@ fn provided(id: u32, last: u8, device: &str, attachment: Attachment, external_dh
 #[test]
 fn a_vlan_and_the_untagged_frames_of_an_interface_are_two_networks() {
     let Some([one]) = lab() else { return };
+    one.shell("ip link add storage0 type bridge; ip address add 10.88.0.7/24 dev storage0");
     let Wiring { lacks, nearby, .. } = wire(&one);
-    assert!(nearby.contains(&([10, 77, 0, 0].into(), [10, 77, 0, 255].into())), "{nearby:?}");
+    let has = |second| nearby.contains(&([10, second, 0, 0].into(), [10, second, 0, 255].into()));
+    assert!(has(77) && has(88), "{nearby:?}");
+    one.shell("ip link delete storage0");
     let has_vlans = one.shell("ip -n office link add link eth0 name tagged type vlan id 100 2>&1 || true").is_empty();
     assert_eq!(lacks, (!has_vlans).then_some(KernelFeature::Vlan).into_iter().collect());
     if !has_vlans {
