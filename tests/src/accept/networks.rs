@@ -66,6 +66,11 @@ pub fn lines() -> Vec<Line> {
             "its guest stays, reaches the outside and answers at its floating IP; an alert meanwhile",
             booted::lose_uplink()
         ),
+        line!(
+            "`trefoil up` on a machine with a default route",
+            "a guest reaches the internet; the machine reaches its floating IP; `node show` tells of 802.1Q; `down` leaves nothing",
+            booted::way_out()
+        ),
         line!("A guest's card is limited to 8 Mbit/s while it runs", "TCP has 5 to 10, each way", booted::rates()),
         line!(
             "100 DHCP clients in namespaces and 8 guests ask at once",
@@ -116,6 +121,7 @@ fn isolation() -> Seen {
         "advertises_no_router",
         "older_epoch_yields",
         "full_packets",
+        "a_closed_port_of_a_migrated_guest",
     ];
     let passed = format!(" {} passed", tests.len());
     let said = agents_tests(true, &tests);

@@ -15,6 +15,8 @@ use serde_json::Value;
 pub struct Cloud {
     binary: PathBuf,
     dir: PathBuf,
+    /// True if `trefoil up` may make this network namespace the cloud's router.
+    pub online: bool,
 }
 
 /// Directory with the names of network namespaces.
@@ -29,7 +31,7 @@ impl Cloud {
     /// When the binary is not there or the folder exists.
     pub fn new(dir: &Path) -> Result<Self> {
         ensure!(!dir.exists(), "{} exists already", dir.display());
-        Ok(Self { binary: jepsen::cluster::binary()?, dir: dir.to_owned() })
+        Ok(Self { binary: jepsen::cluster::binary()?, dir: dir.to_owned(), online: false })
     }
 
     pub fn binary(&self) -> &Path {
@@ -66,7 +68,7 @@ impl Cloud {
         for name in ["TREFOIL_ENDPOINTS", "TREFOIL_TOKEN", "TREFOIL_CA", "TREFOIL_TENANT", "TREFOIL_OUTPUT"] {
             command.env_remove(name);
         }
-        command.env("TREFOIL_OFFLINE", "true").stdin(Stdio::null());
+        command.env("TREFOIL_OFFLINE", (!self.online).to_string()).stdin(Stdio::null());
         command
     }
 

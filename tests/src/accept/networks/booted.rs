@@ -1,19 +1,23 @@
 //! Guests that boot on three hosts with libvirt, and a computer outside that talks with them.
 
 use std::{
+    fs::{self, File},
     io::{Read, Write},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
+    os::fd::AsRawFd,
+    process::{self, Command},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
 use model::lease::{LEASE_NANOS, MARGIN_NANOS};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use super::{Seen, judged, percentile};
 use crate::demo::{
-    cloud::{Cloud, until},
+    cloud::{Cloud, finish, until},
     outside::{ADDRESS, Download, Outside},
     story::build_image,
 };
@@ -41,10 +45,7 @@ pub fn hand_over() -> Seen {
     let hand = |(vm, port)| {
         let began = Instant::now();
         lab.ask(&format!("floating-ip set {} --vm {vm}", FLOATING[1]));
-        while lab.outside.call(FLOATING[1], port, Duration::from_millis(30)).is_err() {
-            assert!(began.elapsed() < ANSWER, "{vm} does not answer");
-            thread::sleep(Duration::from_millis(5));
-        }
+        at_once("the floating IP answers", || lab.outside.call(FLOATING[1], port, Duration::from_millis(30)).ok());
         began.elapsed()
     };
     let mut times: Vec<Duration> = targets.repeat(50).into_iter().map(hand).collect();
@@ -119,17 +120,16 @@ pub fn lose_host() -> Seen {
     let lab = Lab::with(&["web"]);
     lab.ask("vm recovery web available --disposable true");
     lab.ask("floating-ip create --vm web");
-    lab.answers_outside(ANSWER);
+    lab.answers_outside();
     let began = Instant::now();
     lab.cloud.run(&["lab", "poweroff", "h1"]).unwrap();
     let (silence, boot) = thread::scope(|scope| {
         let outside = scope.spawn(|| {
-            lab.answers_outside(BOOT);
+            at_once("the floating IP answers", || lab.outside.call(FLOATING[0], 80, Duration::from_millis(30)).ok());
             began.elapsed()
         });
         let is_elsewhere = |vm: &Value| vm["node"] != "h1" && vm["node"] != "";
-        let vm =
-            until("it has another host", ANSWER, || Ok(Some(lab.ask("vm show web")).filter(is_elsewhere))).unwrap();
+        let vm = at_once("it has another host", || Some(lab.ask("vm show web")).filter(is_elsewhere));
         let (placed, host) = (Instant::now(), vm["node"].as_str().expect("a host"));
         let url = format!("http://{}/cgi-bin/sh", vm["nics"][0]["ip"].as_str().expect("an address"));
         until("it has booted", BOOT, || Ok(lab.cloud.http(host, "net-1", &url, Some("true"), Duration::from_secs(1))))
@@ -157,23 +157,59 @@ pub fn lose_uplink() -> Seen {
     lab.ask("floating-ip create --vm web");
     // Waits until the agents have reported their uplinks.
     thread::sleep(Duration::from_secs(15));
-    lab.answers_outside(ANSWER);
+    lab.answers_outside();
     let reaches_out = || echoes(&lab.calls_out("web", 1)[0]);
     let has_alert = || lab.ask("alert list").to_string().contains("uplink-down");
     on("h1", "ip link set out0 down");
     let began = Instant::now();
-    lab.answers_outside(ANSWER);
+    lab.answers_outside();
     let silence = began.elapsed();
     let bypassed = lab.ask("node show h1")["uplink_bypassed"] == true && has_alert() && reaches_out();
     on("h1", &plug);
     let has_no_gateway = || lab.ask("gateway list")["gateways"][0].is_null();
     until("the gateway is gone", ANSWER, || Ok(has_no_gateway().then_some(()))).unwrap();
-    lab.answers_outside(ANSWER);
+    lab.answers_outside();
     let back = !has_alert() && reaches_out() && lab.ask("vm show web")["node"] == "h1";
     judged(
         bypassed && back,
         format!("silent for {silence:.1?}; by a gateway: {bypassed}; by its own host again: {back}"),
     )
+}
+
+/// Runs `trefoil up` in a network namespace that stands for a laptop. Another namespace stands for the internet.
+pub fn way_out() -> Seen {
+    let shell = |script: &str| finish(script, &Command::new("sh").args(["-ec", script]).output().unwrap());
+    let on_a_laptop = move || {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        let (internet, server) =
+            (File::open("/proc/thread-self/ns/net").unwrap(), TcpListener::bind("0.0.0.0:80").unwrap());
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        let far = format!("/proc/{}/fd/{}", process::id(), internet.as_raw_fd());
+        let plug = format!(
+            "ip link set lo up; ip link add out0 up type veth peer name in0 netns {far}
+             nsenter --net={far} sh -ec 'ip address add 198.51.100.1/24 dev in0; ip link set in0 up'
+             ip address add 198.51.100.2/24 dev out0; ip route add default via 198.51.100.1"
+        );
+        shell(&plug).unwrap();
+        fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
+        let traces =
+            || shell("cat /proc/sys/net/ipv4/ip_forward; nft list tables; ls /proc/sys/net/ipv4/conf").unwrap();
+        let lacks_vlans = shell("ip link add link out0 name tagged type vlan id 5; ip link delete tagged").is_err();
+        let (before, lab) = (traces(), Lab::of(true, &["web"]));
+        lab.starts("web", "nc 198.51.100.1 80 -e cat");
+        server.set_nonblocking(true).unwrap();
+        let (stream, from) = until("the guest calls", ANSWER, || Ok(server.accept().ok())).unwrap();
+        stream.set_read_timeout(Some(ANSWER)).unwrap();
+        let out = echoes(&stream) && from.ip().to_string() == "198.51.100.2";
+        let address = format!("{}:80", lab.ask("floating-ip create --vm web")["address"].as_str().expect("an address"));
+        let call = || Ok(TcpStream::connect_timeout(&address.parse()?, Duration::from_secs(1)).ok());
+        let inward = until("the floating IP answers", ANSWER, call).is_ok();
+        let told = lab.cloud.run(&["node", "show", "h1"]).unwrap().contains("802.1Q") == lacks_vlans;
+        drop(lab);
+        let clean = traces() == before;
+        judged(out && inward && told && clean, format!("out: {out}; in: {inward}; told: {told}; nothing left: {clean}"))
+    };
+    thread::spawn(on_a_laptop).join().unwrap()
 }
 
 pub fn rates() -> Seen {
@@ -232,6 +268,18 @@ fn facts(vm: &Value) -> String {
     format!("export name={} address={} mac={}", vm["name"], vm["nics"][0]["ip"], vm["nics"][0]["mac"])
 }
 
+/// Polls almost without a pause, for a moment that is measured.
+fn at_once<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(answer) = ask() {
+            return answer;
+        }
+        assert!(began.elapsed() < BOOT, "waited in vain for: {what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
 fn echoes(mut stream: &TcpStream) -> bool {
     stream.write_all(&[7; 3000]).and_then(|()| stream.read_exact(&mut [0; 3000])).is_ok()
 }
@@ -245,14 +293,22 @@ struct Lab {
 impl Lab {
     /// Starts a cloud, and boots the first machine on the first host, the second on the second, and so on.
     fn with(machines: &[&str]) -> Self {
+        Self::of(false, machines)
+    }
+
+    /// Does the same as `with`. An `online` cloud gets its way out and its floating IPs from `trefoil up`.
+    fn of(online: bool, machines: &[&str]) -> Self {
         let image = build_image(&[]).unwrap();
-        let cloud = Cloud::new(&std::env::temp_dir().join(format!("tfn-{}", std::process::id()))).unwrap();
+        let mut cloud = Cloud::new(&std::env::temp_dir().join(format!("tfn-{}", process::id()))).unwrap();
+        cloud.online = online;
         let outside = cloud.up().and_then(|()| Outside::of(&cloud)).inspect_err(|_| drop(cloud.down())).unwrap();
         let lab = Self { cloud, outside };
         lab.ask("tenant create acme");
         lab.ask("network create blue --range 10.0.0.0/24");
         lab.ask("security-group create web --in tcp/80-82");
-        lab.ask(&format!("floating-ip pool {}", FLOATING.join("-")));
+        if !online {
+            lab.ask(&format!("floating-ip pool {}", FLOATING.join("-")));
+        }
         lab.cloud.run(&["image", "import", &image, "--name", "guest", "--tenant", "acme"]).unwrap();
         let tell_hosts = |verb: &str| (1..=3).for_each(|host| drop(lab.ask(&format!("node {verb} h{host}"))));
         for (host, name) in (1..).zip(machines) {
@@ -282,9 +338,9 @@ impl Lab {
     }
 
     /// Waits until the first floating IP accepts a connection from the outside.
-    fn answers_outside(&self, patience: Duration) {
+    fn answers_outside(&self) {
         let call = || self.outside.call(FLOATING[0], 80, Duration::from_millis(100)).map(Some);
-        until("the floating IP answers", patience, call).unwrap();
+        until("the floating IP answers", ANSWER, call).unwrap();
     }
 
     fn starts(&self, name: &str, command: &str) {
