@@ -9,7 +9,11 @@ use crate::{
     Vm, VmId, table::Table,
 };
 
-pub trait Owned: Sized + 'static {
+/// Marks a row whose names are indexed when the state is loaded. Only `tables!` implements it.
+#[diagnostic::on_unimplemented(message = "`{Self}` needs a line in `tables!` that ends with `told as {Self}: owner`")]
+pub trait Indexed {}
+
+pub trait Owned: Indexed + Sized + 'static {
     type Id: Copy + Ord + Default + From<u64> + Into<u64> + fmt::Display + FromStr<Err = ()>;
     /// The kind of resource. Refusals use it as the noun, and names are unique within it.
     const NOUN: Noun;

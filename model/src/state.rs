@@ -76,7 +76,7 @@ impl State {
     pub fn cluster(&self) -> &Cluster {
         self.cluster.get(&0).expect("the cluster's row is there from the start and never removed")
     }
-    /// Returns the quorum's row, which exists only after the first entry that changes it: a state of level 1 has none.
+    /// Returns the quorum's row, which is stored only after the first entry that changes it.
     pub fn quorum(&self) -> &Quorum {
         self.quorum.get(&0).unwrap_or(&Quorum::FIRST)
     }

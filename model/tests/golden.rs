@@ -50,6 +50,9 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
+const COMMANDS: usize = 108;
+const TABLES: u8 = 28;
+
 /// Checks which roles may send each command.
 #[test]
 fn rights_are_as_ever() {
@@ -64,12 +67,34 @@ fn rights_are_as_ever() {
         ("agent", Actor::Node(NodeId(1))),
         ("controller", Actor::System),
     ];
-    let may = |command: &Command| {
+    let may = |name: &str, command: &Command| {
         let may = actors.iter().filter(|(_, actor)| actor.may(command)).map(|(who, _)| *who);
-        format!("{}: {}\n", name(command), may.collect::<Vec<_>>().join(", "))
+        format!("{name}: {}\n", may.collect::<Vec<_>>().join(", "))
     };
-    let rights: std::collections::BTreeSet<String> =
-        examples::entries().iter().map(|entry| may(&entry.command)).collect();
+    let mut rights = std::collections::BTreeSet::new();
+    for Entry { mut command, .. } in examples::entries() {
+        rights.insert(may(name(&command), &command));
+        // Two commands need more rights with a certain value.
+        match &mut command {
+            Command::Image(model::ImageCommand::Share { all, .. }) => {
+                *all = Some(true);
+                rights.insert(may("image.share with all tenants", &command));
+            }
+            Command::Network(model::NetworkCommand::Create { outside, .. }) => {
+                let (device, pool) = ("br0".into(), ([10, 0, 0, 2].into(), [10, 0, 0, 9].into()));
+                let attachment = model::Attachment::Flat;
+                *outside = model::Outside::Bridge(model::HostBridge {
+                    device,
+                    router: None,
+                    pool,
+                    attachment,
+                    external_dhcp: false,
+                });
+                rights.insert(may("network.create on a bridge", &command));
+            }
+            _ => {}
+        }
+    }
     check("rights.txt", &rights.into_iter().collect::<String>());
 }
 
@@ -93,7 +118,7 @@ fn every_command_has_an_example() {
     let seen: std::collections::BTreeSet<_> =
         examples::entries().iter().map(|entry| examples::name(&entry.command)).collect();
     // `examples::name` fails to compile when a command is added.
-    assert_eq!(seen.len(), 108, "{seen:?}");
+    assert_eq!(seen.len(), COMMANDS, "{seen:?}");
 }
 
 #[test]
@@ -104,7 +129,7 @@ fn rows_are_encoded_as_ever() {
     // Skip rows that were created and deleted before anything was stored.
     changes.retain(|change| change.row.is_some());
     let tables: std::collections::BTreeSet<u8> = changes.iter().map(|change| change.table).collect();
-    assert_eq!(tables, (0..=27).chain([archive::TABLE]).collect(), "every table has a row");
+    assert_eq!(tables, (0..TABLES).chain([archive::TABLE]).collect(), "every table has a row");
     let line = |RowChange { table, key, row }: &RowChange| {
         format!("{table} {} {}\n", hex(key), hex(row.as_deref().unwrap_or_default()))
     };
@@ -121,7 +146,7 @@ proptest! {
     #[test]
     fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         let _ = format::decode::<Entry>(&bytes);
-        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % 28, bytes.clone(), bytes)));
+        let _ = State::load(std::iter::once((bytes.first().copied().unwrap_or(0) % TABLES, bytes.clone(), bytes)));
     }
 
     #[test]

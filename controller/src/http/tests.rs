@@ -160,6 +160,26 @@ async fn a_member_is_refused_the_calls_that_are_described_as_needing_more() {
 }
 
 #[tokio::test]
+async fn a_member_is_refused_the_operators_calls_that_have_no_path() {
+    let cloud = Fixture::new().await;
+    let api = Arc::new(Api::new(&cloud.core).unwrap());
+    ask(&api, &cloud.token, "POST", "/v1/tenants", r#"{"name":"acme"}"#).await;
+    let ann = ask(&api, &cloud.token, "POST", "/v1/users", r#"{"name":"ann","role":"member"}"#).await.1;
+    let token = format!("Bearer {}", ann["token"].as_str().unwrap()).parse().unwrap();
+    let mut reached = Vec::new();
+    for method in api.routes[0].method.parent_service().methods() {
+        if api.routes.iter().all(|route| route.method != method) {
+            let id = new_request_id().to_string().parse().unwrap();
+            let answer = api.send(method.name(), Some(&token), Some(&id), Vec::new()).await;
+            if !answer.is_err_and(|error| error.code == "forbidden") {
+                reached.push(method.name().to_owned());
+            }
+        }
+    }
+    assert_eq!(reached, ["StreamVms", "ImportImage", "ExportImage", "OpenScreen"]);
+}
+
+#[tokio::test]
 async fn a_refusal_before_the_body_says_that_the_connection_ends() {
     let cloud = Fixture::new().await;
     let (mut near, far) = tokio::io::duplex(64 << 10);

@@ -46,6 +46,14 @@ macro_rules! index_names {
     ($whose:ident, $index:ident, $table:expr) => {};
 }
 
+/// Lets a row be `Owned` if `index_names` covers its table.
+macro_rules! mark_indexed {
+    (owner, $Row:ty) => {
+        impl crate::owned::Indexed for $Row {}
+    };
+    ($whose:ident, $Row:ty) => {};
+}
+
 /// Declares the tables of the state. Each line has the form `number table: Key, Row => reader told as Noun: whose;`.
 ///
 /// The number is the table's on disk, for ever. `whose` is a function of `change.rs`, for things that watchers hear of.
@@ -67,6 +75,8 @@ macro_rules! tables {
             pub(crate) history: Vec<crate::history::Undo>,
             hash: u128,
         }
+
+        $($($(mark_indexed!($whose, $Row);)?)?)*
 
         impl Default for State {
             fn default() -> Self {

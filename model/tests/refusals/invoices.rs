@@ -71,4 +71,18 @@ fn a_month_that_has_ended_is_closed_by_itself() {
     assert_eq!(due(&cloud), Some(close(Some(31 * 86_400_000))));
     cloud.done(due(&cloud).unwrap());
     assert_eq!(due(&cloud), None);
+
+    // A deleted tenant gets one last invoice, for what it still owes.
+    let (quota, tenant) = (cloud.state.tenants().get(&ACME).unwrap().quota, TenantId(2));
+    cloud.done(Command::Tenant(TenantCommand::Create { name: "gone".into(), quota }));
+    cloud.done(Command::Invoice(InvoiceCommand::Credit { tenant, nano: 1_000_000_000, reason: "outage".into() }));
+    cloud.done(Command::Tenant(TenantCommand::Delete { tenant }));
+    for days in [59, 90] {
+        cloud.index = days * 86_400;
+        cloud.done(seller("EUR"));
+        while let Some(command) = due(&cloud) {
+            cloud.done(command);
+        }
+        assert_eq!(cloud.state.invoices_of(tenant).count(), 1, "after {days} days");
+    }
 }
