@@ -27,8 +27,8 @@ mod autoscale;
 pub enum LbCommand {
     /// Creates a load balancer: one address whose TCP connections are spread over machines of its network
     ///
-    /// Whoever reaches it reaches its servers, whatever their security groups say. Its director is a machine named lb-NAME, whose
-    /// security groups say who may call; without any, everybody may.
+    /// The servers' own security groups do not filter its traffic. The load balancer runs in a machine named lb-NAME. To limit
+    /// who may connect, give that machine a security group.
     #[command(after_help = "Example:\n  trefoil lb create shop --network blue --port 80:8080 --check http:/health")]
     Create {
         /// Name
@@ -90,7 +90,7 @@ pub enum LbCommand {
     Scale(ScaleArgs),
     /// Creates and deletes servers by their load, until it is stopped; one instance beside each controller is enough
     ///
-    /// It sees and asks what any client can. Two at once do what one does.
+    /// It uses only the public API. Running several instances is safe: they do not add a server twice.
     #[command(after_help = "Example:\n  trefoil lb autoscale --window 2m")]
     Autoscale {
         /// Time for which the load must be high before servers are added; it must be low for five times as long

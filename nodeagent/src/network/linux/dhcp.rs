@@ -6,8 +6,7 @@
 //! and three directories that the server watches, with one file per address: `names`, `cards` and `card-options`.
 //!
 //! dnsmasq forgets a name when its file is deleted, but never forgets a NIC. So the files of a removed NIC stay, and the server
-//! is restarted when one of them causes a conflict. It gets no signal to reload them, because dnsmasq 2.90 was seen to crash on
-//! that.
+//! is restarted when one of them causes a conflict. A restart is also the safer way: dnsmasq 2.90 was seen to crash.
 
 use std::{
     collections::BTreeMap,
