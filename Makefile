@@ -7,6 +7,8 @@ export CARGO_TARGET_DIR ?= $(CACHE)/trefoil/target
 # RocksDB is compiled by itself, once for all builds: scripts/rocksdb.
 export ROCKSDB_LIB_DIR := $(CACHE)/trefoil/rocksdb-$(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p;}' Cargo.lock)
 export ROCKSDB_STATIC := 1
+# Incremental data slows down a clone's first build. `CARGO_INCREMENTAL=1 make test` pays off when you run it again and again.
+export CARGO_INCREMENTAL ?= 0
 CARGO_FLAGS := --release --locked --workspace
 PREFIX ?= /usr/local
 UNITS ?= /etc/systemd/system
@@ -78,11 +80,12 @@ demo:
 	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))
 
 # Crates that need neither RocksDB nor libvirt.
-QUICK := -p model -p api -p jepsen -p director
+QUICK := -p model -p api -p jepsen -p director -p cli
+check: export CARGO_INCREMENTAL := 1
 check:
 	cargo fmt --all --check
 	cargo clippy --locked $(QUICK) -p simulation --all-targets --quiet -- -D warnings
-	cargo test --locked $(QUICK) --quiet
+	LOGS=16 cargo test --locked $(QUICK) --quiet
 
 # The program ends with 0 when every bar was reached, 1 when one was missed, 2 when something was skipped; make with 2 for either.
 accept: build
@@ -95,7 +98,8 @@ test:
 test-long:
 	@scripts/deps demo && scripts/rocksdb
 	cargo build --locked --workspace --bins
-	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen --test seeds --test transfers -- --include-ignored --show-output
+	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen --test property --test seeds --test transfers -- --include-ignored --show-output
+	$(MAKE) upgrade
 
 simulate:
 	@scripts/deps build && scripts/rocksdb

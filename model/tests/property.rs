@@ -21,13 +21,14 @@ use logs::{Dice, Source, dice};
 use model::*;
 use world::{Disk, normalised, rows_besides_memory, rows_besides_time};
 
-/// Number of logs per property; `ENTRIES` is the length of each log. The tests take a few seconds, and a log is long enough for a
-/// VM's whole life cycle.
+/// Number of random logs per property, unless the variable `LOGS` names another. `ENTRIES` is the length of each log, which is enough
+/// for a VM's whole life cycle.
 const CASES: u32 = 160;
 const ENTRIES: usize = 220;
 
 fn config() -> ProptestConfig {
-    ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() }
+    let cases = std::env::var("LOGS").map_or(CASES, |text| text.parse().expect("LOGS is a number"));
+    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
 }
 
 /// Calls `look` for each entry with the state before, the index, the entry, its outcome and the state after.

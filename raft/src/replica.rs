@@ -122,8 +122,9 @@ impl Replica {
     ///
     /// # Errors
     /// When the directory is damaged or in use, or the configuration is not sound.
-    pub async fn open(config: ReplicaConfig) -> Result<Self, OpenError> {
-        Self::open_with(config, failure::abort()).await
+    pub fn open(config: ReplicaConfig) -> futures::future::BoxFuture<'static, Result<Self, OpenError>> {
+        // The box makes this crate compile openraft's generic code once. Every crate that awaits an `async fn` compiles it again.
+        Box::pin(Self::open_with(config, failure::abort()))
     }
 
     /// Does the same as [`Self::open`], with another reaction to a failing disk.
