@@ -26,6 +26,7 @@ use world::{Disk, normalised, rows_besides_memory, rows_besides_time};
 const CASES: u32 = 160;
 const ENTRIES: usize = 220;
 
+#[expect(clippy::disallowed_methods, reason = "a test may read its environment")]
 fn config() -> ProptestConfig {
     let cases = std::env::var("LOGS").map_or(CASES, |text| text.parse().expect("LOGS is a number"));
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }

@@ -122,6 +122,9 @@ fn isolation() -> Seen {
         "older_epoch_yields",
         "full_packets",
         "a_closed_port_of_a_migrated_guest",
+        "forwards_nothing",
+        "cannot_pose",
+        "answers_for_the_vip",
     ];
     let passed = format!(" {} passed", tests.len());
     let said = agents_tests(true, &tests);

@@ -210,6 +210,15 @@ impl Exit<'_> {
     }
 }
 
+/// Turns forwarding off in this thread's namespace, unless it has an exit and so the rules of a router. A new namespace inherits the
+/// host's setting, and guests admit whatever their gateway sends.
+pub fn stop_forwarding() -> Result<()> {
+    if fs::metadata(switch(INSIDE)).is_ok() {
+        return Ok(());
+    }
+    ["all", gateway::INSIDE].iter().try_for_each(|device| forward(device, false))
+}
+
 /// Removes the exit veth. The host then no longer answers for the network's floating IPs.
 pub async fn unplug(netlink: &Netlink, names: &Names) -> Result<()> {
     let links = netlink.links().await?;

@@ -122,6 +122,7 @@ impl Gateway<'_> {
         let what = format!("enter the namespace {}", self.names.namespace);
         let has_ipv6 = self.wish.range6.is_some();
         let switch = move || {
+            super::exit::stop_forwarding()?;
             ["all", "default", INSIDE].iter().try_for_each(|device| switch_ipv6_off(device))?;
             if has_ipv6 { switch_ipv6_on() } else { Ok(()) }
         };
@@ -163,10 +164,11 @@ impl Gateway<'_> {
     }
 }
 
-/// Enables IPv6 on the veth in this thread's namespace. Its addresses are usable at once, and it ignores router advertisements.
+/// Enables IPv6 on the veth in this thread's namespace. Its addresses are usable at once. It forwards nothing, and ignores router
+/// advertisements.
 fn switch_ipv6_on() -> Result<()> {
     let zero = |name: &&str| std::fs::write(format!("/proc/sys/net/ipv6/conf/{INSIDE}/{name}"), "0");
-    ["accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"]
+    ["../all/forwarding", "accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"]
         .iter()
         .try_for_each(zero)
         .map_err(failed("switch IPv6 on in this kernel"))

@@ -240,12 +240,13 @@ fn wanted(names: &Names, wish: &NetworkWish) -> Vec<Piece> {
 
         let group = |id| members::set(wish, id, 4);
         let mut rules = Vec::from_iter(limit(nic.rates.in_mbit));
+        rules.extend(vips.admits);
         let (services, others): (Vec<_>, Vec<_>) = nic.lets_in.iter().partition(|rule| is_service(&rule.traffic));
         rules.extend(services.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.push("iifname \"tfg*\" accept".into());
         // Reply rules come before broad allow rules. So a connection stays tracked when a broad rule that also allows it is
         // removed.
-        rules.extend(opened.iter().flat_map(Opened::replies).chain(vips.admits));
+        rules.extend(opened.iter().flat_map(Opened::replies));
         rules.extend(provider::let_in(wish));
         rules.extend(others.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(ipv6::let_in(wish, nic));

@@ -75,7 +75,7 @@ pub async fn ensure(inner: &Netlink, inside: &Inside, router: &RouterWish) -> Re
 /// Returns the chains for the namespace's table. `outside` is the veth to the host.
 ///
 /// A packet for another router is sent as a copy, and dropped. So this host never tracks its connection, and the next packet
-/// takes the same way.
+/// takes the same way. A packet from outside may not have a source in the network's range, except an error from a router on the way.
 pub fn chains(wish: &NetworkWish, outside: &str) -> String {
     let (router, range, mut rules) = (&wish.router, wish.range, String::new());
     if let Some(gateway) = router.gateway {
@@ -96,6 +96,7 @@ pub fn chains(wish: &NetworkWish, outside: &str) -> String {
     type filter hook prerouting priority raw
     iifname \"{DEVICE}\" @ll,48,16 != 0x0654 drop
     iifname \"{DEVICE}\" ip daddr {range} notrack
+    iifname \"{outside}\" ip saddr {range} ip protocol != icmp drop
   }}
   chain to_routers {{
     type filter hook forward priority filter - 1

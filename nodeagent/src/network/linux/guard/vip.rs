@@ -17,7 +17,7 @@ use super::{Names, Piece, table};
 const ASKED: &str = "ip saddr . tcp sport . tcp dport";
 const REPLIED: &str = "ip daddr . tcp dport . tcp sport";
 
-/// Rules for the chains of one network card. The rules in `own` and `opens` go at the start of their chains.
+/// Rules for the chains of one network card. The rules in `own`, `opens` and `admits` go at the start of their chains.
 #[derive(Default)]
 pub(super) struct Rules {
     pub own: Vec<String>,
@@ -46,7 +46,10 @@ impl Rules {
                         directors.iter().map(|(mac, ip)| (mac.to_string(), ip.to_string())).unzip();
                     let (macs, ips) = (macs.join(", "), ips.join(", "));
                     for (port, to) in ports {
-                        rules.admits.push(format!("ether saddr {{ {macs} }} ip daddr {vip} tcp dport {port} accept"));
+                        let asks = format!("ip daddr {vip} tcp dport {port}");
+                        rules
+                            .admits
+                            .extend([format!("{asks} ether saddr {{ {macs} }} accept"), format!("{asks} drop")]);
                         match translated {
                             true => rules.translate((*vip, *port), (nic.ip, *to), &ips, &sets),
                             false => rules.own.push(format!("ether type ip ip saddr {vip} tcp sport {port} accept")),

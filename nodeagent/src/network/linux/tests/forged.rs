@@ -1,5 +1,5 @@
-//! A guest that poses as its network's DHCP server, as its router, or as its neighbour; and a caller that poses as an old
-//! connection.
+//! A guest that poses as its network's DHCP server, as its router, or as its neighbour; and other ways around the
+//! security groups.
 
 use std::{
     iter,
@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use model::{NetworkWish, Rule, Sender, Traffic};
+use model::{NetworkWish, Outside, Rule, Sender, Traffic};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use super::{
@@ -103,4 +103,42 @@ fn a_closed_port_of_a_migrated_guest_takes_no_new_connection_under_the_ports_of_
         [from_inside, opens_after_an_ack(&outside, far, FLOATING, port, seconds)]
     };
     assert_eq!((opens(80, 30), opens(81, 2)), ([true; 2], [false; 2]));
+}
+
+/// Returns whether a datagram from the address `from` reaches the receiver at the address `to`.
+fn arrives(sender: &impl Place, from: IpAddr, to: Ipv4Addr, receiver: &UdpSocket, seconds: u64) -> bool {
+    let sender = sender.enter(move || UdpSocket::bind((from, 0))).unwrap();
+    receiver.set_read_timeout(Some(Duration::from_secs(seconds))).unwrap();
+    sender.send_to(b"hello", (to, receiver.local_addr().unwrap().port())).unwrap();
+    receiver.recv(&mut [0; 8]).is_ok()
+}
+
+#[test]
+fn the_gateway_of_an_isolated_network_forwards_nothing_even_on_a_host_that_does() {
+    let Some([one]) = lab() else { return };
+    let forward = "ip netns exec tf-test5 sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'";
+    one.shell(&format!("ip netns add tf-test5; {forward}"));
+    one.ensure(&[NetworkWish { outside: Outside::Isolated, ..on(1, &[11, 12]) }]);
+    let [neighbour, closed] = [11, 12].map(|last| boot(&one, last));
+    assert!(neighbour.does("ip route add 10.0.0.12 via 10.0.0.1"));
+    let receiver = closed.enter(|| UdpSocket::bind("0.0.0.0:161")).unwrap();
+    assert!(!arrives(&neighbour, ip(11).into(), ip(12), &receiver, 2));
+    one.shell(forward);
+    assert!(arrives(&neighbour, ip(11).into(), ip(12), &receiver, 30), "a gateway that forwards would let it through");
+}
+
+#[test]
+fn a_caller_from_outside_cannot_pose_as_a_neighbour() {
+    let Some([one, outside]) = lab() else { return };
+    let mut wish = on(1, &[12]);
+    float(&mut wish, FLOATING, 12, &[Traffic::All]);
+    one.ensure(&[wish]);
+    // The kernel's own check of source addresses is off, as on a router that forwards for other hosts.
+    let unchecked = "sh -c 'for it in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 >$it; done'";
+    one.shell(&format!("{unchecked}; ip netns exec tf-test5 {unchecked}"));
+    outside.shell("ip address add 10.0.0.11/32 dev lo");
+    let guest = boot(&one, 12);
+    let receiver = guest.enter(|| UdpSocket::bind("0.0.0.0:161")).unwrap();
+    assert!(arrives(&outside, outside.underlay, FLOATING, &receiver, 30));
+    assert!(!arrives(&outside, ip(11).into(), FLOATING, &receiver, 2));
 }
