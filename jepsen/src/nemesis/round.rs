@@ -29,12 +29,15 @@ fn mixable(controllers: usize) -> Vec<Fault> {
     faults
 }
 
-/// Chooses some faults at random, with at most one link fault. Two faults on the same link could not be healed separately.
+/// Chooses some faults at random, with at most one link fault and one theft. Two faults on the same link could not be healed
+/// separately. A second thief would call the first one's impostor, and take its answer for the cloud's.
 pub fn mix(controllers: usize, chance: &mut Chance) -> Vec<Fault> {
     let mut chosen: Vec<Fault> = Vec::new();
-    let links = |fault: &Fault| matches!(fault, Fault::Links(_));
+    let clash = |a: &Fault, b: &Fault| {
+        matches!((a, b), (Fault::Links(_), Fault::Links(_)) | (Fault::Theft(_), Fault::Theft(_)))
+    };
     for fault in chance.shuffle(mixable(controllers)) {
-        if chosen.len() < 2 + chance.below(TOGETHER - 1) && !(links(&fault) && chosen.iter().any(links)) {
+        if chosen.len() < 2 + chance.below(TOGETHER - 1) && !chosen.iter().any(|other| clash(&fault, other)) {
             chosen.push(fault);
         }
     }
@@ -92,13 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mix_is_of_several_faults_with_one_of_links_and_the_same_for_the_same_seed() {
+    fn a_mix_is_of_several_faults_with_one_of_links_one_theft_and_the_same_for_the_same_seed() {
         let mut kinds = BTreeSet::new();
         for seed in 0..200 {
             let faults = mix(5, &mut Chance::new(seed));
             assert_eq!(faults, mix(5, &mut Chance::new(seed)));
             assert!((2..=TOGETHER).contains(&faults.len()), "{faults:?}");
             assert!(faults.iter().filter(|fault| matches!(fault, Fault::Links(_))).count() <= 1);
+            assert!(faults.iter().filter(|fault| matches!(fault, Fault::Theft(_))).count() <= 1);
             kinds.extend(faults.iter().map(ToString::to_string));
         }
         assert_eq!(kinds.len(), mixable(5).len(), "each of them comes up");
