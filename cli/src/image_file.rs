@@ -15,8 +15,8 @@ pub use prepare::{Prepared, prepare};
 pub use vendor::VendorDigest;
 
 mod foreign;
-mod ova;
-mod partitions;
+pub(crate) mod ova;
+pub(crate) mod partitions;
 mod prepare;
 mod qcow2;
 mod qemu_img;

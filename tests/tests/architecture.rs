@@ -23,6 +23,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("trefoil", &["api", "cli", "lab"]),
     ("jepsen", &["api"]),
     ("simulation", &["model"]),
+    ("fuzz", &["model", "api"]),
     ("tests", &["model", "api", "storage", "raft", "nodeagent", "controller", "cli", "jepsen", "simulation"]),
 ];
 

@@ -15,10 +15,10 @@ use super::tool::{output_of, reopen, text_of};
 const MEMORY: &str = "4";
 
 #[derive(Default)]
-struct Descriptor {
+pub struct Descriptor {
     /// Names of the members that are disks.
-    disks: Vec<String>,
-    memory_bytes: u64,
+    pub disks: Vec<String>,
+    pub memory_bytes: u64,
 }
 
 /// Returns the disk, and the bytes of memory that the descriptor asks for; 0 when it does not say.
@@ -40,7 +40,8 @@ pub fn disk(archive: &File) -> Result<(File, u64), String> {
     }
 }
 
-fn read(xml: &str) -> Result<Descriptor, quick_xml::Error> {
+/// Reads an OVF descriptor.
+pub fn read(xml: &str) -> Result<Descriptor, quick_xml::Error> {
     let (mut reader, mut found) = (Reader::from_str(xml), Descriptor::default());
     let (mut files, mut item, mut open) = (BTreeMap::new(), BTreeMap::new(), String::new());
     loop {

@@ -1,0 +1,33 @@
+//! What an import reads about a disk: its partition table, and the OVF descriptor of its archive. An input is tried as both.
+
+use crate::cli::image_file::{ova, partitions};
+
+pub fn run(input: &[u8]) -> bool {
+    partitions::firmware(input);
+    let has_partitions = partitions::end_bytes(input) > 0;
+    let descriptor = ova::read(&String::from_utf8_lossy(input));
+    has_partitions || descriptor.is_ok_and(|found| !found.disks.is_empty() && found.memory_bytes > 0)
+}
+
+/// The offsets are those of the UEFI specification, chapter 5.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let disk = |length: usize, fields: &[(usize, &[u8])]| {
+        let mut bytes = vec![0; length];
+        for (at, field) in [(0, &b"code"[..]), (510, &[0x55, 0xaa])].iter().chain(fields) {
+            bytes[*at..][..field.len()].copy_from_slice(field);
+        }
+        bytes
+    };
+    let mbr = disk(512, &[(450, &[0xef]), (454, &[1]), (458, &[9])]);
+    let header: [(usize, &[u8]); 5] = [(450, &[0xee]), (512, b"EFI PART"), (584, &[2]), (592, &[2]), (596, &[128])];
+    let efi_system = b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b";
+    let entries: [(usize, &[u8]); 4] = [(1024, efi_system), (1064, &[99]), (1152, b"Hah!IdontNeedEFI"), (1192, &[199])];
+    let ovf = |unit: &str| {
+        format!(
+            "<?xml version='1.0'?><Envelope><File ovf:id='d' ovf:href='a&amp;b.vmdk'/><Disk ovf:fileRef='d'/><Item>\
+             <r:AllocationUnits>{unit}</r:AllocationUnits><r:ResourceType>4</r:ResourceType>\
+             <r:VirtualQuantity>768</r:VirtualQuantity></Item></Envelope>"
+        )
+    };
+    vec![mbr, disk(1280, &[&header[..], &entries].concat()), ovf("byte * 2^20").into(), ovf("MegaBytes").into()]
+}

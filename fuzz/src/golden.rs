@@ -1,0 +1,29 @@
+//! Reads the golden files of `model`, which have an example of every command and of every table.
+
+use model::State;
+
+/// Table, key and row.
+pub type Row = (u8, Vec<u8>, Vec<u8>);
+
+pub fn entries() -> impl Iterator<Item = Vec<u8>> {
+    include_str!("../../model/testdata/golden/entries.txt")
+        .lines()
+        .filter_map(|line| line.rsplit(' ').next())
+        .map(bytes)
+}
+
+pub fn rows() -> impl Iterator<Item = Row> {
+    include_str!("../../model/testdata/golden/rows.txt").lines().filter_map(|line| {
+        // The last line has the hash, and no row.
+        let [table, key, row] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        Some((table.parse().expect("the number of a table"), bytes(key), bytes(row)))
+    })
+}
+
+pub fn state() -> State {
+    State::load(rows()).expect("the golden rows load")
+}
+
+fn bytes(hex: &str) -> Vec<u8> {
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("two digits")).collect()
+}
