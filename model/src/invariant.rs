@@ -73,6 +73,10 @@ fn gateways_reach_the_outside(state: &State) -> Result<(), String> {
 }
 
 fn addresses_are_unique(state: &State) -> Result<(), String> {
+    // A row from a file can hold a range that the parser refuses, and whose addresses overflow.
+    if let Some(network) = state.networks().values().find(|row| row.range.to_string().parse() != Ok(row.range)) {
+        return Err(format!("{} has {}, which is no range of a network", network.id, network.range));
+    }
     let mut macs: BTreeSet<Mac> = BTreeSet::new();
     let mut ips = BTreeSet::new();
     for (vm, nic) in state.vms().values().flat_map(|vm| vm.nics.iter().map(move |nic| (vm.id, nic))) {
@@ -260,4 +264,24 @@ fn lines_do_not_overlap(state: &State) -> Result<(), String> {
         .values()
         .find(|meter| ends.get(&(meter.tenant, meter.resource)).is_some_and(|end| meter.since < *end));
     open.map_or(Ok(()), |meter| Err(format!("{} has a meter that began before its last line ended", meter.resource)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Cidr, Network, Vm, format::decode};
+
+    #[test]
+    fn a_range_whose_addresses_overflow_breaks_a_rule() {
+        for (first, prefix) in [([0; 4], 0), ([0; 4], 32), ([10, 0, 0, 0], 33), ([255; 4], 24)] {
+            // A structure without bytes has only empty fields.
+            let network = Network { range: Cidr { first: first.into(), prefix }, ..decode(&[0]).unwrap() };
+            let vm = Vm { nics: vec![decode(&[0]).unwrap()], ..decode(&[0]).unwrap() };
+            let mut state = State::default();
+            state.networks.put(network.id, network);
+            state.vms.put(vm.id, vm);
+            let said = addresses_are_unique(&state).unwrap_err();
+            assert!(said.contains("no range of a network"), "{said}");
+        }
+    }
 }

@@ -204,7 +204,7 @@ impl State {
     }
     pub fn usage(&self, tenant: TenantId) -> Usage {
         let held = self.index.usage.get(&tenant).copied().unwrap_or_default();
-        Usage { image_bytes: held.image_bytes + self.uploading_bytes(tenant), ..held }
+        Usage { image_bytes: held.image_bytes.saturating_add(self.uploading_bytes(tenant)), ..held }
     }
     /// Returns the capacity that may be reserved on a node, including overcommit.
     pub fn promisable(&self, node: &Node) -> Capacity {
@@ -307,7 +307,7 @@ impl State {
             forget(&mut self.index.backups_by_vm, of.vm, id);
             of.parent.iter().for_each(|parent| forget(&mut self.index.increments, *parent, id));
         }
-        self.index.usage.entry(row.tenant).or_default().image_bytes -= row.size_bytes;
+        self.index.give_back_image_bytes(row.tenant, row.size_bytes);
         self.index.settle_usage(row.tenant);
     }
 

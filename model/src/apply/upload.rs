@@ -105,7 +105,7 @@ impl State {
 
     /// Returns the bytes that a tenant's uploads take of its quota.
     pub(crate) fn uploading_bytes(&self, tenant: TenantId) -> u64 {
-        self.uploads.iter().map(|(request, _)| self.room_of_upload(tenant, *request)).sum()
+        self.uploads.iter().map(|(request, _)| self.room_of_upload(tenant, *request)).fold(0, u64::saturating_add)
     }
 
     pub(super) fn room_of_upload(&self, tenant: TenantId, request: RequestId) -> u64 {

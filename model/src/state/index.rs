@@ -235,7 +235,7 @@ impl Index {
         if row.keepers().count() < row.wanted_replicas as usize {
             self.thin_images.insert(row.id);
         }
-        self.usage.entry(row.tenant).or_default().image_bytes += row.size_bytes;
+        self.take_image_bytes(row.tenant, row.size_bytes);
         let Some(rehearsal) = &row.rehearsal else { return };
         self.rehearsing.insert(row.id);
         self.take_up(row.tenant, rehearsal.size);
@@ -272,7 +272,7 @@ impl Index {
         self.add_name(vm);
         if !vm.ghost {
             self.vms_by_tenant.entry(vm.tenant).or_default().insert(vm.id);
-            self.usage.entry(vm.tenant).or_default().image_bytes += vm.backups.room();
+            self.take_image_bytes(vm.tenant, vm.backups.room());
         }
         self.take_up(vm.tenant, vm.size);
         for image in iter::once(vm.image).chain(vm.restored_from) {
@@ -303,7 +303,7 @@ impl Index {
         self.remove_name(vm);
         if !vm.ghost {
             forget(&mut self.vms_by_tenant, vm.tenant, vm.id);
-            self.usage.entry(vm.tenant).or_default().image_bytes -= vm.backups.room();
+            self.give_back_image_bytes(vm.tenant, vm.backups.room());
         }
         self.give_back(vm.tenant, vm.size);
         for image in iter::once(vm.image).chain(vm.restored_from) {
@@ -388,6 +388,15 @@ impl Index {
         (usage.vms, usage.size) = (usage.vms - 1, usage.size.minus(size));
         self.settle_usage(tenant);
     }
+    /// Saturates, because the rows of a file may have sizes that no command would let in.
+    fn take_image_bytes(&mut self, tenant: TenantId, bytes: u64) {
+        let usage = self.usage.entry(tenant).or_default();
+        usage.image_bytes = usage.image_bytes.saturating_add(bytes);
+    }
+    pub(super) fn give_back_image_bytes(&mut self, tenant: TenantId, bytes: u64) {
+        let usage = self.usage.entry(tenant).or_default();
+        usage.image_bytes = usage.image_bytes.saturating_sub(bytes);
+    }
     pub(super) fn settle_usage(&mut self, tenant: TenantId) {
         if self.usage.get(&tenant) == Some(&Usage::default()) {
             self.usage.remove(&tenant);
@@ -401,5 +410,25 @@ pub(super) fn forget<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K
         if set.is_empty() {
             sets.remove(&key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Upload, format::decode};
+
+    #[test]
+    fn rows_whose_sizes_overflow_together_are_loaded_and_fill_every_quota() {
+        // A structure without bytes has only empty fields.
+        let image: Image = decode(&[0]).unwrap();
+        let mut state = State::default();
+        for id in 1..=2 {
+            state.images.put(ImageId(id), Image { id: ImageId(id), size_bytes: u64::MAX, ..image.clone() });
+            let upload = Upload { size_bytes: u64::MAX, until: Timestamp(1), ..decode(&[0]).unwrap() };
+            state.uploads.put(RequestId(id.into()), upload);
+        }
+        let loaded = State::load(state.rows().map(|row| (row.table, row.key, row.row.unwrap()))).unwrap();
+        assert_eq!(loaded.usage(image.tenant).image_bytes, u64::MAX);
     }
 }
