@@ -13,7 +13,7 @@ CARGO_FLAGS := --release --locked --workspace
 PREFIX ?= /usr/local
 UNITS ?= /etc/systemd/system
 
-.PHONY: help deps build install package picture demo accept check test test-long simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
+.PHONY: help deps build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
 
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests)'
@@ -22,6 +22,8 @@ help:
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
+	@echo '              (PART=seeds|properties|jepsen|bucket|drills|hypervisor|guests|debian|demo|installation|upgrade)'
+	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
 	@echo 'make sabotage  breaks the product in one place after another: does a test notice? (ONLY=part of a name)'
@@ -96,10 +98,11 @@ test:
 	@scripts/test
 
 test-long:
-	@scripts/deps demo && scripts/rocksdb
-	cargo build --locked --workspace --bins
-	TREFOIL_TEST_IMAGE=$$(image/build.sh | tail -n 1) cargo test --locked --workspace --no-fail-fast --test '*_libvirt' --test installation --test demo --test drill --test jepsen --test property --test seeds --test transfers -- --include-ignored --show-output
-	$(MAKE) upgrade
+	@scripts/test-long $(PART)
+
+# TIME and ONLY reach the script through the environment.
+fuzz:
+	@scripts/fuzz
 
 simulate:
 	@scripts/deps build && scripts/rocksdb

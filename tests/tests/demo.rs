@@ -6,7 +6,7 @@ use jepsen::{cluster::binary, verdict::skipped};
 use tests::demo::obstacle;
 
 #[test]
-#[ignore = "boots real guests, which takes minutes: make demo, or make test-long"]
+#[ignore = "boots real guests, which takes minutes: make demo, or make test-long PART=demo"]
 fn the_demonstration_is_true() {
     if let Some(obstacle) = obstacle() {
         skipped("the_demonstration_is_true", &obstacle);

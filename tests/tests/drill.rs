@@ -133,7 +133,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// All drills share one cloud, because creating a cloud takes longer than a drill.
 #[test]
-#[ignore = "runs every drill, which takes minutes: make test-long"]
+#[ignore = "runs every drill, which takes minutes: make test-long PART=drills"]
 fn drills_prove_what_they_say() {
     let up = Up::begin();
     refusals(&up);

@@ -96,7 +96,7 @@ impl Installation {
 }
 
 #[test]
-#[ignore = "installs three machines, which takes minutes: make test-long"]
+#[ignore = "installs three machines, which takes minutes: make test-long PART=installation"]
 fn three_machines_are_installed_by_the_manual_and_live_on() {
     let machines = match Machines::up() {
         Ok(machines) => machines,

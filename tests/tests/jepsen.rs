@@ -10,7 +10,6 @@ use jepsen::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes more than a minute: make test-long"]
 async fn some_faults_of_controllers_and_hosts_break_no_promise() {
     let mut families = vec![Family::Host, Family::Beats, Family::Partition, Family::Kill, Family::Pause];
     if let Some(obstacle) = Switch::obstacle() {
@@ -21,7 +20,7 @@ async fn some_faults_of_controllers_and_hosts_break_no_promise() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes more than a minute: make test-long"]
+#[ignore = "takes more than a minute: make test-long PART=jepsen"]
 async fn a_minute_of_wrong_clocks_failing_disks_and_new_members_breaks_no_promise() {
     if let Some(obstacle) = Shim::obstacle() {
         return skipped("jepsen: disks and clocks", &obstacle);
@@ -40,7 +39,7 @@ async fn passes(name: &str, seconds: u64, families: Vec<Family>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes more than a minute: make test-long"]
+#[ignore = "takes more than a minute: make test-long PART=jepsen"]
 async fn writes_go_on_where_a_majority_hears_each_other_and_nobody_lies_elsewhere() {
     if let Some(obstacle) = Switch::obstacle() {
         return skipped("jepsen: liveness", &obstacle);

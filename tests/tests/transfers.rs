@@ -248,7 +248,7 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs an S3 server for a minute: make test-long"]
+#[ignore = "runs an S3 server for a minute: make test-long PART=bucket"]
 async fn replicas_live_in_a_bucket() {
     tests::accept::guests::store::in_a_bucket().await.expect("replicas_live_in_a_bucket");
 }

@@ -47,21 +47,18 @@ impl Etcd {
         let ports: Vec<(u16, u16)> =
             (0..MEMBERS).map(|_| Ok((free_port()?, free_port()?))).collect::<anyhow::Result<_>>()?;
         let scheme = if tls { "https" } else { "http" };
-        let listen = |port: u16| format!("{scheme}://127.0.0.1:{port}");
-        // Use a host name, because the certificates contain no IP addresses.
-        let reach = |port: u16| format!("{scheme}://localhost:{port}");
-        let all: Vec<String> =
-            ports.iter().enumerate().map(|(n, (_, peer))| format!("m{n}={}", reach(*peer))).collect();
+        let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
+        let all: Vec<String> = ports.iter().enumerate().map(|(n, (_, peer))| format!("m{n}={}", url(*peer))).collect();
         let mut members = Vec::new();
         for (number, (client, peer)) in ports.iter().enumerate() {
             let data = root.join(format!("m{number}")).display().to_string();
             let arguments = [
                 ("name", format!("m{number}")),
                 ("data-dir", data),
-                ("listen-client-urls", listen(*client)),
-                ("advertise-client-urls", reach(*client)),
-                ("listen-peer-urls", listen(*peer)),
-                ("initial-advertise-peer-urls", reach(*peer)),
+                ("listen-client-urls", url(*client)),
+                ("advertise-client-urls", url(*client)),
+                ("listen-peer-urls", url(*peer)),
+                ("initial-advertise-peer-urls", url(*peer)),
                 ("initial-cluster", all.join(",")),
                 ("log-level", "error".into()),
             ];
@@ -141,7 +138,10 @@ impl Etcd {
     }
 }
 
-/// Writes an authority and one certificate for all members, as files; returns the arguments that name them.
+/// Writes the certificate that all members show to clients; returns its authority, and the arguments that turn TLS on.
+///
+/// Between members etcd uses certificates of its own making. It would check ours against the member's address, and ours name only
+/// roles. That changes the handshakes, which are not measured, and not the encryption.
 fn certificates(root: &Path) -> anyhow::Result<(Option<String>, Vec<String>)> {
     let authority = tls::CertificateAuthority::create("bench", &tls::RecoveryKey::new([1; 32]))?;
     let identity = authority.issue("controller-1")?;
@@ -150,12 +150,8 @@ fn certificates(root: &Path) -> anyhow::Result<(Option<String>, Vec<String>)> {
         std::fs::write(&path, text)?;
         anyhow::Ok(path.display().to_string())
     };
-    let ca = file("ca.pem", &identity.ca_pem)?;
     let (certificate, key) = (file("cert.pem", &identity.cert_pem)?, file("key.pem", &identity.key_pem)?);
-    let mut arguments = vec![format!("--peer-trusted-ca-file={ca}"), "--peer-client-cert-auth".to_owned()];
-    for side in ["", "peer-"] {
-        arguments.extend([format!("--{side}cert-file={certificate}"), format!("--{side}key-file={key}")]);
-    }
+    let arguments = vec![format!("--cert-file={certificate}"), format!("--key-file={key}"), "--peer-auto-tls".into()];
     Ok((Some(identity.ca_pem), arguments))
 }
 
