@@ -22,7 +22,7 @@ help:
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
-	@echo '              (PART=seeds|properties|jepsen|bucket|drills|hypervisor|guests|debian|demo|installation|upgrade)'
+	@echo '              (PART=seeds|properties|jepsen|bucket|drills|hypervisor|guests|debian|demo|installation|format0|upgrade)'
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
@@ -34,7 +34,8 @@ help:
 	@echo '              (TIME=seconds SEED=number NEMESIS=kill,host,mix WORKLOAD=register,machines CONTROLLERS=5)'
 	@echo 'make jepsen-all  each family for itself, five controllers, mixes, every state of the links: hours'
 	@echo 'make jepsen-selftest  bugs put into a copy of the product: does the named checker find each? (ONLY=part of a name)'
-	@echo 'make upgrade  this version and a later one, with more fields, take turns on every controller and host under load'
+	@echo 'make upgrade  from the released program to this one, back, and forward again, under load and under real guests (root)'
+	@echo '              (ONLY=simulated|guests; ONLY=later: from this one to a later one with more fields)'
 	@echo 'make build    the binaries, in $(CARGO_TARGET_DIR)/release'
 	@echo 'make install  what was built, its units, user and directories (root; PREFIX=$(PREFIX) UNITS=$(UNITS) DESTDIR=)'
 	@echo 'make package  the Debian packages trefoil and trefoil-host'
@@ -133,9 +134,9 @@ jepsen-all: build
 	@scripts/jepsen-all $(CARGO_TARGET_DIR)/release/trefoil-jepsen $(CARGO_TARGET_DIR)/jepsen $(TIME)
 
 upgrade:
-	@scripts/deps build && scripts/rocksdb
+	@scripts/deps $(if $(filter simulated later,$(ONLY)),build,demo) && scripts/rocksdb
 	cargo build --locked --workspace --bin trefoil --bin trefoil-jepsen --bin upgrade
-	@$(CARGO_TARGET_DIR)/debug/upgrade
+	@$(CARGO_TARGET_DIR)/debug/upgrade $(if $(ONLY),--only $(ONLY))
 
 jepsen-selftest:
 	@scripts/deps build && scripts/rocksdb

@@ -1,8 +1,8 @@
 //! Injects faults into the cluster, and collects evidence that they really happened.
 //!
-//! Each family of faults has a file: [`processes`], [`links`], [`disk`], [`clock`], [`membership`], [`hosts`], [`beats`] and
-//! [`theft`]. Each starts a fault and returns a value that ends it. [`round`] holds one or several faults for a time. [`core`] is
-//! the end of a run, where a connected majority is healed while the rest stays broken.
+//! Each family of faults has a file: [`processes`], [`links`], [`disk`], [`clock`], [`membership`], [`upgrade`], [`hosts`],
+//! [`beats`] and [`theft`]. Each starts a fault and returns a value that ends it. [`round`] holds one or several faults for a time.
+//! [`core`] is the end of a run, where a connected majority is healed while the rest stays broken.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -33,6 +33,7 @@ pub mod membership;
 pub mod processes;
 pub mod round;
 pub mod theft;
+pub mod upgrade;
 
 /// Duration of a fault. It covers several elections, and is longer than a client's timeout.
 pub const HOLD: Duration = Duration::from_secs(5);
@@ -73,7 +74,7 @@ pub enum Family {
     Clock,
     /// Leadership handed over, controllers added and removed.
     Membership,
-    /// A rolling upgrade of all controllers to another binary.
+    /// A rolling upgrade of all controllers and agents to another binary.
     Upgrade,
     /// Faults of hosts rather than controllers.
     Host,

@@ -16,7 +16,7 @@ use crate::{
     cluster::{Cluster, OFTEN, Options, disks::Dump},
     effect::{self, Effect},
     history::{self, Event, Recorder},
-    nemesis::{self, Family, Fault, Outcome, Unsettled, core, round},
+    nemesis::{self, Family, Fault, Outcome, Unsettled, core, round, upgrade},
     report::{self, About, Report, Seen},
     workload::{Evidence, SETTLE, Shared, Site, TENANT, Workload},
 };
@@ -256,7 +256,7 @@ fn turns(plan: &Plan) -> (Vec<Turn>, Vec<String>) {
     (turns, skipped)
 }
 
-/// Injects faults in turn until the time is over, then runs the final fault of [`nemesis::core`].
+/// Injects faults in turn until the time is over, completes an upgrade, then runs the final fault of [`nemesis::core`].
 async fn strike(
     cluster: &mut Cluster,
     plan: &Plan,
@@ -287,6 +287,16 @@ async fn strike(
             if counts {
                 break;
             }
+        }
+    }
+    if plan.families.contains(&Family::Upgrade) && cluster.has_other_binary() {
+        let change =
+            |outcome: &Outcome| if let Fault::Membership(change) = outcome.fault { Some(change) } else { None };
+        while let Some(change) = upgrade::missing(&outcomes.iter().filter_map(change).collect::<Vec<_>>()) {
+            let done = round::round(cluster, &[Fault::Membership(change)], now, chance).await?;
+            done.iter().for_each(|outcome| tell(outcome, began));
+            outcomes.extend(done);
+            tokio::time::sleep(CALM).await;
         }
     }
     let last = core::heal_majority_first(cluster, now, chance).await?;

@@ -18,6 +18,7 @@ mod recovery;
 pub(crate) mod shop;
 pub(crate) mod story;
 mod teller;
+pub mod upgrade;
 
 /// The story that a demonstration tells.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]

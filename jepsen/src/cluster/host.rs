@@ -10,9 +10,9 @@ use std::{
 };
 
 use anyhow::Context;
-use api::proto::{ListRequest, ListVmsRequest, Vm};
+use api::proto::{ListRequest, ListVmsRequest, Node, Vm};
 
-use super::{Cluster, launch::CONTROLLER_PORT, relay::Relay};
+use super::{Cluster, launch::CONTROLLER_PORT, process::runs, relay::Relay};
 use crate::history::monotonic_nanos;
 
 /// Timeout of a list request. The list decides what a fault hits, so the timeout allows for a busy machine.
@@ -49,6 +49,20 @@ impl Cluster {
     pub fn kill_agent(&mut self, agent: usize) -> anyhow::Result<bool> {
         let mut process = self.agents[agent].process.take().context("it does not run")?;
         Ok(process.kill()?)
+    }
+
+    /// Stops an agent with SIGTERM; returns true if it exited by itself in time.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn terminate_agent(&mut self, agent: usize) -> anyhow::Result<bool> {
+        let mut process = self.agents[agent].process.take().context("it does not run")?;
+        Ok(process.stop(Duration::from_secs(20))?)
+    }
+
+    /// Returns true if the kernel says that the agent runs the present binary.
+    pub fn agent_runs_binary(&self, agent: usize) -> bool {
+        self.agents[agent].process.as_ref().is_some_and(|process| runs(process.pid(), &self.binary))
     }
 
     /// Gives the agent's host a guard of its own, as a real host has one.
@@ -187,6 +201,11 @@ impl Cluster {
         listed.map(|reply| reply.vms).unwrap_or_default()
     }
 
+    /// Returns a host as the quorum knows it; `None` when nobody answers.
+    pub async fn node(&self, agent: usize) -> Option<Node> {
+        self.node_at(agent, &self.endpoints(), LISTED).await
+    }
+
     /// Returns a host's state in the quorum: up, silent, lost, …; empty when nobody answers.
     pub async fn host_state(&self, agent: usize) -> String {
         self.host_state_but(agent, None).await
@@ -196,11 +215,13 @@ impl Cluster {
     pub async fn host_state_but(&self, agent: usize, but: Option<usize>) -> String {
         let asked: Vec<String> =
             (0..self.size()).filter(|member| Some(*member) != but).map(|member| self.endpoint(member)).collect();
-        let Ok(client) = self.client_of(&asked) else { return String::new() };
+        self.node_at(agent, &asked, super::ASK).await.map(|node| node.state).unwrap_or_default()
+    }
+
+    async fn node_at(&self, agent: usize, endpoints: &[String], deadline: Duration) -> Option<Node> {
         let list = ListRequest { limit: 1000, ..Default::default() };
         let call = |mut stub: super::Stub, request| async move { stub.list_nodes(request).await };
-        let nodes = client.with_deadline(super::ASK).read(list, call).await.map(|reply| reply.nodes);
-        let found = nodes.unwrap_or_default().into_iter().find(|node| node.name == self.agents[agent].name);
-        found.map(|node| node.state).unwrap_or_default()
+        let listed = self.client_of(endpoints).ok()?.with_deadline(deadline).read(list, call).await.ok()?;
+        listed.nodes.into_iter().find(|node| node.name == self.agents[agent].name)
     }
 }

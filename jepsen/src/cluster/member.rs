@@ -5,9 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::{client::new_request_id, proto::ControllerRef, tls::RecoveryKey};
+use api::{
+    client::new_request_id,
+    proto::{ControllerRef, UpgradeQuorumReply, UpgradeQuorumRequest},
+    tls::RecoveryKey,
+};
 
-use super::{Cluster, PATIENCE, Stub, shim::Shim};
+use super::{Cluster, PATIENCE, Stub, process::runs, shim::Shim};
 
 /// Time limit to hand leadership over. The transfer takes one election, and waiting longer is useless without a quorum.
 const TRANSFER: Duration = Duration::from_secs(5);
@@ -44,6 +48,24 @@ impl Cluster {
         let other = self.other_binary.take()?;
         self.other_binary = Some(std::mem::replace(&mut self.binary, other.clone()));
         Some(other)
+    }
+
+    pub fn has_other_binary(&self) -> bool {
+        self.other_binary.is_some()
+    }
+
+    /// Returns true if the kernel says that the controller runs the present binary.
+    pub fn runs_binary(&self, controller: usize) -> bool {
+        self.pid(controller).is_some_and(|pid| runs(pid, &self.binary))
+    }
+
+    /// Raises the feature level to the highest that every controller knows.
+    ///
+    /// # Errors
+    /// When the cloud refuses.
+    pub async fn upgrade_quorum(&self) -> anyhow::Result<UpgradeQuorumReply> {
+        let call = |mut stub: Stub, request| async move { stub.upgrade_quorum(request).await };
+        Ok(self.client()?.mutate(new_request_id(), UpgradeQuorumRequest {}, call).await?)
     }
 
     /// Hands leadership to another controller.

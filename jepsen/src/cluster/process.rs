@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::process::ExitStatusExt,
+    os::unix::{fs::MetadataExt, process::ExitStatusExt},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::{Duration, Instant},
@@ -153,6 +153,12 @@ impl Drop for Process {
     }
 }
 
+/// Returns true if the process runs this very file.
+pub fn runs(pid: u32, program: &Path) -> bool {
+    let file = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    file(program).is_some_and(|program| file(Path::new(&format!("/proc/{pid}/exe"))) == Some(program))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -164,6 +170,9 @@ mod tests {
         command.arg("60");
         let mut process = Process::start(command, &log).unwrap();
         assert!(process.is_running());
+        let this = std::env::current_exe().unwrap();
+        assert!(runs(std::process::id(), &this));
+        assert!(!runs(std::process::id(), Path::new("/bin/sh")));
         assert!(process.pause().unwrap());
         process.resume().unwrap();
         assert!(process.cpu_time().is_some());

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use super::{Proof, Scene};
+use super::{Proof, Scene, upgrade};
 use crate::cluster::{Cluster, PATIENCE};
 
 /// Time limit to hand leadership over, which takes one election without its timeouts.
@@ -24,10 +24,12 @@ pub enum Change {
     RemoveLeader,
     /// Each controller, then each agent, is ended and started with the other binary, if there is one.
     Upgrade,
+    /// `quorum upgrade`, after which there is no way back to the former binary.
+    RaiseLevel,
 }
 
 impl Change {
-    /// All changes but [`Self::Upgrade`], which is a family of its own.
+    /// All changes but those of an [`upgrade`], which is a family of its own.
     pub const ALL: [Self; 4] = [Self::Transfer, Self::Grow, Self::RemoveLeader, Self::RemoveFollower];
 
     pub fn name(self) -> &'static str {
@@ -37,6 +39,7 @@ impl Change {
             Self::RemoveFollower => "remove follower",
             Self::RemoveLeader => "remove leader",
             Self::Upgrade => "upgrade",
+            Self::RaiseLevel => "quorum upgrade",
         }
     }
 }
@@ -80,30 +83,8 @@ pub async fn begin(
             proof.evidence = format!("no controller lists controller-{id}");
             Ok(Some(Held::Removed(target)))
         }
-        Change::Upgrade => {
-            let other = cluster.exchange_binary();
-            for controller in 0..cluster.size() {
-                let before = cluster.pid(controller);
-                anyhow::ensure!(cluster.terminate(controller)?, "SIGTERM did not end {}", cluster.name(controller));
-                cluster.restart(controller)?;
-                cluster.settled(PATIENCE).await?;
-                proof.targets.insert(controller);
-                if cluster.pid(controller) == before {
-                    proof.doubt("a process is the same");
-                }
-            }
-            // The agents' guards are not restarted, so they keep running the other version.
-            for agent in 0..cluster.agents() {
-                cluster.kill_agent(agent)?;
-                cluster.restart_agent(agent)?;
-                cluster.settled(PATIENCE).await?;
-            }
-            proof.evidence = match other {
-                Some(binary) => format!("{} runs everywhere now", binary.display()),
-                None => "every process is another one, of the same binary".to_owned(),
-            };
-            Ok(Some(Held::Nothing))
-        }
+        Change::Upgrade => upgrade::exchange(cluster, proof).await.map(|()| Some(Held::Nothing)),
+        Change::RaiseLevel => upgrade::raise_level(cluster, proof).await.map(|()| Some(Held::Nothing)),
     }
 }
 

@@ -34,6 +34,12 @@ impl Cloud {
         Ok(Self { binary: jepsen::cluster::binary()?, dir: dir.to_owned(), online: false })
     }
 
+    /// Returns the same cloud, with its commands run by another program.
+    #[must_use]
+    pub fn with_binary(&self, binary: &Path) -> Self {
+        Self { binary: binary.to_owned(), ..self.clone() }
+    }
+
     pub fn binary(&self) -> &Path {
         &self.binary
     }

@@ -49,20 +49,32 @@ impl Outside {
     }
 }
 
-/// An endless download from a guest, at ten numbered lines a second.
+/// A download from a guest, at ten numbered lines a second, until the guest runs [`Download::END`].
 pub struct Download {
     page: BufReader<TcpStream>,
     lines: u64,
 }
 
 impl Download {
+    /// The script that makes a guest end its downloads, with a line that tells their length.
+    pub const END: &str = ": >/run/enough";
+
     pub fn begin(cloud: &Cloud, address: &str) -> Result<Self> {
         let mut stream = Outside::of(cloud)?.call(address, 80, CHANGE)?;
-        let script = "i=0; while echo $i; do i=$((i+1)); usleep 100000; done";
+        let script = "i=0; while [ ! -e /run/enough ] && echo $i; do i=$((i+1)); usleep 100000; done; echo sent $i";
         write!(stream, "POST /cgi-bin/sh HTTP/1.0\r\nContent-Length: {}\r\n\r\n{script}", script.len())?;
         let mut page = BufReader::new(stream);
         (&mut page).lines().map_while(Result::ok).find(|line| line == "0").context("the download does not begin")?;
         Ok(Self { page, lines: 1 })
+    }
+
+    /// Reads to the end. Returns the number of lines, and checks that they are all that the guest has sent.
+    pub fn ends(self) -> Result<u64> {
+        let rest = self.page.lines().collect::<io::Result<Vec<_>>>().context("the download was cut")?;
+        let sent = self.lines + rest.len().saturating_sub(2) as u64;
+        let whole = (self.lines..sent).map(|line| line.to_string()).chain([format!("sent {sent}"), "rc=0".into()]);
+        ensure!(whole.eq(rest.iter().cloned()), "from line {} on, the download is {rest:?}", self.lines);
+        Ok(sent)
     }
 
     /// Reads until nothing has come for three seconds.

@@ -121,10 +121,15 @@ impl Shop {
 
     /// Runs a script in a server.
     pub fn inside(&self, server: usize, script: &str) -> Result<()> {
+        self.says(server, script).map(drop)
+    }
+
+    /// Runs a script in a server, and returns what it printed.
+    pub fn says(&self, server: usize, script: &str) -> Result<String> {
         let Guest { ip, node, tenant, name, .. } = &self.servers[server];
         let said = self.cloud.http(node, &tenant.network, &format!("http://{ip}/cgi-bin/sh"), Some(script), CHANGE);
-        ensure!(said.as_ref().is_some_and(|said| said.trim().ends_with("rc=0")), "{name}: {script}: {said:?}");
-        Ok(())
+        let printed = said.as_ref().and_then(|said| said.trim().strip_suffix("rc=0"));
+        Ok(printed.with_context(|| format!("{name}: {script}: {said:?}"))?.trim().to_owned())
     }
 
     /// Runs a script in `web-2`. Returns the seconds until that server reaches `state`, and the reason for the state.
@@ -163,7 +168,7 @@ pub fn served_by(load: &Load, servers: usize) -> Result<()> {
 }
 
 /// Ends the load, and fails if any connection was lost.
-fn whole(load: Load, servers: usize) -> Result<String> {
+pub(super) fn whole(load: Load, servers: usize) -> Result<String> {
     served_by(&load, servers)?;
     let tally = load.end();
     ensure!(tally.lost.is_empty(), "{tally}");

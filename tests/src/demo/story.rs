@@ -21,7 +21,7 @@ use super::{
 /// Range of both tenants' networks.
 const RANGE: &str = "10.0.0.0/24";
 /// An unused address in the hosts' own network.
-const FLOATING: &str = "10.77.200.1";
+pub(super) const FLOATING: &str = "10.77.200.1";
 pub(crate) const CHANGE: Duration = Duration::from_secs(120);
 
 /// Runs and verifies every step of the demonstration.
@@ -340,7 +340,7 @@ fn delete(cloud: &Cloud, guest: &Guest) -> Result<String> {
 }
 
 /// Checks that the total is the exact sum of the lines, rounded once.
-fn check_total(bill: &Value, lines: &[Value]) -> Result<()> {
+pub(super) fn check_total(bill: &Value, lines: &[Value]) -> Result<()> {
     // Divisor from a line's exact amount to nano-units: 1000 (weights are in thousandths) times the milliseconds in an hour.
     const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
     let exact =

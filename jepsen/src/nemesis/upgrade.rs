@@ -1,0 +1,125 @@
+//! Rolling upgrades, as the manual describes them: the controllers one by one, then the agents, and at last `quorum upgrade`.
+//!
+//! A cluster with another binary goes forward to it, back, and forward again. Without one, its processes are only restarted.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::{Proof, Unsettled, membership::Change, settled};
+use crate::cluster::{Cluster, PATIENCE};
+
+/// Forward, back, and forward again.
+const EXCHANGES: usize = 3;
+/// Entries that a leader commits before it hands over, which shows that the others follow it.
+const ENTRIES: u64 = 50;
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// Returns the next change that an upgrade still needs when the time of the run is over, after the changes `done`.
+pub fn missing(done: &[Change]) -> Option<Change> {
+    let exchanges = done.iter().filter(|change| **change == Change::Upgrade).count();
+    if exchanges < EXCHANGES || exchanges.is_multiple_of(2) {
+        return Some(Change::Upgrade);
+    }
+    (!done.contains(&Change::RaiseLevel)).then_some(Change::RaiseLevel)
+}
+
+/// Restarts every controller and agent with the other binary. While the controllers differ, leadership goes from one binary to the
+/// other and back.
+///
+/// # Errors
+/// [`Unsettled`] when a member does not come back or a leader does not hand over; others when the harness itself fails.
+pub async fn exchange(cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Result<()> {
+    let other = cluster.exchange_binary();
+    let last = cluster.size() - 1;
+    let mut handovers = Vec::new();
+    for controller in 0..=last {
+        let name = cluster.name(controller).to_owned();
+        ensure!(cluster.terminate(controller)?, Unsettled(format!("SIGTERM did not end {name}")));
+        cluster.restart(controller)?;
+        settled(cluster, None, &format!("{name} was exchanged")).await?;
+        ensure!(cluster.runs_binary(controller), "{name} runs another program than it was started with");
+        proof.targets.insert(controller);
+        if other.is_some() && controller < last {
+            // The last controller has the former binary. It also leads when its own turn comes.
+            hand_over(cluster, last).await?;
+            handovers.push(hand_over(cluster, controller).await?);
+            handovers.push(hand_over(cluster, last).await?);
+        }
+    }
+    for agent in 0..cluster.agents() {
+        exchange_agent(cluster, agent).await?;
+    }
+    proof.evidence = match other {
+        Some(binary) => format!("all run {}; hand-overs between the two in {handovers:?} ms", binary.display()),
+        None => "every process is another one, of the same binary".to_owned(),
+    };
+    Ok(())
+}
+
+/// Runs `quorum upgrade`.
+///
+/// # Errors
+/// [`Unsettled`] when the cloud refuses, or stays below the level that all its controllers know.
+pub async fn raise_level(cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {
+    let raised = cluster.upgrade_quorum().await.map_err(|error| Unsettled(format!("quorum upgrade: {error:#}")))?;
+    let status = until("the controllers tell their levels", async || {
+        cluster.status(0).await.filter(|status| status.controllers.iter().all(|member| member.level > 0))
+    });
+    let known = status.await?.controllers.iter().map(|member| member.level).min();
+    ensure!(Some(raised.to) == known, Unsettled(format!("the cloud is at level {}, all know {known:?}", raised.to)));
+    proof.evidence = format!("from level {} to {}", raised.from, raised.to);
+    Ok(())
+}
+
+/// Makes `to` the leader, and waits until it commits. Returns the milliseconds that the request took. It is not repeated: an
+/// ordinary election would sooner or later hide a hand-over that the other binary does not understand.
+async fn hand_over(cluster: &Cluster, to: usize) -> anyhow::Result<u128> {
+    let (name, began) = (cluster.name(to), Instant::now());
+    cluster.transfer_leader(to).await.map_err(|error| Unsettled(format!("hand-over to {name}: {error:#}")))?;
+    let took = began.elapsed().as_millis();
+    let leads = async || cluster.status(to).await.filter(|status| status.leader == cluster.id(to));
+    let first = until(&format!("{name} leads"), leads).await?;
+    let committed = async || leads().await.filter(|status| status.committed_index >= first.last_index + ENTRIES);
+    until(&format!("{name} commits as the leader"), committed).await?;
+    Ok(took)
+}
+
+/// Restarts an agent, and waits for its new session: the host counts as up all the time.
+async fn exchange_agent(cluster: &mut Cluster, agent: usize) -> anyhow::Result<()> {
+    let name = cluster.agent_name(agent).to_owned();
+    ensure!(cluster.terminate_agent(agent)?, Unsettled(format!("SIGTERM did not end {name}")));
+    let before = cluster.node(agent).await.with_context(|| format!("{name} is not listed"))?.incarnation;
+    cluster.restart_agent(agent)?;
+    let back = async || cluster.node(agent).await.filter(|node| node.incarnation > before && node.state == "up");
+    until(&format!("{name} has a new session"), back).await?;
+    ensure!(cluster.agent_runs_binary(agent), "{name} runs another program than it was started with");
+    Ok(())
+}
+
+async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> Result<T, Unsettled> {
+    let deadline = Instant::now() + PATIENCE;
+    while Instant::now() < deadline {
+        if let Some(answer) = ask().await {
+            return Ok(answer);
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+    Err(Unsettled(format!("waited {PATIENCE:?} in vain for: {what}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_goes_back_at_least_once_and_raises_the_level_on_the_other_binary() {
+        for (in_time, exchanges) in [(0, 3), (1, 3), (3, 3), (4, 5), (5, 5)] {
+            let mut done = vec![Change::Upgrade; in_time];
+            while let Some(change) = missing(&done) {
+                done.push(change);
+            }
+            assert_eq!(done, [vec![Change::Upgrade; exchanges], vec![Change::RaiseLevel]].concat());
+        }
+    }
+}

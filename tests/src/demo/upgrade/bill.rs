@@ -1,0 +1,66 @@
+//! Checks a bill across an upgrade: nothing was used differently, so every line must be the same, or have grown by the time.
+
+use std::{
+    ops::RangeInclusive,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::demo::{
+    cloud::Cloud,
+    story::{check_total, rows},
+};
+
+pub struct Bill {
+    lines: Vec<Value>,
+    /// The times before and after it was asked for, in Unix milliseconds.
+    asked: RangeInclusive<u128>,
+    nano_per_hour: u128,
+}
+
+impl Bill {
+    /// Reads the tenant's bill, and checks its total.
+    pub fn read(cloud: &Cloud) -> Result<Self> {
+        let now = || SystemTime::now().duration_since(UNIX_EPOCH).map(|since| since.as_millis());
+        let began = now()?;
+        let bill = cloud.ask(&["bill", "show", "--tenant", "acme"])?;
+        let asked = began..=now()?;
+        let mut lines = rows(bill["lines"].clone(), "lines")?;
+        lines.sort_by_key(|line| (line["resource"].to_string(), line["from_millis"].as_u64()));
+        check_total(&bill, &lines)?;
+        let prices = rows(cloud.ask(&["price", "list"])?, "prices")?;
+        let [price] = &prices[..] else { anyhow::bail!("there is not one price: {prices:?}") };
+        Ok(Self { lines, asked, nano_per_hour: number(price, "nano_per_hour")? })
+    }
+
+    /// Checks that this bill has the lines of an earlier one, and that the open ones are charged until now at the earlier price.
+    pub fn continues(&self, earlier: &Self) -> Result<String> {
+        let both = || format!("before: {}\nnow: {}", Value::from(&earlier.lines[..]), Value::from(&self.lines[..]));
+        ensure!(self.lines.len() == earlier.lines.len(), "the lines are others\n{}", both());
+        let mut open = 0;
+        for (line, before) in self.lines.iter().zip(&earlier.lines) {
+            if before["open"] != true {
+                ensure!(line == before, "a closed line has changed from {before} to {line}");
+                continue;
+            }
+            let same = ["resource", "name", "status", "weight_milli", "from_millis", "open"];
+            ensure!(same.iter().all(|field| line[field] == before[field]), "{before} has become {line}");
+            let (from, to) = (number(line, "from_millis")?, number(line, "to_millis")?);
+            ensure!(self.asked.contains(&to), "{line} does not end within {:?}", self.asked);
+            let exact = earlier.nano_per_hour * number(line, "weight_milli")? * (to - from);
+            ensure!(line["exact"] == exact.to_string().as_str(), "{line} should come to {exact}");
+            open += 1;
+        }
+        ensure!(open > 0, "nothing was in use\n{}", both());
+        let closed = self.lines.len() - open;
+        Ok(format!(
+            "{open} lines ran on without a break, each price × weight × time; {closed} closed ones are unchanged"
+        ))
+    }
+}
+
+fn number(row: &Value, field: &str) -> Result<u128> {
+    row[field].as_u64().map(u128::from).with_context(|| format!("no {field} in {row}"))
+}
