@@ -26,6 +26,8 @@ pub enum TlsError {
     File { verb: &'static str, path: PathBuf, source: io::Error },
     #[error("{0} does not hold the expected PEM blocks")]
     BadFile(PathBuf),
+    #[error("{0} is of format 0, which an older version of trefoil wrote")]
+    Format0(PathBuf),
     #[error("'{0}' is not an endpoint: write host:port or unix:/path")]
     BadEndpoint(String),
     #[error("the TLS settings are not usable: {0}")]

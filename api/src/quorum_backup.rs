@@ -10,6 +10,8 @@
 //! The API call and the file carry the same bytes. They include the user data of VMs, but no key. Hosts accept a quorum that was
 //! restored from them only if the recovery key was used.
 //!
+//! A backup of format 0 has the same frames, with another encoding inside them. Reading converts it.
+//!
 //! Deliberately not included: the log (the rows are the result of its entries) and images (they are on the hosts).
 
 use std::io::{self, Read};
@@ -18,6 +20,8 @@ use model::{State, Timestamp, format, invariant, level, table::RowChange};
 use serde::{Deserialize, Serialize};
 
 const MAGIC: &[u8] = b"trefoil quorum backup 1\n";
+/// The part of the magic before the number of the file's layout.
+const ANY_LAYOUT: &[u8] = b"trefoil quorum backup ";
 /// Approximate size of a frame of rows. Each frame is one message of the stream, and a few are in flight at a time.
 const FRAME_BYTES: usize = 256 << 10;
 /// Largest accepted frame: no row comes near it.
@@ -46,13 +50,15 @@ pub struct Backup {
     /// Lines of invoices, and audit trails.
     pub archive: Vec<RowChange>,
     pub bytes: u64,
+    /// The format that the file has, 0 or 1. The header describes the file, and the state is today's.
+    pub format: u32,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    #[error("it is not a backup of a quorum, or one of another format")]
+    #[error("it is not a backup of a quorum")]
     Foreign,
     #[error("it is incomplete")]
     Incomplete,
@@ -60,6 +66,8 @@ pub enum BackupError {
     Damaged(String),
     #[error("it is at feature level {level}, and this version of trefoil knows up to {known}: use a newer version")]
     TooNew { level: u32, known: u32 },
+    #[error("it holds what this version of trefoil does not know ({0}): use a newer version")]
+    Unknown(String),
     #[error("the state in it breaks a rule: {0}")]
     Rule(String),
 }
@@ -102,17 +110,17 @@ pub fn pieces(header: &Header, state: &State, archive: Vec<RowChange>) -> impl I
 /// See [`BackupError`].
 pub fn read(source: impl Read, progress: impl Fn(u64)) -> Result<Backup, BackupError> {
     let mut source = Source { inner: source, hasher: blake3::Hasher::new(), bytes: 0 };
-    if source.take(MAGIC.len())? != MAGIC {
-        return Err(BackupError::Foreign);
+    match source.take(MAGIC.len())? {
+        magic if magic == MAGIC => {}
+        magic if magic.starts_with(ANY_LAYOUT) && matches!(magic[ANY_LAYOUT.len()], b'2'..=b'9') => {
+            return Err(BackupError::Unknown("another layout of the file".into()));
+        }
+        _ => return Err(BackupError::Foreign),
     }
     let header = source.frame()?.ok_or(BackupError::Incomplete)?;
-    let header: Header = decode(&header)?;
-    if header.level > level::LATEST {
-        return Err(BackupError::TooNew { level: header.level, known: level::LATEST });
-    }
-    let mut rows = Rows::new();
+    let mut frames = Vec::new();
     while let Some(bytes) = source.frame()? {
-        rows.extend(decode::<Rows>(&bytes)?);
+        frames.push(bytes);
         progress(source.bytes);
     }
     let expected = *source.hasher.finalize().as_bytes();
@@ -122,20 +130,67 @@ pub fn read(source: impl Read, progress: impl Fn(u64)) -> Result<Backup, BackupE
     if source.inner.read(&mut [0])? != 0 {
         return Err(BackupError::Damaged("something follows its end".into()));
     }
+    // The bytes are now known to be as they were written. What cannot be decoded is therefore of another version, not damaged.
+    let backup = match format::decode_known(&header) {
+        Ok(header) => of_format_1(header, frames)?,
+        Err(error) => of_format_0(format0::decode(&header).map_err(|_| unknown(error))?, frames)?,
+    };
+    invariant::check(&backup.state).map_err(BackupError::Rule)?;
+    progress(source.bytes);
+    Ok(Backup { bytes: source.bytes, ..backup })
+}
+
+fn of_format_1(header: Header, frames: Vec<Vec<u8>>) -> Result<Backup, BackupError> {
+    if header.level > level::LATEST {
+        return Err(BackupError::TooNew { level: header.level, known: level::LATEST });
+    }
+    let mut rows = rows_of(&header, frames, |frame| format::decode(frame).map_err(unknown))?;
+    let archived = rows.extract_if(.., |(table, ..)| *table == model::archive::TABLE);
+    let archive = archived.map(|(table, key, row)| RowChange { table, key, row: Some(row) }).collect();
+    let state = State::load(rows.into_iter()).map_err(unknown)?;
+    check_header(&header, &state, (state.hash(), state.quorum().level))?;
+    Ok(Backup { header, state, archive, bytes: 0, format: 1 })
+}
+
+/// The fields of [`Header`], and the key of the cloud's authority, which no longer signs anything.
+type HeaderOfFormat0 = (String, u64, u32, u64, u64, [u8; 16], Timestamp, u64, String, String);
+
+fn of_format_0(header: HeaderOfFormat0, frames: Vec<Vec<u8>>) -> Result<Backup, BackupError> {
+    let (cluster, epoch, level, index, term, hash, made_at, rows, ca_pem, _) = header;
+    let header = Header { cluster, epoch, level, index, term, hash, made_at, rows, ca_pem };
+    let rows = rows_of(&header, frames, |frame| format0::decode(frame).map_err(unknown))?;
+    let cloud = format0::Cloud::load(rows.into_iter()).map_err(unknown)?;
+    let state = cloud.convert().map_err(unknown)?;
+    check_header(&header, &state, (cloud.hash(), level))?;
+    Ok(Backup { header, state, archive: Vec::new(), bytes: 0, format: 0 })
+}
+
+fn rows_of(
+    header: &Header,
+    frames: Vec<Vec<u8>>,
+    decode: impl Fn(&[u8]) -> Result<Rows, BackupError>,
+) -> Result<Rows, BackupError> {
+    let mut rows = Rows::new();
+    for frame in frames {
+        rows.extend(decode(&frame)?);
+    }
     if rows.len() as u64 != header.rows {
         return Err(BackupError::Damaged(format!("it has {} rows and says {}", rows.len(), header.rows)));
     }
-    let archived = rows.extract_if(.., |(table, ..)| *table == model::archive::TABLE);
-    let archive = archived.map(|(table, key, row)| RowChange { table, key, row: Some(row) }).collect();
-    let state = State::load(rows.into_iter()).map_err(|error| BackupError::Damaged(error.to_string()))?;
-    let quorum = state.quorum();
+    Ok(rows)
+}
+
+/// Compares the header with the state, and with the hash and the feature level that the rows have in the file's format.
+fn check_header(header: &Header, state: &State, (hash, level): ([u8; 16], u32)) -> Result<(), BackupError> {
     let told = (header.hash, header.cluster.as_str(), header.epoch, header.level);
-    if told != (state.hash(), state.cluster().id.as_str(), quorum.epoch, quorum.level) {
+    if told != (hash, state.cluster().id.as_str(), state.quorum().epoch, level) {
         return Err(BackupError::Damaged("its state is not the one that its header speaks of".into()));
     }
-    invariant::check(&state).map_err(BackupError::Rule)?;
-    progress(source.bytes);
-    Ok(Backup { header, state, archive, bytes: source.bytes })
+    Ok(())
+}
+
+fn unknown(error: impl std::fmt::Display) -> BackupError {
+    BackupError::Unknown(error.to_string())
 }
 
 struct Source<R> {
@@ -173,10 +228,6 @@ fn frame<T: Serialize>(value: &T) -> Vec<u8> {
     let bytes = format::encode(value);
     let length = u32::try_from(bytes.len()).expect("a frame is far below 4 GiB");
     [&length.to_be_bytes()[..], &bytes].concat()
-}
-
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BackupError> {
-    format::decode(bytes).map_err(|error| BackupError::Damaged(format!("a part of it cannot be read: {error}")))
 }
 
 #[cfg(test)]
@@ -240,6 +291,30 @@ mod tests {
         }
         assert!(matches!(read(&[&good[..], &[0]].concat()[..], |_| {}), Err(BackupError::Damaged(_))));
         assert!(matches!(read(&b"something else altogether"[..], |_| {}), Err(BackupError::Foreign)));
+    }
+
+    #[test]
+    fn a_whole_backup_of_a_later_version_is_not_called_damaged() {
+        let (header, state) = sample();
+        let header = Header { rows: header.rows + 1, ..header };
+        let said = |table, row: &[u8]| {
+            let more = RowChange { table, key: format::encode("name"), row: Some(row.to_vec()) };
+            let bytes: Vec<u8> = pieces(&header, &state, vec![more]).flatten().collect();
+            read(&bytes[..], |_| {}).err().unwrap().to_string()
+        };
+        let flavor_with_a_new_field = format::encode(&Later { name: "name", size: 0, weight_milli: 1, gpus: 1 });
+        let another_layout = read(&b"trefoil quorum backup 2\n and so on"[..], |_| {}).err().unwrap().to_string();
+        for said in [said(100, &[0]), said(4, &flavor_with_a_new_field), another_layout] {
+            assert!(said.ends_with("use a newer version") && !said.contains("damaged"), "{said}");
+        }
+
+        #[derive(Serialize)]
+        struct Later {
+            name: &'static str,
+            size: u8,
+            weight_milli: u64,
+            gpus: u64,
+        }
     }
 
     #[test]

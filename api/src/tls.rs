@@ -80,13 +80,21 @@ impl Identity {
     /// Reads `identity.pem` in `dir`; `None` when there is no such file.
     ///
     /// # Errors
-    /// When the file cannot be read or is not what [`Self::save`] writes.
+    /// When the file cannot be read or is not what [`Self::save`] writes; [`TlsError::Format0`] when it is merely older.
     pub fn load(dir: &Path) -> Result<Option<Self>, TlsError> {
         let path = Self::path(dir);
         let Some(blocks) = pem_file::read(&path)? else { return Ok(None) };
+        if key_of_format_0(&blocks).is_some() {
+            return Err(TlsError::Format0(path));
+        }
         let [key_pem, own, authority, ca_pem] = <[String; 4]>::try_from(blocks).map_err(|_| TlsError::BadFile(path))?;
         check_pair(&own, &KeyPair::from_pem(&key_pem)?)?;
         Ok(Some(Self { ca_pem, cert_pem: own + &authority, key_pem }))
+    }
+
+    /// Returns the private key in `dir` if its identity is of format 0. No cloud of today accepts that identity's certificate.
+    pub fn key_of_format_0(dir: &Path) -> Option<String> {
+        key_of_format_0(&pem_file::read(&Self::path(dir)).ok()??).cloned()
     }
 
     /// Writes `identity.pem` in `dir`, readable by its owner only, synced before it replaces an older one. One file,
@@ -101,6 +109,14 @@ impl Identity {
     fn path(dir: &Path) -> PathBuf {
         dir.join("identity.pem")
     }
+}
+
+/// Format 0 has a key, its certificate and the root that signed it. Today a numbered authority signs it, which tells the two apart
+/// also when a file of today has lost a block.
+fn key_of_format_0(blocks: &[String]) -> Option<&String> {
+    let [key, own, _root] = blocks else { return None };
+    check_pair(own, &KeyPair::from_pem(key).ok()?).ok()?;
+    Holder::of(&certificate_der(own).ok()?).is_none().then_some(key)
 }
 
 /// A private key and the request to have it certified. The key never leaves the machine that made it.

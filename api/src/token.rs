@@ -65,8 +65,12 @@ pub fn user_token(random: [u8; 32], index: u64) -> String {
 /// Returns the digest by which the quorum knows a user's token; `None` when the text cannot be one.
 pub fn user_token_digest(text: &str) -> Option<Digest> {
     let encoded = text.strip_prefix(USER_PREFIX)?;
-    let bytes: [u8; 40] = BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?.try_into().ok()?;
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?;
     let (secret, index) = bytes.split_first_chunk::<32>()?;
+    if index.is_empty() {
+        // A token of format 0 has no index, and is known by the digest of its text.
+        return Some(Digest::of(text.as_bytes()));
+    }
     Some(Digest::of(secret).given_at(u64::from_le_bytes(index.try_into().ok()?)))
 }
 

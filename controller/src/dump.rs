@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use storage::{
     dump::{self, Content, LogDump, Slot},
     failure::StorageError,
-    record::{BadRecord, Position, Voters},
+    record::{Position, Voters},
 };
 
-use crate::config::Config;
+use crate::{config::Config, rebuild::must_be_current};
 
 pub struct DumpArgs {
     /// Data directory of a stopped controller.
@@ -33,9 +33,11 @@ pub struct DumpArgs {
 ///
 /// # Errors
 /// When the controller runs (`in-use`), there is none (`not-found`), the state is not kept for that index
-/// (`invalid-argument`), the disk is damaged (`damaged`) or of a later version (`too-new`), or telling fails.
+/// (`invalid-argument`), the disk is damaged (`damaged`), of a later version (`too-new`) or of format 0
+/// (`precondition`), or telling fails.
 pub fn dump(args: &DumpArgs, tell: &mut dyn FnMut(Value) -> Result<()>) -> Result<()> {
     let config = Config::load(&args.data).map_err(|error| ApiError::not_found(format!("{error:#}")))?;
+    must_be_current(&args.data).map_err(|error| ApiError::new("precondition", error.to_string()))?;
     let whose = |error| refusal(&args.data, error);
     let log = LogDump::open(&args.data).map_err(whose)?;
     let summary = log.summary().map_err(whose)?;
@@ -127,14 +129,14 @@ fn refusal(data: &Path, error: StorageError) -> ApiError {
     let code = match &error {
         StorageError::Running => "in-use",
         StorageError::NotKept { .. } => "invalid-argument",
-        StorageError::TooNew { .. }
-        | StorageError::BadRecord { reason: BadRecord::Version(_) | BadRecord::Kind(_), .. } => "too-new",
+        StorageError::TooNew { .. } | StorageError::Unknown { .. } => "too-new",
         StorageError::BadRecord { .. }
         | StorageError::Hole(_)
         | StorageError::Damaged { .. }
         | StorageError::Rows(_)
         | StorageError::Database { .. } => "damaged",
         StorageError::File { .. }
+        | StorageError::NotFormat0 { .. }
         | StorageError::PurgeTooFar { .. }
         | StorageError::BadSnapshot(_)
         | StorageError::Stopped => "failed",

@@ -6,6 +6,8 @@
 //!   Rebuild is its first entry: no id is issued twice (model::apply::rebuild)
 //! ```
 //!
+//! Both also convert data of format 0, which needs a new recovery key because that format had none.
+//!
 //! `recover` builds the new data beside the old, in `DATA/rebuilt`, and then swaps them. The old data stays in
 //! `DATA/before-epoch-E`. Nothing changes until the swap begins; once begun, the swap can only be completed.
 
@@ -41,6 +43,7 @@ const ELECTION: Duration = Duration::from_secs(30);
 const CLOCK_TOLERANCE_SECONDS: u64 = 60;
 const READY: &str = "rebuilt";
 const BUILDING: &str = "rebuilding";
+const NO_KEY_IN_FORMAT_0: &str = "a cloud of format 0 has no recovery key: give --new-recovery-key instead";
 
 /// Makes this machine the only controller of the cloud in the backup, and gives the operator a new token. Hosts trust the
 /// controller because `recovery` has signed its authority. Without `recovery`, a new key is made, and each host must be told to
@@ -53,6 +56,7 @@ pub async fn restore(args: InitArgs, backup: fs::File, recovery: Option<Recovery
     fresh(&args.data)?;
     let read = tokio::task::spawn_blocking(move || quorum_backup::read(std::io::BufReader::new(backup), |_| {}));
     let backup = read.await?.context("the backup cannot be restored")?;
+    ensure!(backup.format > 0 || recovery.is_none(), NO_KEY_IN_FORMAT_0);
     let (header, state) = (backup.header, backup.state);
     let epoch = next_epoch(&state, header.index)?;
     let (authority, recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery)?;
@@ -121,6 +125,8 @@ pub struct Survivor {
     pub at_millis: u64,
     pub others: BTreeSet<u64>,
     pub epoch: u64,
+    /// The format that the directory had when it was read, 0 or 1.
+    pub format: u32,
 }
 
 /// Reads a stopped controller's data directory and summarizes it for a quorum recovery.
@@ -130,11 +136,19 @@ pub struct Survivor {
 pub fn survivor(data: &Path) -> Result<Survivor> {
     let config = Config::load(data)?;
     ensure!(!data.join(READY).exists(), "a recovery was begun here; 'trefoil quorum recover' completes it");
-    let remains = Remains::read(data).context("what the controller left cannot be used (is it stopped?)")?;
-    Ok(seen(&config, &remains))
+    Ok(seen(data, &config, &remains(data)?))
 }
 
-fn seen(config: &Config, remains: &Remains) -> Survivor {
+fn remains(data: &Path) -> Result<Remains> {
+    let read = if is_format_0(data) { Remains::read_format_0(data) } else { Remains::read(data) };
+    read.context("what the controller left cannot be used (is it stopped?)")
+}
+
+fn is_format_0(data: &Path) -> bool {
+    Identity::key_of_format_0(data).is_some()
+}
+
+fn seen(data: &Path, config: &Config, remains: &Remains) -> Survivor {
     let others = remains.members.addresses.keys().copied().filter(|id| *id != config.id).collect();
     Survivor {
         id: config.id,
@@ -145,6 +159,7 @@ fn seen(config: &Config, remains: &Remains) -> Survivor {
         at_millis: remains.state.now().0,
         others,
         epoch: config.epoch,
+        format: u32::from(!is_format_0(data)),
     }
 }
 
@@ -160,9 +175,9 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
         bail!("an earlier recovery was interrupted in its last step and is complete now: run the controller");
     }
     let data = args.data.clone();
-    let remains = tokio::task::spawn_blocking(move || Remains::read(&data)).await?;
-    let remains = remains.context("what the controller left cannot be used (is it stopped?)")?;
-    let mut survivor = seen(&old, &remains);
+    let remains = tokio::task::spawn_blocking(move || remains(&data)).await??;
+    let mut survivor = seen(&args.data, &old, &remains);
+    ensure!(survivor.format > 0 || args.recovery.is_none(), NO_KEY_IN_FORMAT_0);
     ensure!(
         args.fenced.is_empty() || !survivor.others.is_empty(),
         "controller-{} is alone in its quorum already; to replace a lost recovery key, leave --i-have-fenced out",
@@ -174,10 +189,17 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     }
     let epoch = next_epoch(&remains.state, remains.last.index)?;
     survivor.epoch = epoch;
-    let identity = Identity::load(&args.data)?.with_context(|| format!("{} has no identity", args.data.display()))?;
     // Keep the controller's key: the quorum identifies the controller by it.
-    let (authority, recovery_key) = first_authority(epoch, &old.cluster, &identity.ca_pem, args.recovery)?;
-    let identity = authority.certify(&identity.key_pem, &identity.name()?)?;
+    let (key_pem, ca_pem) = match Identity::key_of_format_0(&args.data) {
+        Some(key_pem) => (key_pem, String::new()),
+        None => {
+            let identity = Identity::load(&args.data)?;
+            let identity = identity.with_context(|| format!("{} has no identity", args.data.display()))?;
+            (identity.key_pem, identity.ca_pem)
+        }
+    };
+    let (authority, recovery_key) = first_authority(epoch, &old.cluster, &ca_pem, args.recovery)?;
+    let identity = authority.certify(&key_pem, &ControllerId(old.id).to_string())?;
     let building = args.data.join(BUILDING);
     if building.exists() {
         fs::remove_dir_all(&building)?;
@@ -199,6 +221,19 @@ pub(crate) fn must_be_whole(data: &Path) -> Result<()> {
         !data.join(READY).exists(),
         "a recovery of {} was interrupted in its last step; 'trefoil quorum recover' completes it",
         data.display()
+    );
+    Ok(())
+}
+
+/// Refuses a directory of format 0, and names the commands that convert it.
+pub(crate) fn must_be_current(data: &Path) -> Result<()> {
+    ensure!(
+        !is_format_0(data),
+        "{data} is of format 0, which an older version of trefoil wrote, and must be converted once. Stop all controllers. On one \
+         of them run 'trefoil quorum recover --from {data} --new-recovery-key', or restore a backup into an empty directory with \
+         'trefoil controller init --from-backup FILE --new-recovery-key'. Then run 'trefoil agent rejoin' on each host, and let the \
+         other controllers join with empty directories",
+        data = data.display()
     );
     Ok(())
 }

@@ -85,6 +85,7 @@ fn boxed(
 async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>) -> Result<()> {
     let config = Config::load(&args.data)?;
     rebuild::must_be_whole(&args.data)?;
+    rebuild::must_be_current(&args.data)?;
     must_not_be_fenced(&args.data)?;
     let identity = Identity::load(&args.data)?.with_context(|| format!("{} has no identity", args.data.display()))?;
     let authority =

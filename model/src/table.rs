@@ -205,7 +205,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
 /// Returns the hash of one row. The state's hash is the sum of all row hashes, so it does not depend on the order or batching of
 /// changes.
-fn row_hash(table: u8, key: &[u8], row: &[u8]) -> u128 {
+pub fn row_hash(table: u8, key: &[u8], row: &[u8]) -> u128 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&[table]).update(&(key.len() as u64).to_le_bytes()).update(key).update(row);
     let mut half = [0; 16];

@@ -139,22 +139,28 @@ pub async fn join(
     Ok(member.node)
 }
 
-/// Lets a host rejoin its cloud after the recovery key was replaced: from now on it trusts the issuer of `token`. Its
-/// id, machines and images stay. No agent may run meanwhile.
+/// Lets a host rejoin its cloud after the recovery key was replaced, or after format 0 was converted: from now on it trusts the
+/// issuer of `token`. Its id, machines and images stay. No agent may run meanwhile.
 ///
 /// # Errors
 /// When the host is no member, the quorum knows none of its keys, the token is refused, or no controller answers.
 pub async fn rejoin(token: &str, data: &std::path::Path) -> Result<NodeId> {
     let dir = DataDir::open(data)?;
-    let before = dir.membership()?;
+    let (name, address) = dir.name_and_address()?;
+    let of_format_0 = Identity::key_of_format_0(data);
+    if of_format_0.is_some() {
+        dir.set_networks_of_format_0(true)?;
+    } else {
+        dir.membership()?;
+    }
     // A quorum that was restored from a backup may know only one of the host's former keys.
-    for identity in trust::identities(data) {
-        let request = KeyAndRequest::of(&identity.key_pem)?;
+    for key_pem in trust::identities(data).into_iter().map(|identity| identity.key_pem).chain(of_format_0) {
+        let request = KeyAndRequest::of(&key_pem)?;
         let joined = match client::rejoin(token, request.csr_der, JOIN_DEADLINE).await {
             Err(error) if error.code == "not-found" => continue,
             other => other?,
         };
-        let member = admitted(&dir, joined, request.key_pem, before.name.clone(), before.address.clone())?;
+        let member = admitted(&dir, joined, request.key_pem, name, address)?;
         dir.save_membership(&member)?;
         trust::forget_past(data)?;
         return Ok(member.node);
@@ -189,7 +195,12 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
     let hypervisor = open_hypervisor(&config, &member).await?;
     let network: Arc<dyn Network> = match config.hypervisor {
         HypervisorChoice::Libvirt { .. } => {
-            Arc::new(LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?)
+            let network = LinuxNetwork::open(CloudTag::of(&member.cluster), config.underlay).await?;
+            if dir.has_networks_of_format_0() {
+                network.convert_format_0().await?;
+                dir.set_networks_of_format_0(false)?;
+            }
+            Arc::new(network)
         }
         HypervisorChoice::Simulated { ref effects, .. } => {
             Arc::new(SimulatedNetwork::logging(effects.clone(), member.name.clone()))

@@ -6,6 +6,7 @@
 //! DATA/former/            earlier identities, see `trust::former`
 //! DATA/controllers.json   the controllers as the quorum last named them
 //! DATA/authority.json     see `trust`
+//! DATA/format-0           from `agent rejoin` of a host of format 0 until its networks are converted
 //! DATA/journal.json       see `journal`
 //! DATA/guard.page         see `lease::page`
 //! DATA/images/  DATA/vms/  DATA/quarantine/
@@ -31,6 +32,7 @@ use crate::durable;
 
 /// Timeout for the directory's lock. A child that the previous agent had just forked holds the lock until it execs.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const FORMAT_0: &str = "format-0";
 
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
@@ -42,6 +44,12 @@ pub enum MembershipError {
     InUse(PathBuf),
     #[error("{} is not a file of this version: {why}", path.display())]
     Malformed { path: PathBuf, why: String },
+    #[error(
+        "{0} is of format 0, which an older version of trefoil wrote. Convert the controllers' data first ('trefoil controller run' \
+         says how). Then run 'trefoil agent rejoin --data {0} --token TOKEN' with a token from 'trefoil quorum token --role agent'; \
+         the host keeps its machines and images"
+    )]
+    Format0(PathBuf),
     #[error("the identity cannot be used")]
     Identity(#[from] TlsError),
     #[error("the data directory {} cannot be used", path.display())]
@@ -127,7 +135,39 @@ impl DataDir {
     /// # Errors
     /// `Joined` when there is one; `Malformed` or `Identity` when what is there cannot be read.
     pub fn must_be_free(&self) -> Result<(), MembershipError> {
-        if Identity::load(&self.path)?.is_some() { Err(MembershipError::Joined(self.path.clone())) } else { Ok(()) }
+        if self.identity()?.is_some() { Err(MembershipError::Joined(self.path.clone())) } else { Ok(()) }
+    }
+
+    fn identity(&self) -> Result<Option<Identity>, MembershipError> {
+        Identity::load(&self.path).map_err(|error| match error {
+            TlsError::Format0(_) => MembershipError::Format0(self.path.clone()),
+            other => other.into(),
+        })
+    }
+
+    /// Returns the name and the address under which the host has joined, also in a directory of format 0.
+    ///
+    /// # Errors
+    /// `NotJoined`, or what is there cannot be read.
+    pub fn name_and_address(&self) -> Result<(String, String), MembershipError> {
+        let record: Option<Record> = read(&self.path, "member.json")?;
+        let record = record.ok_or_else(|| MembershipError::NotJoined(self.path.clone()))?;
+        Ok((record.name, record.address))
+    }
+
+    /// Returns whether the host may still have network devices under the names of format 0.
+    pub fn has_networks_of_format_0(&self) -> bool {
+        self.path.join(FORMAT_0).exists()
+    }
+
+    /// Records the answer of [`Self::has_networks_of_format_0`].
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn set_networks_of_format_0(&self, has: bool) -> Result<(), MembershipError> {
+        let path = self.path.join(FORMAT_0);
+        let done = if has { durable::replace(&path, b"") } else { std::fs::remove_file(&path) };
+        done.map_err(|source| MembershipError::Disk { path, source })
     }
 
     /// Loads the host's membership record and identity.
@@ -136,7 +176,7 @@ impl DataDir {
     /// `NotJoined`, or what is there cannot be read.
     pub fn membership(&self) -> Result<Membership, MembershipError> {
         let missing = || MembershipError::NotJoined(self.path.clone());
-        let identity = Identity::load(&self.path)?.ok_or_else(missing)?;
+        let identity = self.identity()?.ok_or_else(missing)?;
         let Record { cluster, node, name, address, beat_key } = read(&self.path, "member.json")?.ok_or_else(missing)?;
         Ok(Membership { cluster, node, name, address, beat_key: BeatKey(beat_key), identity })
     }

@@ -21,7 +21,7 @@ use openraft::{
 };
 use storage::{
     failure::OnFailure,
-    record::{self, Position},
+    record::Position,
     snapshot::{self, SnapshotStore},
     state::{Batch, Loaded, StateStore},
 };
@@ -342,10 +342,8 @@ fn apply_entry(view: &mut View, entry: Entry, batch: &mut Batch) -> io::Result<O
             Ok(Outcome(None))
         }
         EntryPayload::Normal(encoded) => {
-            let reason = record::BadRecord::Body;
-            let refused =
-                || io::Error::other(storage::failure::StorageError::BadRecord { index, reason: reason.clone() });
-            let decoded = format::decode::<model::Entry>(&encoded.0).map_err(|_| refused())?;
+            let refused = |error| io::Error::other(storage::failure::StorageError::unknown_entry(index, error));
+            let decoded = format::decode::<model::Entry>(&encoded.0).map_err(refused)?;
             Ok(Outcome(Some(view.state.apply(index, &decoded))))
         }
     }

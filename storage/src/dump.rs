@@ -12,7 +12,7 @@ use nix::{
 use crate::{
     failure::StorageError,
     log::Table,
-    record::{self, Membership, Payload, Position, Record, Vote, Voters},
+    record::{Membership, Payload, Position, Record, Vote, Voters},
     state::{self, Tables},
     wal,
 };
@@ -118,12 +118,12 @@ pub fn state(data: &Path) -> Result<(State, Option<Position>, Membership), Stora
 
 /// A read lock on RocksDB's `LOCK` file, which a running controller locks exclusively. It is an `fcntl` lock, so it ends with the
 /// process that holds it. It changes nothing on disk. A controller that is started meanwhile reports that its log is in use.
-struct Stopped {
+pub(crate) struct Stopped {
     _lock: Option<File>,
 }
 
 impl Stopped {
-    fn hold(log: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn hold(log: &Path) -> Result<Self, StorageError> {
         let path = log.join("LOCK");
         let file = match File::open(&path) {
             Ok(file) => file,
@@ -152,8 +152,7 @@ fn decode(record: Record) -> Result<Slot, StorageError> {
         Payload::Blank => Content::Blank,
         Payload::Membership(voters) => Content::Membership(voters),
         Payload::Entry(bytes) => {
-            let reason = record::BadRecord::Body;
-            let entry = format::decode(&bytes).ok().ok_or(StorageError::BadRecord { index: position.index, reason })?;
+            let entry = format::decode(&bytes).map_err(|error| StorageError::unknown_entry(position.index, error))?;
             Content::Entry(Box::new(entry))
         }
     };

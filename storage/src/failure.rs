@@ -5,6 +5,8 @@
 
 use std::{io::Write, path::PathBuf, sync::Arc};
 
+use model::format::FormatError;
+
 use crate::record::BadRecord;
 
 /// Handler that is called with a storage error before the error is returned. The production handler ends the process.
@@ -45,6 +47,10 @@ pub enum StorageError {
         "the cloud is at feature level {level} and this version of trefoil knows up to {known}: run a newer version here"
     )]
     TooNew { level: u32, known: u32 },
+    #[error("{what} holds what this version of trefoil does not know ({reason}): run a newer version here")]
+    Unknown { what: String, reason: String },
+    #[error("{what} is not as format 0 has it ({reason})")]
+    NotFormat0 { what: String, reason: String },
     #[error("the controller runs: its log is in use")]
     Running,
     #[error("the state at {index} is not kept: it can be had from {first} to {last}")]
@@ -61,6 +67,26 @@ impl StorageError {
     pub(crate) fn database(path: impl Into<PathBuf>) -> impl FnOnce(rocksdb::Error) -> Self {
         let path = path.into();
         move |error| Self::Database { path, message: error.to_string() }
+    }
+    /// Makes the error for a log entry whose checksum holds and that does not decode, which a later version has written.
+    pub fn unknown_entry(index: u64, reason: impl ToString) -> Self {
+        Self::Unknown { what: format!("log entry {index}"), reason: reason.to_string() }
+    }
+    pub(crate) fn record(index: u64, reason: BadRecord) -> Self {
+        match reason {
+            // These are found only after the checksum has held.
+            BadRecord::Version(_) | BadRecord::Kind(_) | BadRecord::Body => Self::unknown_entry(index, reason),
+            BadRecord::Short(_) | BadRecord::Checksum | BadRecord::Misplaced { .. } => {
+                Self::BadRecord { index, reason }
+            }
+        }
+    }
+    /// Makes the error for a value beside the entries or rows, such as the vote.
+    pub(crate) fn value(what: String, error: FormatError) -> Self {
+        match error {
+            FormatError::Newer => Self::Unknown { what, reason: error.to_string() },
+            FormatError::Short | FormatError::Long(_) | FormatError::Invalid(_) => Self::Damaged { what },
+        }
     }
     pub(crate) fn damaged(what: impl Into<String>) -> Self {
         Self::Damaged { what: what.into() }

@@ -31,7 +31,7 @@ use crate::{
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
-const PURGED: &[u8] = b"purged";
+pub(crate) const PURGED: &[u8] = b"purged";
 
 /// Called once, on the writer's thread, when its write is durable or has failed.
 pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
@@ -254,7 +254,7 @@ impl Table {
             {
                 return Err(StorageError::Hole(expected));
             }
-            let record = record::decode(index, &value).map_err(|reason| StorageError::BadRecord { index, reason })?;
+            let record = record::decode(index, &value).map_err(|reason| StorageError::record(index, reason))?;
             Ok((record, value.len()))
         })
     }
@@ -282,17 +282,28 @@ impl Table {
             Some(row) => {
                 let (key, value) = row.map_err(StorageError::database(&self.path))?;
                 let index = index_of(&key)?;
-                let record =
-                    record::decode(index, &value).map_err(|reason| StorageError::BadRecord { index, reason })?;
+                let record = record::decode(index, &value).map_err(|reason| StorageError::record(index, reason))?;
                 Ok(Some(record.position))
             }
         }
     }
 
     fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        let value = self.db.get_pinned_cf(self.meta_family(), key).map_err(StorageError::database(&self.path))?;
-        let damaged = || StorageError::damaged(format!("the log's '{}'", String::from_utf8_lossy(key)));
-        value.map(|bytes| format::decode(&bytes).ok().ok_or_else(damaged)).transpose()
+        let refused = |error| StorageError::value(format!("the log's '{}'", String::from_utf8_lossy(key)), error);
+        self.encoded_meta(key)?.map(|bytes| format::decode(&bytes).map_err(refused)).transpose()
+    }
+
+    pub(crate) fn encoded_meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.db.get_cf(self.meta_family(), key).map_err(StorageError::database(&self.path))
+    }
+
+    /// Returns every entry from `index` on, undecoded, with its index.
+    pub(crate) fn encoded(&self, index: u64) -> impl Iterator<Item = Result<(u64, Box<[u8]>), StorageError>> + '_ {
+        let rows = self.db.iterator_cf(self.entries(), IteratorMode::From(&index.to_be_bytes(), Direction::Forward));
+        rows.map(|row| {
+            let (key, value) = row.map_err(StorageError::database(&self.path))?;
+            Ok((index_of(&key)?, value))
+        })
     }
 
     fn entries(&self) -> &ColumnFamily {

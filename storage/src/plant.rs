@@ -14,9 +14,11 @@ use crate::{
     dump,
     failure::{self, StorageError},
     log::Log,
-    record::{BadRecord, Membership, Payload, Position, Vote, Voters},
+    record::{Membership, Payload, Position, Vote, Voters},
     state::{Batch, StateStore, Tables, current_path},
 };
+
+mod older;
 
 /// Bytes of entries read at a time.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -57,9 +59,9 @@ impl Remains {
                     Payload::Membership(voters) => members = voters,
                     Payload::Entry(bytes) => {
                         let index = record.position.index;
-                        let unreadable = || StorageError::BadRecord { index, reason: BadRecord::Body };
+                        let entry = format::decode(&bytes).map_err(|e| StorageError::unknown_entry(index, e))?;
                         // Ignore a refusal: every replica gets the same result.
-                        let _ = state.apply(index, &format::decode(&bytes).ok().ok_or_else(unreadable)?);
+                        let _ = state.apply(index, &entry);
                     }
                 }
             }

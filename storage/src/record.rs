@@ -115,6 +115,11 @@ pub fn encode(position: Position, body: Body<'_>) -> Vec<u8> {
 /// # Errors
 /// When the bytes are not exactly what [`encode`] wrote for that index.
 pub fn decode(index: u64, bytes: &[u8]) -> Result<Record, BadRecord> {
+    decode_with(index, bytes, |body| format::decode(body).ok())
+}
+
+/// Decodes a record whose membership is read by `voters`. Nothing else of a record differs between the formats.
+pub(crate) fn decode_with(index: u64, bytes: &[u8], voters: fn(&[u8]) -> Option<Voters>) -> Result<Record, BadRecord> {
     if bytes.len() < HEAD_BYTES + CHECKSUM_BYTES {
         return Err(BadRecord::Short(bytes.len()));
     }
@@ -134,7 +139,7 @@ pub fn decode(index: u64, bytes: &[u8]) -> Result<Record, BadRecord> {
         0 if body.is_empty() => Payload::Blank,
         0 => return Err(BadRecord::Body),
         1 => Payload::Entry(body.to_vec()),
-        2 => Payload::Membership(format::decode(body).ok().ok_or(BadRecord::Body)?),
+        2 => Payload::Membership(voters(body).ok_or(BadRecord::Body)?),
         other => return Err(BadRecord::Kind(other)),
     };
     Ok(Record { position, payload })

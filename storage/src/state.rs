@@ -15,7 +15,11 @@ use std::{
     },
 };
 
-use model::{State, archive, format, history::Undo, table::RowChange};
+use model::{
+    State, archive, format,
+    history::Undo,
+    table::{LoadError, RowChange, row_hash},
+};
 use rocksdb::{
     ColumnFamily, DB, Direction, FlushOptions, IteratorMode, WriteBatch, WriteOptions, checkpoint::Checkpoint,
 };
@@ -32,9 +36,9 @@ mod history;
 
 pub use history::Frozen;
 
-const APPLIED: &[u8] = b"applied";
-const MEMBERSHIP: &[u8] = b"membership";
-const HASH: &[u8] = b"hash";
+pub(crate) const APPLIED: &[u8] = b"applied";
+pub(crate) const MEMBERSHIP: &[u8] = b"membership";
+pub(crate) const HASH: &[u8] = b"hash";
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "state-";
 
@@ -286,16 +290,26 @@ impl Tables {
         }
         let mut failed = None;
         let rows = self.rows().map_while(|row| row.map_err(|e| failed = Some(e)).ok());
-        let state = State::load(rows.take_while(|(table, ..)| *table != archive::TABLE))
-            .map_err(|e| StorageError::Rows(e.to_string()));
+        let state = State::load(rows.take_while(|(table, ..)| *table != archive::TABLE));
         if let Some(error) = failed {
             return Err(error);
         }
-        let state = state?;
+        let state = state.map_err(|error| self.unreadable(&error, marks.hash))?;
         if state.hash() != marks.hash {
             return Err(StorageError::Rows("they are not of the hash that was stored with them".into()));
         }
         Ok(Loaded { state, applied: marks.applied, membership: marks.membership })
+    }
+
+    /// Tells why a row does not load. Rows that still have their stored hash are as a later version wrote them.
+    fn unreadable(&self, error: &LoadError, hash: [u8; 16]) -> StorageError {
+        let stored = self.rows().map_while(Result::ok).take_while(|(table, ..)| *table != archive::TABLE);
+        let sum = stored.fold(0_u128, |sum, (table, key, row)| sum.wrapping_add(row_hash(table, &key, &row)));
+        if sum.to_le_bytes() == hash {
+            StorageError::Unknown { what: "the state".into(), reason: error.to_string() }
+        } else {
+            StorageError::Rows(error.to_string())
+        }
     }
 
     /// Returns the feature level of the rows.
@@ -377,9 +391,13 @@ impl Tables {
     }
 
     fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        let value = self.db.get_pinned_cf(self.meta_family(), key).map_err(StorageError::database(&self.path))?;
-        let damaged = || StorageError::damaged(format!("the state tables' '{}'", String::from_utf8_lossy(key)));
-        value.map(|bytes| format::decode(&bytes).ok().ok_or_else(damaged)).transpose()
+        let what = || format!("the state tables' '{}'", String::from_utf8_lossy(key));
+        let decode = |bytes: Vec<u8>| format::decode(&bytes).map_err(|error| StorageError::value(what(), error));
+        self.encoded_meta(key)?.map(decode).transpose()
+    }
+
+    pub(crate) fn encoded_meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.db.get_cf(self.meta_family(), key).map_err(StorageError::database(&self.path))
     }
 
     fn rows_family(&self) -> &ColumnFamily {

@@ -43,7 +43,8 @@ pub enum AgentCommand {
         #[arg(long, value_name = "TOKEN")]
         token: String,
     },
-    /// Makes a stopped agent trust the controllers that issued the token, after the cloud's recovery key was replaced
+    /// Makes a stopped agent trust the controllers that issued the token, after the cloud's recovery key was replaced or
+    /// its data was converted from format 0
     #[command(after_help = "The host keeps its id, machines and images. One token serves all hosts.\n\n\
                       Example:\n  trefoil agent rejoin --data /var/lib/trefoil/agent --token @token")]
     Rejoin {

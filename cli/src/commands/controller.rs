@@ -35,8 +35,8 @@ pub enum ControllerCommand {
         /// With --from-backup: recovery key that 'controller init' printed when the cloud was created, or @FILE
         #[arg(long, value_name = "KEY", requires = "from_backup", group = "root")]
         recovery_key: Option<String>,
-        /// With --from-backup: create a new recovery key, because the old one is lost; each host must then run 'trefoil agent
-        /// rejoin'
+        /// With --from-backup: create a new recovery key, because the old one is lost or the backup is of format 0; each
+        /// host must then run 'trefoil agent rejoin'
         #[arg(long, requires = "from_backup", group = "root")]
         new_recovery_key: bool,
     },

@@ -44,6 +44,7 @@ mod claim;
 mod conntrack;
 mod dhcp;
 mod exit;
+mod format0;
 mod gateway;
 mod guard;
 mod kernel;

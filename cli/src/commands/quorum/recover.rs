@@ -25,14 +25,25 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
     let Some(fenced) = fenced.or_else(|| alone(&data, root.as_ref())) else {
         let survivor = controller::survivor(&data)?;
         output::print(format, &told(&survivor), || describe(&survivor))?;
-        ensure!(!survivor.others.is_empty(), "it is alone in its quorum: there is nothing to recover, run it");
+        let is_current = survivor.format > 0;
+        if survivor.others.is_empty() {
+            ensure!(is_current, "nothing was converted yet; add --new-recovery-key");
+            bail!("it is alone in its quorum: there is nothing to recover, run it");
+        }
+        let key = match root {
+            Some(Root::New) => "",
+            _ if is_current => " --recovery-key KEY",
+            _ => " --new-recovery-key",
+        };
         bail!(
-            "nothing was recovered yet; when none of the others runs or can ever run again, add --i-have-fenced {} \
-             --recovery-key KEY",
+            "nothing was recovered yet; when none of the others runs or can ever run again, add --i-have-fenced {}{key}",
             list(&survivor.others)
         );
     };
-    let root = root.context("--recovery-key is missing: hosts obey the new quorum only because of it")?;
+    let root = root.context(
+        "--recovery-key is missing: hosts obey the new quorum only because of it; if it is lost, or the cloud is of format 0 and \
+         has none, give --new-recovery-key",
+    )?;
     let args = RecoverArgs { data: data.clone(), fenced: fenced.into_iter().collect(), recovery: root.key() };
     let Recovered { survivor, ca_pem, recovery_key } = controller::recover(args).await?;
     if recovery_key.is_some() {
@@ -76,6 +87,7 @@ fn describe(survivor: &Survivor) -> String {
             ("log", format!("last {}, term {}, known as agreed {}", survivor.last, survivor.term, survivor.applied)),
             ("last change", moment_text(survivor.at_millis)),
             ("cluster epoch", survivor.epoch.to_string()),
+            ("format found", survivor.format.to_string()),
         ],
         None,
     )
@@ -91,6 +103,7 @@ fn told(survivor: &Survivor) -> serde_json::Value {
         "last_change_millis": survivor.at_millis,
         "others": survivor.others,
         "epoch": survivor.epoch,
+        "format": survivor.format,
     })
 }
 
