@@ -12,8 +12,9 @@ use serde_json::Value;
 /// Crates of this workspace that each one may import. Tests may import what they like.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("model", &[]),
-    ("api", &["model"]),
-    ("storage", &["model"]),
+    ("format0", &["model"]),
+    ("api", &["model", "format0"]),
+    ("storage", &["model", "format0"]),
     ("raft", &["model", "storage", "api"]),
     ("nodeagent", &["model", "api", "storage"]),
     ("director", &[]),
@@ -31,8 +32,13 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 const MODEL_MAY_USE: &[&str] = &["serde", "thiserror", "blake3"];
 
 /// Pairs of an external crate and the only workspace crate that may depend on it.
-const SEALED: &[(&str, &str)] =
-    &[("openraft", "raft"), ("rocksdb", "storage"), ("virt", "nodeagent"), ("rtnetlink", "nodeagent")];
+const SEALED: &[(&str, &str)] = &[
+    ("openraft", "raft"),
+    ("rocksdb", "storage"),
+    ("virt", "nodeagent"),
+    ("rtnetlink", "nodeagent"),
+    ("postcard", "format0"),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace").to_owned()
@@ -207,6 +213,20 @@ fn the_manual_names_log_lines_that_are_written() {
     let sources = all_sources();
     let unknown: Vec<_> = lines.iter().filter(|line| !sources.iter().any(|(_, text)| text.contains(*line))).collect();
     assert!(!lines.is_empty() && unknown.is_empty(), "no source says {unknown:?}");
+}
+
+/// systemd refuses a socket of any family that the unit does not list, and no lab has units.
+#[test]
+fn the_agents_unit_allows_every_socket_that_it_opens() {
+    let unit = std::fs::read_to_string(root().join("packaging/systemd/trefoil-agent.service")).expect("a unit");
+    let allowed = unit.lines().find_map(|line| line.strip_prefix("RestrictAddressFamilies=")).expect("a list");
+    let mut opened = Vec::new();
+    for (_, text) in sources(&root().join("nodeagent/src")) {
+        let families = text.split("socket(AddressFamily::").skip(1).filter_map(|rest| rest.split(',').next());
+        opened.extend(families.map(|family| format!("AF_{}", family.to_uppercase())));
+    }
+    let refused: Vec<_> = opened.iter().filter(|family| !allowed.split(' ').any(|word| word == *family)).collect();
+    assert!(!opened.is_empty() && refused.is_empty(), "the unit lacks {refused:?}");
 }
 
 /// Fails, and lists the files, if `wrong` is true for any source file.
