@@ -38,11 +38,18 @@ pub async fn act(
     let name = step.to_string();
     let outcome = AssertUnwindSafe(perform(host, assignment, step, job)).catch_unwind().await;
     let outcome = outcome.unwrap_or_else(|_| Err(cut_short()));
-    outcome.map_err(|Fault { kind, reason }| {
-        let reason =
-            reason.chars().map(|c| if c.is_control() { ' ' } else { c }).take(REASON_CHARS).collect::<String>();
-        Fault { kind, reason: format!("{name}: {reason}") }
-    })
+    outcome.map_err(|Fault { kind, reason }| Fault { kind, reason: format!("{name}: {}", shortened(&reason)) })
+}
+
+/// Returns a reason as one line within the limit. It cuts the middle, because libvirt and QEMU name the cause last.
+fn shortened(reason: &str) -> String {
+    let mut chars: Vec<char> = reason.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if chars.len() > REASON_CHARS {
+        let head = REASON_CHARS / 3;
+        let tail = chars.len() - (REASON_CHARS - head - 1);
+        chars.splice(head..tail, ['…']);
+    }
+    chars.into_iter().collect()
 }
 
 async fn perform(
@@ -315,4 +322,18 @@ fn mistake(what: &str) -> Fault {
 
 pub fn fault(kind: FaultKind, reason: impl ToString) -> Fault {
     Fault { kind, reason: reason.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_reason_keeps_its_beginning_and_its_end() {
+        let long = shortened(&format!("cannot start:\n{} Permission denied", "ü".repeat(1000)));
+        assert!(long.starts_with("cannot start: ü") && long.ends_with("ü Permission denied"), "{long}");
+        assert_eq!(long.chars().count(), REASON_CHARS);
+        let fits = "x".repeat(REASON_CHARS);
+        assert_eq!(shortened(&fits), fits);
+    }
 }
