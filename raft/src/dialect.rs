@@ -15,10 +15,10 @@ openraft::declare_raft_types!(
 );
 
 pub type Raft = openraft::Raft<TypeConfig, crate::machine::Machine>;
-pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
-pub type Vote = openraft::alias::VoteOf<TypeConfig>;
-pub type Entry = openraft::alias::EntryOf<TypeConfig>;
+pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub type LogId = openraft::LogId<LeaderId>;
+pub type Vote = openraft::Vote<LeaderId>;
+pub type Entry = openraft::Entry<LeaderId, EntryPayload<EncodedEntry, u64, BasicNode>>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, BasicNode>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;

@@ -39,6 +39,19 @@ impl LogAdapter {
         Self { log, tail: Arc::default(), tables }
     }
 
+    /// Waits until everything that was written so far is durable.
+    pub async fn sync(&self) -> io::Result<()> {
+        self.durable(|log, done| log.append([], done)).await
+    }
+
+    /// Stops all syncs, as a slow disk would, until the result is dropped.
+    #[cfg(test)]
+    pub fn stall(&self) -> std::sync::mpsc::Sender<()> {
+        let (resume, resumed) = std::sync::mpsc::channel();
+        self.log.append([], Box::new(move |_| resumed.iter().for_each(drop))).unwrap();
+        resume
+    }
+
     fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, io::Error> {
         if let Some(entries) = self.tail().read(&range, max_bytes) {
             return Ok(entries);

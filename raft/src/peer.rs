@@ -32,7 +32,7 @@ use tonic::{
 use crate::{
     dialect::{Snapshot, TypeConfig, Vote},
     proto::{Frame, peer_client::PeerClient},
-    wire::{self, Answer, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
+    wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
 };
 
 /// Timeout for a connection. Controllers are milliseconds apart; a full handshake on a busy machine takes some tens.
@@ -202,7 +202,7 @@ impl Connection {
     {
         // Wait for the first request before connecting, because openraft applies its back-off only while it produces that request.
         // Otherwise it would retry a refused connection at once, tens of thousands of times a second.
-        let mut input = input.map(|request| wire::encode(&request));
+        let mut input = input.map(|request| wire::encode(&AppendRequest::from(request)));
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
@@ -216,7 +216,7 @@ impl Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(stream::unfold((self, input), |(connection, mut input)| async {
-            let request = wire::encode(&input.next().await?);
+            let request = wire::encode(&AppendRequest::from(input.next().await?));
             Some((connection.heartbeat(request).await, (connection, input)))
         }))
     }
@@ -269,7 +269,7 @@ type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCErro
 
 fn appended(frame: Result<Frame, Status>) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
     let frame = frame.map_err(|status| rpc_error(&status))?;
-    wire::decode_answer::<StreamAppendResult<TypeConfig>>(&frame).map_err(|status| network(&status))
+    wire::decode_answer::<AppendAnswer>(&frame).map(Into::into).map_err(|status| network(&status))
 }
 
 impl NetStreamAppend<TypeConfig> for Connection {
@@ -294,8 +294,8 @@ impl NetVote<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Call::Vote(request), &option).await? {
-            Answer::Vote(response) => Ok(response),
+        match self.call(Call::Vote(request.into()), &option).await? {
+            Answer::Vote(answer) => Ok(answer.into()),
             _ => Err(misunderstood()),
         }
     }
@@ -306,8 +306,8 @@ impl NetVote<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Call::PreVote(request), &option).await? {
-            Answer::Vote(response) => Ok(response),
+        match self.call(Call::PreVote(request.into()), &option).await? {
+            Answer::Vote(answer) => Ok(answer.into()),
             _ => Err(misunderstood()),
         }
     }
@@ -319,8 +319,8 @@ impl NetTransferLeader<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Call::Transfer(request), &option).await? {
-            Answer::Transfer(response) => Ok(response),
+        match self.call(Call::Transfer(request.into()), &option).await? {
+            Answer::Transfer(answer) => Ok(answer.map_err(Into::into)),
             _ => Err(misunderstood()),
         }
     }
@@ -343,7 +343,8 @@ impl NetSnapshot<TypeConfig> for Connection {
             reply = send => reply.map_err(|elapsed| StreamingError::Network(NetworkError::new(&elapsed)))?,
         };
         let frame = reply.map_err(|status| StreamingError::from(rpc_error(&status)))?;
-        wire::decode_answer::<SnapshotAnswer>(frame.get_ref()).map_err(|status| network(&status).into())
+        let answer: SnapshotAnswer = wire::decode_answer(frame.get_ref()).map_err(|status| network(&status))?;
+        Ok(SnapshotResponse::new(answer.vote.into()))
     }
 }
 
@@ -361,7 +362,7 @@ impl NetBackoff<TypeConfig> for Connection {
 fn snapshot_frames(vote: Vote, snapshot: storage::snapshot::Snapshot) -> ReceiverStream<Frame> {
     let (sender, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
-        let head = SnapshotHead { vote, manifest: snapshot.manifest().clone() };
+        let head = SnapshotHead { vote: vote.into(), manifest: snapshot.manifest().clone() };
         if sender.blocking_send(wire::encode(&head)).is_err() {
             return;
         }

@@ -143,7 +143,7 @@ impl Replica {
         let peers = Peers::new(client_tls(&config.credentials).to(PEER_NAME).judged(trust.judge()));
         let log = LogAdapter::new(log, tables);
         let id = config.id.0;
-        let raft = Raft::new(id, Arc::new(settings), peers.clone(), log, machine.clone()).await;
+        let raft = Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine.clone()).await;
         let raft = raft.map_err(|e| OpenError::Start(e.to_string()))?;
         let (reads, readers) = mpsc::channel(READ_QUEUE);
         let (appends, to_append) = mpsc::channel(APPEND_QUEUE);
@@ -156,6 +156,7 @@ impl Replica {
             knows: config.knows,
             fenced,
             raft,
+            log,
             machine,
             peers,
             on_failure,
@@ -265,11 +266,7 @@ impl Replica {
     /// was in the log before the question. Returns false with another leader, without a majority, or without an
     /// answer in time.
     pub async fn confirm_leadership(&self) -> bool {
-        let Some(index) = self.core.confirm().await else { return false };
-        let mut applied = self.core.machine.watch_applied();
-        let caught_up =
-            tokio::time::timeout(crate::linear::READ_DEADLINE, applied.wait_for(|applied| *applied >= index));
-        matches!(caught_up.await, Ok(Ok(_)))
+        self.core.confirm_leadership().await
     }
 
     /// Reads this replica's state, which may be old: see [`Self::linearize`] and [`Self::stale_age`]. Keep `f` short,
@@ -498,3 +495,6 @@ fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
     };
     settings.validate().map_err(|e| OpenError::Timing(e.to_string()))
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@ use std::{pin::Pin, time::Duration};
 use api::tls::Holder;
 use futures::{Stream, StreamExt, future};
 use model::ControllerId;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use tokio::time::Instant;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -14,7 +14,7 @@ use tonic::{
 
 use crate::{
     core::{Core, SharedCore},
-    dialect::TypeConfig,
+    dialect::{Snapshot, TypeConfig, Vote},
     error::ReadError,
     linear::READ_DEADLINE,
     machine,
@@ -23,7 +23,7 @@ use crate::{
         peer_server::{Peer, PeerServer},
     },
     succession::Watched,
-    wire::{self, Answer, Call, MAX_FRAME_BYTES, SnapshotHead},
+    wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
 };
 
 /// Service for the controller's server: `Server::builder().add_service(replica.service())`.
@@ -67,7 +67,7 @@ impl Peer for Serve {
         // End the stream at the first message that is not the leader's own; the leader then begins a new one. A
         // stream can outlast its sender's membership, so check the sender again whenever its vote changes.
         let decode = move |frame: Result<Frame, Status>| {
-            let request = wire::decode_call::<AppendEntriesRequest<TypeConfig>>(&frame.ok()?).ok()?;
+            let request = wire::decode_call::<AppendRequest>(&frame.ok()?).ok()?.checked()?;
             if believed != Some(request.vote) {
                 member(&asking, &holder).ok()?;
                 believed = Some(request.vote);
@@ -83,7 +83,7 @@ impl Peer for Serve {
                 if result.is_ok() {
                     core.heard_from_leader();
                 }
-                Ok(wire::encode::<StreamAppendResult<TypeConfig>>(&result))
+                Ok(wire::encode(&AppendAnswer::from(result)))
             }
             Err(fatal) => Err(Status::unavailable(fatal.to_string())),
         });
@@ -101,17 +101,17 @@ impl Peer for Serve {
         let mut frames = request.into_inner();
         let first = frames.next().await.ok_or_else(|| Status::invalid_argument("the snapshot has no head"))??;
         let head: SnapshotHead = wire::decode_call(&first)?;
-        if head.vote.leader_id().node_id != peer.0 {
+        let vote = Vote::from(head.vote);
+        if vote.leader_id().node_id != peer.0 {
             return Err(Status::permission_denied("the snapshot is not of the leader that sends it"));
         }
         let snapshot = self.receive(head.manifest, frames).await?;
         let snapshot = machine::with_meta(snapshot).map_err(|e| Status::invalid_argument(e.to_string()))?;
         // The transfer may have taken long, so check the membership again.
         member(&self.core, &holder)?;
-        let installed = self.core.raft.install_full_snapshot(head.vote, snapshot).await;
-        let answer = installed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let vote = self.core.install_snapshot(vote, snapshot).await?;
         self.core.heard_from_leader();
-        Ok(Response::new(wire::encode(&answer)))
+        Ok(Response::new(wire::encode(&SnapshotAnswer { vote: vote.into() })))
     }
 }
 
@@ -125,16 +125,20 @@ impl Serve {
         };
         Ok(match call {
             Call::Vote(request) => {
+                let request = VoteRequest::<TypeConfig>::from(request);
                 own(request.vote.leader_id().node_id)?;
-                Answer::Vote(core.raft.vote(request).await.map_err(|e| unavailable(&e))?)
+                Answer::Vote(core.raft.vote(request).await.map_err(|e| unavailable(&e))?.into())
             }
             Call::PreVote(request) => {
+                let request = VoteRequest::<TypeConfig>::from(request);
                 own(request.vote.leader_id().node_id)?;
-                Answer::Vote(core.raft.pre_vote(request).await.map_err(|e| unavailable(&e))?)
+                Answer::Vote(core.raft.pre_vote(request).await.map_err(|e| unavailable(&e))?.into())
             }
             Call::Transfer(request) => {
+                let request = TransferLeaderRequest::<TypeConfig>::from(request);
                 own(request.from_leader().leader_id().node_id)?;
-                Answer::Transfer(core.raft.handle_transfer_leader(request).await.map_err(|e| unavailable(&e))?)
+                let answer = core.raft.handle_transfer_leader(request).await.map_err(|e| unavailable(&e))?;
+                Answer::Transfer(answer.map_err(Into::into))
             }
             Call::Propose { proposals, millis } => {
                 Answer::Propose(core.propose_for_follower(proposals, Duration::from_millis(millis)).await)
@@ -171,6 +175,18 @@ impl Serve {
                 future::pending::<()>().await;
             }
         }
+    }
+}
+
+impl Core {
+    /// Installs a leader's snapshot, and returns this replica's vote. When it returns, all that the snapshot covers is durable here.
+    pub async fn install_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
+        let answer = installed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        // openraft skips a snapshot whose entries are committed in the log already, and answers before they are synced. The leader
+        // would count entries that a power cut can still take from this replica.
+        self.log.sync().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(answer.vote)
     }
 }
 

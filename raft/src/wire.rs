@@ -1,28 +1,30 @@
 //! Messages between controllers, in the frames of `proto/raft.proto`.
 
 use model::format::{self, FormatError};
-use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use storage::snapshot::Manifest;
 use tonic::Status;
 
 use crate::{
-    dialect::{TypeConfig, Vote},
     error::{MembershipError, ProposeError, ReadError},
     membership::Change,
     propose::{Committed, Proposal},
     proto::Frame,
     status::Report,
 };
+pub use consensus::{AppendAnswer, AppendRequest, SnapshotAnswer};
+use consensus::{TransferAnswer, TransferRequest, Vote, VoteAnswer, VoteRequest};
+
+mod consensus;
 
 /// The largest message: a replicated batch is about 2 MiB, a forwarded one is bounded by the proposals in it.
 pub const MAX_FRAME_BYTES: usize = 32 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub enum Call {
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    Transfer(TransferLeaderRequest<TypeConfig>),
+    Vote(VoteRequest),
+    PreVote(VoteRequest),
+    Transfer(TransferRequest),
     /// Proposals that a follower forwards. `millis` is how long the proposers will still wait.
     Propose {
         proposals: Vec<Proposal>,
@@ -35,8 +37,8 @@ pub enum Call {
 
 #[derive(Serialize, Deserialize)]
 pub enum Answer {
-    Vote(VoteResponse<TypeConfig>),
-    Transfer(TransferLeaderResponse<TypeConfig>),
+    Vote(VoteAnswer),
+    Transfer(TransferAnswer),
     Propose(Vec<Result<Committed, ProposeError>>),
     ReadIndex(Result<u64, ReadError>),
     Change(Result<(), MembershipError>),
@@ -49,8 +51,6 @@ pub struct SnapshotHead {
     pub vote: Vote,
     pub manifest: Manifest,
 }
-
-pub type SnapshotAnswer = SnapshotResponse<TypeConfig>;
 
 pub fn encode<T: Serialize>(message: &T) -> Frame {
     Frame { body: format::encode(message).into() }
@@ -75,3 +75,6 @@ pub fn decode_answer<T: DeserializeOwned>(frame: &Frame) -> Result<T, Status> {
 fn unclear(error: FormatError) -> Status {
     Status::invalid_argument(format!("the message cannot be read: {error}"))
 }
+
+#[cfg(test)]
+mod tests;
