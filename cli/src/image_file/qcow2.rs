@@ -5,9 +5,9 @@
 //! An image that refers to other files (a backing file, external data) is refused. The cloud would get only a part of a disk, or
 //! would let a guest read a host's files.
 
-use std::{fs::File, os::unix::fs::FileExt};
+use std::{collections::BTreeSet, fs::File, os::unix::fs::FileExt};
 
-use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, SECTOR};
+use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, SECTOR, tool::unreadable};
 
 const MAGIC: [u8; 4] = *b"QFI\xfb";
 /// Incompatible features of version 3.
@@ -21,6 +21,8 @@ const COMPRESSED: u64 = 1 << 62;
 const ZERO: u64 = 1;
 /// Number of subclusters per cluster with extended L2 entries. Each subcluster may be present or absent.
 const SUBCLUSTERS: u64 = 32;
+/// Largest L1 table or refcount table, each of which is read whole. QEMU opens no image with a larger one.
+const MOST_TABLE_BYTES: u64 = 32 << 20;
 
 struct Header {
     virtual_bytes: u64,
@@ -42,7 +44,7 @@ pub fn is_one(head: &[u8]) -> bool {
 /// Why the cloud cannot take it.
 pub fn judge(head: &[u8], file: &File, size_bytes: u64) -> Result<ImageFile, String> {
     let header = header(head, size_bytes)?;
-    let end = header.end(file, size_bytes).map_err(|e| format!("cannot be read: {e}"))?;
+    let end = header.end(file, size_bytes)?;
     if end > size_bytes {
         return Err(format!("is cut off: it has {size_bytes} bytes, and {end} are in its tables; download it again"));
     }
@@ -73,7 +75,8 @@ fn header(head: &[u8], size_bytes: u64) -> Result<Header, String> {
     }
     let sane = (9..=21).contains(&cluster_bits) && virtual_bytes > 0 && virtual_bytes <= MAX_VIRTUAL_BYTES;
     let extended = features & EXTENDED_L2 != 0;
-    let l1_end = l1_offset.checked_add(u64::from(l1_entries) * 8);
+    let l1_bytes = u64::from(l1_entries) * 8;
+    let l1_end = l1_offset.checked_add(l1_bytes);
     // Each L1 entry points to one cluster of L2 entries. An L2 entry takes 8 bytes (16 if extended) and maps one cluster of the
     // disk.
     let needed = || virtual_bytes.div_ceil(1 << (2 * cluster_bits - 3 - u32::from(extended)));
@@ -81,24 +84,31 @@ fn header(head: &[u8], size_bytes: u64) -> Result<Header, String> {
         return Err("has a qcow2 header that makes no sense, or is cut off".into());
     }
     let (refcounts_offset, refcounts_clusters) = (long(48)?, word(56)?);
+    if l1_bytes.max(u64::from(refcounts_clusters) << cluster_bits) > MOST_TABLE_BYTES {
+        return Err("has a qcow2 header that makes no sense: a table is larger than QEMU allows".into());
+    }
     Ok(Header { virtual_bytes, cluster_bits, extended, l1_offset, l1_entries, refcounts_offset, refcounts_clusters })
 }
 
 impl Header {
     /// Returns the file offset just after the last byte that the tables refer to. Ignores the parts of tables that are missing from
     /// the file.
-    fn end(&self, file: &File, size_bytes: u64) -> std::io::Result<u64> {
+    fn end(&self, file: &File, size_bytes: u64) -> Result<u64, String> {
         let cluster = 1 << self.cluster_bits;
         let mut end = 0;
         let refcounts_bytes = u64::from(self.refcounts_clusters) << self.cluster_bits;
-        for (offset, bytes) in
-            [(self.l1_offset, u64::from(self.l1_entries) * 8), (self.refcounts_offset, refcounts_bytes)]
+        for (offset, bytes, is_l1) in
+            [(self.l1_offset, u64::from(self.l1_entries) * 8, true), (self.refcounts_offset, refcounts_bytes, false)]
         {
-            let tables = entries(file, offset, bytes, size_bytes)?.into_iter().map(|entry| entry & OFFSET);
             end = end.max(offset.saturating_add(bytes));
-            for table in tables.filter(|table| *table != 0) {
+            // Tables that are distinct and aligned do not overlap, so no entries can make this read more than the file has.
+            let tables = entries(file, offset, bytes, size_bytes)?.into_iter().map(|entry| entry & OFFSET);
+            for table in tables.filter(|table| *table != 0).collect::<BTreeSet<_>>() {
+                if !table.is_multiple_of(cluster) {
+                    return Err(format!("is damaged: its table at byte {table} does not begin with a cluster"));
+                }
                 end = end.max(table + cluster);
-                if offset == self.l1_offset {
+                if is_l1 {
                     end = end.max(self.end_of_data(&entries(file, table, cluster, size_bytes)?));
                 }
             }
@@ -133,10 +143,10 @@ impl Header {
 }
 
 /// Reads a table, or as much of it as is in the file.
-fn entries(file: &File, offset: u64, bytes: u64, size_bytes: u64) -> std::io::Result<Vec<u64>> {
+fn entries(file: &File, offset: u64, bytes: u64, size_bytes: u64) -> Result<Vec<u64>, String> {
     let there = bytes.min(size_bytes.saturating_sub(offset)) / 8 * 8;
     let mut table = vec![0; there as usize];
-    file.read_exact_at(&mut table, offset)?;
+    file.read_exact_at(&mut table, offset).map_err(unreadable)?;
     Ok(table.chunks_exact(8).map(|entry| u64::from_be_bytes(entry.try_into().expect("eight bytes"))).collect())
 }
 
@@ -186,6 +196,34 @@ mod tests {
         assert!(told(&header()[..30], 30).unwrap_err().contains("cut off"));
         assert!(told(&header(), 104).unwrap_err().contains("cut off"));
         assert!(inspect(Path::new("/missing"), None).is_err());
+    }
+
+    #[test]
+    fn no_table_is_read_that_is_larger_than_qemu_allows() {
+        // The first bytes of the number of L1 entries, and of the number of clusters of the refcount table.
+        for at in [36, 56] {
+            let mut bytes = header();
+            bytes[at] = 0xff;
+            assert!(told(&bytes, 1 << 40).unwrap_err().contains("larger than QEMU allows"), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_the_file_is_read_again_and_again() {
+        const CLUSTER: u64 = 2 << 20;
+        const ENTRIES: u32 = 1 << 18;
+        // An L1 table that names half a tebibyte of L2 tables, in a file of a few mebibytes.
+        let with_tables = |step: u64| {
+            let mut bytes = header();
+            bytes[23] = 21;
+            bytes[36..40].copy_from_slice(&ENTRIES.to_be_bytes());
+            bytes[40..48].copy_from_slice(&CLUSTER.to_be_bytes());
+            bytes.resize(CLUSTER as usize, 0);
+            bytes.extend((0..u64::from(ENTRIES)).flat_map(|n| (2 * CLUSTER + n % 4096 * step).to_be_bytes()));
+            told(&bytes, 4 * CLUSTER)
+        };
+        assert!(with_tables(0).is_ok());
+        assert!(with_tables(SECTOR).unwrap_err().contains("does not begin with a cluster"));
     }
 
     /// Tests images made by QEMU, both complete and truncated at any point.
