@@ -13,7 +13,7 @@ pub fn run(input: &[u8]) -> bool {
 pub fn seeds() -> Vec<Vec<u8>> {
     let disk = |length: usize, fields: &[(usize, &[u8])]| {
         let mut bytes = vec![0; length];
-        for (at, field) in [(0, &b"code"[..]), (510, &[0x55, 0xaa])].iter().chain(fields) {
+        for (at, field) in [(0, &b"code"[..]), (510, &[0x55, 0xaa][..])].iter().chain(fields) {
             bytes[*at..][..field.len()].copy_from_slice(field);
         }
         bytes

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use api::quorum_backup::{self, BackupError, Header};
 use model::{
-    State, Timestamp, archive,
+    State, Timestamp, Vm, archive,
     format::{decode, encode},
     table::RowChange,
 };
@@ -19,9 +19,20 @@ const ROWS: u8 = 1;
 
 /// Without the archive and the cached replies, which no invariant reads and which would take most of the time.
 static GOLDEN: LazyLock<Vec<Row>> = LazyLock::new(|| {
+    const VMS: u8 = 9;
     const REQUESTS: u8 = 15;
-    golden::rows().filter(|(table, ..)| ![archive::TABLE, REQUESTS].contains(table)).collect()
+    let rows = golden::rows().filter(|(table, ..)| ![archive::TABLE, REQUESTS].contains(table));
+    rows.map(|(table, key, row)| (table, key, if table == VMS { with_two_epochs(&row) } else { row })).collect()
 });
+
+/// The golden migration has one epoch at both ends. That breaks an invariant, and would hide the later ones from the fuzzer.
+fn with_two_epochs(row: &[u8]) -> Vec<u8> {
+    let mut vm: Vm = decode(row).expect("a golden row");
+    if let Some(migration) = &mut vm.migration {
+        migration.other.epoch = 0;
+    }
+    encode(&vm)
+}
 
 pub fn run(input: &[u8]) -> bool {
     match input {
