@@ -1,7 +1,7 @@
 //! Protocols between controllers, agents and users, and a client that survives failovers.
 
 /// Generated from `proto/trefoil.proto`: first the messages and servers, then the clients, which decode with another codec.
-#[allow(clippy::all)]
+#[allow(clippy::all, deprecated)]
 pub mod proto {
     tonic::include_proto!("trefoil.v1");
     include!(concat!(env!("OUT_DIR"), "/clients/trefoil.v1.rs"));
@@ -51,6 +51,7 @@ pub mod beat;
 pub mod client;
 pub mod codec;
 pub mod error;
+pub mod former;
 pub mod invoice;
 pub mod listen;
 pub mod patience;

@@ -13,6 +13,7 @@ pub mod controller;
 pub mod doctor;
 pub mod flavor;
 pub mod floating_ip;
+pub mod former;
 pub mod gateway;
 pub mod image;
 pub mod invoice;
@@ -134,6 +135,8 @@ pub enum Command {
     #[cfg(feature = "agent")]
     #[command(subcommand)]
     Agent(agent::AgentCommand),
+    #[command(flatten)]
+    Former(former::FormerCommand),
 }
 
 impl Command {
@@ -193,6 +196,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Watch(args) => watch::run(args, &context()?).await,
         Command::Authority(command) => authority::run(command, &context()?).await,
         Command::Quorum(command) => quorum::run(command, context, format).await,
+        Command::Former(command) => former::run(command, &context()?).await,
         #[cfg(any(feature = "controller", feature = "agent"))]
         Command::Doctor(args) => doctor::run(&args, format),
         #[cfg(feature = "controller")]

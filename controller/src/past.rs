@@ -26,7 +26,7 @@ use crate::{
 const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum"];
 /// The calls that read only the present, and why. All other calls that read use only tables with a history.
 const PRESENT: &[(&[&str], &str)] = &[
-    (&["GetParameter", "ListParameters"], "parameters have no history"),
+    (&["GetParameter", "ListParameters", "GetTag", "ListTags"], "parameters have no history"),
     (&["GetUpload"], "uploads have no history"),
     (&["GetBill"], "a bill has a period of its own"),
     (&["ListAudit", "GetVmHistory"], "this is a list of past changes already"),

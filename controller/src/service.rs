@@ -16,6 +16,7 @@ mod balancer;
 mod bill;
 mod disk;
 mod floating;
+mod former;
 mod gateway;
 mod grpc;
 pub(crate) mod guest;

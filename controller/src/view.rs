@@ -37,6 +37,8 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         status: vm.status().to_string(),
         reason: vm.reason.clone(),
         flavor: vm.flavor.clone(),
+        #[allow(deprecated)]
+        template: vm.flavor.clone(),
         image: image_name(state, vm.image, vm.tenant),
         node: node.map(|node| node.name.clone()).unwrap_or_default(),
         floating_ip: state.floating_ip_of(vm.id).map(|row| row.ip.to_string()).unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! `trefoil completion`: lets a shell complete nouns, verbs and options.
 
 use api::error::ApiError;
-use clap::{Args, CommandFactory};
+use clap::{Args, Command, CommandFactory};
 use clap_complete::Shell;
 use cli::output;
 
@@ -18,6 +18,13 @@ pub struct CompletionArgs {
 
 pub fn run(args: &CompletionArgs) -> Result<(), ApiError> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "trefoil", &mut script);
+    clap_complete::generate(args.shell, &mut without_hidden_nouns(&Cli::command()), "trefoil", &mut script);
     output::write(&script)
+}
+
+/// `clap_complete` would offer hidden commands too.
+fn without_hidden_nouns(all: &Command) -> Command {
+    let shown = all.get_subcommands().filter(|noun| !noun.is_hide_set()).cloned();
+    let root = Command::new("trefoil").version(env!("CARGO_PKG_VERSION")).propagate_version(true);
+    root.args(all.get_arguments().cloned()).subcommands(shown)
 }

@@ -22,13 +22,13 @@ pub enum RecoveryCommand {
     #[command(after_help = "Example:\n  trefoil recovery list --output json")]
     List,
     /// Pauses automatic recovery: machines of lost nodes stay where they are
-    #[command(after_help = "Example:\n  trefoil recovery pause")]
+    #[command(alias = "disarm", after_help = "Example:\n  trefoil recovery pause")]
     Pause,
     /// Ends a rebuilding of the quorum: stops waiting for nodes that have not reported, and quarantines unknown guests
     #[command(after_help = "Example:\n  trefoil recovery settle")]
     Settle,
     /// Resumes automatic recovery, also when it was paused because many nodes were lost at once
-    #[command(after_help = "Example:\n  trefoil recovery resume")]
+    #[command(alias = "arm", after_help = "Example:\n  trefoil recovery resume")]
     Resume,
 }
 

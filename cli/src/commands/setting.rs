@@ -41,7 +41,8 @@ pub async fn run(command: SettingCommand, context: &Context) -> Result<(), ApiEr
                 ]
             };
             let header = &["NAME", ">VALUE", ">DEFAULT", "RANGE", "ABOUT"];
-            context.print(&reply, || Rows::new(header, reply.settings.iter().map(row)).render(None))
+            let table = || Rows::new(header, reply.settings.iter().map(row)).render(None);
+            context.print(&super::former::with_former_settings(&reply), table)
         }
     }
 }

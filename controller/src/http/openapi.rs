@@ -104,7 +104,8 @@ fn of_message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     if !schemas.contains_key(message.name()) {
         // The placeholder stops infinite recursion on a message that contains itself.
         schemas.insert(message.name().into(), Value::Null);
-        let fields: Schemas = message.fields().map(|field| (field.name().into(), of_field(&field, schemas))).collect();
+        let fields = message.fields().filter(|field| !is_deprecated(field));
+        let fields: Schemas = fields.map(|field| (field.name().into(), of_field(&field, schemas))).collect();
         let about = comment(&message.parent_file(), message.path());
         schemas[message.name()] = json!({ "type": "object", "description": about, "properties": fields });
     }
@@ -125,6 +126,10 @@ fn of_field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
     let mut schema = if field.is_list() { json!({ "type": "array", "items": one }) } else { one };
     schema["description"] = comment(&field.parent_file(), field.path()).into();
     schema
+}
+
+fn is_deprecated(field: &FieldDescriptor) -> bool {
+    field.field_descriptor_proto().options.as_ref().is_some_and(|options| options.deprecated())
 }
 
 fn link(name: &str) -> Value {

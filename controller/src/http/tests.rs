@@ -134,6 +134,7 @@ async fn monitors_get_metrics_and_programs_a_description() {
     let close = &document["paths"]["/v1/invoices"]["post"];
     assert!(close["description"].as_str().unwrap().contains("never changes"), "{close}");
     assert_eq!(document["components"]["schemas"]["Invoice"]["properties"]["lines"]["type"], "array");
+    assert!(["template", "brake", "Refounding"].iter().all(|former| !document.to_string().contains(former)));
 }
 
 #[tokio::test]
@@ -176,7 +177,8 @@ async fn a_member_is_refused_the_operators_calls_that_have_no_path() {
             }
         }
     }
-    assert_eq!(reached, ["StreamVms", "ImportImage", "ExportImage", "OpenScreen"]);
+    let former = ["SetTag", "GetTag", "ListTags", "DeleteTag", "ListTemplates"];
+    assert_eq!(reached, [&["StreamVms", "ImportImage", "ExportImage", "OpenScreen"][..], &former].concat());
 }
 
 #[tokio::test]

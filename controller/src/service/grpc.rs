@@ -189,7 +189,7 @@ calls! { |it, call|
     create_flavor(Flavor) -> Flavor = it.flavor_create(call).await;
     list_flavors(ListRequest) -> ListFlavorsReply = it.flavor_list(call).await;
     delete_flavor(NamedRef) -> Done = it.do_change("DeleteFlavor", call, operator::delete_flavor).await;
-    set_setting(Setting) -> Setting = it.setting_set(call).await;
+    set_setting(Setting) -> Setting = it.setting_set_by_any_name(call).await;
     list_settings(ListRequest) -> ListSettingsReply = it.setting_list(call).await;
 
     list_nodes(ListRequest) -> ListNodesReply = it.node_list(call).await;
@@ -220,6 +220,17 @@ calls! { |it, call|
     transfer_leader(ControllerRef) -> Done = it.quorum_transfer(call).await;
     get_authority(GetAuthorityRequest) -> AuthorityReply = it.authority_get(call).await;
     exchange_authority(Authority) -> AuthorityReply = it.authority_exchange(call).await;
+
+    // Deprecated: see `former`.
+    set_tag(SetTagRequest) -> Tag = it.tag_set(call).await;
+    get_tag(GetTagRequest) -> Tag = it.tag_get(call).await;
+    list_tags(ListRequest) -> ListTagsReply = it.tag_list(call).await;
+    delete_tag(DeleteTagRequest) -> Done = it.tag_delete(call).await;
+    create_template(Template) -> Template = it.template_create(call).await;
+    list_templates(ListRequest) -> ListTemplatesReply = it.template_list(call).await;
+    delete_template(NamedRef) -> Done = it.do_change("DeleteFlavor", call, operator::delete_flavor).await;
+    arm_recovery(ArmRecoveryRequest) -> RecoveryStatus = it.recovery_arm(call).await;
+    end_refounding(EndRefoundingRequest) -> RecoveryStatus = it.refounding_end(call).await;
 }
 
 fn parts<T: 'static>(flow: Flow<T>) -> Parts<T> {

@@ -45,7 +45,7 @@ impl Service {
     fn recovery_shown(&self, state: &State) -> proto::RecoveryStatus {
         let suspects = self.core.with_telemetry(|telemetry| suspects(state, telemetry, &self.core.probes));
         let drifting = state.nodes().values().filter(|node| node.clock_drifts).map(|node| node.name.clone()).collect();
-        proto::RecoveryStatus { suspects, drifting, ..shown(state) }
+        api::former::with_brake(proto::RecoveryStatus { suspects, drifting, ..shown(state) })
     }
 
     pub(super) async fn rebuilding_end(
@@ -127,9 +127,7 @@ fn shown(state: &State) -> proto::RecoveryStatus {
             })
             .collect(),
         waiting: waiting.collect(),
-        read_at: None,
-        suspects: Vec::new(),
-        drifting: Vec::new(),
         rebuilding: state.quorum().rebuilding.as_ref().map(|open| rebuilding(state, open)),
+        ..Default::default()
     }
 }

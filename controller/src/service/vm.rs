@@ -178,7 +178,7 @@ fn create(
         tenant: tenant.id,
         name: body.name.clone(),
         image: resolve::usable_image(state, caller, &body.tenant, &body.image)?.id,
-        flavor: body.flavor.clone(),
+        flavor: api::former::flavor(body)?.into(),
         nics: nic::of_new_vm(state, caller, body)?,
         ssh_keys: body.ssh_keys.clone(),
         user_data: body.user_data.clone(),

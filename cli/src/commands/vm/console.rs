@@ -24,6 +24,8 @@ use crate::{
     output::{self, Format, printable},
 };
 
+/// Amount that `--log` prints without `--bytes`.
+const LOG_BYTES: u64 = 64 << 10;
 /// The escape key: Ctrl-], as in telnet and `virsh console`.
 const ESCAPE: u8 = 0x1d;
 /// Time to wait for the guest's output after the last input from a pipe.
@@ -43,14 +45,14 @@ pub struct ConsoleArgs {
     /// Print the end of the console's output, and do not connect
     #[arg(long)]
     log: bool,
-    /// Maximum amount that --log prints
-    #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size, default_value = "64KiB", requires = "log")]
-    bytes: u64,
+    /// Maximum amount that --log prints; implies --log [default: 64KiB]
+    #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
+    bytes: Option<u64>,
 }
 
 pub(super) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), ApiError> {
-    if args.log {
-        return log(args.target.vm, args.bytes, context).await;
+    if args.log || args.bytes.is_some() {
+        return log(args.target.vm, args.bytes.unwrap_or(LOG_BYTES), context).await;
     }
     // Use the id from here on: another machine may take the name.
     let vm = get(args.target.vm, false, context).await?;

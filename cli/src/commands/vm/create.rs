@@ -20,7 +20,7 @@ pub struct CreateArgs {
     /// Name, and host name of the guest: letters, digits and dashes
     name: String,
     /// Flavor of the machine
-    #[arg(long)]
+    #[arg(long, alias = "template")]
     flavor: String,
     /// Network of a card: blue, or data,ip=10.1.0.9,rate-in=1G,rate-out=100M. Up to 8; the first has the default route
     #[arg(long = "network", value_name = "NETWORK", required = true, value_parser = super::nic::parse)]
@@ -83,7 +83,6 @@ pub async fn create(image: String, args: CreateArgs, context: &Context) -> Resul
         name: args.name,
         image,
         flavor: args.flavor,
-        network: String::new(),
         nics: args.nics,
         ssh_keys: args.ssh_keys.iter().map(|key| ssh_key(key)).collect::<Result<_, _>>()?,
         user_data: args.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
@@ -96,6 +95,7 @@ pub async fn create(image: String, args: CreateArgs, context: &Context) -> Resul
         affinity_group: args.affinity_group.unwrap_or_default(),
         node_label: args.node_label.unwrap_or_default(),
         data_disks: args.data_disks,
+        ..CreateVmRequest::default()
     };
     let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
     if let Some(count) = args.count {
