@@ -10,6 +10,17 @@ use jepsen::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
+async fn thirty_seconds_of_partitions_and_kills_break_no_promise() {
+    let mut families = vec![Family::Partition, Family::Kill];
+    if let Some(obstacle) = Switch::obstacle() {
+        skipped("jepsen: a partition", &obstacle);
+        families.remove(0);
+    }
+    passes("s", 30, families).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes more than a minute: make test-long PART=jepsen"]
 async fn some_faults_of_controllers_and_hosts_break_no_promise() {
     let mut families = vec![Family::Host, Family::Beats, Family::Partition, Family::Kill, Family::Pause];
     if let Some(obstacle) = Switch::obstacle() {

@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use super::{Proof, Unsettled, membership::Change, settled};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, OFTEN, PATIENCE};
 
 /// Forward, back, and forward again.
 const EXCHANGES: usize = 3;
 /// Entries that a leader commits before it hands over, which shows that the others follow it.
 const ENTRIES: u64 = 50;
+/// Time limit for the clients to write two snapshots' worth of entries on a busy machine.
+const WRITTEN: Duration = Duration::from_secs(300);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Returns the next change that an upgrade still needs when the time of the run is over, after the changes `done`.
@@ -24,8 +26,8 @@ pub fn missing(done: &[Change]) -> Option<Change> {
     (!done.contains(&Change::RaiseLevel)).then_some(Change::RaiseLevel)
 }
 
-/// Restarts every controller and agent with the other binary. While the controllers differ, leadership goes from one binary to the
-/// other and back.
+/// Restarts every controller and agent with the other binary. While the controllers differ, a snapshot goes from the former binary
+/// to the other, and leadership goes there and back.
 ///
 /// # Errors
 /// [`Unsettled`] when a member does not come back or a leader does not hand over; others when the harness itself fails.
@@ -36,7 +38,11 @@ pub async fn exchange(cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Resul
     for controller in 0..=last {
         let name = cluster.name(controller).to_owned();
         ensure!(cluster.terminate(controller)?, Unsettled(format!("SIGTERM did not end {name}")));
-        cluster.restart(controller)?;
+        if other.is_some() && controller == 0 {
+            restart_behind(cluster, controller).await?;
+        } else {
+            cluster.restart(controller)?;
+        }
         settled(cluster, None, &format!("{name} was exchanged")).await?;
         ensure!(cluster.runs_binary(controller), "{name} runs another program than it was started with");
         proof.targets.insert(controller);
@@ -51,7 +57,9 @@ pub async fn exchange(cluster: &mut Cluster, proof: &mut Proof) -> anyhow::Resul
         exchange_agent(cluster, agent).await?;
     }
     proof.evidence = match other {
-        Some(binary) => format!("all run {}; hand-overs between the two in {handovers:?} ms", binary.display()),
+        Some(binary) => {
+            format!("all run {}; between the two a snapshot, and hand-overs in {handovers:?} ms", binary.display())
+        }
         None => "every process is another one, of the same binary".to_owned(),
     };
     Ok(())
@@ -70,6 +78,21 @@ pub async fn raise_level(cluster: &Cluster, proof: &mut Proof) -> anyhow::Result
     ensure!(Some(raised.to) == known, Unsettled(format!("the cloud is at level {}, all know {known:?}", raised.to)));
     proof.evidence = format!("from level {} to {}", raised.from, raised.to);
     Ok(())
+}
+
+/// Restarts a stopped controller when the leader's log no longer has what it lacks, and waits until it has installed a snapshot.
+async fn restart_behind(cluster: &mut Cluster, controller: usize) -> anyhow::Result<()> {
+    // A log keeps as many entries before its snapshot as lie between two snapshots.
+    let kept = OFTEN.context("snapshots are rare")?;
+    let leader = async || cluster.status(cluster.leader().await?).await;
+    let last = until("another controller leads", leader).await?.last_index;
+    let purged = async || leader().await.filter(|status| status.snapshot_index > last + kept);
+    within(WRITTEN, "the leader's log is purged", purged).await?;
+    let installed = |cluster: &Cluster| Some(cluster.printed(controller).ok()?.matches("installed a snapshot").count());
+    let before = installed(cluster);
+    cluster.restart(controller)?;
+    let what = format!("{} installs a snapshot", cluster.name(controller));
+    Ok(until(&what, async || (installed(cluster) > before).then_some(())).await?)
 }
 
 /// Makes `to` the leader, and waits until it commits. Returns the milliseconds that the request took. It is not repeated: an
@@ -98,14 +121,18 @@ async fn exchange_agent(cluster: &mut Cluster, agent: usize) -> anyhow::Result<(
 }
 
 async fn until<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> Result<T, Unsettled> {
-    let deadline = Instant::now() + PATIENCE;
+    within(PATIENCE, what, ask).await
+}
+
+async fn within<T>(patience: Duration, what: &str, ask: impl AsyncFn() -> Option<T>) -> Result<T, Unsettled> {
+    let deadline = Instant::now() + patience;
     while Instant::now() < deadline {
         if let Some(answer) = ask().await {
             return Ok(answer);
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }
-    Err(Unsettled(format!("waited {PATIENCE:?} in vain for: {what}")))
+    Err(Unsettled(format!("waited {patience:?} in vain for: {what}")))
 }
 
 #[cfg(test)]
