@@ -34,8 +34,13 @@ impl Up {
 
     /// Does the same as `begin`, with more variables in the environment of the servers.
     pub fn with(variables: &[(&str, &std::path::Path)]) -> Self {
+        Self::of(binary().expect("the binary is built"), variables)
+    }
+
+    /// Does the same as `with`, with another program, such as a released one.
+    pub fn of(binary: PathBuf, variables: &[(&str, &std::path::Path)]) -> Self {
         let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
-        let up = Self { binary: binary().expect("the binary is built"), dir };
+        let up = Self { binary, dir };
         // The ports after a free one are not reserved, so retry with another range if one is taken.
         let mut said = String::new();
         for _ in 0..20 {

@@ -50,6 +50,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Returns the definition of the whole command line, with its hidden parts.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
 fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
     logging::init(&cli.command);
     // A client waits for one answer at a time. A server gets one thread per CPU.

@@ -1,0 +1,102 @@
+//! Describes what a running cloud shows: its settings, HTTP routes and metrics.
+
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+};
+
+use serde_json::Value;
+use tests::{
+    stage::{PATIENCE, until},
+    up::Up,
+};
+
+/// The kinds of lines that this module makes.
+pub const KINDS: [&str; 3] = ["setting", "route", "metric"];
+/// Routes that the OpenAPI document does not list.
+const UNLISTED: [&str; 5] = ["/healthz", "/readyz", "/metrics", "/v1/openapi.json", "/v1/vms/{vm}/screen"];
+/// A metric without values is left out of a scrape. This one gets its first value last.
+const LAST_METRIC: &str = "trefoil_clock_drift_ppm";
+
+pub fn surface(program: &Path) -> Vec<String> {
+    let up = Up::of(program.into(), &[]);
+    let mut lines = Vec::new();
+    for setting in up.typed("setting list")["settings"].as_array().expect("a list") {
+        let name = setting["name"].as_str().expect("a name");
+        lines.extend([format!("setting {name}"), format!("setting {name} default {}", setting["default_value"])]);
+    }
+    // The first release did not speak HTTP.
+    if up.run(&["lab", "console", "--help"]).status.success() {
+        up.typed("tenant create measured");
+        let http = Http::of(&up);
+        lines.extend(routes(&http));
+        lines.extend(metrics(&http));
+    }
+    lines
+}
+
+fn routes(http: &Http) -> Vec<String> {
+    let served = UNLISTED.into_iter().filter(|path| {
+        let (status, body) = http.get(&format!("{}?tenant=measured", path.replace("{vm}", "absent")));
+        status == 200 || body.contains("vm 'absent'")
+    });
+    let mut lines: Vec<_> = served.map(|path| format!("route {path} GET")).collect();
+    let document: Value = serde_json::from_str(&http.get("/v1/openapi.json").1).expect("the document is JSON");
+    for (path, verbs) in document["paths"].as_object().expect("paths") {
+        for (verb, call) in verbs.as_object().expect("verbs") {
+            let name = call["operationId"].as_str().expect("a name");
+            lines.push(format!("route {path} {} {name}", verb.to_uppercase()));
+        }
+    }
+    lines
+}
+
+fn metrics(http: &Http) -> Vec<String> {
+    let scrape = until("every metric has a value", async || {
+        // This call gives the histogram of calls a value.
+        http.get("/v1/tenants");
+        Some(http.get("/metrics").1).filter(|text| text.contains(LAST_METRIC)).ok_or(format!("no {LAST_METRIC}"))
+    });
+    let scrape = tokio::runtime::Runtime::new().expect("a runtime").block_on(scrape);
+    let mut lines = Vec::new();
+    for sample in scrape.lines().filter(|line| !line.starts_with('#')) {
+        let mut parts = sample.split(['{', ',', ' ']);
+        let name = parts.next().expect("a name");
+        lines.push(format!("metric {name}"));
+        lines.extend(
+            parts.filter_map(|part| part.split_once('=')).map(|(label, _)| format!("metric {name} by {label}")),
+        );
+    }
+    lines
+}
+
+/// The cloud's console port, which speaks plain HTTP on loopback, and the operator's token.
+struct Http {
+    address: String,
+    token: String,
+}
+
+impl Http {
+    fn of(up: &Up) -> Self {
+        let link = up.typed("lab console");
+        let address = link["link"].as_str().and_then(|link| link.split('/').nth(2)).expect("a URL").to_owned();
+        let config = fs::read_to_string(up.dir.join("client.toml")).expect("the operator has a configuration");
+        let config: toml::Table = toml::from_str(&config).expect("it is TOML");
+        Self { address, token: config["token"].as_str().expect("a token").to_owned() }
+    }
+
+    /// Returns the status and the body.
+    fn get(&self, path: &str) -> (u16, String) {
+        let Self { address, token } = self;
+        let mut stream = TcpStream::connect(address).expect("the console listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a socket takes a time limit");
+        let request = format!("GET {path} HTTP/1.0\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("the request is sent");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).expect("the answer is text");
+        let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
+        (status, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
+    }
+}
