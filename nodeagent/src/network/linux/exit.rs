@@ -83,10 +83,12 @@ impl Exit<'_> {
         let Some(link) = find(&links, INSIDE).filter(|link| link.up) else { return Ok(None) };
         let IpAddr::V4(host_ip) = host_end.ip else { return Ok(None) };
         let own = Held { index: link.index, ip: other_end(host_ip).into(), prefix: 31 };
-        let uplinks = uplinks(&find_all(&self.netlink.links().await?), &held);
+        let outside = self.netlink.links().await?;
+        let uplinks = uplinks(&find_all(&outside), &held);
         let is_right = inner.addresses().await?.contains(&own)
             && inner.leads_out(host_ip).await?
-            && standing.exit.as_ref() == Some(&chain(self.wish.tunnel_port, &rules(self.names.cloud, &uplinks)))
+            && standing.exit.as_ref()
+                == Some(&chain(self.wish.tunnel_port, &rules(self.names.cloud, &uplinks, &outside)))
             && uplinks.iter().all(|device| forwards(device));
         Ok(is_right.then_some(host_ip))
     }
@@ -202,7 +204,7 @@ impl Exit<'_> {
         let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
         // The rules come first: nothing is forwarded without them.
         let cloud = self.names.cloud;
-        nft(&["-f", "-"], Some(translate_again(cloud, self.wish.tunnel_port, &rules(cloud, &uplinks)))).await?;
+        nft(&["-f", "-"], Some(translate_again(cloud, self.wish.tunnel_port, &rules(cloud, &uplinks, &links)))).await?;
         for device in uplinks.iter().chain([name]) {
             forward(device, true)?;
         }
@@ -349,7 +351,7 @@ table ip trefoil {{
 
 /// Returns the rules for what the host forwards. No rule is for packets of all devices: where the kernel has
 /// `br_netfilter`, frames inside a bridge go through these rules too.
-fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
+fn rules(cloud: CloudTag, uplinks: &[String], links: &[Link]) -> Vec<String> {
     let from_guests = format!("iifname \"{PREFIX}{cloud}*\"");
     let to_guests = format!("oifname \"{PREFIX}{cloud}*\"");
     let (first, last) = TUNNEL_PORTS;
@@ -371,10 +373,19 @@ fn rules(cloud: CloudTag, uplinks: &[String]) -> Vec<String> {
         format!("oifname \"{PREFIX}*\" accept"),
     ];
     if !is_router() {
+        let bridges = uplinks.iter().filter_map(|device| find(links, device));
+        rules.extend(bridges.filter(|link| link.kind == Some(InfoKind::Bridge)).map(bridged_frames));
         // The host's uplinks forward only traffic for guests.
         rules.extend(uplinks.iter().map(|device| format!("iifname \"{device}\" drop")));
     }
     rules
+}
+
+/// Accepts what a bridge of the host merely switches, such as the traffic of other people's VMs. With `br_netfilter` those frames
+/// seem to come from the bridge itself. Only a frame to the bridge's own MAC is routed.
+fn bridged_frames(Link { name, mac, .. }: &Link) -> String {
+    let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("iifname \"{name}\" oifname \"{name}\" ether daddr != {} accept", mac.join(":"))
 }
 
 /// Names the chain by a digest of the rules, as `guard` does.
@@ -433,7 +444,7 @@ mod tests {
 
     #[test]
     fn what_the_host_forwards() {
-        let mut rules = rules(CloudTag(*b"test"), &["eth0".into()]);
+        let mut rules = rules(CloudTag(*b"test"), &["eth0".into()], &[]);
         // This rule is absent on a host that is already a router.
         rules.retain(|rule| rule != "iifname \"eth0\" drop");
         assert_eq!(

@@ -72,3 +72,27 @@ fn machines_join_the_network_of_a_bridge_that_the_host_has() {
     assert!(one.shell("ip -br link show vmbr0").contains("vmbr0"), "the host's own bridge stays");
     one.shell("ip netns delete router; ip link delete vmbr0");
 }
+
+#[test]
+fn a_way_out_leaves_other_peoples_machines_on_the_hosts_bridge_alone() {
+    let Some([one]) = lab() else { return };
+    one.shell(
+        "[ -d /proc/sys/net/bridge ] || modprobe br_netfilter; echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
+         ip link add vmbr0 address 02:00:00:00:00:01 type bridge; ip link set vmbr0 up; ip address add 10.9.0.1/24 dev vmbr0
+         for n in 2 3; do
+           ip netns add vm$n; ip link add port$n type veth peer name eth0 netns vm$n; ip link set port$n master vmbr0 up
+           ip -n vm$n address add 10.9.0.$n/24 dev eth0; ip -n vm$n link set eth0 up
+         done",
+    );
+    let reaches =
+        || one.shell("ip netns exec vm2 busybox ping -c1 -W2 10.9.0.3 >/dev/null && echo yes; true").trim() == "yes";
+    assert!(reaches());
+    let wish = NetworkWish { outside: Outside::Nat, ..wish(7, &[11], &[]) };
+    one.ensure(slice::from_ref(&wish));
+    assert_eq!(one.complete(slice::from_ref(&wish)), [(7, true)]);
+    assert!(reaches(), "the bridge still switches");
+    one.shell("ip -n vm2 route add 10.9.0.3 via 10.9.0.1");
+    assert!(!reaches(), "the host is no router for them");
+    one.remove(&[7]);
+    one.shell("ip netns delete vm2; ip netns delete vm3; ip link delete vmbr0");
+}
