@@ -116,6 +116,23 @@ fn an_undamaged_copy_is_complete() {
 }
 
 #[test]
+fn a_whole_record_of_a_later_version_is_not_called_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log");
+    {
+        let log = Log::open(&path, returning()).unwrap();
+        append(&log, 0..5);
+        let mut bytes = record::encode(at(3), Body::Blank);
+        bytes.truncate(bytes.len() - 8);
+        bytes[0] = 2;
+        bytes.extend_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
+        log.inner.table.db.put_cf(log.inner.table.entries(), 3u64.to_be_bytes(), bytes).unwrap();
+    }
+    let said = Log::open(&path, returning()).map(|_| ()).unwrap_err().to_string();
+    assert!(said.ends_with("run a newer version here") && !said.contains("damaged"), "{said}");
+}
+
+#[test]
 fn a_record_that_is_not_what_was_written_is_refused_at_start_and_when_read() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log");

@@ -86,6 +86,21 @@ fn rows_that_are_not_of_their_hash_are_refused() {
 }
 
 #[test]
+fn a_row_that_does_not_load_is_of_a_later_version_only_if_its_hash_holds() {
+    let (table, key, row) = (100, vec![1], vec![0]);
+    let opened = |hash: u128| {
+        let data = tempfile::tempdir().unwrap();
+        let rows = vec![RowChange { table, key: key.clone(), row: Some(row.clone()) }];
+        let batch = Batch { rows, applied: Some(at(1)), hash: hash.to_le_bytes(), ..Batch::default() };
+        StateStore::open(data.path(), returning()).unwrap().0.write(&batch).unwrap();
+        StateStore::open(data.path(), returning()).map(|_| ()).unwrap_err()
+    };
+    let hash = row_hash(table, &key, &row);
+    assert!(matches!(opened(hash), StorageError::Unknown { .. }));
+    assert!(matches!(opened(hash ^ 1), StorageError::Rows(_)));
+}
+
+#[test]
 fn an_installation_that_was_interrupted_leaves_the_old_tables() {
     let data = tempfile::tempdir().unwrap();
     let hash = {
