@@ -180,12 +180,16 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     ensure!(survivor.format > 0 || args.recovery.is_none(), NO_KEY_IN_FORMAT_0);
     ensure!(
         args.fenced.is_empty() || !survivor.others.is_empty(),
-        "controller-{} is alone in its quorum already; to replace a lost recovery key, leave --i-have-fenced out",
+        "controller-{} is alone in its quorum already, so there is nothing to recover or convert: run it. Only to replace its \
+         recovery key by another, leave --i-have-fenced out",
         survivor.id
     );
     if args.fenced != survivor.others {
         let list = |ids: &BTreeSet<u64>| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
         bail!("the other members are {}, but {} were named as fenced", list(&survivor.others), list(&args.fenced));
+    }
+    if survivor.format == 0 {
+        must_be_stopped(&remains, &survivor.others).await?;
     }
     let epoch = next_epoch(&remains.state, remains.last.index)?;
     survivor.epoch = epoch;
@@ -215,6 +219,18 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     Ok(Recovered { survivor, ca_pem: authority.ca_pem, recovery_key })
 }
 
+/// Refuses while another member answers. Controllers of format 0 cannot talk to the new quorum, so it never fences them. Two of
+/// them would go on as a second cloud, and start the machines of hosts that have rejoined once more.
+async fn must_be_stopped(remains: &Remains, others: &BTreeSet<u64>) -> Result<()> {
+    for (id, address) in remains.members.addresses.iter().filter(|(id, _)| others.contains(id)) {
+        ensure!(
+            api::probe::reach(address).await.is_err(),
+            "controller-{id} still answers at {address}: stop it, and move its directory away so that it cannot start again"
+        );
+    }
+    Ok(())
+}
+
 /// Refuses a directory in which a recovery was interrupted.
 pub(crate) fn must_be_whole(data: &Path) -> Result<()> {
     ensure!(
@@ -229,10 +245,10 @@ pub(crate) fn must_be_whole(data: &Path) -> Result<()> {
 pub(crate) fn must_be_current(data: &Path) -> Result<()> {
     ensure!(
         !is_format_0(data),
-        "{data} is of format 0, which an older version of trefoil wrote, and must be converted once. Stop all controllers. On one \
-         of them run 'trefoil quorum recover --from {data} --new-recovery-key', or restore a backup into an empty directory with \
-         'trefoil controller init --from-backup FILE --new-recovery-key'. Then run 'trefoil agent rejoin' on each host, and let the \
-         other controllers join with empty directories",
+        "{data} is of format 0, which an older version of trefoil wrote. If another controller of this cloud is converted already, \
+         join it with an empty directory. Otherwise stop all controllers, and convert one: 'trefoil quorum recover --from {data} \
+         --new-recovery-key', or from a backup 'trefoil controller init --from-backup FILE --new-recovery-key'. Then run 'trefoil \
+         agent rejoin' on each host. docs/upgrading.md has the steps",
         data = data.display()
     );
     Ok(())

@@ -135,10 +135,19 @@ impl Lab {
     }
 
     fn convert(&mut self, today: Cloud) {
-        for member in CONTROLLERS.into_iter().chain(HOSTS) {
-            self.released.run(&["lab", "kill", member]).unwrap();
-        }
         self.api = today;
+        let kill = |member| self.released.run(&["lab", "kill", member]).unwrap();
+        // It runs in the controller's network, from where the others can be reached.
+        let recover = |member: &str, others: &str| {
+            let (program, data) = (self.api.binary().display(), self.data(member));
+            let line =
+                format!("{program} quorum recover --from {data} --i-have-fenced {others} --new-recovery-key -o json");
+            self.released.run(&["lab", "exec", member, "sh", "-c", &line])
+        };
+        HOSTS.into_iter().chain(["c1", "c2"]).for_each(|member| drop(kill(member)));
+        let refusal = recover("c1", "2,3").unwrap_err().to_string();
+        assert!(refusal.contains("controller-3 still answers"), "{refusal}");
+        kill("c3");
         // The first call only prints, and says so by its exit status.
         let survivor = |member: &str| {
             let mut command = Command::new(self.api.binary());
@@ -147,8 +156,8 @@ impl Lab {
         };
         let chosen = CONTROLLERS.into_iter().max_by_key(|member| survivor(member)["last_index"].as_u64()).unwrap();
         let others = survivor(chosen)["others"].to_string();
-        let (data, others) = (self.data(chosen), others.trim_matches(['[', ']']));
-        let recovered = self.ask(&format!("quorum recover --from {data} --i-have-fenced {others} --new-recovery-key"));
+        let recovered: Value =
+            serde_json::from_str(&recover(chosen, others.trim_matches(['[', ']'])).unwrap()).unwrap();
         let mut config: toml::Table = fs::read_to_string(self.api.config()).unwrap().parse().unwrap();
         config["ca"] = recovered["ca_pem"].as_str().unwrap().into();
         fs::write(self.api.config(), config.to_string()).unwrap();

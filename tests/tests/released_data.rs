@@ -64,6 +64,7 @@ async fn the_directories_of_9801565_are_converted_whole() {
     let recovered = cloud.ok("quorum recover --from controller --new-recovery-key");
     assert!(recovered["applied_index"].as_u64() < recovered["last_index"].as_u64(), "some of it is only in the log");
     assert_eq!(recovered["format"], 0);
+    assert_eq!(recovered["ca_pem"], fs::read_to_string(cloud.path("controller/ca.pem")).unwrap());
     cloud.is_converted().await;
 }
 

@@ -146,7 +146,9 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, RustlsError> {
         let verified = self.chain.verify_server_cert(leaf, between, name, ocsp, now)?;
         let Some(judge) = &self.judge else { return Ok(verified) };
-        let holder = Holder::of(leaf).ok_or_else(|| RustlsError::General("its certificate names nobody".into()))?;
+        let nameless =
+            "its certificate names nobody; if that controller is of format 0, use its own version as the client";
+        let holder = Holder::of(leaf).ok_or_else(|| RustlsError::General(nameless.into()))?;
         judge(&holder).map(|()| verified).map_err(|why| RustlsError::General(format!("{}: {why}", holder.name)))
     }
 

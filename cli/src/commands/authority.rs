@@ -76,12 +76,13 @@ impl Root {
 pub const KEEP: &str = "Keep it where no controller and no backup is, on paper or in a vault: it is shown this once, and without it\n\
                         no controller can be removed and no lost quorum be made again.";
 
-/// Returns the message for a recovery key that replaces a lost one.
+/// Returns the message for a recovery key that replaces a lost one. `ca_file` holds the new root certificate.
 #[cfg(feature = "controller")]
-pub fn new_key(key: &str) -> String {
+pub fn new_key(key: &str, ca_file: &std::path::Path) -> String {
     format!(
-        "recovery key: {key}\n{KEEP}\nNobody believes it yet. On each host, with its agent stopped: trefoil agent rejoin --token TOKEN\n\
-         In each client.toml: the 'ca' that client.toml of this controller has now."
+        "recovery key: {key}\n{KEEP}\nNobody believes it yet. On each host, with its agent stopped: trefoil agent rejoin --data DIRECTORY --token TOKEN\n\
+         In each client.toml: replace 'ca' by the certificate in {}",
+        ca_file.display()
     )
 }
 

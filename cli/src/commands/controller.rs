@@ -253,7 +253,7 @@ async fn init(place: Place, operator: String, backup: Option<(PathBuf, Root)>, f
         let head = format!("cloud {} made; its operator '{operator}' uses --config {file}", made.cluster);
         match &made.recovery_key {
             None => head,
-            Some(key) if replaces => format!("{head}\n{}", new_key(key)),
+            Some(key) if replaces => format!("{head}\n{}", new_key(key, file.as_ref())),
             Some(key) => format!("{head}\nrecovery key: {key}\n{KEEP}"),
         }
     })?;

@@ -46,7 +46,10 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
     )?;
     let args = RecoverArgs { data: data.clone(), fenced: fenced.into_iter().collect(), recovery: root.key() };
     let Recovered { survivor, ca_pem, recovery_key } = controller::recover(args).await?;
+    let ca_file = data.join("ca.pem");
     if recovery_key.is_some() {
+        // Only the controller that founded the cloud has a `client.toml` to take the new certificate from.
+        fs::write(&ca_file, &ca_pem).with_context(|| format!("cannot write {}", ca_file.display()))?;
         trust(&data.join("client.toml"), &ca_pem)?;
     }
     let mut all = told(&survivor);
@@ -58,7 +61,7 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
             survivor.id,
             survivor.epoch
         );
-        recovery_key.map_or(done.clone(), |key| format!("{done}\n{}", new_key(&key)))
+        recovery_key.map_or(done.clone(), |key| format!("{done}\n{}", new_key(&key, &ca_file)))
     })?;
     Ok(())
 }
