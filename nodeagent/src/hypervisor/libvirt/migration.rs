@@ -131,7 +131,12 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     // Records the result before returning it, because libvirtd forgets why a guest is off. This also shows whether the guest moved
     // although the response was lost.
     match h.observe(vm, &domain) {
-        Ok(MOVED) => Ok(()),
+        Ok(MOVED) => {
+            // QEMU tells no progress in the last pass, which may be the only one.
+            let total_bytes = job.progress().total_bytes;
+            job.note(total_bytes, total_bytes);
+            Ok(())
+        }
         Ok(_) => {
             Err(moved.err().map_or_else(|| HypervisorError::Transient("it did not move".into()), |e| late(job, e)))
         }
