@@ -21,6 +21,9 @@ pub use report::{
 };
 pub use tenant::{FlavorCommand, InvoiceCommand, ParameterCommand, TenantCommand, UserCommand};
 pub use vm::VmCommand;
+pub use volume::{
+    JobOutcome, JobReport, LiftReport, Plug, PoolReport, StoragePoolCommand, VolumeCommand, VolumeReport,
+};
 
 mod balancer;
 mod cloud;
@@ -32,6 +35,7 @@ mod noun;
 mod report;
 mod tenant;
 mod vm;
+mod volume;
 
 /// A log entry. The proposer stamps the time; the client chose the request id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +99,8 @@ pub enum Command {
     Host(HostCommand),
     Invoice(InvoiceCommand),
     Gateway(crate::GatewayCommand),
+    Volume(VolumeCommand),
+    StoragePool(StoragePoolCommand),
 }
 
 impl Command {

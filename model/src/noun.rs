@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp, VmId};
+use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp};
 
 pub use backup::{BackupOf, Consistency, CopyKind, Reverted};
 pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
@@ -19,9 +19,14 @@ pub use gateway::{GatewayCommand, Lingering, Uplink};
 pub use growing::Growing;
 pub use hardware::{Hardware, HardwareChoice, HostProblem, Offer, Survey};
 pub use invoice::{Credit, Invoice, Seller};
+pub use job::{JobId, StorageJob, Work};
+pub use meter::{Line, Meter, Resource};
 pub use migration::{Migration, MigrationStage, MoveFailure};
 pub use needs::{Firmware, ImageNeeds};
 pub use nic::{NewNic, Nic, Range6, Rates};
+pub use pool::{
+    Base, BaseId, ClientAddress, Fence, Fill, PoolAccess, StoragePool, StoragePoolId, image_name, variables_name,
+};
 pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
@@ -30,6 +35,10 @@ pub use sharing::Sharing;
 pub use upload::Upload;
 pub use user::{Role, Scope, Token, User};
 pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, VmExtras, Wanted};
+pub use volume::{
+    AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeCopy, VolumeId,
+    VolumeSnapshot, VolumeSnapshotId, VolumeSource, VolumeStatus, VolumeStock,
+};
 
 mod backup;
 mod balancer;
@@ -40,9 +49,12 @@ mod gateway;
 mod growing;
 mod hardware;
 mod invoice;
+mod job;
+mod meter;
 mod migration;
 mod needs;
 mod nic;
+mod pool;
 mod provider;
 mod quorum;
 mod rehearsal;
@@ -51,6 +63,7 @@ mod sharing;
 mod upload;
 mod user;
 mod vm;
+mod volume;
 
 /// The cloud's own row: its id, and the counters that other ids are minted from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +100,8 @@ pub struct Cluster {
     pub seller: Option<Seller>,
     /// The hardware of new VMs whose owners choose none.
     pub hardware: HardwareChoice,
+    /// The pool of new volumes and VMs whose owners choose none.
+    pub storage_pool: StoragePoolId,
 }
 
 /// A current or former member of the quorum.
@@ -396,6 +411,8 @@ pub struct Image {
     pub needs: ImageNeeds,
     pub sharing: Sharing,
     pub parts: ImageParts,
+    /// Set when the image is a backup of a volume, or holds a snapshot of a local one.
+    pub of_volume: Option<VolumeCopy>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -412,6 +429,11 @@ impl Image {
     /// Returns whether the image is a snapshot of a VM.
     pub fn is_snapshot(&self) -> bool {
         self.backup.is_some_and(|of| of.snapshot)
+    }
+
+    /// Returns false for an image that is only the storage of a volume's snapshot. Lists, quota and bill leave it out.
+    pub fn is_listed(&self) -> bool {
+        self.of_volume.is_none_or(|of| of.snapshot.is_none())
     }
 
     /// The nodes that have a copy, or are to have one.
@@ -437,58 +459,4 @@ pub struct Parameter {
     pub value: String,
     /// The log index of the entry that wrote the value.
     pub version: u64,
-}
-
-/// A thing that is paid for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Resource {
-    Vm(VmId),
-    Image(ImageId),
-    FloatingIp(crate::FloatingIpId),
-    /// The disks of a VM, as far as they exceed its flavor's.
-    Disks(VmId),
-}
-
-impl fmt::Display for Resource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Vm(id) => id.fmt(f),
-            Self::Image(id) => id.fmt(f),
-            Self::FloatingIp(id) => id.fmt(f),
-            Self::Disks(id) => write!(f, "{id}/disks"),
-        }
-    }
-}
-
-/// Ongoing usage of a resource, at a constant weight since a start time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meter {
-    pub tenant: TenantId,
-    pub resource: Resource,
-    pub name: String,
-    /// State that the weight is for: `running`, `suspended`, `stopped`, `stored`, `reserved`, `allocated`.
-    pub status: String,
-    pub weight_milli: u64,
-    pub since: Timestamp,
-    /// Counts the resource's bill lines since the day began.
-    pub lines_today: u32,
-    /// Numbers of the merged bill lines, which hold the resource's usage beyond the daily limit of lines.
-    pub together: Vec<u64>,
-}
-
-/// Finished usage, at a constant weight over `from..to`. The amount follows from the price book. It is stored only in a line that
-/// merges several usages.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Line {
-    pub tenant: TenantId,
-    pub resource: Resource,
-    pub name: String,
-    pub status: String,
-    pub weight_milli: u64,
-    pub from: Timestamp,
-    pub to: Timestamp,
-    /// Time in use, if the line merges several usages. The next field then holds the exact amount, as `bill` computes it. Both are
-    /// 0 for a single usage.
-    pub millis: u64,
-    pub exact: u128,
 }

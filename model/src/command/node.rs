@@ -93,4 +93,6 @@ pub enum HostCommand {
     Describe { node: NodeId, survey: crate::Survey },
     /// Record why starts have failed that the host is still trying.
     NoteFailedStarts { node: NodeId, incarnation: u64, starts: Vec<super::FailedStart> },
+    /// As `TakeStock`, from a host that holds volumes.
+    TakeStockWithVolumes { node: NodeId, incarnation: u64, guests: Vec<(VmId, Held)>, volumes: crate::VolumeStock },
 }

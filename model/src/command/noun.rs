@@ -45,6 +45,9 @@ nouns! {
     User = "user",
     Token = "token",
     Vm = "vm",
+    Volume = "volume",
+    VolumeSnapshot = "volume-snapshot",
+    StoragePool = "storage-pool",
 }
 
 impl Noun {

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Consistency, Digest, ImageId, Phase, Verdict, VmId};
+use super::{JobReport, LiftReport, PoolReport, VolumeReport};
+use crate::{ClientAddress, Consistency, Digest, ImageId, JobId, Phase, StoragePoolId, Verdict, VmId, VolumeId};
 
 /// A report of any kind. All kinds take the same path: step, outbox, frame, log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,11 @@ pub enum Report {
     Move(MoveReport),
     /// Sent only for a VM whose assignment asks for it, which none does below feature level 2.
     Size(SizeReport),
+    /// This and the following answer parts that no assignment has below feature level 2.
+    Pool(PoolReport),
+    Job(JobReport),
+    Volume(VolumeReport),
+    Lifted(LiftReport),
 }
 
 /// The topic of a report. A newer report replaces an older one of the same topic.
@@ -27,6 +33,10 @@ pub enum Topic {
     Rehearsal(ImageId),
     Move(VmId),
     Size(VmId),
+    Pool(StoragePoolId),
+    Job(JobId),
+    Volume(VolumeId, VmId),
+    Lifted(ClientAddress),
 }
 
 impl Report {
@@ -39,6 +49,19 @@ impl Report {
             Self::Rehearsal(report) => Topic::Rehearsal(report.image),
             Self::Move(report) => Topic::Move(report.vm),
             Self::Size(report) => Topic::Size(report.vm),
+            Self::Pool(report) => Topic::Pool(report.pool),
+            Self::Job(report) => Topic::Job(report.job),
+            Self::Volume(report) => Topic::Volume(report.volume, report.vm),
+            Self::Lifted(report) => Topic::Lifted(report.client),
+        }
+    }
+
+    /// Returns the feature level that the report needs.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Vm(_) | Self::Image(_) | Self::Backup(_) | Self::Rehearsal(_) | Self::Move(_) => 1,
+            Self::Size(_) => crate::level::BILLING,
+            Self::Pool(_) | Self::Job(_) | Self::Volume(_) | Self::Lifted(_) => crate::level::VOLUMES,
         }
     }
 
@@ -75,6 +98,10 @@ impl fmt::Display for Report {
             Self::Size(SizeReport { vm, has, .. }) => {
                 write!(f, "{vm} has {} vCPUs and {} bytes of memory", has.vcpus, has.memory_bytes)
             }
+            Self::Pool(report) => report.fmt(f),
+            Self::Job(report) => report.fmt(f),
+            Self::Volume(report) => report.fmt(f),
+            Self::Lifted(report) => write!(f, "the fence of {} is lifted", report.client),
             Self::Image(report) if report.good => write!(f, "image {} good", report.digest),
             Self::Image(report) => write!(f, "image {} lost", report.digest),
         }

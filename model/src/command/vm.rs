@@ -93,4 +93,6 @@ pub enum VmCommand {
     NotePassword { vm: VmId, failure: Option<String> },
     /// Free the quota of the VM's former disks of these epochs, after their hosts have deleted them.
     ForgetSetAside { vm: VmId, epochs: Vec<u64> },
+    /// Take the root disk of a stopped VM to another pool, by way of a full backup.
+    MoveDisk { vm: VmId, pool: crate::StoragePoolId },
 }

@@ -71,7 +71,8 @@ pub struct Vm {
     pub name: String,
     pub flavor: String,
     pub image: ImageId,
-    /// Copied from the flavor at creation: a later change of the flavor does not change the machine. The data disks count too.
+    /// Copied from the flavor at creation: a later change of the flavor does not change the machine. The data disks count
+    /// too, and volumes do not: with a root volume, the disk is that of the data disks alone.
     pub size: Capacity,
     pub weight_milli: u64,
     pub nics: Vec<Nic>,
@@ -157,6 +158,7 @@ pub struct VmExtras {
     pub node_label: String,
     pub hardware: crate::HardwareChoice,
     pub disk_limit: crate::DiskLimit,
+    pub storage: crate::VmStorage,
 }
 
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.
@@ -235,6 +237,8 @@ pub struct Backups {
     /// The kind and the name of the last copy that was asked for, unless it was a plain backup.
     pub named: Option<(crate::CopyKind, String)>,
     pub reverted: Option<crate::Reverted>,
+    /// The pool that the root disk goes to when the backup under way is made (ADR 0096).
+    pub moves_to: Option<crate::StoragePoolId>,
 }
 
 impl Backups {

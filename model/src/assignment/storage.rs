@@ -1,0 +1,148 @@
+//! The storage in an assignment: the volumes of each machine, and the host's pools, jobs, claims and fences.
+
+use serde::{Deserialize, Serialize};
+
+use super::{DesiredImage, DesiredVm};
+use crate::{
+    AttachState, BaseId, ClientAddress, JobId, StoragePoolId, VmId, VolumeAttachment, VolumeId, VolumeSnapshotId,
+};
+
+/// What a host has to know and do about storage, beside the volumes of its machines. It is empty in a cloud without volumes and
+/// pools, and changes only with the generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredStorage {
+    /// Every Ceph pool of the cloud. The host probes each.
+    pub pools: Vec<DesiredPool>,
+    pub jobs: Vec<DesiredJob>,
+    pub claims: Vec<DesiredClaim>,
+    pub fences: Vec<DesiredFence>,
+}
+
+impl DesiredStorage {
+    pub fn pool(&self, id: StoragePoolId) -> Option<&DesiredPool> {
+        self.pools.iter().find(|pool| pool.id == id)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredPool {
+    pub id: StoragePoolId,
+    pub name: String,
+    pub fsid: String,
+    pub ceph_pool: String,
+}
+
+/// A volume of a machine on this host.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DesiredVolume {
+    pub volume: VolumeId,
+    /// The disk's serial number.
+    pub name: String,
+    /// 0 for the root volume, else 1 to 8.
+    pub slot: u8,
+    pub pool: StoragePoolId,
+    /// Local: the epoch in the name of the file on this host; 0 while it has none.
+    pub file_epoch: u64,
+    pub bytes: u64,
+    pub state: AttachState,
+    /// The request to attach or detach that reports answer.
+    pub revision: u64,
+    /// True if a guest here may open the volume now: it is whole and here, and nobody else can write to it.
+    pub may_open: bool,
+    /// Ceph: this placement's client, once it is in the log and every stale one is fenced. A guest runs only by this client.
+    pub client: Option<ClientAddress>,
+    /// Local: the live migration under way copies the file. Such a machine must not move as a stopped one.
+    pub carried: bool,
+}
+
+impl DesiredVolume {
+    pub fn is_root(&self) -> bool {
+        self.slot == VolumeAttachment::ROOT
+    }
+}
+
+impl DesiredVm {
+    pub fn root_volume(&self) -> Option<&DesiredVolume> {
+        self.volumes.iter().find(|volume| volume.is_root())
+    }
+
+    /// Returns whether the host needs the bytes of the machine's image. With a root volume it does so only for data disks.
+    pub fn needs_image(&self) -> bool {
+        self.root_volume().is_none() || self.disks.filled_from(&self.image.parts).any(|(_, _, filled)| filled)
+    }
+}
+
+/// A job for this host. Running it twice, or late, does no harm.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredJob {
+    pub id: JobId,
+    pub epoch: u64,
+    pub pool: StoragePoolId,
+    /// Local: the epoch in the name of the file that the task reads, changes, makes or deletes.
+    pub file_epoch: u64,
+    /// The machine on this host that the volume is attached to. Its guest may be off, or not have the volume yet.
+    pub vm: Option<VmId>,
+    pub task: Task,
+}
+
+impl DesiredJob {
+    /// Returns the image that the host must hold before it runs the job.
+    pub fn image(&self) -> Option<&DesiredImage> {
+        match &self.task {
+            Task::Create { from: Contents::Image(image), .. } | Task::Import(image) => Some(image),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Task {
+    /// Make the volume with at least this size. It gets its name only when it is whole.
+    Create {
+        bytes: u64,
+        from: Contents,
+    },
+    /// Ceph: make a base.
+    Import(DesiredImage),
+    /// Grow to at least this size, and tell a guest that has the volume.
+    Grow {
+        bytes: u64,
+    },
+    /// Ceph: make the snapshot.
+    Snapshot(VolumeSnapshotId),
+    /// Ceph: delete the snapshot.
+    DeleteSnapshot(VolumeSnapshotId),
+    /// Copy the volume, as it is at one moment, into the host's image store.
+    Export,
+    /// Ceph: make Ceph refuse exactly these clients.
+    Fence(Vec<ClientAddress>),
+    Delete,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Contents {
+    Empty,
+    /// A copy of the image's root disk, which needs the image no more.
+    Image(DesiredImage),
+    /// Ceph: a clone of the base.
+    Base(BaseId),
+    /// Ceph: a copy of the snapshot, which needs the snapshot no more.
+    Snapshot(VolumeId, VolumeSnapshotId),
+}
+
+/// A volume that was taken from a guest of this host without the host's word. The host reports it closed once that is so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredClaim {
+    pub volume: VolumeId,
+    pub vm: VmId,
+    pub epoch: u64,
+}
+
+/// A client of this host that Ceph refuses. The host ends the guest that has it, and lifts the fence later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DesiredFence {
+    pub pool: StoragePoolId,
+    pub client: ClientAddress,
+    pub volume: VolumeId,
+    pub vm: VmId,
+}
