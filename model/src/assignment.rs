@@ -17,12 +17,15 @@ use crate::{
 pub use balancer::{DesiredDirector, DesiredVip};
 pub use image::{DesiredImage, DesiredParent};
 pub use services::{Services, View, Zone};
+pub use storage::{Contents, DesiredClaim, DesiredFence, DesiredJob, DesiredPool, DesiredStorage, DesiredVolume, Task};
 
 mod balancer;
 pub mod delta;
 mod display;
 mod image;
 mod services;
+mod storage;
+mod volumes;
 
 /// Limits the VMs of a network that are known by name, because each host in the network is told all names.
 const MOST_NAMES: usize = 4096;
@@ -44,10 +47,11 @@ pub struct Assignment {
     /// Guests that must leave the host. The host asked about them because its assignment did not list them. A guest that is neither
     /// in `vms` nor here is left as it is.
     pub leaving: BTreeMap<VmId, Leaving>,
-    /// Digests and keys of the uploads to the host, which keeps the bytes that have arrived.
+    /// Digests and keys of the uploads to the host, and digests of the local volumes that leave it. The host keeps these bytes.
     pub awaited: BTreeSet<Digest>,
     /// True while a rebuilding is open: no image is dropped.
     pub rebuilding: bool,
+    pub storage: DesiredStorage,
 }
 
 /// A placement that is no longer valid.
@@ -121,6 +125,8 @@ pub struct DesiredVm {
     pub disk_limit: crate::DiskLimit,
     /// True while the quorum wants to hear what size the guest has, after a resize.
     pub is_growing: bool,
+    /// In order of slot. With a root volume, `size` has no disk.
+    pub volumes: Vec<DesiredVolume>,
 }
 
 /// A requested copy of the VM's disk.
@@ -249,6 +255,7 @@ impl State {
             leaving: BTreeMap::new(),
             awaited: self.awaited(id),
             rebuilding: self.quorum().rebuilding.is_some(),
+            storage: self.desired_storage(node),
         };
         Some(whole.with_services())
     }
@@ -311,6 +318,7 @@ impl State {
             Some(migration) if !own => (migration.other.epoch, Power::Absent, None),
             _ => (placement.epoch, power(vm), None),
         };
+        let volumes = self.desired_volumes(vm, crate::Placement { node: node.id, epoch });
         Some(DesiredVm {
             vm: vm.id,
             epoch,
@@ -334,7 +342,8 @@ impl State {
             hardware: vm.hardware.clone(),
             disk_limit: self.disk_limit_of(vm),
             is_growing: own && vm.growing.is_some(),
-            image: self.desired_image(node, image),
+            image: DesiredImage { warm: image.needs.warm && volumes.is_empty(), ..self.desired_image(node, image) },
+            volumes,
             nics: vm.nics.iter().map(|nic| NicRef { network: nic.network, mac: nic.mac }).collect(),
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
@@ -399,7 +408,7 @@ impl State {
 
     pub(crate) fn awaited(&self, node: NodeId) -> BTreeSet<Digest> {
         let here = self.uploads().values().filter(|upload| upload.nodes.contains(&node));
-        here.flat_map(|upload| iter::once(upload.digest).chain(upload.key())).collect()
+        here.flat_map(|upload| iter::once(upload.digest).chain(upload.key())).chain(self.parcels_on(node)).collect()
     }
 
     /// Groups the network cards of the host's VMs by network.

@@ -119,10 +119,13 @@ impl Command {
             Self::Balancer(BalancerCommand::Keep { .. } | BalancerCommand::Prefer { .. }) => level::BALANCING,
             Self::Vm(VmCommand::NotePassword { .. }) => level::HARDWARE,
             Self::Vm(VmCommand::ForgetSetAside { .. }) => level::BILLING,
-            Self::Host(HostCommand::Report { reports, .. })
-                if reports.iter().any(|it| matches!(it, Report::Size(_))) =>
-            {
-                level::BILLING
+            Self::Host(HostCommand::Report { reports, .. }) => reports.iter().map(Report::level).fold(1, u32::max),
+            Self::Volume(_)
+            | Self::StoragePool(_)
+            | Self::Vm(VmCommand::MoveDisk { .. })
+            | Self::Host(HostCommand::TakeStockWithVolumes { .. }) => level::VOLUMES,
+            Self::Vm(VmCommand::Create { extras, .. }) if extras.storage != crate::VmStorage::default() => {
+                level::VOLUMES
             }
             Self::Cloud(CloudCommand::SetSetting { name, .. }) => setting::level(name),
             Self::Vm(_)
@@ -190,6 +193,11 @@ impl Command {
             Self::User(UserCommand::Create { name, .. } | UserCommand::CreateToken { name, .. }) => {
                 check::dotted("name", name)
             }
+            Self::Volume(VolumeCommand::Create { name, .. }) => check::volume_name(name),
+            Self::Volume(VolumeCommand::Snapshot { name, .. }) => check::label("name", name),
+            Self::StoragePool(StoragePoolCommand::Create { name, fsid, ceph_pool, .. }) => {
+                check::pool(name, fsid, ceph_pool)
+            }
             Self::User(UserCommand::Delete { name }) => check::dotted("name", name),
             Self::User(UserCommand::DeleteToken { user, name }) => {
                 check::dotted("user", user).and(check::dotted("name", name))
@@ -208,6 +216,8 @@ impl Command {
             | Self::Flavor(_)
             | Self::Node(_)
             | Self::Cloud(_)
+            | Self::Volume(_)
+            | Self::StoragePool(_)
             | Self::Host(_) => Ok(()),
         }
     }
@@ -232,6 +242,9 @@ pub enum Reply {
     /// The log index at which a new token was issued. It is part of the token.
     Token(u64),
     Invoice(TenantId, InvoiceId),
+    Volume(crate::VolumeId),
+    VolumeSnapshot(crate::VolumeSnapshotId),
+    StoragePool(crate::StoragePoolId),
 }
 
 impl fmt::Display for Reply {
@@ -246,6 +259,9 @@ impl fmt::Display for Reply {
             Self::SecurityGroup(id) => id.fmt(f),
             Self::Balancer(id) => id.fmt(f),
             Self::Invoice(_, id) => id.fmt(f),
+            Self::Volume(id) => id.fmt(f),
+            Self::VolumeSnapshot(id) => id.fmt(f),
+            Self::StoragePool(id) => id.fmt(f),
             Self::Node(id) => id.fmt(f),
             Self::Controller(id) => id.fmt(f),
             Self::Incarnation(number) => write!(f, "incarnation {number}"),

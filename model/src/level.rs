@@ -9,7 +9,7 @@
 //! | level | since | what it adds |
 //! | --- | --- | --- |
 //! | 1 | 0.1.0 | the beginning |
-//! | 2 | 0.1.0 | hosts' surveys, fixed virtual hardware, disk limits, failed destinations, the cause of a first failed start; billed disks and sizes; disks set aside in the quota; references and names guarded by `apply`; pairs of directors that change roles |
+//! | 2 | 0.1.0 | hosts' surveys, fixed virtual hardware, disk limits, failed destinations, the cause of a first failed start; billed disks and sizes; disks set aside in the quota; references and names guarded by `apply`; pairs of directors that change roles; volumes and storage pools |
 //!
 //! A new optional field at the end of a row, command or message can be read at any level (see [`crate::format`]). *Setting* it
 //! needs a new level if a version that does not know the field would behave differently.
@@ -30,3 +30,5 @@ pub const REFERENCES: u32 = 2;
 
 /// The level that bills disks and the size that a guest has, and counts disks that are set aside (ADR 0088).
 pub const BILLING: u32 = 2;
+/// The level that adds volumes and storage pools (ADR 0094).
+pub const VOLUMES: u32 = 2;

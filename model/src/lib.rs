@@ -52,14 +52,14 @@ pub mod value;
 pub use access::{CallRight, Right};
 pub use apply::Applied;
 pub use assignment::{
-    Assignment, DesiredBackup, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, Leaving, MoveEnd, NicRef, Power,
-    Why,
+    Assignment, DesiredBackup, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, DesiredVolume, Leaving, MoveEnd,
+    NicRef, Power, Why,
     delta::{AssignmentDelta, Known},
 };
 pub use command::{
     Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
     InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Report, Request,
-    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
+    SecurityGroupCommand, StoragePoolCommand, TenantCommand, UserCommand, VmCommand, VolumeCommand,
 };
 pub use id::{
     BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, TenantId, VmId,

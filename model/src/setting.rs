@@ -39,6 +39,7 @@ pub const BILL_DISK: &str = "bill-disk-milli-per-gib";
 pub const BILL_IMAGE: &str = "bill-image-milli-per-gib";
 pub const BILL_IMAGE_TIER: &str = "bill-image-tier-gib";
 pub const BILL_IMAGE_ABOVE: &str = "bill-image-above-tier-permille";
+pub const BILL_VOLUME_SNAPSHOT: &str = "bill-volume-snapshot-permille";
 pub const INVOICE_MONTHLY: &str = "invoice-monthly";
 pub const CREATE_DEADLINE: &str = "create-deadline-millis";
 pub const CHANGE_DEADLINE: &str = "change-deadline-millis";
@@ -60,6 +61,7 @@ pub const TENANT_PARAMETER_BYTES: &str = "tenant-parameter-bytes";
 pub const TENANT_FLOATING_IPS: &str = "tenant-floating-ips";
 pub const TENANT_SECURITY_GROUPS: &str = "tenant-security-groups";
 pub const TENANT_BALANCERS: &str = "tenant-load-balancers";
+pub const TENANT_VOLUMES: &str = "tenant-volumes";
 pub const REQUEST_MEMORY: &str = "request-memory-millis";
 pub const HISTORY_DAYS: &str = "history-days";
 pub const HISTORY_BYTES: &str = "history-bytes";
@@ -78,6 +80,8 @@ pub const DIRECTOR_SILENCE: &str = "director-silence-millis";
 /// The two settings whose values are names. They are in [`crate::Cluster::hardware`].
 pub const CPU_MODEL: &str = "cpu-model";
 pub const MACHINE_TYPE: &str = "machine-type";
+/// The setting whose value is the name of a pool. It is [`crate::Cluster::storage_pool`].
+pub const STORAGE_POOL: &str = "storage-pool";
 
 /// Settings that a new cloud begins with. Their defaults differ, so that an upgrade changes no tenant's bill.
 pub const OF_A_NEW_CLOUD: &[(&str, u64)] = &[(BILL_DISK, 10)];
@@ -112,11 +116,12 @@ pub const SETTINGS: &[Setting] = &[
         0,
         0,
         1_000_000,
-        "weight of a machine's disks beyond its flavor's, in thousandths a GiB, rounded up; a new cloud begins with 10",
+        "weight of local volumes, and of disks beyond the flavor's, in thousandths a GiB, rounded up; a new cloud begins with 10",
     ),
     setting(BILL_IMAGE, 100, 0, 1_000_000, "weight of a stored image, in thousandths a GiB, rounded up"),
     setting(BILL_IMAGE_TIER, 100, 1, 1_000_000, "GiB of an image from which on the lower weight counts"),
     setting(BILL_IMAGE_ABOVE, 500, 0, 1000, "weight above the tier, in thousandths of the weight below it"),
+    setting(BILL_VOLUME_SNAPSHOT, 500, 0, 10_000, "weight of a volume's snapshot, in thousandths of the volume's"),
     setting(INVOICE_MONTHLY, 1, 0, 1, "1: once a seller is set, each tenant gets an invoice when a month ends (UTC)"),
     setting(CREATE_DEADLINE, 10 * MINUTE, 1000, DAY, "how long a creation may take on its node"),
     setting(
@@ -212,6 +217,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(TENANT_FLOATING_IPS, 8, 0, 65_536, "how many floating IPs a tenant may have"),
     setting(TENANT_SECURITY_GROUPS, 100, 0, 10_000, "how many security groups a tenant may have"),
     setting(TENANT_BALANCERS, 20, 0, 10_000, "how many load balancers a tenant may have"),
+    setting(TENANT_VOLUMES, 10_000, 0, 1_000_000, "how many volumes a tenant may have, root volumes included"),
     setting(HISTORY_DAYS, 400, 0, 3660, "days for which earlier states can be read"),
     setting(HISTORY_BYTES, 256 << 20, 0, 1 << 36, "most bytes of history on a controller's disk; the oldest go first"),
     setting(REQUEST_MEMORY, 60 * MINUTE, MINUTE, DAY, "how long the reply to a request is kept for a retry"),
@@ -297,6 +303,7 @@ pub const BILLED_BY: &[&str] = &[
     BILL_IMAGE,
     BILL_IMAGE_TIER,
     BILL_IMAGE_ABOVE,
+    BILL_VOLUME_SNAPSHOT,
 ];
 
 /// Returns the feature level from which a setting exists.
@@ -307,6 +314,7 @@ pub fn level(name: &str) -> u32 {
         }
         AUTOSCALE | AUTOSCALE_WINDOW | AUTOSCALE_GRACE | DIRECTOR_SILENCE => level::BALANCING,
         BILL_DISK => level::BILLING,
+        BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
         _ => 1,
     }
 }

@@ -40,6 +40,7 @@ pub use ledger::{Done, Fault, FaultKind, Ledger, Scan, Turn};
 pub use power::failed_starts;
 pub use step::{Step, Subject};
 pub use unconfirmed::Unconfirmed;
+pub use volumes::{Plugged, ScannedStorage};
 
 mod backup;
 mod caps;
@@ -50,6 +51,7 @@ mod power;
 mod rehearsal;
 mod step;
 mod unconfirmed;
+mod volumes;
 
 /// Time for which an unwanted blob is kept. An upload is stored before the quorum knows the image, and a base that was just
 /// used is likely to be used again. Nobody pays for the blob meanwhile, so the time is not long. The agent drops a deleted
@@ -100,6 +102,7 @@ pub struct Observed {
     pub has: BTreeMap<VmId, Capacity>,
     /// The limit that is in force on each guest's disks.
     pub disk_limits: BTreeMap<VmId, DiskLimit>,
+    pub storage: ScannedStorage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,6 +32,8 @@ pub struct Telemetry {
     /// Start time of each voter's process; `None` for a voter that has not reported it. Only a leader knows these times, from
     /// shortly after its term began.
     pub voters: Vec<Option<u64>>,
+    /// The newest space of each Ceph pool, with the time at which it was heard.
+    pub pools: BTreeMap<crate::StoragePoolId, (PoolSpace, u64)>,
 }
 
 impl Telemetry {
@@ -82,11 +84,24 @@ impl Telemetry {
 
     /// Records the status that a heartbeat of `node` carries.
     pub fn note_status(&mut self, node: NodeId, status: &NodeStatus) {
+        self.pools.extend(status.pool.map(|space| (space.pool, (space, self.clock))));
         let heard = self.nodes.entry(node).or_default();
         if heard.status.uplink_works != status.uplink_works {
             heard.uplink_since = self.clock;
         }
         (heard.status, heard.status_at) = (status.clone(), self.clock);
+    }
+
+    /// Returns the space of a Ceph pool; `None` if no host has told it within two minutes.
+    pub fn pool_space(&self, pool: crate::StoragePoolId) -> Option<PoolSpace> {
+        let (space, at) = self.pools.get(&pool)?;
+        (self.clock.saturating_sub(*at) < 120_000_000_000).then_some(*space)
+    }
+
+    /// Returns how far the job has come, in percent; `None` if its host does not say.
+    pub fn job_percent(&self, job: &crate::StorageJob) -> Option<u8> {
+        let told = &self.nodes.get(&job.placement?.node)?.status.jobs;
+        told.iter().find(|(volume, _)| job.id == crate::JobId::Volume(*volume)).map(|(_, percent)| *percent)
     }
 
     /// Returns whether the host's uplink works; `None` if the host does not say, or its status is too old.
@@ -206,6 +221,22 @@ pub struct NodeStatus {
     pub uplink_works: Option<bool>,
     /// The running guests that have no user id of their own.
     pub unconfined: u32,
+    /// The space of one Ceph pool. A host with several takes them in turn.
+    pub pool: Option<PoolSpace>,
+    /// The progress in percent of up to [`NodeStatus::MOST_JOBS`] jobs that copy a volume.
+    pub jobs: Vec<(crate::VolumeId, u8)>,
+}
+
+impl NodeStatus {
+    pub const MOST_JOBS: usize = 4;
+}
+
+/// The space of a Ceph pool, as a host's probe found it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSpace {
+    pub pool: crate::StoragePoolId,
+    pub used_bytes: u64,
+    pub total_bytes: u64,
 }
 
 /// A VM's status as heartbeats carry it.

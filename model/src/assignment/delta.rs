@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Digest, NetworkId, NodeId, State, VmId,
-    assignment::{Assignment, DesiredImage, DesiredNetwork, DesiredRehearsal, DesiredVm, Leaving},
+    assignment::{Assignment, DesiredImage, DesiredNetwork, DesiredRehearsal, DesiredStorage, DesiredVm, Leaving},
 };
 
 /// The difference between two assignments of one host.
@@ -31,6 +31,8 @@ pub struct AssignmentDelta {
     pub leaving: BTreeMap<VmId, Leaving>,
     pub awaited: BTreeSet<Digest>,
     pub rebuilding: bool,
+    /// Always sent in full: pools are few, and jobs short-lived.
+    pub storage: DesiredStorage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +122,7 @@ impl State {
             leaving: self.leaving(id, &known.strays),
             awaited: self.awaited(id),
             rebuilding: self.quorum().rebuilding.is_some(),
+            storage: self.desired_storage(node),
         })
     }
 }
@@ -145,6 +148,7 @@ impl AssignmentDelta {
             leaving: self.leaving,
             awaited: self.awaited,
             rebuilding: self.rebuilding,
+            storage: self.storage,
         }
         .with_services()
     }

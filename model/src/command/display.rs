@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{CloudCommand, Command, ImageCommand, NodeCommand, VmCommand};
+use super::{CloudCommand, Command, ImageCommand, NodeCommand, VmCommand, VolumeCommand};
 use crate::NodeState;
 
 /// Prints planners' commands as one readable line each, and the others in full.
@@ -50,6 +50,8 @@ impl fmt::Display for Command {
             Self::Cloud(CloudCommand::Rebuild { epoch, controller, .. }) => {
                 write!(f, "rebuild in epoch {epoch} on {controller}")
             }
+            Self::Volume(VolumeCommand::PlaceJob { job, node }) => write!(f, "give the job of {job} to {node}"),
+            Self::Volume(VolumeCommand::Expire { volume }) => write!(f, "expire {volume}"),
             other => write!(f, "{other:?}"),
         }
     }

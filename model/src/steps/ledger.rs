@@ -58,6 +58,7 @@ pub struct Scan {
     pub sizes: BTreeMap<VmId, Capacity>,
     pub has: BTreeMap<VmId, Capacity>,
     pub disk_limits: BTreeMap<VmId, crate::DiskLimit>,
+    pub storage: super::ScannedStorage,
 }
 
 /// The work that an executor must do after an observation of the host.
@@ -172,7 +173,7 @@ impl Ledger {
         let observed = &mut self.observed;
         (observed.now_millis, observed.guests, observed.expected) = (now_millis, scan.guests, scan.expected);
         (observed.images, observed.pinned_images, observed.sizes) = (scan.images, scan.pinned_images, scan.sizes);
-        (observed.has, observed.disk_limits) = (scan.has, scan.disk_limits);
+        (observed.has, observed.disk_limits, observed.storage) = (scan.has, scan.disk_limits, scan.storage);
         observed.set_going = self.busy.values().filter_map(Step::sets_going).collect();
         let Some(assignment) = self.assignment.clone() else { return Vec::new() };
         let assigned = AssignmentIndex::of(&assignment);
@@ -325,6 +326,7 @@ impl<'a> AssignmentIndex<'a> {
             Report::Rehearsal(report) => self.rehearsals.contains(&(report.image, report.epoch)),
             Report::Move(report) => self.moves(report.vm, report.epoch),
             Report::Size(report) => self.vms.get(&report.vm).is_some_and(|desired| desired.is_growing),
+            Report::Pool(_) | Report::Job(_) | Report::Volume(_) | Report::Lifted(_) => false,
         }
     }
 }

@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use crate::{Capacity, DesiredImage, DesiredNetwork, Digest, ImageId, NetworkId, Report, VmId};
+use crate::{
+    BaseId, Capacity, ClientAddress, DesiredImage, DesiredNetwork, Digest, ImageId, JobId, NetworkId, Report, VmId,
+    VolumeId,
+    assignment::{DesiredFence, DesiredJob},
+};
 
 /// A step. Each prints as one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +89,31 @@ pub enum Step {
         vm: VmId,
         limit: crate::DiskLimit,
     },
+    /// Do a storage job.
+    RunJob(DesiredJob),
+    /// Give a guest that is on a volume.
+    Plug {
+        vm: VmId,
+        volume: VolumeId,
+    },
+    /// Ask a guest to give a volume back. It may do so late, or never.
+    Unplug {
+        vm: VmId,
+        volume: VolumeId,
+    },
+    /// Find the Ceph client of each open volume that has none in the guest's record.
+    FindClients(VmId),
+    /// Let a guest run that was started paused: its clients are in the log.
+    Release(VmId),
+    /// See whether the client of a volume that is no longer open has left Ceph, and drop the volume from the guest's record.
+    Close {
+        vm: VmId,
+        volume: VolumeId,
+    },
+    /// Write a guest's UEFI variables beside its root volume.
+    SaveVariables(VmId),
+    /// Take a client of this host off Ceph's blocklist.
+    Lift(DesiredFence),
 }
 
 impl Step {
@@ -111,7 +140,18 @@ impl Step {
             | Self::Migrate { vm, .. }
             | Self::FinishMigration { vm, .. }
             | Self::CancelMigration(vm)
+            | Self::Plug { vm, .. }
+            | Self::Unplug { vm, .. }
+            | Self::FindClients(vm)
+            | Self::Release(vm)
+            | Self::Close { vm, .. }
             | Self::Quarantine { vm, .. } => Some(Subject::Vm(*vm)),
+            Self::RunJob(job) => Some(match job.id {
+                JobId::Volume(id) | JobId::File(id, _) => Subject::Volume(id),
+                JobId::Base(id) => Subject::Base(id),
+            }),
+            Self::SaveVariables(vm) => Some(Subject::Variables(*vm)),
+            Self::Lift(fence) => Some(Subject::Fence(fence.client)),
             Self::BackUp { vm, .. } => Some(Subject::Backup(*vm)),
             Self::Rehearse { image, .. } => Some(Subject::Rehearsal(*image)),
             Self::Report(_) => None,
@@ -129,7 +169,11 @@ impl Step {
             | Self::CancelMigration(vm)
             | Self::Grow { vm, .. }
             | Self::LimitDisks { vm, .. }
+            | Self::Plug { vm, .. }
+            | Self::Unplug { vm, .. }
+            | Self::SaveVariables(vm)
             | Self::BackUp { vm, .. } => Some(*vm),
+            Self::RunJob(job) => job.vm,
             _ => self.sets_going(),
         }
     }
@@ -137,7 +181,9 @@ impl Step {
     /// Returns the VM that the step starts or resumes.
     pub fn sets_going(&self) -> Option<VmId> {
         match self {
-            Self::Start { vm, .. } | Self::FinishMigration { vm, .. } | Self::Resume(vm) => Some(*vm),
+            Self::Start { vm, .. } | Self::FinishMigration { vm, .. } | Self::Resume(vm) | Self::Release(vm) => {
+                Some(*vm)
+            }
             _ => None,
         }
     }
@@ -174,6 +220,14 @@ impl fmt::Display for Step {
                 write!(f, "back up {vm}, number {number}, since {:.8}", parent.to_string())
             }
             Self::Rehearse { image, epoch } => write!(f, "rehearse {image} epoch {epoch}"),
+            Self::RunJob(job) => write!(f, "run the job of {} epoch {}", job.id, job.epoch),
+            Self::Plug { vm, volume } => write!(f, "plug {volume} into {vm}"),
+            Self::Unplug { vm, volume } => write!(f, "unplug {volume} from {vm}"),
+            Self::FindClients(vm) => write!(f, "find the clients of {vm}"),
+            Self::Release(vm) => write!(f, "let {vm} run"),
+            Self::Close { vm, volume } => write!(f, "close {volume} of {vm}"),
+            Self::SaveVariables(vm) => write!(f, "save the variables of {vm}"),
+            Self::Lift(fence) => write!(f, "lift the fence of {}", fence.client),
             Self::Report(report) => write!(f, "report {report}"),
         }
     }
@@ -188,4 +242,9 @@ pub enum Subject {
     /// A VM's backup. It is separate from `Vm`, so that the owner's requests do not wait for a copy of the disk.
     Backup(VmId),
     Rehearsal(ImageId),
+    /// The jobs of a volume and of its former files.
+    Volume(VolumeId),
+    Base(BaseId),
+    Variables(VmId),
+    Fence(ClientAddress),
 }

@@ -21,6 +21,12 @@ pub enum Done {
         at_millis: u64,
     },
     Rehearsed(RehearsalReport),
+    /// A job has ended with this outcome.
+    Job(crate::command::JobOutcome),
+    /// A volume's entry is gone from its guest's record. The client, if named, was seen to be gone from Ceph.
+    Closed(Option<crate::ClientAddress>),
+    /// A guest was not started, or not given a volume, because a listing proves that this volume is gone.
+    Missing(crate::VolumeId),
 }
 
 /// Reason why a step was not done.
