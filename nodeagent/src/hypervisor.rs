@@ -10,7 +10,7 @@ use std::{
 };
 
 use model::{
-    Capacity, Consistency, DataDisks, Digest, DiskLimit, Extent, Firmware, Hardware, HostProblem, HypervisorKind,
+    Capacity, Consistency, DataDisks, DesiredVolume, Digest, DiskLimit, Extent, Firmware, Hardware, HostProblem, HypervisorKind,
     ImageFormat, ImageParts, Mac, NetworkId, Offer, VmId, telemetry::NodeStatus,
 };
 
@@ -19,8 +19,10 @@ use access::GuestAccess;
 use job::Job;
 use migration::{Destination, Route};
 use rehearsal::{Rehearsal, Rehearsed};
+use volumes::GuestVolumes;
 
 pub mod access;
+pub mod archive;
 pub mod capabilities;
 pub mod confinement;
 #[cfg(test)]
@@ -41,6 +43,8 @@ pub mod quarantine;
 pub mod rehearsal;
 pub mod seed;
 pub mod simulated;
+pub mod volume_xml;
+pub mod volumes;
 
 /// Describes a guest to be made. Plain data, so that the domain XML is a pure function of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +57,7 @@ pub struct GuestSpec {
     pub tenant: String,
     pub hostname: String,
     pub size: Capacity,
-    /// Path of the verified base image in this host's store.
+    /// Path of the verified base image in this host's store. With a root volume it is read only to fill data disks.
     pub base: PathBuf,
     pub base_format: ImageFormat,
     /// Parents of the base if it is an increment, the nearest first. They are verified, and in the same folder as the base.
@@ -74,6 +78,8 @@ pub struct GuestSpec {
     pub seed_revision: u32,
     pub hardware: Hardware,
     pub disk_limit: DiskLimit,
+    /// The machine's volumes, as the assignment has them. A root volume takes the place of the overlay.
+    pub volumes: Vec<DesiredVolume>,
 }
 
 /// The address of the first card, which a guest that starts warm takes without waiting for DHCP.
@@ -99,7 +105,7 @@ pub enum GuestPower {
     /// The guest put itself to sleep (ACPI S3); `resume` wakes it.
     Asleep,
     /// The guest is paused because the host's file system was full when it wrote to its disk. Once there is space, it counts as
-    /// suspended.
+    /// suspended. A guest whose Ceph volume has failed stays stalled.
     Stalled,
     /// Memory and disk are on their way to this host. The guest runs elsewhere.
     Arriving,
@@ -187,7 +193,7 @@ pub enum HypervisorError {
 
 pub type Result<T> = std::result::Result<T, HypervisorError>;
 
-pub trait Hypervisor: GuestAccess + Send + Sync {
+pub trait Hypervisor: GuestAccess + GuestVolumes + Send + Sync {
     /// Returns the kind of hypervisor, detected by a trial boot.
     fn kind(&self) -> HypervisorKind;
     /// CPUs, memory and disk that machines may have on this host.
@@ -231,7 +237,9 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     /// Defines the guest and switches it on. Its disk must exist. A guest that is on stays on, and an earlier shutdown request no
     /// longer counts. Refused if a guest of another placement exists, or if this guest was not handed over yet. A failed first
     /// start leaves no guest.
-    fn start(&self, spec: &GuestSpec) -> Result<()>;
+    fn start(&self, spec: &GuestSpec) -> Result<()> {
+        self.start_with(spec, &[])
+    }
     /// The size that each guest was last started with or asked to grow to. Never waits for a guest.
     fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>>;
     /// Hot-plugs as many of these vCPUs and as much of this memory as a running guest can take. Succeeds even if it can take none.
@@ -246,14 +254,14 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     /// Pauses the guest. Refused if it is off or still arriving.
     fn suspend(&self, vm: VmId) -> Result<()>;
     /// Resumes a suspended guest, or wakes a guest that put itself to sleep. Refused if the guest is off or still arriving. Also
-    /// refused if it has arrived: use `finish_migration` then.
+    /// refused if it has arrived or is held: use `finish_migration` or `release` then.
     fn resume(&self, vm: VmId) -> Result<()>;
     /// Presses the power button and returns at once. The guest may react late, or not at all (for example while it boots). A
-    /// suspended or sleeping guest is resumed first, so that it notices the button.
+    /// suspended or sleeping guest is resumed first, so that it notices the button. A held guest is switched off.
     fn press_power(&self, vm: VmId) -> Result<()>;
     /// Switch it off at once; its disk stays.
     fn power_off(&self, vm: VmId) -> Result<()>;
-    /// Reset it: the same domain boots again. Refused when it is off.
+    /// Reset it: the same domain boots again. Refused when it is off or held.
     fn reset(&self, vm: VmId) -> Result<()>;
     /// Switch it off, undefine it, and remove disk and seed.
     fn remove(&self, vm: VmId) -> Result<()>;
@@ -273,14 +281,16 @@ pub trait Hypervisor: GuestAccess + Send + Sync {
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed>;
     /// On the destination: creates what an incoming guest needs under the placement in `spec`. Its base image must be here.
     /// Leftovers of an earlier attempt at the same placement are recreated, unless the guest has arrived.
-    fn prepare_migration(&self, spec: &GuestSpec) -> Result<Destination>;
+    fn prepare_migration(&self, spec: &GuestSpec) -> Result<Destination> {
+        self.prepare_with(spec, &[])
+    }
     /// On the source: live-migrates a running or suspended guest, with memory and disk. Afterwards the guest is off here (`Moved`)
     /// and has arrived at the destination. After an error, `guests` shows its state: nearly always still on, but `Moved` if only
     /// the response was lost. A guest that has moved stays `Moved`.
     fn migrate(&self, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Result<()>;
     /// On the source: returns the disk file of a guest that is off. The file may be sent whole as long as nobody starts the guest.
     /// Returns `None` if the guest is on, and so can be live-migrated. Refused if the guest has moved away, or has arrived and was
-    /// not handed over.
+    /// not handed over. With a root volume the file holds no data, and only completes the transfer.
     fn disk_at_rest(&self, vm: VmId) -> Result<Option<PathBuf>>;
     /// On the destination, after `prepare_migration`: makes `disk` the guest's disk. The file must be complete, verified and in the
     /// guest's folder. The guest then counts as arrived, and is off. Refused under another placement. A disk that was accepted

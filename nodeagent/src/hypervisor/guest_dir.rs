@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json (data-1.qcow2  backup.qcow2  variables.fd  bases/)
+//!                         with volumes: volumes.json  vol-3.qcow2 (a link); with a root volume disk.qcow2 is empty
+//! DIR/exports/vm-17/      as long as a volume is copied
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```
@@ -12,6 +14,7 @@ use std::{
     io::{self, Read, Seek, SeekFrom, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::Mutex,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -33,6 +36,8 @@ pub(super) const RECORD: &str = "guest.json";
 #[derive(Debug)]
 pub struct GuestDirs {
     root: PathBuf,
+    /// Held while a record of volumes is changed.
+    pub(super) amending: Mutex<()>,
 }
 
 impl GuestDirs {
@@ -49,8 +54,9 @@ impl GuestDirs {
         if root.to_str().is_none() {
             return Err(HypervisorError::Permanent(format!("the path {} is not UTF-8", root.display())));
         }
-        let dirs = Self { root };
+        let dirs = Self { root, amending: Mutex::new(()) };
         dirs.finish_removals()?;
+        remove_tree(&dirs.exports())?;
         Ok(dirs)
     }
 
@@ -75,6 +81,11 @@ impl GuestDirs {
     /// Folder in which backups are rehearsed.
     pub fn rehearsals(&self) -> PathBuf {
         self.root.join("rehearsals")
+    }
+
+    /// Folder in which copies of volumes are made, before they go into the image store.
+    pub fn exports(&self) -> PathBuf {
+        self.root.join("exports")
     }
 
     pub fn create(&self, vm: VmId) -> Result<()> {
@@ -128,8 +139,12 @@ impl GuestDirs {
         remove_tree(&gone)
     }
 
-    /// Set everything of a machine aside, closed to all users.
+    /// Set everything of a machine aside, closed to all users. Volumes stay in their pools, so a folder without a disk is removed.
     pub fn quarantine(&self, vm: VmId, epoch: u64) -> Result<()> {
+        if self.holds_no_disk(vm)? {
+            return self.remove(vm);
+        }
+        self.unlink_volumes(vm)?;
         confinement::close(&self.dir(vm))?;
         rename(&self.dir(vm), &self.aside(vm, epoch))
     }

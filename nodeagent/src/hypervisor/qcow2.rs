@@ -84,6 +84,16 @@ pub fn backing(file: &Path) -> Result<Option<String>, Unfit> {
     Ok(Some(String::from_utf8_lossy(&name).into_owned()))
 }
 
+/// Returns the size that a guest sees. A qcow2 header has it at offset 24.
+///
+/// # Errors
+/// When the file is too short, or cannot be read.
+pub fn virtual_bytes(file: &Path) -> io::Result<u64> {
+    let mut size = [0; 8];
+    File::open(file)?.read_exact_at(&mut size, 24)?;
+    Ok(u64::from_be_bytes(size))
+}
+
 /// Fills the buffer as far as the file goes.
 fn read_at_most(file: &File, buffer: &mut [u8]) -> io::Result<()> {
     let mut filled = 0;

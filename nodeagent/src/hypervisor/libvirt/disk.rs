@@ -6,10 +6,7 @@
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    os::unix::{
-        fs::{FileExt, MetadataExt},
-        process::CommandExt,
-    },
+    os::unix::{fs::MetadataExt, process::CommandExt},
     path::{self, Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -62,11 +59,9 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     Ok(())
 }
 
-/// Returns the size that a guest sees. A qcow2 header has it at offset 24.
+/// Returns the size that a guest sees.
 pub fn virtual_bytes(disk: &Path) -> Result<u64> {
-    let mut size = [0; 8];
-    File::open(disk).and_then(|file| file.read_exact_at(&mut size, 24)).map_err(|e| failed("read", disk, e))?;
-    Ok(u64::from_be_bytes(size))
+    qcow2::virtual_bytes(disk).map_err(|e| failed("read", disk, e))
 }
 
 /// Merges an increment into `disk`, and deletes the increment. The backing file named in its header is never opened.

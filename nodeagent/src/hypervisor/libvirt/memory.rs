@@ -18,6 +18,7 @@ use super::{
     super::{
         GuestPower, GuestSpec, HypervisorError, Result,
         access::Started,
+        archive::extract,
         confinement::User,
         domain_xml::{DomainPaths, backup_xml, memory_xml},
         guest_dir::{failed, remove_file, write_whole},
@@ -28,7 +29,7 @@ use super::{
     },
     Libvirt, Record, Seen, backup, disk, domain_job,
     handle::Handle,
-    lock, parts, pause,
+    lock, pause,
     warm::memory_file,
 };
 
@@ -116,7 +117,7 @@ pub fn resume(h: &Libvirt, spec: &GuestSpec, local: &Local, domain: &Handle) -> 
 
 /// Restores the guest, paused. Returns false when the memory does not fit it.
 fn restore(h: &Libvirt, spec: &GuestSpec, local: &Local, domain: &Handle, file: &Path) -> Result<bool> {
-    parts::extract(&spec.base, MANIFEST, file)?;
+    extract(&spec.base, MANIFEST, file)?;
     let saved = fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     let saved: Manifest = saved.map_err(|e| failed("read", file, e))?;
     if saved.shape != shape(Record::new(spec)) {
@@ -124,7 +125,7 @@ fn restore(h: &Libvirt, spec: &GuestSpec, local: &Local, domain: &Handle, file: 
     }
     let xml = moved_xml(&saved.xml, &saved.paths, &Destination::of(spec, h.dirs.paths(spec.vm)))?;
     let xml = local_xml(&xml, local)?;
-    parts::extract(&spec.base, MEMORY, file)?;
+    extract(&spec.base, MEMORY, file)?;
     let restored =
         domain.connect.restore_domain_flags(&file.to_string_lossy(), Some(&xml), sys::VIR_DOMAIN_SAVE_PAUSED);
     domain.call("restoring", |_| restored).map(|_| true)

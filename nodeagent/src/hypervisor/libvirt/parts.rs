@@ -1,67 +1,28 @@
-//! Stores the parts of a backup other than the root disk, in a ZIP archive at the end of its qcow2 file (ADR 0075).
-//!
-//! ```text
-//!  root disk, qcow2 │ NAME.qcow2 of each data disk │ variables.fd │ memory │ memory.json │ directory
-//! ```
-//! QEMU ignores the archive. The agent opens it only for parts that the quorum names, and so never in an uploaded image.
+//! Restores the parts of a backup other than the root disk: data disks and UEFI variables (ADR 0075).
 
 use std::{
-    fs::{self, File},
-    io::{self, BufReader, Seek, SeekFrom},
     iter,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
 use model::DataDisk;
-use zip::{ZipArchive, ZipWriter, write::SimpleFileOptions};
 
 use super::{
     super::{
         GuestSpec, HypervisorError, Result,
+        archive::{VARIABLES, extract},
         confinement::User,
         domain_xml::uefi_variables,
-        guest_dir::{data_disk, failed, names},
+        guest_dir::data_disk,
         qcow2,
     },
     data_disk::make,
     disk,
 };
 
-pub const VARIABLES: &str = "variables.fd";
-const CHUNK_BYTES: usize = 1 << 20;
-
 /// Names the part that holds a data disk.
 pub fn name_of(disk: &DataDisk) -> String {
     format!("{}.qcow2", disk.name)
-}
-
-/// Moves the files of a folder to the end of a backup. An empty folder leaves the backup as it is.
-pub fn append(backup: &Path, folder: &Path) -> Result<()> {
-    let names = names(folder)?;
-    let append = || {
-        let mut file = File::options().write(true).open(backup)?;
-        // The last cluster of a qcow2 file may be cut short, and its rest must read as zeros.
-        file.seek(SeekFrom::Start(file.metadata()?.len().next_multiple_of(64 << 10)))?;
-        let mut archive = ZipWriter::new(file);
-        for name in &names {
-            archive.start_file(name, SimpleFileOptions::default().large_file(true).unix_permissions(0o600))?;
-            io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, File::open(folder.join(name))?), &mut archive)?;
-            fs::remove_file(folder.join(name))?;
-        }
-        io::Result::Ok(archive.finish().map(drop)?)
-    };
-    if names.is_empty() { Ok(()) } else { append().map_err(|e| failed("write", backup, e)) }
-}
-
-/// Copies one part of a backup into a file.
-pub fn extract(backup: &Path, name: &str, to: &Path) -> Result<()> {
-    let extract = || {
-        let mut archive = ZipArchive::new(File::open(backup)?)?;
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
-        io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, archive.by_name(name)?), &mut file).map(drop)
-    };
-    extract().map_err(|e| failed(&format!("take {name} from"), backup, e))
 }
 
 /// Restores the data disks and UEFI variables of a new guest, next to the path of its root disk.
@@ -72,7 +33,8 @@ pub fn restore(spec: &GuestSpec, root: &Path, user: User) -> Result<()> {
         let file = data_disk(root, number);
         if filled { restore_disk(&chain, disk, &file, user)? } else { make(&file, disk.bytes, user)? }
     }
-    if spec.base_parts.uefi_variables {
+    // Those of a root volume come from its pool.
+    if spec.base_parts.uefi_variables && spec.root_volume().is_none() {
         let part = uefi_variables(root).with_extension("part");
         extract(&spec.base, VARIABLES, &part)?;
         disk::put_in_place(&part, &uefi_variables(root))?;
@@ -98,7 +60,7 @@ fn restore_disk(chain: &[PathBuf], disk: &DataDisk, file: &Path, user: User) -> 
 mod tests {
     use std::process::Command;
 
-    use super::*;
+    use super::{super::super::archive::append, *};
 
     fn qemu_io(file: &Path, commands: &[&str]) {
         let done = Command::new("qemu-io").args(commands.iter().flat_map(|it| ["-c", it])).arg(file).output().unwrap();

@@ -1,0 +1,107 @@
+//! Follows the Ceph clients of a guest. The quorum fences exactly the client that is found here, unless it is seen to leave.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use model::{
+    ClientAddress, VmId, VolumeId,
+    steps::{Fault, FaultKind},
+};
+
+use super::{
+    super::{GuestPower, OffReason, guest_dir::remove_file},
+    Outcome, Volumes,
+    record::Entry,
+    transient,
+};
+
+/// QEMU watches an image as soon as it has opened it. This time lets a client go that a job had for a moment.
+const FIND_LIMIT: Duration = Duration::from_secs(5);
+/// A client that was closed in order is gone at once. A fence costs about a second, so a longer wait gains nothing.
+const LEAVE_LIMIT: Duration = Duration::from_secs(2);
+const GLANCE: Duration = Duration::from_millis(200);
+
+impl Volumes<'_> {
+    /// Records the client of each open Ceph volume that has none yet: the only one that the image did not have before.
+    pub fn find_clients(&self, vm: VmId) -> Outcome<()> {
+        let open = self.hypervisor.open_volumes(vm)?;
+        let lacks = |entry: &&Entry| !entry.pool.is_local() && entry.client.is_none() && open.contains(&entry.volume);
+        for entry in self.dirs().volumes(vm)?.entries.iter().filter(lacks) {
+            let client = self.new_client(vm, entry)?;
+            self.dirs().amend_volumes(vm, |record| record.change(entry.volume, |entry| entry.client = Some(client)))?;
+        }
+        Ok(())
+    }
+
+    /// Lets a held guest run. Refused while the client of an open Ceph volume is unknown.
+    pub fn release(&self, vm: VmId) -> Outcome<()> {
+        if !self.dirs().is_held(vm)? {
+            return Ok(());
+        }
+        self.must_know_clients(vm)?;
+        self.hypervisor.release(vm)?;
+        Ok(self.dirs().amend_volumes(vm, |record| record.held = false)?)
+    }
+
+    /// Drops the entry of a volume that is no longer open. Returns its client if that has certainly left Ceph.
+    pub fn close(&self, vm: VmId, volume: VolumeId) -> Outcome<Option<ClientAddress>> {
+        let Some(entry) = self.dirs().volumes(vm)?.entry(volume).cloned() else { return Ok(None) };
+        self.hypervisor.must_be_idle(vm)?;
+        if self.is_open(vm, volume)? {
+            return Err(Fault { kind: FaultKind::NotNow, reason: format!("{vm} still has {volume}") });
+        }
+        let in_order = self.hypervisor.power(vm)?.is_some_and(|power| {
+            power.is_on() || matches!(power, GuestPower::Off(OffReason::ByGuest | OffReason::ByAgent | OffReason::Moved))
+        });
+        let left = entry.client.filter(|client| in_order && self.has_left(&entry, *client));
+        remove_file(&self.dirs().volume_link(vm, volume))?;
+        self.dirs().amend_volumes(vm, |record| record.entries.retain(|entry| entry.volume != volume))?;
+        Ok(left)
+    }
+
+    pub(super) fn must_know_clients(&self, vm: VmId) -> Outcome<()> {
+        let record = self.dirs().volumes(vm)?;
+        let is_known = |volume| record.entry(volume).is_some_and(|it| it.pool.is_local() || it.client.is_some());
+        match self.hypervisor.open_volumes(vm)?.into_iter().find(|volume| !is_known(*volume)) {
+            Some(volume) => Err(transient(format!("the Ceph client of {volume} is not known"))),
+            None => Ok(()),
+        }
+    }
+
+    fn new_client(&self, vm: VmId, entry: &Entry) -> Outcome<ClientAddress> {
+        let began = Instant::now();
+        loop {
+            let mut new = self.clients(entry)?;
+            new.retain(|client| !entry.before.contains(client));
+            // If the guest has gone meanwhile, the new client may be its successor's.
+            if !self.is_open(vm, entry.volume)? {
+                return Err(Fault { kind: FaultKind::NotNow, reason: format!("{vm} no longer has {}", entry.volume) });
+            }
+            match new[..] {
+                [only] => return Ok(only),
+                _ if began.elapsed() < FIND_LIMIT => thread::sleep(GLANCE),
+                _ => {
+                    let (name, count) = (&entry.name, new.len());
+                    return Err(transient(format!("volume '{name}' has {count} new Ceph clients, and must have one")));
+                }
+            }
+        }
+    }
+
+    fn has_left(&self, entry: &Entry, client: ClientAddress) -> bool {
+        let began = Instant::now();
+        loop {
+            match self.clients(entry) {
+                Ok(clients) if !clients.contains(&client) => return true,
+                Ok(_) if began.elapsed() < LEAVE_LIMIT => thread::sleep(GLANCE),
+                _ => return false,
+            }
+        }
+    }
+
+    fn clients(&self, entry: &Entry) -> Outcome<Vec<ClientAddress>> {
+        Ok(self.pool(entry.pool)?.clients(&self.image(entry.volume, entry.pool, entry.file_epoch))?)
+    }
+}
