@@ -22,6 +22,7 @@
 //! - Otherwise a disk is deleted only when its VM's desired state is absent. A guest that has left according to the assignment is
 //!   switched off and set aside. A guest that the assignment does not mention is left as it is, and the agent asks the quorum
 //!   about it (`strays`).
+//! - A guest with a volume in Ceph starts paused, and runs only once its Ceph clients are in the log (`held`).
 //!
 //! An executor calls all this through its [`Ledger`]. Deliberately not here: the contents of an assignment, and running the
 //! steps.
@@ -32,24 +33,32 @@ use std::{
 };
 
 use crate::{
-    Assignment, Capacity, DesiredImage, DesiredVm, Digest, DiskLimit, ImageId, NetworkId, Phase, Power, VmId,
-    command::{BackupReport, RehearsalReport, Report, Topic, VmReport},
+    Assignment, DesiredImage, DesiredVm, Digest, NetworkId, Phase, Power, StoragePoolId, VmId,
+    command::{Report, Topic, VmReport},
 };
 
 pub use ledger::{Done, Fault, FaultKind, Ledger, Scan, Turn};
+pub use observed::{Failure, Observed, ObservedGuest, ObservedPower, VmRecord};
+pub use pools::LIFT_AFTER_MILLIS;
 pub use power::failed_starts;
 pub use step::{Step, Subject};
+pub use storage::{Plugged, ScannedStorage, StorageRecords};
 pub use unconfirmed::Unconfirmed;
-pub use volumes::{Plugged, ScannedStorage};
 
 mod backup;
 mod caps;
+mod conflicts;
+mod held;
 mod images;
+mod jobs;
 mod ledger;
 mod moving;
+mod observed;
+mod pools;
 mod power;
 mod rehearsal;
 mod step;
+mod storage;
 mod unconfirmed;
 mod volumes;
 
@@ -62,117 +71,6 @@ pub const PRESS_AGAIN_MILLIS: u64 = 10_000;
 /// Consecutive failures before the agent reports to the quorum. A daemon's restart or a lost image source resolves itself within a
 /// few seconds.
 pub const FAILURES_BEFORE_REPORT: u32 = 3;
-
-/// The host's actual state as the agent observed it, and the agent's own records.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
-    /// The present time on the host's clock, which all times here are in.
-    pub now_millis: u64,
-    /// Every guest of this cloud.
-    pub guests: BTreeMap<VmId, ObservedGuest>,
-    /// Every network of this cloud by id, and whether it is as the assignment wants it.
-    pub networks: BTreeMap<NetworkId, bool>,
-    /// Verified blobs, each with the milliseconds since it was last used or written.
-    pub images: BTreeMap<Digest, u64>,
-    /// Blobs that must stay whatever the assignment says, because they are the bases of disks that were set aside.
-    pub pinned_images: BTreeSet<Digest>,
-    /// Replicas in the host's bucket. They need no file on the host.
-    pub in_bucket: BTreeSet<Digest>,
-    /// VMs that a step in progress starts or resumes. Their observed state may be older than that step.
-    pub set_going: BTreeSet<VmId>,
-    pub records: BTreeMap<VmId, VmRecord>,
-    pub failures: BTreeMap<Subject, Failure>,
-    /// The last report to the quorum on each topic.
-    pub last_reports: BTreeMap<Topic, Report>,
-    /// The desired power state of each VM at the time of its last report.
-    pub answered: BTreeMap<VmId, Power>,
-    /// The result of each VM's last backup, as long as this process remembers it.
-    pub backups: BTreeMap<VmId, BackupReport>,
-    /// The results of rehearsals.
-    pub rehearsals: BTreeMap<ImageId, RehearsalReport>,
-    /// Guests that may migrate here, each with the epoch that it will have here. Their source hosts may connect.
-    pub expected: BTreeMap<VmId, u64>,
-    /// Guests that are migrating away now.
-    pub leaving: BTreeSet<VmId>,
-    /// Moves that failed, with their epoch and the reason, as long as this process remembers them.
-    pub moves_failed: BTreeMap<VmId, (u64, String)>,
-    /// The size that each guest was last started with or asked to grow to, even if it could not.
-    pub sizes: BTreeMap<VmId, Capacity>,
-    /// The vCPUs and the memory that each growing guest has.
-    pub has: BTreeMap<VmId, Capacity>,
-    /// The limit that is in force on each guest's disks.
-    pub disk_limits: BTreeMap<VmId, DiskLimit>,
-    pub storage: ScannedStorage,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ObservedGuest {
-    pub epoch: u64,
-    pub power: ObservedPower,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ObservedPower {
-    Running,
-    Suspended,
-    /// The guest put itself to sleep, and has to be woken.
-    Asleep,
-    /// The guest is paused because a disk write failed: its host is out of space.
-    Stalled,
-    /// Memory and disk of the guest are on their way to this host.
-    Arriving,
-    /// All of the guest is here, paused, and was not handed over to this host yet.
-    Arrived,
-    /// Off because it went to another host.
-    Moved,
-    /// Off because the guest switched itself off.
-    OffByGuest,
-    /// Off because the agent did it.
-    OffByAgent,
-    /// Off for any other reason: a crash, a killed process, or the host going down.
-    Crashed,
-}
-
-/// The agent's records about a VM at one placement.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VmRecord {
-    pub epoch: u64,
-    /// Number of the last requested reboot that was carried out. A start counts as all reboots that were requested before it.
-    pub rebooted: u32,
-    /// True if a stop was requested since the VM's last start. If the VM is off, the guest then did not switch itself off unasked.
-    pub stop_requested: bool,
-    /// True if resources may have been created for this placement and not removed since.
-    pub begun: bool,
-    /// The disk was made, or seen to be there, since the agent started.
-    pub disk_made: bool,
-    /// True if the guest was seen at this placement. Its disk then holds data, so a missing disk is never re-created.
-    pub ran: bool,
-    /// The VM was removed, and nothing is left.
-    pub removed: bool,
-    /// True if the VM's creation was reported to the quorum, or is about to be. From then on its disk may hold data.
-    pub existed: bool,
-    /// Epoch of the move in which the VM was sent away. It is set before the transfer and kept until the move is settled, so that a
-    /// move is tried only once.
-    pub leaving: Option<u64>,
-    /// The revision of the data disks that their files are known to have.
-    pub disks_revision: u64,
-    pub pressed_first_millis: Option<u64>,
-    pub pressed_last_millis: Option<u64>,
-}
-
-/// The consecutive failures of the steps of one `Subject`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    pub count: u32,
-    /// The earliest time of the next attempt.
-    pub not_before_millis: u64,
-    /// True when the step will fail the same way until the assignment changes.
-    pub permanent: bool,
-    /// Generation of the assignment under which the step last failed.
-    pub generation: u64,
-    /// The reason, in one sentence.
-    pub reason: String,
-}
 
 /// The highest assignment generation and VM epochs that this host has ever accepted. Kept across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -216,16 +114,23 @@ pub fn steps(desired: &Assignment, observed: &Observed) -> Vec<Step> {
     images::fetches(desired, observed, &mut out);
     // Skip guests that are being started: this observation may be older than the start.
     for vm in desired.vms.iter().filter(|vm| !observed.set_going.contains(&vm.vm)) {
-        if vm.power == Power::Arriving {
+        let first = out.len();
+        if let Some(step) = volumes::comes_first(&desired.storage, vm, observed) {
+            out.push(step);
+        } else if vm.power == Power::Arriving {
             moving::arrival(desired.generation, vm, observed, &mut out);
-            continue;
+        } else {
+            machine(desired, vm, observed, &mut out);
+            out.extend(power::limit_disks(desired.generation, vm, observed));
+            out.extend(power::report_size(vm, observed));
+            moving::departure(desired.generation, vm, observed, &mut out);
+            backup::backup(desired.generation, vm, observed, &mut out);
         }
-        machine(desired.generation, vm, observed, &mut out);
-        out.extend(power::limit_disks(desired.generation, vm, observed));
-        out.extend(power::report_size(vm, observed));
-        moving::departure(desired.generation, vm, observed, &mut out);
-        backup::backup(desired.generation, vm, observed, &mut out);
+        volumes::of_machine(&desired.storage, vm, observed, first, &mut out);
     }
+    volumes::claims(&desired.storage, observed, &mut out);
+    jobs::jobs(desired, observed, &mut out);
+    pools::pools(&desired.storage, observed, &mut out);
     rehearsal::rehearsals(desired, observed, &mut out);
     leftovers(desired, observed, &mut out);
     images::image_reports(desired, observed, &mut out);
@@ -238,6 +143,10 @@ enum Next {
     Do(Step),
     /// Something else has to happen first.
     Wait,
+    /// The guest is on, and nothing can be said of it yet: it is held, or its pool was not probed.
+    Undecided,
+    /// The VM cannot run until this pool is back.
+    Interrupted(StoragePoolId),
     /// The VM is in its desired state, or only the quorum can decide the next step.
     Rest {
         phase: Phase,
@@ -301,6 +210,11 @@ impl Observed {
         image.digests().all(|digest| self.images.contains_key(&digest))
     }
 
+    /// Returns whether the host has what the VM needs of its image.
+    fn holds_image_of(&self, desired: &DesiredVm) -> bool {
+        !desired.needs_image() || self.holds(&desired.image)
+    }
+
     fn first_missing(&self, image: &DesiredImage) -> Option<DesiredImage> {
         image.first_missing(|digest| self.images.contains_key(&digest))
     }
@@ -333,7 +247,8 @@ impl Observed {
     fn failures_of<'a>(&'a self, desired: &DesiredVm) -> impl Iterator<Item = &'a Failure> {
         let up = self.guest(desired).is_some_and(|guest| guest.power.is_on());
         let starts = !up && matches!(desired.power, Power::Running | Power::Suspended | Power::Arriving);
-        let image = self.first_missing(&desired.image).filter(|_| starts).map(|image| Subject::Image(image.digest));
+        let missing = self.first_missing(&desired.image).filter(|_| starts && desired.needs_image());
+        let image = missing.map(|image| Subject::Image(image.digest));
         let networks = desired.nics.iter().filter(move |nic| starts && self.networks.get(&nic.network) != Some(&true));
         iter::once(Subject::Vm(desired.vm))
             .chain(image)
@@ -364,10 +279,13 @@ fn networks(desired: &Assignment, observed: &Observed, out: &mut Vec<Step>) {
     }
 }
 
-fn machine(generation: u64, desired: &DesiredVm, observed: &Observed, out: &mut Vec<Step>) {
+fn machine(assignment: &Assignment, desired: &DesiredVm, observed: &Observed, out: &mut Vec<Step>) {
+    let generation = assignment.generation;
     let (phase, reason, retry) = match next(desired, observed) {
         Next::Rest { phase, reason, retry } => (phase, reason.to_owned(), retry),
+        Next::Undecided => return,
         _ if desired.power != Power::Absent && observed.given_up(desired) => return,
+        Next::Interrupted(pool) => (Phase::Interrupted, pools::reason(&assignment.storage, pool, observed), true),
         pending => {
             let failure = observed.failure(desired);
             let clean_up = failure.is_some() && desired.power != Power::Absent && !observed.free_of(desired);
@@ -411,6 +329,7 @@ fn next(desired: &DesiredVm, observed: &Observed) -> Next {
             Next::Do(Step::Quarantine { vm: desired.vm, epoch: guest.epoch })
         }
         (Power::Stopped, None) => power::OFF_AS_DESIRED,
+        (_, Some(guest)) if held::is_held(desired, guest.power, observed) => held::waits(desired, observed, record),
         (_, Some(guest)) if moving::comes_first(desired, guest.power, record) => {
             moving::settle(desired, guest.power, record)
         }
@@ -425,8 +344,12 @@ fn start(desired: &DesiredVm, observed: &Observed, record: VmRecord, after_crash
     if moving::may_have_left(desired, record) {
         return Next::Wait;
     }
-    if !observed.holds(&desired.image) {
+    if !observed.holds_image_of(desired) {
         return Next::Wait;
+    }
+    // Before the disks are made, because the UEFI variables lie beside the root volume.
+    if !volumes::may_start(desired, observed) {
+        return pools::interruption(desired, observed, record).unwrap_or(Next::Wait);
     }
     if !record.disk_made {
         return Next::Do(if record.ran { Step::CheckDisk(desired.vm) } else { Step::MakeDisk(desired.vm) });
@@ -475,16 +398,14 @@ fn leftovers(desired: &Assignment, observed: &Observed, out: &mut Vec<Step>) {
             out.push(Step::RemoveNetwork(*id));
         }
     }
-    let bases = desired.vms.iter().map(|vm| &vm.image);
-    let rehearsed = desired.rehearsals.iter().map(|rehearsal| &rehearsal.base);
     let made = observed.backups.values().filter_map(|backup| backup.outcome.as_ref().ok()).map(|made| made.digest);
     let replicas =
         desired.images.iter().flat_map(|image| image.digests().filter(|it| !observed.in_bucket.contains(it)));
-    let kept: BTreeSet<Digest> = bases
-        .chain(rehearsed)
+    let kept: BTreeSet<Digest> = images::needed(desired)
         .flat_map(DesiredImage::digests)
         .chain(replicas)
         .chain(made)
+        .chain(jobs::exported(observed))
         .chain(desired.awaited.iter().copied())
         .collect();
     for (digest, idle_millis) in &observed.images {

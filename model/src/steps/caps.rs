@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeMap, mem::discriminant};
 
-use super::{Step, Subject};
-use crate::{Assignment, DesiredImage};
+use super::{Step, Subject, images};
+use crate::{
+    Assignment, DesiredImage, StoragePoolId,
+    assignment::{Contents, Task},
+};
 
 /// Limits concurrent steps. A host's disk and libvirtd serve only a few at a time anyway.
 const MOST_BUSY: usize = 16;
@@ -15,9 +18,54 @@ const MOST_COPIES: usize = 2;
 const MOST_BACKUPS: usize = 3;
 /// Limits concurrent rehearsals. Each boots a guest that competes with paying guests.
 const MOST_REHEARSALS: usize = 2;
+/// Limits the steps of guests with a volume in Ceph. They hang when Ceph goes away, and must leave room for other guests.
+const MOST_ON_CEPH: usize = MOST_BUSY - 4;
+
+/// Storage work has limits of its own, and jobs have them for each pool. So a pool that hangs delays nothing else.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Fences(StoragePoolId),
+    Copies(StoragePoolId),
+    QuickJobs(StoragePoolId),
+    /// Work that nobody waits for.
+    Upkeep,
+}
+
+impl Lane {
+    fn of(step: &Step) -> Option<Self> {
+        match step {
+            Step::RunJob(job) => Some(match job.task {
+                Task::Fence(_) => Self::Fences(job.pool),
+                Task::Create { from: Contents::Image(_) | Contents::Snapshot(..), .. }
+                | Task::Import(_)
+                | Task::Export => Self::Copies(job.pool),
+                Task::Create { from: Contents::Empty | Contents::Base(_), .. }
+                | Task::Grow { .. }
+                | Task::Snapshot(_)
+                | Task::DeleteSnapshot(_)
+                | Task::Delete => Self::QuickJobs(job.pool),
+            }),
+            Step::Lift(_) | Step::SaveVariables(_) => Some(Self::Upkeep),
+            _ => None,
+        }
+    }
+
+    fn width(self) -> usize {
+        match self {
+            // Ceph's monitors commit about once a second, so fences must run side by side. Each is a process.
+            Self::Fences(_) => 32,
+            Self::Copies(_) => MOST_BACKUPS,
+            Self::QuickJobs(_) => 8,
+            Self::Upkeep => 4,
+        }
+    }
+}
 
 /// Returns whether the step may begin beside those that are under way.
 pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: &Assignment) -> bool {
+    if let Some(lane) = Lane::of(step) {
+        return busy.values().filter(|other| Lane::of(other) == Some(lane)).count() < lane.width();
+    }
     let most = match step {
         Step::FetchImage(image) if !is_waited_for(image, assignment) => MOST_COPIES,
         Step::FetchImage(_) => MOST_FETCHES,
@@ -30,12 +78,21 @@ pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: 
         _ => MOST_BUSY,
     };
     let alike = busy.values().filter(|other| discriminant(*other) == discriminant(step)).count();
-    busy.len() < MOST_BUSY && alike < most
+    let all = busy.values().filter(|other| Lane::of(other).is_none()).count();
+    let on_ceph = || busy.values().filter(|other| may_wait_for_ceph(other, assignment)).count();
+    all < MOST_BUSY && alike < most && !(may_wait_for_ceph(step, assignment) && on_ceph() >= MOST_ON_CEPH)
+}
+
+fn may_wait_for_ceph(step: &Step, assignment: &Assignment) -> bool {
+    let Some(Subject::Vm(vm) | Subject::Backup(vm)) = step.subject() else { return false };
+    let volumes = || assignment.vms.iter().filter(|it| it.vm == vm).flat_map(|it| &it.volumes);
+    !assignment.storage.pools.is_empty()
+        && !matches!(step, Step::PowerOff(_) | Step::Remove(_) | Step::Quarantine { .. })
+        && volumes().any(|volume| !volume.pool.is_local())
 }
 
 fn is_waited_for(image: &DesiredImage, assignment: &Assignment) -> bool {
-    let bases = assignment.vms.iter().map(|vm| &vm.image).chain(assignment.rehearsals.iter().map(|it| &it.base));
-    bases.flat_map(DesiredImage::digests).any(|digest| digest == image.digest)
+    images::needed(assignment).flat_map(DesiredImage::digests).any(|digest| digest == image.digest)
 }
 
 #[cfg(test)]

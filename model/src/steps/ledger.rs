@@ -16,17 +16,20 @@ use std::{
 use super::{
     Observed, ObservedGuest, Seen, Stale, Step, Subject, VmRecord, accept,
     caps::has_room,
+    conflicts::{Conflict, conflict},
     power::{is_going_down, last_words},
     steps,
 };
 use crate::{
     Assignment, Capacity, DesiredNetwork, DesiredVm, Digest, ImageId, NetworkId, Phase, Power, VmId,
+    assignment::DesiredStorage,
     command::{BackupReport, Report, Topic},
 };
 
 pub use finish::{Done, Fault, FaultKind};
 
 mod finish;
+mod storage;
 
 /// A guest that ran this long since it crashed has recovered.
 const RECOVERED_MILLIS: u64 = 60_000;
@@ -128,15 +131,17 @@ impl Ledger {
         for desired in new.vms.iter().filter(|desired| before.get(&desired.vm) != Some(&asked(desired))) {
             self.forgive(desired);
         }
+        let assigned = AssignmentIndex::of(new);
+        self.obey_storage(old.as_ref().map(|old| &old.storage), &assigned);
         let Observed { last_reports, failures, .. } = &mut self.observed;
         for image in new.images.iter().filter(|image| !last_reports.contains_key(&Topic::Image(image.digest))) {
             image.digests().for_each(|digest| drop(failures.remove(&Subject::Image(digest))));
         }
-        let assigned = AssignmentIndex::of(new);
         last_reports.retain(|_, report| assigned.asks_for(report));
         let unwanted = self.busy.iter().filter(|(_, step)| match **step {
             Step::Migrate { vm, epoch } => !assigned.moves(vm, epoch),
             Step::Rehearse { image, epoch } => !assigned.rehearsals.contains(&(image, epoch)),
+            Step::RunJob(ref job) => !assigned.has_job(job.id, job.epoch),
             _ => false,
         });
         Ok(unwanted.map(|(subject, _)| *subject).collect())
@@ -178,6 +183,7 @@ impl Ledger {
         let Some(assignment) = self.assignment.clone() else { return Vec::new() };
         let assigned = AssignmentIndex::of(&assignment);
         self.tidy(&assigned);
+        self.see_storage(&assignment.storage);
         for desired in &assignment.vms {
             // A VM that is off on request does not count as having switched itself off.
             if desired.power == Power::Stopped {
@@ -227,27 +233,33 @@ impl Ledger {
                 // Cancel the backup: it locks the disk of a stopped guest while it copies, and a start should not wait hours for
                 // that. The start waits only once, because a backup locks nothing after the copying.
                 (_, Step::Start { vm, .. }) if self.copying.remove(&vm) => turn.cancel.push(Subject::Backup(vm)),
-                (Some(subject), step) if has_room(&self.busy, &step, &assignment) => {
-                    self.note_intent(&assigned, subject, &step);
-                    turn.begin.push(step);
-                }
+                (Some(subject), step) => match conflict(&self.busy, &step, &assignment, &self.observed) {
+                    Some(Conflict::Cancel(subjects)) => turn.cancel.extend(subjects),
+                    None if has_room(&self.busy, &step, &assignment) => {
+                        self.note_intent(&assigned, subject, &step);
+                        turn.begin.push(step);
+                    }
+                    Some(Conflict::Wait) | None => {}
+                },
                 _ => {}
             }
         }
         turn
     }
 
-    /// Returns true while a step, the pause after a failure or a guest's shutdown is under way.
+    /// Returns true while a step, the pause after a failure, a guest's shutdown or an unplugging is under way.
     fn waits(&self) -> bool {
         let observed = &self.observed;
         !self.busy.is_empty()
             || observed.failures.values().any(|failure| observed.now_millis < failure.not_before_millis)
             || observed.records.values().any(|record| record.pressed_first_millis.is_some())
+            || observed.storage_records.plugs.values().any(|record| record.unplugged_millis.is_some())
     }
 
     /// Records a report as sent, and returns it in the form to send. A backup report gets the current age of the copy.
     fn note_report(&mut self, assigned: &AssignmentIndex, mut report: Report) -> Report {
         self.observed.last_reports.insert(report.topic(), report.clone());
+        self.note_storage_report(assigned, &report);
         if let Report::Vm(report) = &report
             && let Some(desired) = assigned.vms.get(&report.vm)
         {
@@ -268,6 +280,7 @@ impl Ledger {
         self.busy.insert(subject, step.clone());
         let (Subject::Vm(vm) | Subject::Backup(vm)) = subject else { return };
         let Some(desired) = assigned.vms.get(&vm) else { return };
+        self.note_storage_intent(desired, step);
         match step {
             Step::MakeDisk(_) | Step::Start { .. } => {
                 let record = self.record(desired);
@@ -299,6 +312,7 @@ struct AssignmentIndex<'a> {
     images: BTreeSet<Digest>,
     /// Each backup with the epoch of its rehearsal.
     rehearsals: BTreeSet<(ImageId, u64)>,
+    storage: &'a DesiredStorage,
 }
 
 impl<'a> AssignmentIndex<'a> {
@@ -307,6 +321,7 @@ impl<'a> AssignmentIndex<'a> {
             vms: assignment.vms.iter().map(|desired| (desired.vm, desired)).collect(),
             images: assignment.images.iter().map(|desired| desired.digest).collect(),
             rehearsals: assignment.rehearsals.iter().map(|desired| (desired.image, desired.epoch)).collect(),
+            storage: &assignment.storage,
         }
     }
 
@@ -326,7 +341,10 @@ impl<'a> AssignmentIndex<'a> {
             Report::Rehearsal(report) => self.rehearsals.contains(&(report.image, report.epoch)),
             Report::Move(report) => self.moves(report.vm, report.epoch),
             Report::Size(report) => self.vms.get(&report.vm).is_some_and(|desired| desired.is_growing),
-            Report::Pool(_) | Report::Job(_) | Report::Volume(_) | Report::Lifted(_) => false,
+            Report::Pool(report) => self.storage.pool(report.pool).is_some(),
+            Report::Job(report) => self.has_job(report.job, report.epoch),
+            Report::Volume(report) => self.volume(report.vm, report.volume).is_some() || self.has_claim(report),
+            Report::Lifted(report) => self.storage.fences.iter().any(|fence| fence.client == report.client),
         }
     }
 }

@@ -10,11 +10,14 @@
 //! A migration is tried only once, because data from the first try would stay in the destination's disk. A retry is a new
 //! migration with a new placement. Deliberately not here: when a guest moves, and which host owns it.
 
-use super::{Next, Observed, ObservedPower, Step, Subject, VmRecord, next};
+use super::{Next, Observed, ObservedPower, Step, Subject, VmRecord, next, volumes};
 use crate::{
     DesiredVm, MoveEnd, Phase, Power,
     command::{MoveOutcome, MoveReport, Report},
 };
+
+/// Only a live migration copies volumes. After another kind, the destination's empty file would count as the volume.
+const NOT_LIVE: &str = "its guest is off, and only a running guest takes its local volumes along";
 
 /// Returns whether a move must be finished before any other change that the owner wants for the guest.
 pub(super) fn comes_first(desired: &DesiredVm, power: ObservedPower, record: VmRecord) -> bool {
@@ -44,6 +47,10 @@ fn end(desired: &DesiredVm) -> Option<u64> {
     desired.moves.as_ref().map(|end| end.epoch)
 }
 
+fn carries(desired: &DesiredVm) -> bool {
+    desired.volumes.iter().any(|volume| volume.carried)
+}
+
 /// Handles the source's side of a move. Sends the guest once it is in its desired power state.
 pub(super) fn departure(generation: u64, desired: &DesiredVm, observed: &Observed, out: &mut Vec<Step>) {
     let Some(end) = desired.moves.as_ref().filter(|_| desired.power != Power::Arriving) else { return };
@@ -63,13 +70,16 @@ pub(super) fn departure(generation: u64, desired: &DesiredVm, observed: &Observe
         let reason = known.map_or("its agent began anew while it moved", |(_, reason)| reason);
         return tell(desired, end, observed, MoveOutcome::Failed(reason.into()), out);
     }
+    if desired.power == Power::Stopped && carries(desired) {
+        return tell(desired, end, observed, MoveOutcome::Failed(NOT_LIVE.into()), out);
+    }
     let as_desired = match next(desired, observed) {
         Next::Rest { phase: Phase::Running | Phase::Suspended, .. } => true,
         // Report a guest that went down by itself first: its owner may want it on again.
         Next::Rest { phase: Phase::Stopped, .. } => desired.power == Power::Stopped,
-        Next::Rest { .. } | Next::Do(_) | Next::Wait => false,
+        Next::Rest { .. } | Next::Do(_) | Next::Wait | Next::Undecided | Next::Interrupted(_) => false,
     };
-    if as_desired && observed.may_try(Subject::Vm(desired.vm), generation) {
+    if as_desired && volumes::may_depart(desired, observed) && observed.may_try(Subject::Vm(desired.vm), generation) {
         out.push(Step::Migrate { vm: desired.vm, epoch: end.epoch });
     }
 }
@@ -85,6 +95,8 @@ fn nothing_departs(generation: u64, desired: &DesiredVm, end: &MoveEnd, observed
     if record.ran {
         let reason = "it has run, and nothing of it is found here";
         tell(desired, end, observed, MoveOutcome::Failed(reason.into()), out);
+    } else if carries(desired) {
+        tell(desired, end, observed, MoveOutcome::Failed(NOT_LIVE.into()), out);
     } else if !record.begun {
         tell(desired, end, observed, MoveOutcome::Nothing, out);
     } else if observed.may_try(Subject::Vm(desired.vm), generation) {
@@ -116,7 +128,7 @@ pub(super) fn arrival(generation: u64, desired: &DesiredVm, observed: &Observed,
                 return tell(desired, end, observed, MoveOutcome::Failed(failure.reason.clone()), out);
             }
             let plugged = desired.nics.iter().all(|nic| observed.networks.get(&nic.network) == Some(&true));
-            let ready = plugged && observed.holds(&desired.image);
+            let ready = plugged && observed.holds_image_of(desired) && volumes::may_arrive(desired, observed);
             let expected = observed.expected.get(&desired.vm) == Some(&desired.epoch);
             if ready && !expected && observed.may_try(subject, generation) {
                 out.push(Step::PrepareMigration(desired.vm));

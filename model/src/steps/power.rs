@@ -3,7 +3,9 @@
 //! To shut a guest down, the agent presses its power button, and repeats that while the guest does not react. After the grace
 //! period the guest is powered off by force, or reset for a reboot. A guest that shuts down for a reboot is started again.
 
-use super::{Next, Observed, ObservedPower, PRESS_AGAIN_MILLIS, Step, Subject, VmRecord, next, report, rest, start};
+use super::{
+    Next, Observed, ObservedPower, PRESS_AGAIN_MILLIS, Step, Subject, VmRecord, next, pools, report, rest, start,
+};
 use crate::{
     Assignment, DesiredVm, Phase, Power, Recovery,
     command::{FailedStart, Report, SizeReport},
@@ -54,6 +56,9 @@ fn request_shutdown(desired: &DesiredVm, record: VmRecord, now_millis: u64) -> O
 }
 
 pub(super) fn keep_on(desired: &DesiredVm, power: ObservedPower, observed: &Observed, record: VmRecord) -> Next {
+    if let Some(next) = pools::keeps_from_running(desired, power, observed) {
+        return next;
+    }
     let reboot_due = desired.reboots > record.rebooted;
     match (power, desired.power) {
         (ObservedPower::Arriving | ObservedPower::Arrived | ObservedPower::Moved, _) => Next::Wait,

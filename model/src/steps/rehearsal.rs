@@ -63,6 +63,7 @@ mod tests {
             leaving: Default::default(),
             awaited: Default::default(),
             rebuilding: false,
+            storage: Default::default(),
         };
         let mut observed = Observed { now_millis: 10 * super::super::IMAGE_IDLE_MILLIS, ..Observed::default() };
         assert_eq!(steps(&desired, &observed), [Step::FetchImage(base)]);

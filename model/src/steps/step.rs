@@ -146,15 +146,21 @@ impl Step {
             | Self::Release(vm)
             | Self::Close { vm, .. }
             | Self::Quarantine { vm, .. } => Some(Subject::Vm(*vm)),
-            Self::RunJob(job) => Some(match job.id {
-                JobId::Volume(id) | JobId::File(id, _) => Subject::Volume(id),
-                JobId::Base(id) => Subject::Base(id),
-            }),
+            Self::RunJob(job) => Some(Subject::of_job(job.id)),
             Self::SaveVariables(vm) => Some(Subject::Variables(*vm)),
             Self::Lift(fence) => Some(Subject::Fence(fence.client)),
             Self::BackUp { vm, .. } => Some(Subject::Backup(*vm)),
             Self::Rehearse { image, .. } => Some(Subject::Rehearsal(*image)),
             Self::Report(_) => None,
+        }
+    }
+
+    /// Returns the subject that a failure of the step counts against. A volume that cannot be plugged does not fail its VM.
+    pub(super) fn fails_as(&self) -> Option<Subject> {
+        match *self {
+            Self::Plug { vm, volume } | Self::Unplug { vm, volume } => Some(Subject::Plug(vm, volume)),
+            Self::FindClients(vm) | Self::Release(vm) | Self::Close { vm, .. } => Some(Subject::Clients(vm)),
+            _ => self.subject(),
         }
     }
 
@@ -247,4 +253,16 @@ pub enum Subject {
     Base(BaseId),
     Variables(VmId),
     Fence(ClientAddress),
+    /// Counts failures only; the steps' subject is the VM. The same holds for `Clients`.
+    Plug(VmId, VolumeId),
+    Clients(VmId),
+}
+
+impl Subject {
+    pub fn of_job(job: JobId) -> Self {
+        match job {
+            JobId::Volume(id) | JobId::File(id, _) => Self::Volume(id),
+            JobId::Base(id) => Self::Base(id),
+        }
+    }
 }

@@ -5,14 +5,19 @@ use std::net::Ipv4Addr;
 use super::*;
 use crate::{
     Capacity, DesiredImage, DesiredNetwork, ImageFormat, Leaving, Mac, NetworkId, NicRef, NodeId, Outside, Recovery,
-    Why, command::ImageReport,
+    Why,
+    command::{BackupReport, ImageReport},
 };
 
 mod backup;
+mod held;
+mod host;
+mod jobs;
 mod ledger;
 mod moving;
 mod power;
 mod strays;
+mod volumes;
 mod world;
 
 fn image(n: u8) -> DesiredImage {
@@ -56,6 +61,7 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> DesiredVm {
         hardware: Default::default(),
         disk_limit: Default::default(),
         is_growing: false,
+        volumes: vec![],
     }
 }
 
@@ -95,6 +101,7 @@ pub(super) fn desired(vms: Vec<DesiredVm>) -> Assignment {
         leaving: BTreeMap::new(),
         awaited: Default::default(),
         rebuilding: false,
+        storage: Default::default(),
     }
 }
 

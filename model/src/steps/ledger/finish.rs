@@ -47,10 +47,11 @@ pub enum FaultKind {
 }
 
 impl Ledger {
-    /// Records the end of a step that [`Ledger::turn`] began. A failed backup or rehearsal is reported, not tried again.
+    /// Records the end of a step that [`Ledger::turn`] began. A failed backup, rehearsal or job is reported, not tried again.
     pub fn finish(&mut self, step: &Step, result: Result<Done, Fault>, now_millis: u64) {
-        let Some(subject) = step.subject() else { return };
-        self.busy.remove(&subject);
+        let Some((busy, subject)) = step.subject().zip(step.fails_as()) else { return };
+        self.busy.remove(&busy);
+        self.note_storage_result(step, &result, now_millis);
         match *step {
             Step::BackUp { vm, .. } => drop(self.copying.remove(&vm)),
             Step::Migrate { vm, epoch } => self.note_departure(vm, epoch, result.as_ref().err()),
@@ -71,6 +72,10 @@ impl Ledger {
             (&Step::Rehearse { image, epoch }, Err(Fault { reason, .. })) => {
                 let report = RehearsalReport { image, epoch, verdict: Verdict::Unknown, took_millis: 0, reason };
                 self.observed.rehearsals.insert(image, report);
+            }
+            (Step::RunJob(_), Err(_)) => {}
+            (_, Ok(Done::Missing(volume))) => {
+                return self.note_failure(subject, count, false, format!("{volume} is missing"), now_millis);
             }
             (_, Err(Fault { kind, reason })) => {
                 return self.note_failure(subject, count + 1, kind == FaultKind::Permanent, reason, now_millis);
@@ -113,6 +118,12 @@ impl Ledger {
                 self.observed.networks.insert(desired.network, is_desired);
             }
             Step::RemoveNetwork(id) => drop(self.observed.networks.remove(id)),
+            Step::Start { vm, .. } => drop(self.observed.failures.remove(&Subject::Clients(*vm))),
+            // A guest that is switched off because its clients were not found has failed to start.
+            Step::PowerOff(vm) => {
+                let unfound = self.observed.failures.remove(&Subject::Clients(*vm)).filter(Failure::is_news);
+                self.observed.failures.extend(unfound.map(|failure| (subject, failure)));
+            }
             _ => {}
         }
         let Subject::Vm(vm) = subject else { return };
