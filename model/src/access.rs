@@ -5,7 +5,7 @@
 use crate::{
     Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, GatewayCommand, HostCommand,
     ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role,
-    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand,
+    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand, VolumeCommand,
 };
 
 mod calls;
@@ -64,7 +64,7 @@ impl Command {
         use {
             BalancerCommand as B, CloudCommand as C, FlavorCommand as L, FloatingIpCommand as F, HostCommand as H,
             ImageCommand as I, NetworkCommand as W, NodeCommand as N, ParameterCommand as P, SecurityGroupCommand as S,
-            TenantCommand as T, UserCommand as U, VmCommand as V,
+            TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as O,
         };
         match self {
             Self::Vm(command) => match command {
@@ -84,6 +84,7 @@ impl Command {
                 | V::AddNic { .. }
                 | V::RemoveNic { .. }
                 | V::ChangeDisk { .. }
+                | V::MoveDisk { .. }
                 | V::SetSeed { .. }
                 | V::SetRecovery { .. }
                 | V::ReplaceDisk { .. }
@@ -156,6 +157,18 @@ impl Command {
                     Right::Operator
                 }
             },
+            Self::Volume(command) => match command {
+                O::Create { .. }
+                | O::Attach { .. }
+                | O::Detach { .. }
+                | O::Grow { .. }
+                | O::Snapshot { .. }
+                | O::DeleteSnapshot { .. }
+                | O::BackUp { .. }
+                | O::Delete { .. } => Right::Member,
+                O::PlaceJob { .. } | O::Expire { .. } => Right::Controller,
+            },
+            Self::StoragePool(_) => Right::Operator,
             Self::Flavor(command) => match command {
                 L::Create { .. } | L::Delete { .. } => Right::Operator,
             },
@@ -190,6 +203,7 @@ impl Command {
                 | H::Report { .. }
                 | H::Summarise { .. }
                 | H::TakeStock { .. }
+                | H::TakeStockWithVolumes { .. }
                 | H::Describe { .. }
                 | H::NoteFailedStarts { .. }
                 | H::ShutDown { .. } => Right::Agent,

@@ -4,7 +4,7 @@
 use crate::{AutoRecovery, State};
 
 /// Every kind of alert. The controller adds the first four, which are about the quorum.
-pub const KINDS: [&str; 27] = [
+pub const KINDS: [&str; 32] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -19,6 +19,11 @@ pub const KINDS: [&str; 27] = [
     "clock-drifts",
     "host-problem",
     "same-host-uuid",
+    "storage-pool-unreachable",
+    "storage-pool-filling",
+    "volume-failed",
+    "volume-unavailable",
+    "volume-stuck",
     "vm-failed",
     "vm-lost",
     "vm-interrupted",

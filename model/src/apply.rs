@@ -28,6 +28,7 @@ mod operator;
 mod owned;
 mod parameter;
 mod placement;
+mod pool;
 mod quorum;
 mod rebuild;
 mod recovery;
@@ -40,6 +41,7 @@ mod snapshot;
 mod upload;
 mod user;
 mod vm;
+mod volume;
 
 pub use check::{MAX_USER_DATA_BYTES, ssh_keys};
 pub(crate) use vm::MOST_AT_ONCE;
@@ -71,7 +73,9 @@ impl State {
         }
         let request = entry.request.map(|request| request.id).unwrap_or_default();
         let audited = self.before_audit(entry);
-        let outcome = self.dispatch(EntryContext { index, now, actor: &entry.actor, request }, &entry.command);
+        let m = EntryContext { index, now, actor: &entry.actor, request };
+        let outcome = self.dispatch(m, &entry.command);
+        self.settle_storage(m);
         self.note_history(index, entry, audited.as_ref().map_or("", |subject| subject.action));
         if let Some(before) = audited.filter(|_| is_final(&outcome)) {
             self.audit(index, entry, before, &outcome);
@@ -114,6 +118,8 @@ impl State {
             Command::Cloud(command) => self.apply_cloud(m, command),
             Command::Host(command) => self.apply_host(m, command),
             Command::Invoice(command) => self.apply_invoice(m, command),
+            Command::Volume(command) => self.apply_volume(m, command),
+            Command::StoragePool(command) => self.apply_pool(m, command),
         }
     }
 
@@ -169,6 +175,7 @@ impl State {
                 self.limit_disks(m, *vm, *operations, *bytes, *enforced)
             }
             C::SetHardware { vm, choice } => self.set_vm_hardware(m, *vm, choice),
+            C::MoveDisk { vm, pool } => self.move_disk(m, *vm, *pool),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
@@ -347,6 +354,9 @@ impl State {
                 self.note_failed_starts(m, *node, *incarnation, starts)
             }
             C::TakeStock { node, incarnation, guests } => self.take_stock(m, *node, *incarnation, guests),
+            C::TakeStockWithVolumes { node, incarnation, guests, volumes } => {
+                self.take_stock_with_volumes(m, (*node, *incarnation), guests, volumes)
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ pub use node::of_node;
 pub use nouns::{NOUNS, Nouns, Seen, Walk};
 pub use tenant::of_tenant;
 pub use vm::{lost_host, next_try, of_vm, reason_of};
+pub use volume::{of_pool, of_volume, volume_reason};
 
 mod balancer;
 mod controller;
@@ -25,6 +26,7 @@ mod node;
 mod nouns;
 mod tenant;
 mod vm;
+mod volume;
 
 /// How well a thing serves. Of several findings the last in this order counts, so nothing that does not serve passes as degraded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

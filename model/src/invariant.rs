@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Capacity, Hardware, Mac, NodeId, Phase, Placement, Rule, Sender, State, Wanted};
 
+mod volume;
+
 /// A rule's name and its check; `Err` is one sentence that names the row.
 pub type Invariant = (&'static str, fn(&State) -> Result<(), String>);
 
@@ -26,6 +28,12 @@ pub const INVARIANTS: &[Invariant] = &[
     ("a security group that is named is its tenant's", groups_are_there),
     ("a load balancer has its director, and servers beside it", balancers_are_whole),
     ("the charged spans of a resource do not overlap", lines_do_not_overlap),
+    ("what a volume or a snapshot names exists", volume::references_hold),
+    ("an attached volume has a slot of its own in a machine of its tenant", volume::attachments_fit),
+    ("a client belongs to its volume's guest, or is being fenced", volume::one_writer),
+    ("no job deletes the file that a volume has", volume::files_are_kept),
+    ("a job has its row, and the node that it needs", volume::jobs_have_rows),
+    ("a volume is charged for its size exactly while it is ready", volume::meters_follow_stages),
 ];
 
 /// Iterates over the violated invariants, each as its name and a description of the violation.
@@ -124,6 +132,12 @@ fn promises_are_covered(state: &State) -> Result<(), String> {
             *sum = sum.plus(rehearsal.size);
         }
     }
+    for volume in state.volumes().values() {
+        for file in volume.file.into_iter().chain(volume.coming) {
+            let sum = sums.entry(file.node).or_default();
+            *sum = sum.plus(Capacity { disk_bytes: volume.wanted_bytes, ..Capacity::default() });
+        }
+    }
     for (node, sum) in sums {
         if sum != state.reserved(node) {
             return Err(format!("{node} has {sum:?} promised, the index says {:?}", state.reserved(node)));
@@ -172,6 +186,11 @@ fn quotas_are_kept(state: &State) -> Result<(), String> {
     for (tenant, size) in state.vms().values().map(|vm| (vm.tenant, vm.quota_size())).chain(rehearsals) {
         let (count, sum) = held.entry(tenant).or_default();
         (*count, *sum) = (*count + 1, sum.plus(size));
+    }
+    let snapshots = state.volume_snapshots().values().map(|row| (row.tenant, row.counted_bytes()));
+    for (tenant, disk_bytes) in state.volumes().values().map(|row| (row.tenant, row.wanted_bytes)).chain(snapshots) {
+        let (_, sum) = held.entry(tenant).or_default();
+        *sum = sum.plus(Capacity { disk_bytes, ..Capacity::default() });
     }
     for tenant in state.tenants().values() {
         let (count, sum) = held.get(&tenant.id).copied().unwrap_or_default();

@@ -44,6 +44,7 @@ pub mod scaling;
 pub mod setting;
 pub mod state;
 pub mod steps;
+mod storage;
 pub mod table;
 pub mod telemetry;
 pub mod traffic;

@@ -436,6 +436,11 @@ impl Image {
         self.of_volume.is_none_or(|of| of.snapshot.is_none())
     }
 
+    /// Returns the bytes that count against its tenant's quota of images.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        if self.is_listed() { self.size_bytes } else { 0 }
+    }
+
     /// The nodes that have a copy, or are to have one.
     pub fn keepers(&self) -> impl Iterator<Item = NodeId> {
         let kept = |state: &ReplicaState| matches!(state, ReplicaState::Wanted | ReplicaState::Good);

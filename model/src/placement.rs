@@ -11,6 +11,7 @@ use crate::{
 };
 
 mod hardware;
+mod storage;
 
 use hardware::{Doubts, Host, Wants};
 
@@ -37,6 +38,7 @@ pub(crate) struct Need<'a> {
     pub doubts: Option<Doubts<'a>>,
     /// What the VM is, if network nodes are dedicated.
     pub duty: Option<Duty>,
+    pub volumes: storage::Volumes<'a>,
 }
 
 /// What a VM is to a cloud whose network nodes are dedicated.
@@ -112,6 +114,8 @@ struct Question<'a> {
     host: Host<'a>,
     /// True if the VM is an ordinary one, and the node is dedicated to directors and gateways.
     is_dedicated: bool,
+    /// A Ceph pool of the VM's volumes that the node does not reach.
+    lacking_pool: Option<&'a crate::StoragePool>,
 }
 
 impl Question<'_> {
@@ -142,7 +146,7 @@ impl Check {
     }
 }
 
-/// The checks, in order; those of `hardware` follow. A refusal gives the reason of the first check that fails.
+/// The checks, in order; those of `storage` and `hardware` follow. A refusal gives the reason of the first check that fails.
 const CHECKS: &[Check] = &[
     Check {
         name: "other-node",
@@ -261,13 +265,22 @@ const CHECKS: &[Check] = &[
 ];
 
 fn checks() -> impl Iterator<Item = &'static Check> {
-    CHECKS.iter().chain(hardware::CHECKS)
+    CHECKS.iter().chain(storage::CHECKS).chain(hardware::CHECKS)
 }
 
 /// Returns whether a node accepts VMs at all, that is, passes all checks for a VM without requirements.
 pub(crate) fn takes_machines(node: &Node) -> bool {
     let (need, free, host) = Default::default();
-    let question = Question { node, need, promisable: free, free, has_group: false, host, is_dedicated: false };
+    let question = Question {
+        node,
+        need,
+        promisable: free,
+        free,
+        has_group: false,
+        host,
+        is_dedicated: false,
+        lacking_pool: None,
+    };
     CHECKS.iter().all(|check| (check.passes)(&question))
 }
 
@@ -281,15 +294,18 @@ impl State {
         let source = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         let mut need = Need { bridges, mtu, source: source.map(|node| (node.id, node.hypervisor)), ..Need::of(vm) };
         (need.hardware, need.doubts, need.duty) = (self.wants(vm), self.doubts(vm), self.duty(vm));
+        need.volumes = self.needs_of_volumes(vm);
+        need.size.disk_bytes += need.volumes.local_bytes;
         let Some(group) = need.affinity else { return need };
         need.home = self.home(group);
         if let Some(home) = need.home.take_if(|home| source.is_some_and(|node| node.id == *home)) {
             // A VM that leaves its affinity group's node also needs room for the group's other VMs, which will follow it.
             let others = self.index.affinity.members(group).filter(|(node, id)| *node == home && *id != vm.id);
-            need.size = others.filter_map(|(_, id)| self.vms.get(&id)).fold(vm.size, |sum, other| sum.plus(other.size));
+            need.size =
+                others.filter_map(|(_, id)| self.vms.get(&id)).fold(need.size, |sum, other| sum.plus(other.size));
         }
         // A recovery or a drain does not wait if the group's node refuses the VM. The group gets another node instead.
-        let must_go = source.map_or(vm.loss.is_some(), |node| node.draining);
+        let must_go = source.map_or(vm.loss.is_some() || self.is_recovered(vm), |node| node.draining);
         let home = need.home.filter(|_| must_go).and_then(|home| self.nodes.get(&home));
         if home.is_some_and(|home| self.may_hold(home, need, &Planned::default()).is_err()) {
             need.home = None;
@@ -324,11 +340,15 @@ impl State {
     fn question<'a>(&'a self, node: &'a Node, need: Need<'a>, extra: &Planned) -> Question<'a> {
         let is_there = |group| extra.groups.contains(&group) || self.index.groups.contains_key(&(group, node.id));
         let promisable = self.promisable(node);
+        // The VM's volumes that are on the node count as reserved there already.
+        let disk_bytes = need.volumes.home.filter(|(home, _)| *home == node.id).map_or(0, |(_, bytes)| bytes);
+        let reserved = self.reserved(node.id).minus(Capacity { disk_bytes, ..Capacity::default() });
         Question {
             node,
             need,
             promisable,
-            free: promisable.minus(self.reserved(node.id)).minus(extra.size),
+            free: promisable.minus(reserved).minus(extra.size),
+            lacking_pool: self.lacking_pool(node.id, &need.volumes),
             has_group: need.group.is_some_and(is_there),
             host: self.host(node.id),
             is_dedicated: need.duty == Some(Duty::Ordinary) && (extra.director || self.is_network_node(node.id)),

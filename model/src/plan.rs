@@ -18,6 +18,7 @@ mod directors;
 mod explain;
 mod gateways;
 mod invoice;
+mod jobs;
 pub mod moves;
 mod ranking;
 mod rehearsal;
@@ -73,14 +74,16 @@ pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
     let mut commands = recover(state);
     commands.extend(release(state, now));
     commands.extend(due(state, now));
+    commands.extend(jobs::overdue(state, now));
     commands.extend(gateways::lingered(state, now));
     commands.into_iter().collect()
 }
 
-/// Plans all other work: placements, moves, rehearsals and replicas. Looks only at pending items.
+/// Plans all other work: storage jobs, placements, moves, rehearsals and replicas. Looks only at pending items.
 pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut ranking = LoadRanking::new(state, telemetry);
-    let mut commands = place(state, &mut ranking);
+    let mut commands = jobs::place(state, now);
+    commands.extend(place(state, &mut ranking));
     commands.extend(moves::due(state, now, &mut ranking));
     // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
     // show that yet.
@@ -209,7 +212,9 @@ fn place(state: &State, ranking: &mut LoadRanking) -> Vec<Command> {
             Err(reason) if reason != vm.reason => commands.push(Command::Vm(VmCommand::Defer { vm: id, reason })),
             // Skips all other VMs of this kind. Their needs differ at most in bridges, MTU and hardware, which the recorded reason
             // would name if it mattered.
-            Err(_) if elsewhere.is_none() => kind.into_iter().for_each(|kind| served.close(kind)),
+            Err(_) if elsewhere.is_none() && need.volumes.local_bytes == 0 => {
+                kind.into_iter().for_each(|kind| served.close(kind))
+            }
             Err(_) => {}
         }
     }

@@ -6,8 +6,8 @@
 
 use crate::{
     Actor, Balancer, Command, Flavor, FlavorCommand, FloatingIp, FloatingIpCommand, Image, ImageCommand, Network,
-    NetworkCommand, Node, NodeCommand, Noun, Owned, Rejection, SecurityGroup, SecurityGroupCommand, State, Tenant,
-    TenantCommand, TenantId, Vm, VmCommand, level,
+    NetworkCommand, Node, NodeCommand, Noun, Owned, Rejection, SecurityGroup, SecurityGroupCommand, State, StoragePool,
+    StoragePoolCommand, Tenant, TenantCommand, TenantId, Vm, VmCommand, Volume, VolumeCommand, VolumeSnapshot, level,
 };
 
 mod names;
@@ -87,6 +87,24 @@ references! {
     /// An increment holds what was written since its parent.
     Increment -> Image: refuses(1, "{} stands on it", "{} stand on it");
 
+    /// A volume is being created from an image.
+    VolumeImage -> Image: refuses(level::VOLUMES, "{} is being made from it", "{} are being made from it");
+    /// An image holds a snapshot of a local volume.
+    SnapshotImage -> Image: refuses(level::VOLUMES, "it holds {}", "it holds {}");
+    /// A machine has a volume.
+    Attachment -> Volume: refuses(level::VOLUMES, "{} has it; detach it first", "{} have it; detach it first");
+    /// A snapshot, or a clone that is being made, is of a volume.
+    Snapshot -> Volume: refuses(level::VOLUMES, "{} needs it", "{} need it");
+    /// A backup is of a volume.
+    VolumeBackup -> Volume: Guard::Yields("backups stay");
+    /// A volume is being created from a snapshot.
+    VolumeOrigin -> VolumeSnapshot: refuses(level::VOLUMES, "{} is being made from it", "{} are being made from it");
+    /// A volume is in a pool.
+    VolumePool -> StoragePool: refuses(level::VOLUMES, "{} is in it", "{} are in it");
+    /// The cloud makes volumes in a pool unless another is chosen.
+    DefaultPool -> StoragePool: refuses(level::VOLUMES, "{} names it", "{} name it");
+    /// A volume is attached to a machine.
+    VolumeMachine -> Vm: Guard::Yields("volumes stay, detached; a root volume goes unless it is kept or has snapshots");
     /// A machine has a security group, also as its tenant's `default`.
     MachineGroup -> SecurityGroup: refuses(1, "{} has it", "{} have it");
     /// A rule of another group lets in the members of a group.
@@ -124,6 +142,12 @@ references! {
         "it has the only copies of {}; --force gives them up",
     );
 
+    /// A node has the file of a local volume.
+    VolumeFile -> Node: refuses(
+        level::VOLUMES,
+        "{} is on it; 'node drain' moves it, and --force gives it up",
+        "{} are on it; 'node drain' moves them, and --force gives them up",
+    );
     /// A tenant owns a thing, has a user, or has a deleted machine that a host still holds.
     Owner -> Tenant: refuses(1, "it has {}", "it has {}");
     /// An image is shared with a tenant.
@@ -141,6 +165,9 @@ enum Thing<'a> {
     FloatingIp(&'a FloatingIp),
     Node(&'a Node),
     Tenant(&'a Tenant),
+    Volume(&'a Volume),
+    Snapshot(&'a VolumeSnapshot),
+    Pool(&'a StoragePool),
 }
 
 impl Thing<'_> {
@@ -155,6 +182,9 @@ impl Thing<'_> {
             Self::Group(row) => owned(row),
             Self::Vm(row) => owned(row),
             Self::FloatingIp(row) => owned(row),
+            Self::Volume(row) => owned(row),
+            Self::Snapshot(row) => owned(row),
+            Self::Pool(row) => (Noun::StoragePool, row.name.clone(), row.id.to_string(), None),
             Self::Flavor(row) => (Noun::Flavor, row.name.clone(), row.name.clone(), None),
             Self::Node(row) => (Noun::Node, row.name.clone(), row.id.to_string(), None),
             Self::Tenant(row) => (Noun::Tenant, row.name.clone(), row.id.to_string(), None),
@@ -214,6 +244,13 @@ impl State {
             ) => self.floating_ips.get(floating_ip).map(Thing::FloatingIp),
             Command::Node(NodeCommand::Remove { node, force: false }) => self.nodes.get(node).map(Thing::Node),
             Command::Tenant(TenantCommand::Delete { tenant }) => self.tenants.get(tenant).map(Thing::Tenant),
+            Command::Volume(VolumeCommand::Delete { volume }) => self.volumes.get(volume).map(Thing::Volume),
+            Command::Volume(VolumeCommand::DeleteSnapshot { snapshot }) => {
+                self.volume_snapshots.get(snapshot).map(Thing::Snapshot)
+            }
+            Command::StoragePool(StoragePoolCommand::Delete { pool, .. }) => {
+                self.storage_pools.get(pool).map(Thing::Pool)
+            }
             _ => None,
         }
     }

@@ -26,6 +26,7 @@ mod replies;
 mod routers;
 mod surveys;
 mod vni;
+mod volumes;
 
 pub use change::{Change, Owner};
 use index::forget;
@@ -71,6 +72,14 @@ tables! {
     26 gateways: NetworkId, crate::Placement => gateways;
     27 lingerings: (VmId, NodeId), crate::Lingering;
     28 surveys: NodeId, crate::Survey => surveys;
+    29 storage_pools: crate::StoragePoolId, crate::StoragePool => storage_pools watched as StoragePool: everybody;
+    30 pool_accesses: (NodeId, crate::StoragePoolId), crate::PoolAccess;
+    31 volumes: crate::VolumeId, crate::Volume => volumes watched as Volume: owner;
+    32 volume_snapshots: crate::VolumeSnapshotId, crate::VolumeSnapshot => volume_snapshots watched as VolumeSnapshot: owner;
+    33 bases: crate::BaseId, crate::Base => bases;
+    34 storage_jobs: crate::JobId, crate::StorageJob => storage_jobs;
+    /// Fenced Ceph clients, by the host that had them.
+    35 fences: (NodeId, crate::ClientAddress), crate::Fence => fences;
 }
 
 /// Read access to the state.
@@ -202,7 +211,11 @@ impl State {
     }
     /// Returns the capacity that is reserved on a node.
     pub fn reserved(&self, node: NodeId) -> Capacity {
-        self.index.reserved.get(&node).copied().unwrap_or_default()
+        let volumes = Capacity {
+            disk_bytes: self.index.storage.reserved.get(&node).copied().unwrap_or(0),
+            ..Capacity::default()
+        };
+        self.index.reserved.get(&node).copied().unwrap_or_default().plus(volumes)
     }
     pub fn usage(&self, tenant: TenantId) -> Usage {
         let held = self.index.usage.get(&tenant).copied().unwrap_or_default();
@@ -326,12 +339,14 @@ impl State {
             forget(&mut self.index.backups_by_vm, of.vm, id);
             of.parent.iter().for_each(|parent| forget(&mut self.index.increments, *parent, id));
         }
-        self.index.give_back_image_bytes(row.tenant, row.size_bytes);
+        self.index.note_volume_backup(row, false);
+        self.index.give_back_image_bytes(row.tenant, row.counted_bytes());
         self.index.settle_usage(row.tenant);
     }
 
     /// Stores the VM's row. The nodes whose assignment this changes get a new generation.
     pub(crate) fn put_vm(&mut self, vm: Vm) {
+        self.unsettle_volumes_of(vm.id);
         let old = self.vms.get(&vm.id);
         let unchanged = old.is_some_and(|old| desired(old) == desired(&vm));
         let own: Vec<NodeId> = old.into_iter().flat_map(Vm::hosts).chain(vm.hosts()).collect();
@@ -358,6 +373,7 @@ impl State {
 
     pub(crate) fn remove_vm(&mut self, id: VmId) {
         self.end_lingerings(id);
+        self.unsettle_volumes_of(id);
         let Some(old) = self.vms.get(&id) else { return };
         let shared: Vec<NetworkId> = old.nics.iter().map(|nic| nic.network).collect();
         let own: Vec<NodeId> = old.hosts().collect();

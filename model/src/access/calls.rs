@@ -35,11 +35,12 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "GetImage", "GetUpload", "GetParameter", "ListParameters", "Watch", "GetBill", "ListPrices", "GetSeller",
         "ListInvoices", "GetInvoice", "ListAlerts", "ListAudit", "GetVmHistory", "ListTenants", "ListUsers",
         "GetCaller", "DeleteToken", "SignIn", "ListFlavors", "ListSettings", "GetTag", "ListTags", "ListTemplates",
-        "ServerReflectionInfo",
+        "ServerReflectionInfo", "ListVolumes", "GetVolume", "ListVolumeSnapshots", "GetVolumeSnapshot",
+        "ListStoragePools",
     ]),
     (CallRight::ReadAll, &[
         "ExplainVm", "GetFloatingPool", "ListNodes", "GetNode", "GetDrain", "SuggestMoves", "GetRecovery",
-        "ListSetAside", "QuorumStatus",
+        "ListSetAside", "QuorumStatus", "GetStoragePool",
     ]),
     (CallRight::ReadAsOperator, &[
         "GetAuthority",
@@ -59,6 +60,8 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "SetVmSecurityGroups", "SetVmRates", "AddVmNic", "RemoveVmNic", "CreateFloatingIp", "SetFloatingIp",
         "DeleteFloatingIp", "SetGateway", "ImportImage", "ExportImage", "DeleteImage", "ShareImage", "AbortUpload",
         "RehearseBackup", "EndRehearsal", "SetParameter", "DeleteParameter", "OpenScreen", "SetTag", "DeleteTag",
+        "CreateVolume", "AttachVolume", "DetachVolume", "GrowVolume", "BackUpVolume", "DeleteVolume",
+        "CreateVolumeSnapshot", "DeleteVolumeSnapshot", "MoveVmDisk",
     ]),
     (CallRight::Admin, &[
         "CreateUser", "DeleteUser",
@@ -69,6 +72,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "SetSetting", "SetTextSetting", "LabelNode", "CordonNode", "DrainNode", "RemoveNode", "MaintainNode",
         "PauseRecovery", "EndRebuilding", "IssueJoinToken", "CreateTemplate", "DeleteTemplate", "ArmRecovery",
         "EndRefounding",
+        "CreateStoragePool", "SetStoragePool", "DeleteStoragePool",
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",

@@ -86,6 +86,7 @@ impl State {
         let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { return };
         let (room, kind) = (vm.backups.room(), vm.backups.pending_kind());
         vm.backups.answered = report.number;
+        let moves_to = vm.backups.moves_to.take();
         if let Ok(made) = &report.outcome
             && !made.parts.memory
         {
@@ -106,6 +107,9 @@ impl State {
             Err(reason) => reason.clone(),
         };
         self.put_vm(vm);
+        if let Some(pool) = moves_to {
+            self.finish_move(m, report.vm, pool);
+        }
     }
 
     /// Asks for one more backup unless one is under way. A full one replaces a pending one that may be an increment. The
@@ -136,12 +140,13 @@ impl State {
             asked.backups.asked += 1;
             asked.backups.full = full;
             asked.backups.named = named;
+            asked.backups.moves_to = None;
             asked.backups.off_since = (vm.phase, vm.wanted) == (Some(Phase::Stopped), Wanted::Stopped);
             let increment = self.next_parent(&asked).is_some();
             let disks = if increment { vm.backups.increment_bytes } else { vm.backups.full_bytes };
             let bytes = match asked.backups.extent() {
                 Extent::Disks => disks,
-                Extent::RootDisk => disks.min(vm.root_size().disk_bytes),
+                Extent::RootDisk => disks.min(self.root_bytes(vm)),
                 Extent::DisksAndMemory => disks.saturating_add(vm.size.memory_bytes),
             };
             self.has_room_for_backup(vm, bytes, room)?;
@@ -210,6 +215,7 @@ impl State {
             needs: self.needs_of(vm),
             sharing: Default::default(),
             parts: made.parts.clone(),
+            of_volume: None,
         };
         if self.named::<Image>(vm.tenant, &image.name).is_some() {
             return Err(check::exists(Noun::Image, &image.name));

@@ -121,7 +121,7 @@ impl State {
             anti_affinity_group: if pair { &vm_name } else { "" },
             extras: &Default::default(),
         };
-        let Reply::Vm(director) = self.create_vms(m, tenant, made, pair.then_some(2))? else {
+        let Reply::Vm(director) = self.create_local_vms(m, tenant, made, pair.then_some(2))? else {
             return Err(Rejection::Stale("a director is a machine".into()));
         };
         let id = self.take_id::<Balancer>();

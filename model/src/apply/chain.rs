@@ -65,7 +65,9 @@ impl State {
         let mut gone = BTreeSet::new();
         // Newest first, because an increment is younger than its parent.
         for id in beyond.iter().rev() {
-            let used = self.vms_of_image(*id) > 0 || self.index.rehearsing.contains(id);
+            let used = self.vms_of_image(*id) > 0
+                || self.index.storage.from_image.contains_key(id)
+                || self.index.rehearsing.contains(id);
             if !used && self.increments_of(*id).all(|child| gone.contains(&child.id)) {
                 gone.insert(*id);
             }

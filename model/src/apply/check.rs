@@ -10,6 +10,8 @@ const MOST_KEY_BYTES: usize = 256;
 const MOST_VALUE_BYTES: usize = 4096;
 /// Limits the phrase that a rehearsal looks for on the console.
 const MOST_EXPECT_CHARS: usize = 200;
+/// Limits a reason that a host gives.
+const MOST_REASON_CHARS: usize = 600;
 /// Longest value that an error message repeats.
 const SHOWN: usize = 80;
 
@@ -64,6 +66,7 @@ pub(crate) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
     names.into_iter().filter(|(_, name)| !name.is_empty()).try_for_each(|(field, name)| label(field, name))?;
     hardware(&extras.hardware)?;
     disk_limit(extras.disk_limit)?;
+    between("the number of volumes", extras.storage.volumes.len() as u64, 0, 1000)?;
     data_disks(&extras.disks)
 }
 
@@ -107,6 +110,44 @@ pub(super) fn data_disks(disks: &[DataDisk]) -> Result<(), Rejection> {
         }
     }
     Ok(())
+}
+
+/// Begins the name of a root volume, which ends in the number of its id.
+pub(super) const ROOT_PREFIX: &str = "root-";
+
+/// Checks a volume's name, which the guest sees as the disk's serial number.
+pub(crate) fn volume_name(name: &str) -> Result<(), Rejection> {
+    label("name", name)?;
+    if name.len() > DataDisks::MOST_NAME_BYTES {
+        return Err(invalid("name", name, format!("a name of at most {} characters", DataDisks::MOST_NAME_BYTES)));
+    }
+    if name.strip_prefix(ROOT_PREFIX).is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit())) {
+        return Err(invalid("name", name, "a name that does not look like that of a root volume"));
+    }
+    Ok(())
+}
+
+/// Checks the names of a Ceph pool. Hosts use them in paths and as arguments of programs.
+pub(crate) fn pool(name: &str, fsid: &str, ceph_pool: &str) -> Result<(), Rejection> {
+    label("name", name)?;
+    not_an_id::<crate::StoragePoolId>("name", name)?;
+    let is_hex = |part: &str| part.bytes().all(|b| b.is_ascii_hexdigit());
+    if !fsid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) || !fsid.split('-').all(is_hex) {
+        return Err(invalid("fsid", fsid, "a UUID, as 'ceph fsid' prints it"));
+    }
+    if !is_hardware_name(ceph_pool) || ceph_pool.starts_with(['-', '.']) {
+        return Err(invalid(
+            "ceph_pool",
+            ceph_pool,
+            "1 to 64 letters, digits, '.', '_' or '-', and no '.' or '-' first",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a host's sentence as it is stored: short, and without control characters.
+pub(super) fn printable(text: &str) -> String {
+    text.chars().take(MOST_REASON_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Checks a label that may also hold dots and underscores: `debian-12.5`.

@@ -24,6 +24,9 @@ impl State {
         let mut vm = old.clone();
         vm.disks.revision = m.index.max(vm.disks.revision + 1);
         match (change, old.disks.iter().position(|disk| disk.name == name)) {
+            (DiskChange::Add(_), _) if self.volumes_of(id).any(|volume| volume.name == name) => {
+                return Err(super::volume::disk_exists(name, &vm.name));
+            }
             (DiskChange::Add(bytes), _) => {
                 vm.disks.first_added.get_or_insert(vm.disks.revision);
                 vm.disks.list.push((vm.disks.revision, DataDisk { name: name.into(), bytes }))

@@ -100,6 +100,7 @@ impl State {
             needs,
             sharing: Sharing::default(),
             parts,
+            of_volume: None,
         };
         self.meter_image(m.now, &image);
         self.put_image(image);
@@ -144,7 +145,7 @@ impl State {
         all: Option<bool>,
     ) -> Applied {
         let mut image = self.visible::<Image>(m, id)?.clone();
-        if image.backup.is_some() {
+        if image.backup.is_some() || !image.is_listed() {
             return Err(check::invalid(
                 "image",
                 &image.name,
@@ -220,7 +221,9 @@ impl State {
         let makers = machines.filter(|vm| !vm.existed).filter_map(|vm| vm.placement).map(|placement| placement.node);
         let rehearsal = self.images.get(&id).and_then(|image| image.rehearsal.as_ref()?.placement);
         let rehearsing = rehearsal.map(|placement| placement.node);
-        keepers.chain(makers).chain(rehearsing).collect()
+        let jobs =
+            self.storage_jobs.values().filter(|job| job.placement.is_some() && self.image_of_job(job) == Some(id));
+        keepers.chain(makers).chain(rehearsing).chain(jobs.filter_map(|job| Some(job.placement?.node))).collect()
     }
 
     pub(super) fn add_replica(&mut self, m: EntryContext, id: ImageId, node: NodeId) -> Applied {

@@ -1,7 +1,8 @@
 //! Usage meters. A log entry that changes resource usage opens or closes a meter, at the entry's time.
 
 use crate::{
-    FloatingIp, Image, ImageId, Line, Meter, Phase, Resource, State, Timestamp, Vm, Wanted, bill, level, setting,
+    FloatingIp, Image, ImageId, Line, Meter, Phase, Resource, Stage, State, StoragePoolId, TenantId, Timestamp, Vm,
+    Volume, VolumeSnapshot, Wanted, bill, level, setting,
 };
 
 const GIB: u64 = 1 << 30;
@@ -51,7 +52,9 @@ impl State {
     /// Meters the disks that a VM has beyond its flavor's, as long as the VM itself is metered. They weigh the same in every state.
     pub(super) fn meter_disks(&mut self, now: Timestamp, vm: &Vm) {
         let per_gib = self.setting(setting::BILL_DISK);
-        let beyond = if per_gib == 0 { 0 } else { vm.size.disk_bytes.saturating_sub(self.included_disk(vm)) };
+        // A root volume has the first claim to what the flavor includes.
+        let included = || self.included_disk(vm).saturating_sub(self.root_volume(vm.id).map_or(0, |root| root.bytes));
+        let beyond = if per_gib == 0 { 0 } else { vm.size.disk_bytes.saturating_sub(included()) };
         let weight = (u128::from(beyond) * u128::from(per_gib)).div_ceil(GIB.into());
         let resource = Resource::Disks(vm.id);
         if weight == 0 || !self.meters.contains(&Resource::Vm(vm.id)) {
@@ -111,6 +114,60 @@ impl State {
         });
     }
 
+    /// Returns the weight of a volume, in thousandths. A root volume counts as far as it exceeds its flavor's disk.
+    pub(crate) fn volume_weight(&self, row: &Volume) -> u64 {
+        let boots = row
+            .vm()
+            .filter(|_| row.is_root())
+            .and_then(|vm| self.vms.get(&vm))
+            .filter(|vm| vm.wanted != Wanted::Deleted);
+        let bytes = row.bytes.saturating_sub(boots.map_or(0, |vm| self.included_disk(vm)));
+        if row.stage == Stage::Ready { self.weight_in(row.pool, bytes) } else { 0 }
+    }
+
+    fn weight_in(&self, pool: StoragePoolId, bytes: u64) -> u64 {
+        let per_gib =
+            self.storage_pools.get(&pool).map_or_else(|| self.setting(setting::BILL_DISK), |pool| pool.weight_milli);
+        bytes.div_ceil(GIB).saturating_mul(per_gib)
+    }
+
+    pub(super) fn meter_volume(&mut self, now: Timestamp, row: &Volume) {
+        self.meter_stored(now, (row.tenant, &row.name), Resource::Volume(row.id), self.volume_weight(row));
+    }
+
+    pub(super) fn meter_snapshot(&mut self, now: Timestamp, row: &VolumeSnapshot) {
+        let bytes = if row.stage == Stage::Ready { row.counted_bytes() } else { 0 };
+        let weight = self.weight_in(row.pool, bytes).saturating_mul(self.setting(setting::BILL_VOLUME_SNAPSHOT));
+        self.meter_stored(now, (row.tenant, &row.name), Resource::VolumeSnapshot(row.id), weight.div_ceil(1000));
+    }
+
+    fn meter_stored(
+        &mut self,
+        now: Timestamp,
+        (tenant, name): (TenantId, &str),
+        resource: Resource,
+        weight_milli: u64,
+    ) {
+        if self.meters.get(&resource).map_or(0, |meter| meter.weight_milli) == weight_milli {
+            return;
+        }
+        if weight_milli == 0 {
+            self.stop_meter(now, resource);
+            return;
+        }
+        let (name, status) = (name.into(), "stored".into());
+        self.run_meter(Meter {
+            tenant,
+            resource,
+            name,
+            status,
+            weight_milli,
+            since: now,
+            lines_today: 0,
+            together: Vec::new(),
+        });
+    }
+
     /// Meters a floating IP, if the cloud charges for them.
     pub(super) fn meter_floating_ip(&mut self, now: Timestamp, row: &FloatingIp) {
         let resource = Resource::FloatingIp(row.id);
@@ -132,6 +189,7 @@ impl State {
     /// Recomputes the weight of every meter after a billing setting has changed, so that the new value applies from now on. One
     /// entry visits every meter, which is acceptable because such changes are rare.
     pub(super) fn weigh_anew(&mut self, now: Timestamp) {
+        self.unsettle_all_volumes();
         for row in self.floating_ips.values().cloned().collect::<Vec<_>>() {
             self.meter_floating_ip(now, &row);
         }
@@ -143,7 +201,7 @@ impl State {
                         self.meter_vm(now, &vm);
                     }
                 }
-                Resource::FloatingIp(_) | Resource::Disks(_) => {}
+                Resource::FloatingIp(_) | Resource::Disks(_) | Resource::Volume(_) | Resource::VolumeSnapshot(_) => {}
                 Resource::Image(id) => {
                     if let Some(image) = self.images.get(&id).cloned() {
                         self.meter_image(now, &image);

@@ -68,6 +68,9 @@ impl State {
                 vm.status()
             ));
         }
+        if let Some(why) = self.volumes_hold_back(vm) {
+            return refuse(why);
+        }
         if vm.backups.pending().is_some() {
             return refuse(format!("a backup of {} is under way", vm.name));
         }

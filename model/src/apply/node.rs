@@ -165,6 +165,7 @@ impl State {
     }
 
     pub(super) fn cordon_node(&mut self, id: NodeId, cordoned: bool) -> Applied {
+        self.unsettle_volumes_on(id);
         self.changed_node(id, |node| (node.cordoned, node.draining) = (cordoned, node.draining && cordoned))
     }
 
@@ -178,6 +179,7 @@ impl State {
     /// Cordons the host and lets planners move its VMs away, until it is uncordoned.
     pub(super) fn drain_node(&mut self, id: NodeId) -> Applied {
         self.forgive_destinations(id);
+        self.unsettle_volumes_on(id);
         self.changed_node(id, |node| (node.cordoned, node.draining) = (true, true))
     }
 
@@ -213,6 +215,7 @@ impl State {
         }
         self.leave_rehearsals(id);
         self.forget_set_aside_on(id);
+        self.forget_storage_on(id);
         let images: Vec<_> = self.index.images_by_node.get(&id).into_iter().flatten().copied().collect();
         for image in images {
             let Some(mut image) = self.images.get(&image).cloned() else { continue };

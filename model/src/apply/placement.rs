@@ -70,8 +70,9 @@ impl State {
             return Ok(Reply::Done);
         }
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
-        if !vm.is_moving() && host.is_some_and(|node| node.shut_down) {
-            // Extend the deadline while the host is in a planned shutdown.
+        let waits = matches!(vm.status(), Status::Creating | Status::Starting) && self.awaited_volume(&vm).is_some();
+        if waits || (!vm.is_moving() && host.is_some_and(|node| node.shut_down)) {
+            // Extend the deadline while the VM waits for a volume, or its host is in a planned shutdown.
             vm.deadline = Some(m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE)));
             self.put_vm(vm);
             return Ok(Reply::Done);

@@ -78,6 +78,7 @@ impl State {
         }
         self.leave_ids_out(founder.id);
         self.ask_anew_for_vnis(m.index);
+        self.doubt_storage();
         self.only_controller(m, &founder, known.unwrap_or(m.now));
         if let Some((name, token)) = founder.operator {
             self.put_user(User::new(name, Role::Operator, *token, m.now, None));
@@ -229,6 +230,9 @@ impl State {
         let over = |open: &Rebuilding| open.awaited.is_empty() && open.orphans.is_empty();
         if self.quorum().rebuilding.as_ref().is_some_and(over) {
             self.put_quorum(Quorum { rebuilding: None, ..self.quorum().clone() });
+            self.renumber_all();
+        } else if self.rebuilding_is_open().is_none() && !self.volumes.is_empty() {
+            // Guests may open their volumes again.
             self.renumber_all();
         }
     }

@@ -6,7 +6,7 @@
 use super::{Applied, EntryContext, check};
 use crate::{
     AutoRecovery, DiskSource, Image, ImageId, Loss, Node, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply,
-    State, Status, Vm, VmId, Wanted, amount::size_text, setting,
+    Stage, State, Status, Vm, VmId, Wanted, amount::size_text, setting,
 };
 
 impl State {
@@ -120,17 +120,22 @@ impl State {
 
     /// Returns whether the VM may go to another host. A stopped VM stays with its disk until its owner wants it to run.
     fn may_move(&self, vm: &Vm) -> bool {
-        matches!(vm.wanted, Wanted::Running | Wanted::Suspended) && self.may_part_from_disk(vm)
+        let is_free = (!vm.existed || vm.recovery.moves()) && self.tying_volume(vm).is_none();
+        matches!(vm.wanted, Wanted::Running | Wanted::Suspended) && is_free && self.may_part_from_disk(vm)
     }
 
     /// Returns whether the VM's disk may be discarded automatically, without a user's request.
     pub(super) fn may_part_from_disk(&self, vm: &Vm) -> bool {
-        !vm.existed || (vm.recovery.moves() && (vm.disposable || self.safe_backup(vm).is_some()))
+        !vm.existed
+            || self.has_only_volumes(vm)
+            || (vm.recovery.moves() && (vm.disposable || self.safe_backup(vm).is_some()))
     }
 
     /// Discards the VM's disk. Call it only if [`Self::may_part_from_disk`] allows that.
     pub(super) fn part_from_disk(&self, m: EntryContext, vm: &mut Vm) {
-        if vm.existed {
+        if self.has_only_volumes(vm) {
+            vm.existed = false;
+        } else if vm.existed {
             let backup = self.safe_backup(vm).filter(|_| !vm.disposable);
             give_disk_up(m, vm, backup);
             // A newer disk begins empty, even if the backup has a removed disk of the same name.
@@ -149,7 +154,14 @@ impl State {
         if let Some(why) = self.machines_stay(node) {
             return format!("waits for its host: {why}");
         }
+        if let Some(volume) = self.tying_volume(vm) {
+            return format!(
+                "waits for its host {}, which was lost, and has its local volume {}",
+                node.name, volume.name
+            );
+        }
         let way_out = match self.safe_backup(vm) {
+            _ if self.has_only_volumes(vm) => "; 'vm recover' starts it elsewhere, with all its data",
             Some(_) => "; 'vm recover' makes it anew from its backup",
             None => "; it has no safe backup elsewhere ('vm recover --from-image' gives its disk up)",
         };
@@ -182,6 +194,20 @@ impl State {
         if lost.is_none() && !matches!(vm.status(), Status::Stopped | Status::Failed) {
             return stale(&format!("is {}; its disk can be replaced while it is stopped, failed or lost", vm.status()));
         }
+        if let Some(volume) = self.tying_volume(&vm).filter(|_| lost.is_some()) {
+            return stale(&format!(
+                "has the local volume {} on its lost host; detach it with --force first",
+                volume.name
+            ));
+        }
+        // A root volume outlasts its host, so it is replaced only by a named image, or on a host that is still there.
+        let (stays, root) = (vm.placement.is_some() && lost.is_none(), self.root_volume(id));
+        let keeps_root = from == DiskSource::NewestBackup && !stays && root.is_some_and(|it| it.stage != Stage::Failed);
+        if keeps_root && self.has_only_volumes(&vm) {
+            self.part_from_disk(m, &mut vm);
+            self.begin_anew(m, vm, false);
+            return Ok(Reply::Vm(id));
+        }
         let next = match from {
             DiskSource::FirstImage => None,
             DiskSource::Image(image) => Some(self.fitting_image(m, &vm, image)?),
@@ -200,19 +226,26 @@ impl State {
         vm.set_aside = self.set_aside_after_replacing(m, &vm);
         give_disk_up(m, &mut vm, next);
         vm.backups.answered = vm.backups.asked;
-        let stays = vm.placement.filter(|_| lost.is_none());
-        vm.placement = stays.map(|placement| Placement { epoch: m.index, ..placement });
+        if !keeps_root {
+            self.replace_root(m, &vm, vm.base())?;
+        }
+        self.begin_anew(m, vm, stays);
+        Ok(Reply::Vm(id))
+    }
+
+    /// Stores a VM whose disks are to be made again: on its host under a new epoch if it `stays`, or else on any host.
+    pub(super) fn begin_anew(&mut self, m: EntryContext, mut vm: Vm, stays: bool) {
+        vm.placement = vm.placement.filter(|_| stays).map(|placement| Placement { epoch: m.index, ..placement });
         (vm.phase, vm.attempts, vm.retry_at, vm.deadline) = (None, 0, None, None);
         (vm.rebooted, vm.request, vm.changed_at) = (vm.reboots, m.request, m.now);
         vm.reason.clear();
         self.restart_transition(m.now, vm);
-        Ok(Reply::Vm(id))
     }
 
     fn fitting_image(&self, m: EntryContext, vm: &Vm, id: ImageId) -> Result<&Image, Rejection> {
         let image = self.images.get(&id).filter(|image| image.is_usable_by(vm.tenant) || m.may_see(image.tenant));
-        let image = image.ok_or_else(|| check::missing(Noun::Image, id))?;
-        let size = vm.root_size();
+        let image = image.filter(|it| it.is_listed()).ok_or_else(|| check::missing(Noun::Image, id))?;
+        let size = crate::Capacity { disk_bytes: self.root_bytes(vm), ..vm.size };
         image.must_fit(&vm.flavor, size)?;
         if image.virtual_bytes > size.disk_bytes {
             let allowed = format!("a disk of at most {}, as {} has", size_text(size.disk_bytes), vm.name);
@@ -229,6 +262,7 @@ impl State {
     pub(super) fn strand(&mut self, m: EntryContext, mut vm: Vm, why: String) {
         vm.backups.answered = vm.backups.asked;
         vm.existed = !vm.disposable;
+        vm.existed &= !self.has_only_volumes(&vm);
         (vm.placement, vm.migration, vm.phase) = (None, None, Some(Phase::Failed));
         (vm.deadline, vm.retry_at, vm.changed_at) = (None, None, m.now);
         vm.reason = why;

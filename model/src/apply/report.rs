@@ -28,6 +28,10 @@ impl State {
                 Report::Rehearsal(report) => self.report_rehearsal(m, node, report),
                 Report::Move(report) => self.report_move(m, node, report),
                 Report::Size(report) => self.report_size(m, node, report),
+                Report::Pool(report) => self.report_pool(m, node, report),
+                Report::Job(report) => self.report_job(m, node, report),
+                Report::Volume(report) => self.report_volume(node, report),
+                Report::Lifted(report) => self.remove_fence(node, report.client),
             }
         }
         Ok(Reply::Done)

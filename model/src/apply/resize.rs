@@ -11,7 +11,8 @@ impl State {
         let vm = self.owned_vm(m, id)?;
         let flavor = self.flavors.get(&flavor.to_owned()).ok_or_else(|| check::missing(Noun::Flavor, flavor))?;
         let size = Capacity { disk_bytes: vm.size.disk_bytes, ..flavor.size };
-        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, size))?;
+        let whole = Capacity { disk_bytes: self.root_bytes(vm) + vm.disks.bytes(), ..size };
+        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, whole))?;
         self.must_be_runnable(size)?;
         self.may_resize(m, vm, size)?;
         let disk_limits = DiskLimits { flavor: flavor.disk_limit, ..vm.disk_limits };

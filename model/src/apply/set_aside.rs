@@ -8,7 +8,9 @@ impl State {
     pub(super) fn set_aside_after_replacing(&self, m: EntryContext, vm: &Vm) -> Vec<FormerDisk> {
         let mut all = vm.set_aside.clone();
         let is_there = |node| self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Lost);
-        let kept = vm.placement.filter(|placement| vm.existed && !vm.never_ran && is_there(placement.node));
+        let kept = vm
+            .placement
+            .filter(|placement| vm.existed && !vm.never_ran && !self.has_only_volumes(vm) && is_there(placement.node));
         if let Some(placement) = kept.filter(|_| self.quorum().level >= level::BILLING) {
             let goes = vm.former_disk_that_goes_next();
             all.retain(|disk| Some(disk) != goes);

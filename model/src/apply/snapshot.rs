@@ -21,6 +21,12 @@ impl State {
                 vm.status()
             )));
         }
+        if kind == CopyKind::MemorySnapshot && self.volumes_of(id).next().is_some() {
+            return Err(Rejection::Stale(format!(
+                "{} has volumes, which saved memory would not match; make the snapshot without memory",
+                vm.name
+            )));
+        }
         // A copy that is in progress would hold the disk's contents from before this request.
         must_not_be_copied(&vm)?;
         self.request_backup(&mut vm, true, Some((kind, name.into())))?;
@@ -33,6 +39,12 @@ impl State {
         let (vm, image) = (self.owned_vm(m, id)?, self.visible::<Image>(m, snapshot)?);
         if !image.backup.is_some_and(|of| of.snapshot && of.vm == id) {
             return Err(check::invalid("snapshot", &image.name, format!("a snapshot of machine '{}'", vm.name)));
+        }
+        if self.root_volume(id).is_some() {
+            return Err(Rejection::Stale(format!(
+                "{} boots from a volume, which is never rolled back; 'vm recover' makes a new one from the snapshot",
+                vm.name
+            )));
         }
         if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
             return Err(Rejection::Stale(format!("{} is {}; stop it before it is reverted", vm.name, vm.status())));

@@ -73,8 +73,17 @@ impl Vm {
 }
 
 impl State {
-    pub(super) fn create_vm(&mut self, m: EntryContext, tenant: TenantId, order: Order) -> Applied {
-        self.create_vms(m, tenant, order, None)
+    /// Creates VMs of a load balancer. They hold no data, so their disks are local whatever the default pool is.
+    pub(super) fn create_local_vms(
+        &mut self,
+        m: EntryContext,
+        tenant: TenantId,
+        order: Order,
+        count: Option<u32>,
+    ) -> Applied {
+        let mut extras = order.extras.clone();
+        extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
+        self.create_vms(m, tenant, Order { extras: &extras, ..order }, count)
     }
 
     /// Creates the VMs, after all checks have passed for all of them. Replies with the first VM.
@@ -96,11 +105,13 @@ impl State {
         let (size, weight_milli, extras) = self.check_template(m, tenant, &order)?;
         let extras = &extras;
         self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
+        let (root, size) = self.check_storage(m, (tenant, order.name), extras, size, names.len() as u64)?;
         let addresses = self.addresses_for(tenant, order.nics, names.len())?;
         let first = VmId(self.cluster().last_vm + 1);
         for (number, name) in names.iter().enumerate() {
             let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
             self.add_vm(m, tenant, Order { name, extras, ..order }, size, weight_milli, nics);
+            self.give_storage(m, VmId(first.0 + number as u64), root, extras);
         }
         Ok(Reply::Vm(first))
     }
@@ -115,7 +126,7 @@ impl State {
         let image = self.images.get(&order.image).filter(|image| {
             image.is_usable_by(tenant) || m.may_see(image.tenant) || self.cluster().director_image == Some(image.id)
         });
-        let image = image.ok_or_else(|| check::missing(Noun::Image, order.image))?;
+        let image = image.filter(|it| it.is_listed()).ok_or_else(|| check::missing(Noun::Image, order.image))?;
         let flavor = self.flavors.get(&order.flavor.to_owned());
         let flavor = flavor.ok_or_else(|| check::missing(Noun::Flavor, order.flavor))?;
         self.check_groups(tenant, order.groups)?;
@@ -225,7 +236,10 @@ impl State {
             vm.name = name.into();
         }
         let present = vm.root_size().disk_bytes;
-        if let Some(disk_bytes) = disk_bytes.filter(|bytes| *bytes != present) {
+        if let Some((bytes, root)) = disk_bytes.zip(self.root_volume(id)) {
+            self.grow_volume(m, root.id, bytes)?;
+            vm.backups.outdate();
+        } else if let Some(disk_bytes) = disk_bytes.filter(|bytes| *bytes != present) {
             if disk_bytes < present || !disk_bytes.is_multiple_of(1 << 20) {
                 let allowed = format!("whole MiB, and more than the present {}", size_text(present));
                 return Err(check::invalid("disk", size_text(disk_bytes), allowed));
@@ -322,7 +336,9 @@ impl State {
     /// Refuses to make a VM exclusive while an old copy may still run, without a lease, on a lost host. Also refuses while the
     /// clock of the VM's host drifts, because a lease cannot be timed there.
     fn may_be_exclusive(&self, vm: &Vm) -> Result<(), Rejection> {
-        let lost = vm.loss.and_then(|loss| self.nodes.get(&loss.node?)).filter(|node| node.state == NodeState::Lost);
+        let fenced = self.fences.iter().filter(|(_, fence)| fence.vm == vm.id).map(|((node, _), _)| *node);
+        let former = vm.loss.and_then(|loss| loss.node).into_iter().chain(fenced);
+        let lost = former.filter_map(|node| self.nodes.get(&node)).find(|node| node.state == NodeState::Lost);
         if let Some(node) = lost {
             return Err(Rejection::Stale(format!(
                 "{} may still run on {}, which is lost; it can be made exclusive when that node is back, or removed",

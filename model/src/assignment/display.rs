@@ -12,6 +12,9 @@ impl fmt::Display for Assignment {
         self.networks.iter().try_for_each(|network| write!(f, "\n  {network}"))?;
         self.images.iter().try_for_each(|image| write!(f, "\n  keep {image}"))?;
         self.rehearsals.iter().try_for_each(|rehearsal| write!(f, "\n  {rehearsal}"))?;
+        self.storage.jobs.iter().try_for_each(|job| write!(f, "\n  {job}"))?;
+        self.storage.claims.iter().try_for_each(|it| write!(f, "\n  {} is taken from {}", it.volume, it.vm))?;
+        self.storage.fences.iter().try_for_each(|it| write!(f, "\n  {} of {} is fenced", it.client, it.volume))?;
         self.leaving.iter().try_for_each(|(vm, leaving)| write!(f, "\n  {vm} {leaving}"))
     }
 }
@@ -51,6 +54,7 @@ impl fmt::Display for DesiredVm {
         let more = [self.hardware.cpu_model.clone(), self.hardware.machine_type.clone(), self.disk_limit.to_string()];
         more.iter().filter(|it| !it.is_empty()).try_for_each(|it| write!(f, ", {it}"))?;
         write!(f, ", reboots {}, grace {} ms, from {}", self.reboots, self.stop_grace_millis, self.image)?;
+        self.volumes.iter().try_for_each(|volume| write!(f, ", {volume}"))?;
         self.nics.iter().try_for_each(|nic| write!(f, ", {} in {}", nic.mac, nic.network))
     }
 }
@@ -86,5 +90,37 @@ impl fmt::Display for DesiredImage {
         write!(f, "image {:.8}", self.digest.to_string())?;
         self.parents.iter().try_for_each(|parent| write!(f, " on {:.8}", parent.digest.to_string()))?;
         self.sources.iter().try_for_each(|source| write!(f, " source {source}"))
+    }
+}
+
+impl fmt::Display for super::DesiredVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in slot {} {}", self.volume, self.slot, format!("{:?}", self.state).to_lowercase())?;
+        f.write_str(if self.may_open { " (may open)" } else { "" })?;
+        f.write_str(if self.carried { " (carried)" } else { "" })?;
+        self.client.map_or(Ok(()), |client| write!(f, " by {client}"))
+    }
+}
+
+impl fmt::Display for super::DesiredJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use super::{Contents, Task};
+        write!(f, "job of {} epoch {}: ", self.id, self.epoch)?;
+        match &self.task {
+            Task::Create { from: Contents::Empty, .. } => f.write_str("create empty"),
+            Task::Create { from: Contents::Image(image), .. } => write!(f, "create from {image}"),
+            Task::Create { from: Contents::Base(base), .. } => write!(f, "create from {base}"),
+            Task::Create { from: Contents::Snapshot(_, snapshot), .. } => write!(f, "create from {snapshot}"),
+            Task::Import(image) => write!(f, "import {image}"),
+            Task::Grow { bytes } => write!(f, "grow to {}", crate::amount::size_text(*bytes)),
+            Task::Snapshot(id) => write!(f, "make {id}"),
+            Task::DeleteSnapshot(id) => write!(f, "delete {id}"),
+            Task::Export => f.write_str("export"),
+            Task::Fence(clients) => {
+                f.write_str("fence")?;
+                clients.iter().try_for_each(|client| write!(f, " {client}"))
+            }
+            Task::Delete => f.write_str("delete"),
+        }
     }
 }

@@ -3,10 +3,11 @@
 //! The fields are listed explicitly, so that a new field cannot leak a secret into the trail.
 
 use crate::{
-    Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, DiskChange, Flavor, FlavorCommand,
-    FloatingIp, FloatingIpCommand, GatewayCommand, Image, ImageCommand, InvoiceCommand, Network, NetworkCommand,
-    NodeCommand, NodeId, Owned, Reply, SecurityGroup, SecurityGroupCommand, State, TenantCommand, TenantId,
-    UserCommand, Vm, VmCommand, Wanted,
+    AttachState, Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, DiskChange, Flavor,
+    FlavorCommand, FloatingIp, FloatingIpCommand, GatewayCommand, Image, ImageCommand, InvoiceCommand, Network,
+    NetworkCommand, NodeCommand, NodeId, Owned, Reply, SecurityGroup, SecurityGroupCommand, Stage, State, StoragePool,
+    StoragePoolCommand, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Volume, VolumeCommand, VolumeSnapshot,
+    Wanted,
     moment::moment_text,
     quantity::{duration_text, milli_text, nano_text, size_text},
     setting,
@@ -34,7 +35,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
     use {
         BalancerCommand as B, CloudCommand as C, Command as Of, FlavorCommand as L, FloatingIpCommand as F,
         ImageCommand as I, InvoiceCommand as O, NetworkCommand as W, NodeCommand as N, SecurityGroupCommand as S,
-        TenantCommand as T, UserCommand as U, VmCommand as V,
+        StoragePoolCommand as P, TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as M,
     };
     let see = Sight { state, reply };
     let (action, subject) = match command {
@@ -73,6 +74,29 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::Delete { vm, .. }) => ("vm delete", see.row(vm, of_vm)),
         Of::Vm(V::Migrate { vm, .. }) => ("vm migrate", see.row(vm, of_vm)),
         Of::Vm(V::CancelMigration { vm }) => ("vm migrate --cancel", see.row(vm, of_vm)),
+        Of::Vm(V::MoveDisk { vm, .. }) => ("vm move-disk", see.row(vm, of_vm)),
+        Of::Volume(M::Create { tenant, name, .. }) => ("volume create", see.made(*tenant, name, of_volume)),
+        Of::Volume(M::Attach { volume, .. }) => ("volume attach", see.row(volume, of_volume)),
+        Of::Volume(M::Detach { volume, force: false }) => ("volume detach", see.row(volume, of_volume)),
+        Of::Volume(M::Detach { volume, force: true }) => ("volume detach --force", see.row(volume, of_volume)),
+        Of::Volume(M::Grow { volume, .. }) => ("volume grow", see.row(volume, of_volume)),
+        Of::Volume(M::BackUp { volume }) => ("volume backup", see.row(volume, of_volume)),
+        Of::Volume(M::Delete { volume }) => ("volume delete", see.row(volume, of_volume)),
+        Of::Volume(M::Snapshot { volume, .. }) => ("volume snapshot create", see.row(volume, of_volume)),
+        Of::Volume(M::DeleteSnapshot { snapshot }) => ("volume snapshot delete", see.row(snapshot, of_snapshot)),
+        Of::StoragePool(P::Create { name, .. }) => {
+            ("storage-pool create", state.pool_named(name).map_or_else(|| named(name, None), of_pool))
+        }
+        Of::StoragePool(P::Set { pool, .. }) => {
+            ("storage-pool set", state.pool(*pool).map(of_pool).unwrap_or_default())
+        }
+        Of::StoragePool(P::Delete { pool, .. }) => {
+            ("storage-pool delete", state.pool(*pool).map(of_pool).unwrap_or_default())
+        }
+        Of::StoragePool(P::SetDefault { .. }) => (
+            "setting set",
+            named(setting::STORAGE_POOL, Some(vec![("value", state.pool_name(state.cluster().storage_pool))])),
+        ),
         Of::Network(W::Create { tenant, name, .. }) => ("network create", see.made(*tenant, name, of_network)),
         Of::Network(W::Delete { network }) => ("network delete", see.row(network, of_network)),
         Of::FloatingIp(F::Create { tenant, .. }) => ("floating-ip create", see.made(*tenant, "", of_address)),
@@ -145,6 +169,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         | Of::Node(_)
         | Of::Cloud(_)
         | Of::Host(_)
+        | Of::Volume(_)
         | Of::Gateway(_) => return None,
     };
     Some(Subject { action, ..subject })
@@ -267,8 +292,11 @@ fn of_vm(state: &State, vm: &Vm) -> Facts {
         ("image", name_of::<Image>(state, &vm.image)),
         ("recovery", vm.recovery.to_string()),
         ("name", vm.name.clone()),
-        ("disk", size_text(vm.root_size().disk_bytes)),
+        ("disk", size_text(state.root_bytes(vm))),
     ];
+    let pool = vm.backups.pending().and(vm.backups.moves_to).unwrap_or(state.root_pool(vm));
+    facts.extend((!pool.is_local()).then(|| ("storage pool", state.pool_name(pool))));
+    facts.extend(state.volumes_of(vm.id).map(|volume| ("volumes", volume.name.clone())));
     facts.extend(vm.disks.iter().map(|disk| ("data disks", format!("{} {}", disk.name, size_text(disk.bytes)))));
     facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
     let rates = vm.nics.iter().flat_map(|nic| [("rate in", nic.rates.in_mbit), ("rate out", nic.rates.out_mbit)]);
@@ -347,4 +375,37 @@ fn of_sharing(state: &State, image: &Image) -> Facts {
     facts.extend(image.sharing.tenants.iter().filter_map(|id| Some(("shared with", state.customer(*id)?.clone()))));
     facts.extend(image.sharing.all.then(|| ("shared with", "all tenants".into())));
     facts
+}
+
+fn of_volume(state: &State, volume: &Volume) -> Facts {
+    if volume.stage == Stage::Deleting {
+        return vec![("status", volume.stage.to_string())];
+    }
+    let mut facts = vec![("size", size_text(volume.wanted_bytes)), ("storage pool", state.pool_name(volume.pool))];
+    let attachment = volume.attachment.filter(|it| it.state != AttachState::Detaching);
+    facts.extend(attachment.map(|it| ("machine", name_of::<Vm>(state, &it.vm))));
+    facts.extend(volume.claim.map(|claim| ("claimed by", claim.vm.to_string())));
+    let snapshots = state.snapshots_of(volume.id).filter(|it| it.clone.is_none() && it.stage != Stage::Deleting);
+    facts.extend(snapshots.map(|it| ("snapshots", it.name.clone())));
+    facts
+}
+
+fn of_snapshot(state: &State, snapshot: &VolumeSnapshot) -> Facts {
+    let volume = ("volume", name_of::<Volume>(state, &snapshot.volume));
+    if snapshot.stage == Stage::Deleting {
+        vec![("status", snapshot.stage.to_string())]
+    } else {
+        vec![volume, ("size", size_text(snapshot.bytes))]
+    }
+}
+
+fn of_pool(pool: StoragePool) -> Subject {
+    let facts = set([
+        ("fsid", pool.fsid),
+        ("Ceph pool", pool.ceph_pool),
+        ("size", size_text(pool.bytes)),
+        ("weight", milli_text(pool.weight_milli)),
+        ("closed", pool.closed.to_string()),
+    ]);
+    Subject { id: pool.id.to_string(), ..named(&pool.name, Some(facts)) }
 }

@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use super::{Health, of_balancer, of_floating_ip, of_gateway, of_image, of_network};
-use super::{of_node, of_tenant, of_vm};
-use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, Telemetry, TenantId};
+use super::{of_node, of_pool, of_tenant, of_vm, of_volume};
+use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StoragePoolId, Telemetry, TenantId, Volume};
 
 /// One thing with its health.
 pub struct Seen {
@@ -34,8 +34,10 @@ pub struct Nouns {
 
 /// Causes come before their effects, because alerts are listed in this order. Controllers are not here: their health comes from
 /// the quorum, not from the state.
-pub const NOUNS: [Nouns; 8] = [
+pub const NOUNS: [Nouns; 10] = [
     Nouns { noun: "node", step: nodes },
+    Nouns { noun: "storage-pool", step: pools },
+    Nouns { noun: "volume", step: |walk, visit| walk.owned(visit, |row: &Volume| Some(of_volume(walk.state, row))) },
     Nouns { noun: "vm", step: vms },
     Nouns {
         noun: "lb",
@@ -98,6 +100,15 @@ fn nodes(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let (most, mut last) = (if walk.tenant.is_some() { 0 } else { walk.most }, None);
     for (id, node) in walk.state.nodes().range(walk.rest::<NodeId>()).take(most) {
         visit(Seen { name: node.name.clone(), health: of_node(walk.state, node) });
+        last = Some(id.0);
+    }
+    last
+}
+
+fn pools(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
+    let (most, mut last) = (if walk.tenant.is_some() { 0 } else { walk.most }, None);
+    for (id, pool) in walk.state.storage_pools().range(walk.rest::<StoragePoolId>()).take(most) {
+        visit(Seen { name: pool.name.clone(), health: of_pool(walk.state, pool) });
         last = Some(id.0);
     }
     last

@@ -1,12 +1,12 @@
 //! The health of a machine: what its host last reported, as far as that host is still heard.
 
-use super::{Grade, Health, of_image};
+use super::{Grade, Health, of_image, of_volume};
 use crate::{AutoRecovery, Node, NodeState, Phase, State, Status, Vm};
 
 pub fn of_vm(state: &State, vm: &Vm) -> Health {
     let health = match lost_host(state, vm) {
         Some(host) => on_lost_host(state, vm, host),
-        None => of_status(state, vm).and(of_host(state, vm)),
+        None => of_status(state, vm).and(of_host(state, vm)).and(of_volumes(state, vm)),
     };
     if vm.backups.reason.is_empty() {
         return health;
@@ -29,8 +29,20 @@ pub fn lost_host<'a>(state: &'a State, vm: &Vm) -> Option<&'a Node> {
 pub fn reason_of(state: &State, vm: &Vm) -> String {
     match lost_host(state, vm) {
         Some(host) if vm.status() == Status::Lost => state.why_it_is_lost(vm, host),
-        _ => vm.reason.clone(),
+        None => Some(of_volumes(state, vm).reason).filter(|why| !why.is_empty()).unwrap_or_else(|| vm.reason.clone()),
+        Some(_) => vm.reason.clone(),
     }
+}
+
+/// Says which volume a machine waits for before it starts. The alert is the volume's or the pool's.
+fn of_volumes(state: &State, vm: &Vm) -> Health {
+    let awaited = state.awaited_volume(vm).filter(|_| matches!(vm.status(), Status::Creating | Status::Starting));
+    let Some(volume) = awaited else { return Health::default() };
+    let Health { grade, reason, remedy, .. } = of_volume(state, volume);
+    let reason = state.rebuilding_is_open().unwrap_or(reason);
+    let colon = if reason.is_empty() { "" } else { ": " };
+    Health::new(grade.max(Grade::Changing), format!("it waits for volume {}{colon}{reason}", volume.name))
+        .remedy(remedy)
 }
 
 /// Returns what a machine of [`State::waiting`] waits for; empty if that is the time `retry_at`.
@@ -67,6 +79,9 @@ fn on_lost_host(state: &State, vm: &Vm, host: &Node) -> Health {
         AutoRecovery::Paused | AutoRecovery::PausedByLosses { .. } => {
             format!("Wait until {name} is back, or an operator runs 'trefoil recovery resume'.")
         }
+        AutoRecovery::Active if state.loses_nothing(vm) => {
+            "Wait, or start it elsewhere with 'trefoil vm recover'.".into()
+        }
         AutoRecovery::Active => "Wait, or give its disk up with 'trefoil vm recover'.".into(),
     };
     down(vm, "vm-lost", "is lost", &reason, &remedy)
@@ -80,7 +95,10 @@ fn of_status(state: &State, vm: &Vm) -> Health {
         Status::Stopped | Status::Suspended => Health::new(Grade::Off, reason),
         Status::Failed => down(vm, "vm-failed", "has failed", reason, "Remove the cause, then start it again."),
         Status::Interrupted => {
-            let remedy = "It goes on when an operator has made room on its host's disk.";
+            let remedy = match reason.contains("storage pool") {
+                true => "It goes on when an operator has brought the storage pool back.",
+                false => "It goes on when an operator has made room on its host's disk.",
+            };
             down(vm, "vm-interrupted", "stands still", reason, remedy)
         }
         Status::Pending if !reason.is_empty() => {
@@ -102,7 +120,8 @@ fn of_status(state: &State, vm: &Vm) -> Health {
 
 /// Judges the image that a new disk is made from. The machine's host may still have it in its cache.
 fn of_base(state: &State, vm: &Vm) -> Health {
-    let judged = state.images().get(&vm.base()).map(|image| (image, of_image(state, image)));
+    let base = state.images().get(&vm.base()).filter(|_| !state.has_only_volumes(vm));
+    let judged = base.map(|image| (image, of_image(state, image)));
     match judged.filter(|(_, health)| health.grade == Grade::Down) {
         Some((image, health)) => {
             Health { grade: Grade::Unknown, ..health.through(&format!("its image {}", image.name)) }

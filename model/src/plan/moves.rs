@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{LoadRanking, share};
 use crate::{
-    Capacity, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand,
+    Capacity, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand, Volume,
     placement::{Failed, Need, Planned, takes_machines},
     setting,
 };
@@ -141,6 +141,29 @@ pub enum Goes {
 pub fn left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId, now: Timestamp) -> Vec<Left<'a>> {
     let mut ranking = LoadRanking::new(state, telemetry);
     state.vms_on_node(node).map(|vm| Left { vm, goes: goes(state, &mut ranking, vm, now) }).collect()
+}
+
+/// Lists the local volumes that are still on a node, and why. One whose machine is there too goes as that does.
+pub fn volumes_left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId) -> Vec<(&'a Volume, Goes)> {
+    let mut ranking = LoadRanking::new(state, telemetry);
+    let mut judge = |volume: &Volume| {
+        let vm = volume.vm().and_then(|vm| state.vms().get(&vm)).filter(|vm| vm.placement.is_some());
+        if let Some(vm) = vm.filter(|vm| vm.placement.is_some_and(|at| at.node == node)) {
+            return goes(state, &mut ranking, vm, state.now());
+        }
+        let has_room = |other: &Node| {
+            other.id != node && takes_machines(other) && volume.wanted_bytes <= state.free(other).disk_bytes
+        };
+        match () {
+            () if state.index.lost_nodes.contains(&node) => Goes::Never("its node is lost".into()),
+            () if volume.coming.is_some() || volume.stage == crate::Stage::Deleting => Goes::Now,
+            () if vm.is_none() && !state.nodes().values().any(has_room) => {
+                Goes::Never("no other node has room for it".into())
+            }
+            () => Goes::Later(crate::health::volume_reason(state, volume)),
+        }
+    };
+    state.volumes_on(node).map(|volume| (volume, judge(volume))).collect()
 }
 
 fn goes(state: &State, ranking: &mut LoadRanking, vm: &Vm, now: Timestamp) -> Goes {

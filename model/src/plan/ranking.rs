@@ -99,6 +99,11 @@ impl<'a> LoadRanking<'a> {
         let state = self.state;
         let ranked = self.ranked.get_or_insert_with(|| Ranked::of(state, self.telemetry));
         let fits = |node: &Node, extra: &Planned| room(node, extra).is_ok();
+        // The node of the VM's local volumes saves copying them.
+        let home = state.volumes_of(vm.id).find_map(|volume| ranked.index_of(volume.file.or(volume.coming)?.node));
+        if let Some(seat) = home.map(|index| &ranked.seats[index]).filter(|seat| fits(seat.node, &seat.extra)) {
+            return Some(seat.node.id);
+        }
         // Directors gather on the nodes that are dedicated already, and then on empty ones. Otherwise a few would close every node.
         if state.duty(vm) == Some(Duty::Director) {
             let is_dedicated = |node: &Node, extra: &Planned| extra.director || state.is_network_node(node.id);

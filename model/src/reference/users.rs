@@ -2,7 +2,8 @@
 
 use super::{Reference, Thing, sees};
 use crate::{
-    Actor, Balancer, Image, Network, Noun, Owned, ReplicaState, Scaling, SecurityGroup, Sender, State, Tenant, Vm,
+    Actor, Balancer, Image, Network, Noun, Owned, ReplicaState, Scaling, SecurityGroup, Sender, Stage, State, Tenant,
+    Vm,
 };
 
 type Users<'a> = Box<dyn Iterator<Item = String> + 'a>;
@@ -69,6 +70,30 @@ impl State {
                 let held = self.index.images_by_node.get(&it.id).into_iter().flatten();
                 told(actor, held.filter_map(|image| self.images.get(image)).filter(is_only))
             }
+            (R::VolumeImage, T::Image(it)) => told(actor, self.volumes_by(self.index.storage.from_image.get(&it.id))),
+            (R::SnapshotImage, T::Image(it)) => {
+                told(actor, it.of_volume.and_then(|of| self.volume_snapshots.get(&of.snapshot?)))
+            }
+            (R::Attachment, T::Volume(it)) => told(actor, it.vm().and_then(|vm| self.vms.get(&vm))),
+            (R::Snapshot, T::Volume(it)) => {
+                let staying = self.snapshots_of(it.id).filter(|row| row.stage != Stage::Deleting);
+                Box::new(staying.map(|row| match row.clone.and_then(|id| self.volumes.get(&id)) {
+                    Some(clone) => format!("its clone '{}'", clone.name),
+                    None => called(Noun::VolumeSnapshot, &row.name),
+                }))
+            }
+            (R::VolumeBackup, T::Volume(it)) => told(actor, self.backups_of_volume(it.id)),
+            (R::VolumeOrigin, T::Snapshot(it)) => {
+                let clone = it.clone.and_then(|id| self.volumes.get(&id));
+                told(actor, self.volumes_by(self.index.storage.from_snapshot.get(&it.id)).chain(clone))
+            }
+            (R::VolumePool, T::Pool(it)) => told(
+                actor,
+                self.volumes_in(it.id).filter(|row| row.stage != Stage::Deleting || row.attachment.is_some()),
+            ),
+            (R::DefaultPool, T::Pool(it)) => only(self.cluster().storage_pool == it.id, "the setting storage-pool"),
+            (R::VolumeMachine, T::Vm(it)) => told(actor, self.volumes_of(it.id)),
+            (R::VolumeFile, T::Node(it)) => told(actor, self.volumes_on(it.id)),
             (R::Owner, T::Tenant(it)) => self.belongings(it, actor),
             (R::Sharing, T::Tenant(it)) => {
                 told(actor, self.images.values().filter(move |image| image.sharing.tenants.contains(&it.id)))
@@ -123,6 +148,7 @@ fn word(noun: Noun) -> &'static str {
         Noun::Balancer => "load balancer",
         Noun::SecurityGroup => "security group",
         Noun::FloatingIp => "floating IP",
+        Noun::VolumeSnapshot => "snapshot",
         other => other.word(),
     }
 }

@@ -57,6 +57,7 @@ pub struct Index {
     pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) offers: super::surveys::Offers,
+    pub(crate) storage: super::volumes::StorageIndex,
     pub(crate) reserved: BTreeMap<NodeId, Capacity>,
     /// Capacity of the VMs that are being created on each node. It is reserved already, but not yet part of the node's reported
     /// usage.
@@ -118,6 +119,7 @@ impl Index {
         state.floating_ips.values().for_each(|row| index.add_floating_ip(row));
         state.gateways.iter().for_each(|(network, row)| index.add_router(row.node, *network, None));
         state.lingerings.iter().for_each(|(key, row)| index.add_lingering(*key, row));
+        index.note_storage(state);
         state.index_names(&mut index);
         state.balancers.values().for_each(|row| index.add_balancer(row));
         state.parameters.iter().for_each(|(key, row)| index.add_parameter(key, row));
@@ -237,7 +239,8 @@ impl Index {
         if row.keepers().count() < row.wanted_replicas as usize {
             self.thin_images.insert(row.id);
         }
-        self.take_image_bytes(row.tenant, row.size_bytes);
+        self.note_volume_backup(row, true);
+        self.take_image_bytes(row.tenant, row.counted_bytes());
         let Some(rehearsal) = &row.rehearsal else { return };
         self.rehearsing.insert(row.id);
         self.take_up(row.tenant, rehearsal.size);

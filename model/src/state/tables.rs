@@ -69,6 +69,8 @@ macro_rules! tables {
             pub(crate) index: Index,
             /// See `take_woken`.
             woken: BTreeSet<NodeId>,
+            /// Volumes and bases that the entry being applied has yet to settle.
+            pub(crate) unsettled: BTreeSet<crate::JobId>,
             /// Rows for the archive that `drain_changes` has not given out yet.
             pub(crate) archived: Vec<RowChange>,
             /// See `take_history`.
@@ -84,6 +86,7 @@ macro_rules! tables {
                     $($table: Table::new($number),)*
                     index: Index::default(),
                     woken: BTreeSet::new(),
+                    unsettled: BTreeSet::new(),
                     archived: Vec::new(),
                     history: Vec::new(),
                     hash: 0,

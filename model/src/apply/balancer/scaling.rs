@@ -115,7 +115,7 @@ impl State {
         for _ in 0..by {
             let name = self.server_name(&row);
             // Keep the servers that were created before a refusal: the load balancer grows as far as there is room.
-            match self.create_vm(m, row.tenant, scaling.order(&name, &nics, &extras)) {
+            match self.create_local_vms(m, row.tenant, scaling.order(&name, &nics, &extras), None) {
                 Ok(Reply::Vm(vm)) => drop(row.servers.insert(vm, Server { weight: 1, leaves_at: None, made: true })),
                 Ok(_) => {}
                 Err(refusal) if row.staying() == usize::from(present) => return Err(refusal),

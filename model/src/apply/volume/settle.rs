@@ -1,0 +1,269 @@
+//! Derives what follows from a change for each volume and base that it concerns: stale clients, the owner of a file, the next
+//! job and the meters.
+//!
+//! It compares rows as they are, not as they were. So a machine may lose or change its host in any way, and no handler has to
+//! remember its volumes.
+
+use crate::{
+    AttachState, Base, BaseId, Client, JobId, NodeId, Phase, Placement, Stage, State, StorageJob, StoragePoolId, Vm,
+    Volume, VolumeId, VolumeSnapshot, VolumeSource, Wanted, Work, apply::EntryContext,
+};
+
+impl State {
+    /// Settles all that the entry has changed. Each round changes rows only towards their end, so the loop ends.
+    pub(in crate::apply) fn settle_storage(&mut self, m: EntryContext) {
+        while let Some(id) = self.unsettled.pop_first() {
+            match id {
+                JobId::Volume(id) => self.settle_volume(m, id),
+                JobId::Base(id) => self.settle_base(m, id),
+                JobId::File(..) => {}
+            }
+        }
+    }
+
+    fn settle_base(&mut self, m: EntryContext, id: BaseId) {
+        let Some(base) = self.bases.get(&id).cloned() else { return };
+        if base.stage != Stage::Deleting && !self.index.storage.by_base.contains_key(&id) {
+            return self.put_base(Base { stage: Stage::Deleting, ..base });
+        }
+        let work = match base.stage {
+            Stage::Creating => Some(Work::Create),
+            Stage::Deleting => Some(Work::Delete),
+            Stage::Ready | Stage::Failed => None,
+        };
+        self.set_work(m, JobId::Base(id), base.pool, work.map(|work| (work, None)));
+    }
+
+    fn settle_volume(&mut self, m: EntryContext, id: VolumeId) {
+        let Some(mut row) = self.volumes.get(&id).cloned() else { return };
+        self.follow_machine(&mut row);
+        self.follow_stage(m, &mut row);
+        if !self.must_move(&row) {
+            // The copy is true only as long as no guest may open the file.
+            row.parcel = None;
+        }
+        let due = self.due_work(&row);
+        // Work that has begun goes on, except that a fence never waits.
+        let begun = self.job_of(id).filter(|job| job.placement.is_some()).map(|job| &job.work);
+        let begun = begun.filter(|work| due.contains(work) && !matches!(due[0], Work::Fence(_)));
+        let work = begun.or(due.first()).map(|work| (work.clone(), self.only_host(&row, work)));
+        let has_nothing = row.pool.is_local() && row.file.is_none() && due.contains(&Work::Delete);
+        self.set_work(m, JobId::Volume(id), row.pool, work.filter(|_| !has_nothing));
+        self.follow_copy(&mut row);
+        self.meter_volume(m.now, &row);
+        self.fail_machine_of(m, &row);
+        let boots = row.vm().filter(|_| row.is_root());
+        if has_nothing {
+            self.remove_volume(id)
+        } else {
+            self.put_volume(row)
+        }
+        if let Some(vm) = boots.and_then(|vm| self.vms.get(&vm)).filter(|vm| !vm.disks.list.is_empty()).cloned() {
+            self.meter_disks(m.now, &vm);
+        }
+    }
+
+    fn machine_of(&self, row: &Volume) -> Option<&Vm> {
+        self.vms.get(&row.vm()?)
+    }
+
+    /// Takes the volume from a machine that is gone, and its clients from guests that have lost their placement.
+    fn follow_machine(&mut self, row: &mut Volume) {
+        let vm = self.machine_of(row);
+        let (host, other) = (vm.and_then(|vm| vm.placement), vm.and_then(|vm| vm.migration).map(|it| it.other));
+        let (is_deleted, is_ghost) = (vm.is_none_or(|vm| vm.wanted == Wanted::Deleted), vm.map(|vm| vm.ghost));
+        if is_deleted && row.attachment.as_mut().is_some_and(|it| std::mem::take(&mut it.ends_with_vm)) {
+            match self.snapshots_of(row.id).any(|it| it.clone.is_none() && it.stage != Stage::Deleting) {
+                true => row.reason = "it has outlived its machine, because it has snapshots".into(),
+                false => row.stage = Stage::Deleting,
+            }
+        }
+        match (row.attachment, is_ghost) {
+            (None, _) => {}
+            // A machine's row goes when it has no host, or its host has said that nothing is left.
+            (Some(_), None) => row.attachment = None,
+            (Some(_), Some(true)) => row.take_away(host),
+            (Some(it), _) if it.unanswered.is_some() && it.unanswered != host => {
+                row.take_away(None);
+                row.reason = "its machine left its node while it was being attached".into();
+            }
+            (Some(it), _) if it.state == AttachState::Detaching && host.is_none() => row.attachment = None,
+            (Some(_), _) => {}
+        }
+        row.claim.take_if(|claim| !self.nodes.contains(&claim.placement.node));
+        let owner = row.vm();
+        let has_right = |client: &Client| Some(client.vm) == owner && [host, other].contains(&Some(client.placement));
+        row.clients.iter_mut().for_each(|client| client.stale |= !has_right(client));
+        // A live migration has handed the machine over, with the file that it carried.
+        if let Some(arrived) = row.coming.take_if(|coming| owner.is_some() && Some(*coming) == host) {
+            self.replace_file(row, arrived);
+        }
+    }
+
+    /// Ends what cannot be done any more, and the snapshots of clones that are no longer being made.
+    fn follow_stage(&mut self, m: EntryContext, row: &mut Volume) {
+        if row.stage == Stage::Creating
+            && let Some(from) = self.source_snapshot(row).filter(|from| from.stage == Stage::Failed)
+        {
+            (row.stage, row.reason) = (Stage::Failed, format!("its source could not be copied: {}", from.reason));
+        }
+        if matches!(row.stage, Stage::Failed | Stage::Deleting) {
+            (row.backs_up, row.wanted_bytes) = (false, row.bytes);
+        }
+        for snapshot in self.snapshots_of(row.id).cloned().collect::<Vec<_>>() {
+            let is_made = |id| self.volumes.get(&id).is_some_and(|clone| clone.stage == Stage::Creating);
+            if snapshot.stage != Stage::Deleting && snapshot.clone.is_some_and(|clone| !is_made(clone)) {
+                self.end_snapshot(m, snapshot);
+            } else if snapshot.stage == Stage::Creating && row.stage == Stage::Failed {
+                let reason = row.reason.clone();
+                self.put_snapshot(snapshot.id, Some(VolumeSnapshot { stage: Stage::Failed, reason, ..snapshot }));
+            } else {
+                self.meter_snapshot(m.now, &snapshot);
+            }
+        }
+    }
+
+    /// Returns the host whose guest has the volume or is to get it.
+    fn needed_on(&self, row: &Volume) -> Option<NodeId> {
+        Some(self.machine_of(row)?.placement?.node)
+    }
+
+    /// Returns whether a local volume's file is on another node than its machine, or without one on a node that is drained.
+    fn must_move(&self, row: &Volume) -> bool {
+        let Some(file) = row.file.filter(|_| row.stage == Stage::Ready) else { return false };
+        let is_leaving = row.attachment.is_some_and(|it| it.state == AttachState::Detaching)
+            || self.machine_of(row).is_some_and(|vm| vm.wanted == Wanted::Deleted);
+        match self.needed_on(row) {
+            Some(host) => host != file.node && !is_leaving,
+            None => self.nodes.get(&file.node).is_some_and(|node| node.draining),
+        }
+    }
+
+    /// Lists the work that the rows call for, the most urgent first.
+    fn due_work(&self, row: &Volume) -> Vec<Work> {
+        let stale: Vec<_> = row.clients.iter().filter(|client| client.stale).map(|client| client.address).collect();
+        let mut due: Vec<Work> = (!stale.is_empty()).then_some(Work::Fence(stale)).into_iter().collect();
+        if row.claim.is_some() {
+            return due;
+        }
+        let snapshots = |stage| self.snapshots_of(row.id).filter(move |it| it.stage == stage).map(|it| it.id);
+        due.extend(snapshots(Stage::Deleting).map(Work::DeleteSnapshot));
+        let mut on_data: Vec<Work> = snapshots(Stage::Creating).map(Work::Snapshot).collect();
+        on_data.extend((row.wanted_bytes > row.bytes).then_some(Work::Grow(row.wanted_bytes)));
+        on_data.extend(row.backs_up.then_some(Work::BackUp));
+        match row.stage {
+            Stage::Creating => due.extend(self.has_source(row).then_some(Work::Create)),
+            Stage::Ready if row.pool.is_local() && row.file.is_none() => {
+                due.extend((!on_data.is_empty() || self.needed_on(row).is_some()).then_some(Work::Create));
+            }
+            Stage::Ready => {
+                due.extend(on_data);
+                due.extend(self.must_move(row).then(|| if row.parcel.is_some() { Work::Create } else { Work::Pack }));
+            }
+            Stage::Deleting => {
+                let is_unused = row.attachment.is_none() && row.clients.is_empty();
+                due.extend(on_data);
+                due.extend((is_unused && self.snapshots_of(row.id).next().is_none()).then_some(Work::Delete));
+            }
+            Stage::Failed => {}
+        }
+        due
+    }
+
+    fn has_source(&self, row: &Volume) -> bool {
+        match row.source {
+            VolumeSource::Empty | VolumeSource::Image(_) => {
+                row.base.is_none_or(|id| self.bases.get(&id).is_some_and(|base| base.stage == Stage::Ready))
+            }
+            VolumeSource::Snapshot(_) | VolumeSource::Volume(_) => {
+                self.source_snapshot(row).is_some_and(|from| from.stage == Stage::Ready)
+            }
+        }
+    }
+
+    /// Returns the host that has to do this work. In Ceph that is the guest's, because any other would take the guest's lock.
+    fn only_host(&self, row: &Volume, work: &Work) -> Option<NodeId> {
+        match work {
+            Work::Create if row.pool.is_local() => self.needed_on(row),
+            _ if row.pool.is_local() => row.file.map(|file| file.node),
+            Work::Create | Work::Fence(_) | Work::Delete => None,
+            Work::Grow(_) | Work::Snapshot(_) | Work::DeleteSnapshot(_) | Work::BackUp | Work::Pack => {
+                let is_idle = row.clients.is_empty() && row.attachment.is_none_or(|it| it.unanswered.is_none());
+                let is_lost = self.machine_of(row).is_some_and(|vm| vm.phase == Some(Phase::Lost));
+                self.needed_on(row).filter(|_| !(is_lost && is_idle))
+            }
+        }
+    }
+
+    /// Gives a job this work, with the host that has to do it. A job that has the work already keeps its failures.
+    fn set_work(&mut self, m: EntryContext, id: JobId, pool: StoragePoolId, work: Option<(Work, Option<NodeId>)>) {
+        let old = self.storage_jobs.get(&id);
+        let new = work.map(|(work, only_on)| match old {
+            Some(old) if old.work == work => {
+                let placement = old.placement.filter(|at| only_on.is_none_or(|only| only == at.node));
+                StorageJob { only_on, placement, ..old.clone() }
+            }
+            // The host that is making an image also deletes it, so that it ends the one before it begins the other.
+            Some(old) if (&old.work, &work) == (&Work::Create, &Work::Delete) && !pool.is_local() => {
+                let placement = old.placement.map(|at| Placement { epoch: m.index, ..at });
+                StorageJob { placement, ..new_job(id, pool, work, only_on) }
+            }
+            _ => new_job(id, pool, work, only_on),
+        });
+        self.put_job(id, new);
+    }
+
+    /// Records the file that a live migration or a job is making, and has one deleted that was given up.
+    fn follow_copy(&mut self, row: &mut Volume) {
+        if !row.pool.is_local() {
+            return;
+        }
+        let has_file = |vm: &&Vm| vm.placement.map(|at| at.node) == row.file.map(|file| file.node);
+        let moves_live = |vm: &&Vm| vm.is_moving() && vm.phase != Some(Phase::Stopped);
+        let carried = self.machine_of(row).filter(has_file).filter(moves_live).and_then(|vm| vm.migration);
+        let made = self.job_of(row.id).filter(|job| job.work == Work::Create).and_then(|job| job.placement);
+        let coming = carried.map(|migration| migration.other).or(made);
+        // While the file's own node is lost, a copy may be all that is left.
+        let is_dispensable = row.file.is_none_or(|file| !self.index.lost_nodes.contains(&file.node));
+        if let Some(former) = std::mem::replace(&mut row.coming, coming)
+            && ![coming, row.file].contains(&Some(former))
+            && is_dispensable
+        {
+            self.discard_file(row.id, former);
+        }
+    }
+
+    /// Makes a whole copy the volume's file, and has the former one deleted.
+    pub(super) fn replace_file(&mut self, row: &mut Volume, new: Placement) {
+        (row.coming, row.parcel) = (None, None);
+        if let Some(former) = row.file.replace(new).filter(|former| *former != new) {
+            self.discard_file(row.id, former);
+        }
+    }
+
+    /// Has a file deleted. A rebuilt quorum deletes none until it knows which one is the newest.
+    fn discard_file(&mut self, volume: VolumeId, file: Placement) {
+        if self.nodes.contains(&file.node) && self.quorum().rebuilding.is_none() {
+            let id = JobId::File(volume, file.epoch);
+            self.put_job(id, Some(new_job(id, StoragePoolId::LOCAL, Work::Delete, Some(file.node))));
+        }
+    }
+
+    /// Fails a machine that would otherwise wait for ever for a volume that has failed.
+    fn fail_machine_of(&mut self, m: EntryContext, row: &Volume) {
+        let is_needed =
+            row.stage == Stage::Failed && row.attachment.is_some_and(|it| it.state == AttachState::Attached);
+        let waits = |vm: &&Vm| {
+            matches!(vm.wanted, Wanted::Running | Wanted::Suspended)
+                && matches!(vm.phase, None | Some(Phase::Stopped | Phase::Interrupted))
+        };
+        if let Some(vm) = self.machine_of(row).filter(|_| is_needed).filter(waits).cloned() {
+            let remedy = if row.is_root() { "'vm recover' makes a new one" } else { "detach it" };
+            self.fail_vm(m, vm, &format!("its volume {} has failed: {}; {remedy}", row.name, row.reason), false, false);
+        }
+    }
+}
+
+fn new_job(id: JobId, pool: StoragePoolId, work: Work, only_on: Option<NodeId>) -> StorageJob {
+    StorageJob { id, pool, work, only_on, placement: None, attempts: 0, retry_at: None, reason: String::new() }
+}
