@@ -48,6 +48,10 @@ pub fn focus(invoice: &Invoice) -> String {
     file(invoice, |charge| {
         let (kind, category, subcategory, service) = match charge.line {
             Some(line) if line.resource.ends_with("/disks") => ("Disk", "Storage", "Block Storage", "Disks"),
+            Some(line) if line.resource.starts_with("vol-") => ("Volume", "Storage", "Block Storage", "Volumes"),
+            Some(line) if line.resource.starts_with("vsnap-") => {
+                ("Volume Snapshot", "Storage", "Block Storage", "Volumes")
+            }
             Some(line) if line.resource.starts_with("vm-") => {
                 ("Virtual Machine", "Compute", "Virtual Machines", "Virtual machines")
             }
@@ -220,6 +224,15 @@ mod tests {
         let costs: Vec<_> = focus(&invoice).lines().map(|row| row.split(',').next().unwrap().to_owned()).collect();
         assert_eq!(costs, ["BilledCost", "0.333333333333333", "-0.5", "-0.003333333333333"]);
         assert_eq!([decimal(1200, 2, 0), decimal(0, 9, 2)], ["12", "0.00"]);
+    }
+
+    #[test]
+    fn volumes_and_their_snapshots_are_block_storage() {
+        for (resource, kind) in [("vol-3", "Volume"), ("vsnap-4", "Volume Snapshot")] {
+            let line = BillLine { resource: resource.into(), exact: "0".into(), ..Default::default() };
+            let text = focus(&Invoice { lines: vec![line], ..Default::default() });
+            assert!(text.contains(&format!(",{kind},Storage,Block Storage,Volumes,")), "{text}");
+        }
     }
 
     #[test]

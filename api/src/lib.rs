@@ -71,14 +71,15 @@ pub mod token;
 pub mod transfer_budget;
 
 mod pem_file;
+mod volume;
 
 pub use model::history::At;
 pub use model::{
-    Capacity, Digest, DiskLimit, Firmware, JoinRole, RequestId, VmId,
+    Capacity, Digest, DiskLimit, Firmware, JoinRole, RequestId, VmId, VolumeId,
     amount::size_text,
     apply::ssh_keys,
     moment, quantity, scaling,
-    setting::{CPU_MODEL, MACHINE_TYPE},
+    setting::{CPU_MODEL, MACHINE_TYPE, STORAGE_POOL},
 };
 
 /// Parses a point in the history: a log index, a time, or an age such as `2h` or `7d ago`.

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
 use model::{
-    Capacity, NodeState, State, Status, Telemetry, alert,
+    Capacity, NodeState, State, Status, Telemetry, Vm, Volume, VolumeStatus, alert,
     health::{Grade, NOUNS},
 };
 use prometheus_client::{
@@ -19,7 +19,10 @@ use prometheus_client::{
 
 use crate::{
     core::Core,
-    service::alert::{each_health, each_vm, of_cloud},
+    service::{
+        alert::{each_health, each_row, of_cloud},
+        usable_nodes,
+    },
 };
 
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -43,7 +46,7 @@ pub(crate) async fn scrape(core: &Core) -> String {
     health(core, &mut all).await;
     let mut vms = Status::ALL.map(|status| (status, 0));
     let (now, mut oldest) = (core.replica.now(), 0);
-    each_vm(core, |state, vm| {
+    each_row(core, |state, vm: &Vm| {
         if vm.backups.every_millis > 0 {
             let taken = state.safe_backup(vm).and_then(|image| image.backup).map(|backup| backup.taken_at);
             oldest = oldest.max(now.millis_since(taken.unwrap_or(vm.created_at)) / 1000);
@@ -53,12 +56,16 @@ pub(crate) async fn scrape(core: &Core) -> String {
     })
     .await;
     all.counts("vms", "Machines", "status", vms);
+    let mut volumes: BTreeMap<_, u64> = VolumeStatus::ALL.map(|status| (status, 0)).into();
+    each_row(core, |_, volume: &Volume| *volumes.entry(volume.status()).or_default() += 1).await;
+    all.counts("volumes", "Volumes", "status", volumes);
     let help = "Longest time that a machine with a schedule has been without a new backup to recover from";
     all.0.register("backup_age_max_seconds", help, ConstGauge::new(oldest));
     let help = "Cost of an hour of a tenant's present use, in the currency";
     all.add("tenant_hourly_cost", help, "tenant", hourly_costs(core).await.into_iter());
     core.replica.read(|state| all.of_state(state));
     core.replica.read(|state| core.with_telemetry(|telemetry| all.of_heartbeats(state, telemetry)));
+    core.replica.read(|state| core.with_telemetry(|telemetry| all.of_pools(state, telemetry)));
     let mut text = String::new();
     encode(&mut text, &all.0).expect("a string takes everything");
     text
@@ -166,6 +173,22 @@ impl Gauges {
             "node",
             heard().map(|(name, of)| (name, of.disk_used_bytes)),
         );
+    }
+
+    /// Adds the metrics of Ceph pools. The space of `local` is that of the hosts.
+    fn of_pools(&mut self, state: &State, telemetry: &Telemetry) {
+        let pools = || state.storage_pools().values();
+        let help = "Size that a pool's volumes and snapshots may have together";
+        self.counts("storage_pool_size_bytes", help, "pool", pools().map(|pool| (&pool.name, pool.bytes)));
+        let promised = pools().map(|pool| (&pool.name, state.pool_promised(pool.id)));
+        self.counts("storage_pool_promised_bytes", "Size of a pool's volumes and snapshots", "pool", promised);
+        let usable = pools().map(|pool| (&pool.name, usable_nodes(state, pool.id).count() as u64));
+        self.counts("storage_pool_usable_nodes", "Hosts that are up and can use a pool", "pool", usable);
+        let told = || pools().filter_map(|pool| Some((&pool.name, telemetry.pool_space(pool.id)?)));
+        let used = told().map(|(name, space)| (name, space.used_bytes));
+        self.counts("storage_pool_used_bytes", "Data that Ceph holds in a pool", "pool", used);
+        let total = told().map(|(name, space)| (name, space.total_bytes));
+        self.counts("storage_pool_total_bytes", "Data that Ceph could hold in a pool", "pool", total);
     }
 
     /// Adds a metric for each resource. `help` follows the resource's name.

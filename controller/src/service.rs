@@ -32,6 +32,7 @@ mod operator;
 mod page;
 mod parameter;
 mod password;
+mod pool;
 mod quarantine;
 mod quorum;
 mod recovery;
@@ -44,10 +45,12 @@ mod snapshot;
 mod user;
 mod view;
 mod vm;
+mod volume;
 mod watch;
 
 use call::Call;
 pub(crate) use grpc::{Server, server};
+pub(crate) use view::usable_nodes;
 
 pub(crate) struct Service {
     pub core: Arc<Core>,
@@ -62,6 +65,11 @@ pub(crate) const MAX_LARGE_BYTES: usize = 1 << 20;
 /// Refusals logged per second and user. The system journal drops lines of a process that logs too much, and an alert could be among
 /// them.
 const LOGGED_REFUSALS: u64 = 1;
+
+/// Returns whether the row belongs on a page of this tenant, or of all.
+fn is_own<T: Owned>(row: &T, tenant: Option<TenantId>) -> bool {
+    tenant.is_none_or(|tenant| row.tenant() == tenant)
+}
 
 impl Service {
     /// Returns the row that a command created or changed, as it is after the entry at `index`.
@@ -108,15 +116,15 @@ impl Service {
         call: Call<proto::ListRequest>,
         view: impl Fn(&State, &T) -> S,
     ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
-        self.page_for(call, |row: &T, tenant| row.tenant() == tenant, |state, row, _| view(state, row)).await
+        self.page_for(call, |_, _| Ok(is_own::<T>), |state, row, _| view(state, row)).await
     }
 
-    /// Works like `page_of`, and selects a tenant's rows by `is_for`. `view` gets the tenant, or `None` if the page covers all
-    /// tenants.
-    async fn page_for<T: Owned, S>(
+    /// Works like `page_of`, and selects the rows by the filter that `select` returns. The filter and `view` get the tenant, or
+    /// `None` if the page covers all tenants.
+    async fn page_for<T: Owned, S, F: Fn(&T, Option<TenantId>) -> bool>(
         &self,
         call: Call<proto::ListRequest>,
-        is_for: impl Fn(&T, TenantId) -> bool,
+        select: impl Fn(&State, &Caller) -> Result<F, ApiError>,
         view: impl Fn(&State, &T, Option<TenantId>) -> S,
     ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
         let Call { caller, body, .. } = call;
@@ -126,7 +134,8 @@ impl Service {
             let all = caller.sees_all() && body.tenant.is_empty();
             let tenant = if all { None } else { Some(resolve::tenant(state, &caller, &body.tenant)?.id) };
             let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
-            let fits = |row: &T| row.is_there() && tenant.is_none_or(|tenant| is_for(row, tenant));
+            let is_selected = select(state, &caller)?;
+            let fits = |row: &T| row.is_there() && is_selected(row, tenant);
             let (rows, next) = page::cut(rows, fits, limit, |row| row.id().to_string());
             Ok((rows.into_iter().map(|row| view(state, row, tenant)).collect::<Vec<_>>(), next))
         };

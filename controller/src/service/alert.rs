@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use api::{error::ApiError, proto};
 use model::{
-    State, TenantId, Vm, VmId,
+    Owned, State, TenantId,
     alert::{self, Alert},
     health::{self, Health, NOUNS, Walk},
 };
@@ -38,8 +38,8 @@ impl Service {
         if caller.sees_all() {
             of_cloud(&self.core).await.0.into_iter().for_each(&mut add);
         }
-        // A user who sees all tenants gets the hosts' alerts also when asking for one tenant.
-        let whose = |noun| tenant.filter(|_| noun != "node" || !caller.sees_all());
+        // A user who sees all tenants gets the alerts of hosts and pools also when asking for one tenant.
+        let whose = |noun| tenant.filter(|_| !["node", "storage-pool"].contains(&noun) || !caller.sees_all());
         each_health(&self.core, whose, |_, health| health.alerts.into_iter().for_each(&mut add)).await;
         Ok(reply)
     }
@@ -101,13 +101,13 @@ pub(crate) async fn each_health(
     }
 }
 
-/// Visits all VMs in steps, so that entries are applied in between.
-pub(crate) async fn each_vm(core: &Core, mut visit: impl FnMut(&State, &Vm)) {
-    let mut step = |state: &State, after: VmId| {
-        let rows = state.vms().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, vm)| vm);
-        rows.filter(|vm| !vm.ghost).take(AT_ONCE).inspect(|vm| visit(state, vm)).last().map(|vm| vm.id)
+/// Visits all rows of a kind in steps, so that entries are applied in between.
+pub(crate) async fn each_row<T: Owned>(core: &Core, mut visit: impl FnMut(&State, &T)) {
+    let mut step = |state: &State, after: T::Id| {
+        let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
+        rows.filter(|row| row.is_there()).take(AT_ONCE).inspect(|row| visit(state, row)).last().map(T::id)
     };
-    let mut after = VmId::default();
+    let mut after = T::Id::default();
     while let Some(last) = core.replica.read(|state| step(state, after)) {
         after = last;
         tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! Data disks of machines.
+//! Data disks of machines, and the move of a root disk to another storage pool.
 
 use api::{error::ApiError, proto};
 use model::{Command, DiskChange, State, Vm, VmCommand};
@@ -19,4 +19,9 @@ pub(super) fn grow(state: &State, caller: &Caller, body: &proto::VmDiskRequest) 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmDiskRequest) -> Result<Command, ApiError> {
     let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
     Ok(Command::Vm(VmCommand::ChangeDisk { vm, name: body.name.clone(), change: DiskChange::Remove }))
+}
+
+pub(super) fn move_root(state: &State, caller: &Caller, body: &proto::MoveVmDiskRequest) -> Result<Command, ApiError> {
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    Ok(Command::Vm(VmCommand::MoveDisk { vm, pool: resolve::pool(state, &body.storage_pool)?.id }))
 }

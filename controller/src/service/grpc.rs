@@ -20,7 +20,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service, balancer, bill, call::Call, disk, floating, hardware, image,
-    invoice, network, nic, node, omitted::Rules, operator, parameter, refusal, security, snapshot, user, view, vm,
+    invoice, network, nic, node, omitted::Rules, operator, parameter, pool, refusal, security, snapshot, user, view,
+    vm, volume,
 };
 use crate::{
     auth::gate::Gate,
@@ -131,6 +132,7 @@ calls! { |it, call|
     add_vm_disk(VmDiskRequest) -> Vm = it.change_vm("AddVmDisk", call, disk::add).await;
     grow_vm_disk(VmDiskRequest) -> Vm = it.change_vm("GrowVmDisk", call, disk::grow).await;
     remove_vm_disk(RemoveVmDiskRequest) -> Vm = it.change_vm("RemoveVmDisk", call, disk::remove).await;
+    move_vm_disk(MoveVmDiskRequest) -> Vm = it.change_vm("MoveVmDisk", call, disk::move_root).await;
     set_vm_disk_limit(SetVmDiskLimitRequest) -> Vm = it.change_vm("SetVmDiskLimit", call, hardware::limit_disks).await;
     set_vm_hardware(SetVmHardwareRequest) -> Vm = it.change_vm("SetVmHardware", call, hardware::set).await;
     set_vm_cloud_init(SetVmCloudInitRequest) -> Vm = it.vm_set_seed(call).await;
@@ -145,6 +147,26 @@ calls! { |it, call|
     send_console_input(ConsoleInput) -> Done = it.console_input(call).await;
     get_guest(VmRef) -> Guest = it.guest_get(call).await;
     set_vm_password(SetVmPasswordRequest) -> Login = it.password_set(call).await;
+
+    create_volume(CreateVolumeRequest) -> Volume = it.change_volume("CreateVolume", call, volume::create).await;
+    list_volumes(ListVolumesRequest) -> ListVolumesReply = it.volume_list(call).await;
+    get_volume(NamedRef) -> Volume = it.volume_get(call).await;
+    attach_volume(AttachVolumeRequest) -> Volume = it.change_volume("AttachVolume", call, volume::attach).await;
+    detach_volume(DetachVolumeRequest) -> Volume = it.change_volume("DetachVolume", call, volume::detach).await;
+    grow_volume(GrowVolumeRequest) -> Volume = it.change_volume("GrowVolume", call, volume::grow).await;
+    back_up_volume(NamedRef) -> Volume = it.change_volume("BackUpVolume", call, volume::back_up).await;
+    delete_volume(NamedRef) -> Done = it.do_change("DeleteVolume", call, volume::delete).await;
+    create_volume_snapshot(CreateVolumeSnapshotRequest) -> VolumeSnapshot = it.volume_snapshot_create(call).await;
+    list_volume_snapshots(ListVolumeSnapshotsRequest) -> ListVolumeSnapshotsReply = it.volume_snapshot_list(call).await;
+    get_volume_snapshot(NamedRef) -> VolumeSnapshot = it.volume_snapshot_get(call).await;
+    delete_volume_snapshot(NamedRef) -> Done =
+        it.do_change("DeleteVolumeSnapshot", call, volume::delete_snapshot).await;
+    list_storage_pools(ListRequest) -> ListStoragePoolsReply = it.pool_list(call).await;
+    create_storage_pool(CreateStoragePoolRequest) -> StoragePool =
+        it.change_pool("CreateStoragePool", call, pool::create).await;
+    get_storage_pool(NamedRef) -> StoragePool = it.pool_get(call).await;
+    set_storage_pool(SetStoragePoolRequest) -> StoragePool = it.change_pool("SetStoragePool", call, pool::set).await;
+    delete_storage_pool(DeleteStoragePoolRequest) -> Done = it.do_change("DeleteStoragePool", call, pool::delete).await;
 
     create_network(CreateNetworkRequest) -> Network = it.network_create(call).await;
     list_networks(ListRequest) -> ListNetworksReply = it.network_list(call).await;

@@ -1,9 +1,9 @@
-//! Virtual hardware and disk limits of machines, and the settings for the hardware of new ones.
+//! Virtual hardware and disk limits of machines, and the settings whose values are names.
 
 use api::{error::ApiError, proto};
 use model::{
-    CloudCommand, Command, Hardware, HardwareChoice, Noun, State, Vm, VmCommand,
-    setting::{CPU_MODEL, MACHINE_TYPE},
+    CloudCommand, Command, Hardware, HardwareChoice, Noun, State, StoragePool, StoragePoolCommand, Vm, VmCommand,
+    setting::{CPU_MODEL, MACHINE_TYPE, STORAGE_POOL},
 };
 
 use super::{Service, call::Call, resolve};
@@ -14,10 +14,14 @@ impl Service {
         &self,
         call: Call<proto::TextSetting>,
     ) -> Result<proto::TextSetting, ApiError> {
-        let make = |_: &State, caller: &Caller, body: &proto::TextSetting| {
+        let make = |state: &State, caller: &Caller, body: &proto::TextSetting| {
             caller.must_be_operator()?;
             let value = body.value.clone();
             let choice = match body.name.as_str() {
+                STORAGE_POOL => {
+                    let pool = resolve::pool(state, &value).map_err(|error| error.about("value"))?.id;
+                    return Ok(Command::StoragePool(StoragePoolCommand::SetDefault { pool }));
+                }
                 _ if value.is_empty() => return Err(ApiError::invalid("value is '', but must be a name, or auto")),
                 CPU_MODEL => HardwareChoice { cpu_model: value, ..HardwareChoice::default() },
                 MACHINE_TYPE => HardwareChoice { machine_type: value, ..HardwareChoice::default() },
@@ -42,6 +46,12 @@ pub(super) fn settings(state: &State) -> Vec<proto::TextSetting> {
     vec![
         shown(CPU_MODEL, cpu_model, "the CPU model of new machines, host-model or host-passthrough"),
         shown(MACHINE_TYPE, machine_type, "QEMU's machine type of new machines"),
+        proto::TextSetting {
+            name: STORAGE_POOL.into(),
+            value: state.pool_name(state.cluster().storage_pool),
+            default_value: StoragePool::LOCAL_NAME.into(),
+            about: "the storage pool of new volumes, and of the root disks of new machines".into(),
+        },
     ]
 }
 

@@ -156,7 +156,10 @@ impl Service {
     }
 
     pub(super) async fn image_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListImagesReply, ApiError> {
-        let (images, next, read_at) = self.page_for(call, Image::is_usable_by, seen_by).await?;
+        let fits = |image: &Image, tenant: Option<TenantId>| {
+            image.is_listed() && tenant.is_none_or(|tenant| image.is_usable_by(tenant))
+        };
+        let (images, next, read_at) = self.page_for(call, |_, _| Ok(fits), seen_by).await?;
         Ok(proto::ListImagesReply { images, next, read_at: Some(read_at) })
     }
 }
@@ -168,6 +171,7 @@ fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Ima
         shown.name = format!("{}/{}", shown.tenant, shown.name);
         shown.shared_with.clear();
         shown.backup_of_name.clear();
+        shown.backup_of_volume_name.clear();
     }
     shown
 }
@@ -236,7 +240,7 @@ fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
 }
 
 pub(super) fn share(state: &State, caller: &Caller, body: &proto::ShareImageRequest) -> Result<Command, ApiError> {
-    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::own_image(state, caller, &body.tenant, &body.name)?.id;
     // Accepts only names, because trying ids in sequence would reveal all tenants.
     let id =
         |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| resolve::missing(Noun::Tenant, name));
@@ -250,7 +254,7 @@ pub(super) fn abort_upload(state: &State, caller: &Caller, body: &proto::NamedRe
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::own_image(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Image(ImageCommand::Delete { image }))
 }
 

@@ -8,7 +8,7 @@ use model::{Command, NodeCommand, NodeId, NodeState, State, plan::moves};
 use super::{Service, call::Call, page, resolve, view};
 use crate::core::{boottime, caller::Caller, probe::Probed, transfer};
 
-/// Limits the machines listed for a drain: more than a host runs, and few enough for one message.
+/// Limits the machines and volumes listed for a drain: more machines than a host runs, and few enough for one message.
 const MOST_LEFT: usize = 1_000;
 /// Longest grace period, the same as for shutting a machine down.
 const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
@@ -122,7 +122,10 @@ impl Service {
         let node = resolve::node(state, name)?;
         Ok(self.core.with_telemetry(|telemetry| {
             let left = moves::left_on(state, telemetry, node.id, state.now());
-            let left = left.iter().take(MOST_LEFT).map(|left| view::left(state, telemetry, left)).collect();
+            let vms = left.iter().map(|left| view::left(state, telemetry, left));
+            let volumes = moves::volumes_left_on(state, telemetry, node.id);
+            let volumes = volumes.iter().map(|(volume, goes)| view::volume_left(state, telemetry, volume, goes));
+            let left = vms.chain(volumes).take(MOST_LEFT).collect();
             proto::DrainStatus { node: Some(view::node_with_offer(state, telemetry, node)), left, read_at: None }
         }))
     }

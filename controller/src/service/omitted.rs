@@ -19,7 +19,7 @@ mod rules;
 pub(crate) enum Rule {
     /// The call is refused.
     Required,
-    /// The call is refused, unless it has this other field.
+    /// The call is refused, unless it has one of these other fields, which spaces separate.
     RequiredUnless(&'static str),
     /// The thing keeps its value.
     Kept,
@@ -155,7 +155,9 @@ impl Rules {
             let missing = |or: String| Err(ApiError::invalid(format!("{path} is missing{or}")).about(path));
             match &field.rule {
                 Some(Rule::Required) if is_asked => return missing(", but must be given".into()),
-                Some(Rule::RequiredUnless(other)) if is_asked && !has(message, &beside(path, other)) => {
+                Some(Rule::RequiredUnless(others))
+                    if is_asked && !others.split(' ').any(|other| has(message, &beside(path, other))) =>
+                {
                     return missing(String::new());
                 }
                 Some(Rule::Usual(value)) => set(message, path, field.value(value)),
@@ -177,7 +179,7 @@ impl Field {
         match &self.rule {
             Some(Rule::Required) => "refused".into(),
             Some(Rule::RequiredUnless("template")) => "refused".into(),
-            Some(Rule::RequiredUnless(other)) => format!("refused, unless there is {other}"),
+            Some(Rule::RequiredUnless(others)) => format!("refused, unless there is {}", others.replace(' ', " or ")),
             Some(Rule::Kept) => "stays".into(),
             Some(Rule::KeptOr(value)) => format!("stays; at first {value}"),
             Some(Rule::Usual(value)) => value.to_string(),

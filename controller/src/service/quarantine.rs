@@ -148,7 +148,7 @@ impl Service {
         Ok(proto::Done {})
     }
 
-    async fn on_node<T>(
+    pub(super) async fn on_node<T>(
         &self,
         node: &Node,
         call: impl AsyncFnOnce(NodeDataClient<Channel>) -> Result<Response<T>, Status>,

@@ -21,6 +21,7 @@ const DETAILS: &[(&str, &[&str])] = &[
     ("no-host", &["has no node"]),
     ("no-disk", &["has no disk any more"]),
     ("no-backup", &["has no safe backup"]),
+    ("no-pool-access", &["does not reach storage pool"]),
 ];
 /// The detail of the other refusals that depend on the state.
 const OTHER: &str = "wrong-state";
@@ -41,8 +42,11 @@ pub(crate) fn explain(rules: &Rules, request: &[u8], mut error: ApiError) -> Api
         if has("present") && error.message.starts_with("load balancer '") && error.message.ends_with(" servers") {
             (error.field, error.detail) = ("present".into(), "changed".into());
         }
+        if let Some(field) = of_volume(rules.method.name(), &error.message) {
+            error.field = field.into();
+        }
         if !has(&error.field) {
-            let target = ["vm", "name", "floating_ip", "network"].into_iter().find(|path| has(path));
+            let target = ["vm", "volume", "name", "floating_ip", "network"].into_iter().find(|path| has(path));
             error.field = target.filter(|_| error.detail != "not-set-up").unwrap_or_default().into();
         }
     } else if !has(&error.field) {
@@ -51,6 +55,17 @@ pub(crate) fn explain(rules: &Rules, request: &[u8], mut error: ApiError) -> Api
         error.field = found.unwrap_or_default().into();
     }
     error
+}
+
+/// Returns the field of a volume or a snapshot whose state is in the way, in a call that is about something else too.
+fn of_volume(call: &str, sentence: &str) -> Option<&'static str> {
+    match (call, sentence.split(' ').next()?) {
+        ("CreateVolume", "snapshot") => Some("from_snapshot"),
+        ("CreateVolume", _) => Some("from_volume"),
+        ("CreateVm", "volume") => Some("volumes"),
+        ("AttachVolume", "volume") => Some("name"),
+        _ => None,
+    }
 }
 
 /// Returns what an error is about. The service's own refusals have the form of the model's: `WORD is 'VALUE', but must be …`.
@@ -152,6 +167,10 @@ mod tests {
             ("EndRehearsal", "no rehearsal of b is under way", "name", "not-under-way"),
             ("GrowBalancer", "load balancer 'shop' has 3 servers", "present", "changed"),
             ("CloseInvoice", "invoices need a seller first: …", "", "not-set-up"),
+            ("AttachVolume", "volume db is failed; it cannot be attached", "name", "wrong-state"),
+            ("AttachVolume", "node h1 does not reach storage pool fast; …", "vm", "no-pool-access"),
+            ("CreateVolume", "snapshot s is creating; it has to be ready", "from_snapshot", "wrong-state"),
+            ("CreateVolumeSnapshot", "web is migrating; its volumes can be changed afterwards", "volume", "busy"),
             ("BackUpVm", "web is pending; there is nothing to back up", "vm", "wrong-state"),
         ] {
             let seen = explained(call, &json!({}), Rejection::Stale(sentence.into()));

@@ -1,7 +1,7 @@
 //! Resolves names that users type. An id in its printed form works too.
 
 use api::error::ApiError;
-use model::{Image, Node, Noun, Owned, Rejection, State, Tenant, TenantId};
+use model::{Image, Node, Noun, Owned, Rejection, State, StoragePool, Tenant, TenantId, VolumeSnapshot};
 
 use crate::core::caller::Caller;
 
@@ -75,10 +75,45 @@ pub(crate) fn usable_image<'a>(
     let row = match (name.parse::<model::ImageId>(), name.split_once('/')) {
         (Ok(id), _) => state.images().get(&id),
         (_, Some((owner, name))) => state.tenant_named(owner).and_then(|owner| state.named(owner.id, name)),
-        _ => return owned(state, caller, tenant_name, name),
+        _ => return own_image(state, caller, tenant_name, name),
     };
-    row.filter(|image| caller.role.tenant().is_none_or(|own| image.is_usable_by(own)))
+    row.filter(|image| image.is_listed() && caller.role.tenant().is_none_or(|own| image.is_usable_by(own)))
         .ok_or_else(|| missing(Noun::Image, name))
+}
+
+/// Finds one of the tenant's own images. One that only stores a volume's snapshot is not found.
+pub(crate) fn own_image<'a>(
+    state: &'a State,
+    caller: &Caller,
+    tenant: &str,
+    name: &str,
+) -> Result<&'a Image, ApiError> {
+    let image: &Image = owned(state, caller, tenant, name)?;
+    Some(image).filter(|image| image.is_listed()).ok_or_else(|| missing(Noun::Image, name))
+}
+
+/// Finds a snapshot of a volume. One that only serves a clone is not found.
+pub(crate) fn volume_snapshot<'a>(
+    state: &'a State,
+    caller: &Caller,
+    tenant: &str,
+    name: &str,
+) -> Result<&'a VolumeSnapshot, ApiError> {
+    let snapshot: &VolumeSnapshot = owned(state, caller, tenant, name)?;
+    Some(snapshot).filter(|row| row.clone.is_none()).ok_or_else(|| missing(Noun::VolumeSnapshot, name))
+}
+
+/// Finds a storage pool, also the built-in one.
+pub(crate) fn pool(state: &State, name: &str) -> Result<StoragePool, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", Noun::StoragePool)));
+    }
+    state.pool_named(name).ok_or_else(|| missing(Noun::StoragePool, name))
+}
+
+/// Resolves a field that may be left empty.
+pub(crate) fn given<T>(name: &str, find: impl FnOnce(&str) -> Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    (!name.is_empty()).then(|| find(name)).transpose()
 }
 
 pub(crate) fn node<'a>(state: &'a State, name: &str) -> Result<&'a Node, ApiError> {

@@ -14,9 +14,13 @@ use model::{
 
 pub(crate) use balancer::balancer;
 pub(crate) use node::{node, node_with_offer};
+pub(crate) use pool::{pool, pool_access, usable_nodes};
+pub(crate) use volume::{volume, volume_left, volume_snapshot};
 
 mod balancer;
 mod node;
+mod pool;
+mod volume;
 
 pub(crate) fn health(health: Health) -> Option<proto::Health> {
     Some(proto::Health { state: health.grade.word().into(), reason: health.reason, remedy: health.remedy })
@@ -42,6 +46,11 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     };
     let disk_limit = state.disk_limit_of(vm);
     let progress = heard.and_then(|heard| heard.progress.as_ref()).filter(|_| vm.in_transition());
+    let progress = progress.map(|p| proto::Progress { step: p.step.clone(), percent: p.percent.into() });
+    let root = state.root_volume(vm.id);
+    let unmade_root = root.filter(|root| root.stage == model::Stage::Creating);
+    let storage_pool = state.root_pool(vm);
+    let moves_to = state.moves_disk(vm).then(|| vm.backups.moves_to.unwrap_or(storage_pool));
     proto::Vm {
         id: vm.id.to_string(),
         tenant: tenant_name(state, vm.tenant),
@@ -58,10 +67,14 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
         vcpus: vm.size.vcpus,
         memory_bytes: vm.size.memory_bytes,
-        disk_bytes: vm.root_size().disk_bytes,
+        disk_bytes: state.root_bytes(vm),
+        storage_pool: state.pool_name(storage_pool),
+        volumes: state.volumes_of(vm.id).map(|row| volume::of_vm(state, row)).collect(),
+        loses_nothing: state.loses_nothing(vm),
+        moves_disk_to: moves_to.map(|pool| state.pool_name(pool)).unwrap_or_default(),
         data_disks: vm.disks.iter().map(Into::into).collect(),
         nics: vm.nics.iter().map(nic).collect(),
-        progress: progress.map(|p| proto::Progress { step: p.step.clone(), percent: p.percent.into() }),
+        progress: unmade_root.and_then(|root| volume::progress(state, telemetry, root.id)).or(progress),
         created_at_millis: vm.created_at.0,
         changed_at_millis: vm.changed_at.0,
         recovery: vm.recovery.to_string(),
@@ -72,6 +85,7 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
             node: loss.node.map(|id| node_name(state, id)).unwrap_or_default(),
             at_millis: loss.at.0,
             data_from_millis: loss.data_from.unwrap_or_default().0,
+            root_kept: root.is_some_and(|root| root.created_at < loss.at),
         }),
         attempts: vm.attempts.into(),
         retry_at_millis: vm.retry_at.unwrap_or_default().0,
@@ -129,13 +143,18 @@ fn migration(state: &State, migration: Migration) -> proto::Migration {
 
 pub(crate) fn left(state: &State, telemetry: &Telemetry, left: &Left) -> proto::Left {
     let shown = vm(state, telemetry, left.vm);
-    let (goes, why) = match &left.goes {
-        Goes::Now => ("now", String::new()),
-        Goes::Later(why) => ("later", why.clone()),
-        Goes::Never(why) => ("never", why.clone()),
-    };
+    let (goes, why) = goes(&left.goes);
     let proto::Vm { id, tenant, name, status, progress, .. } = shown;
-    proto::Left { id, tenant, name, status, goes: goes.into(), why, progress }
+    proto::Left { id, tenant, name, status, goes, why, progress }
+}
+
+/// Returns when a thing leaves a draining node, and why not now.
+fn goes(goes: &Goes) -> (String, String) {
+    match goes {
+        Goes::Now => ("now".into(), String::new()),
+        Goes::Later(why) => ("later".into(), why.clone()),
+        Goes::Never(why) => ("never".into(), why.clone()),
+    }
 }
 
 pub(crate) fn suggestion(state: &State, next: &Suggestion) -> proto::Suggestion {
@@ -246,6 +265,9 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let chain: Vec<&Image> = state.chain(image).filter(|_| image.backup.is_some()).collect();
     let machine = image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| model::Owned::is_there(*vm));
     let safety = state.safety(image);
+    let volume = image.of_volume.and_then(|of| state.volumes().get(&of.volume));
+    let of_volume = image.of_volume.map(|of| (image.created_at, of.consistency));
+    let taken = image.backup.map(|of| (of.taken_at, of.consistency)).or(of_volume);
     proto::Image {
         safety: safety.word().into(),
         safety_reason: safety.reason().into(),
@@ -263,8 +285,10 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         created_at_millis: image.created_at.0,
         backup_of: image.backup.map(|of| of.vm.to_string()).unwrap_or_default(),
         backup_of_name: machine.map(|vm| vm.name.clone()).unwrap_or_default(),
-        taken_at_millis: image.backup.map_or(0, |of| of.taken_at.0),
-        consistency: image.backup.map(|of| of.consistency.to_string()).unwrap_or_default(),
+        backup_of_volume: image.of_volume.map(|of| of.volume.to_string()).unwrap_or_default(),
+        backup_of_volume_name: volume.map(|volume| volume.name.clone()).unwrap_or_default(),
+        taken_at_millis: taken.map_or(0, |(at, _)| at.0),
+        consistency: taken.map(|(_, consistency)| consistency.to_string()).unwrap_or_default(),
         rehearsal: image.rehearsal.as_ref().map(|rehearsal| rehearsal_of(state, rehearsal)),
         rehearsed: image.rehearsed.as_ref().map(rehearsed),
         parent: chain.get(1).map(|parent| parent.name.clone()).unwrap_or_default(),

@@ -14,7 +14,7 @@ use super::{
     call::Call,
     nic, page,
     password::{Password, ROOT},
-    resolve, security, view,
+    resolve, security, view, volume,
 };
 use crate::core::{Core, Freshness, caller::Caller, transfer};
 
@@ -198,11 +198,21 @@ fn create(
 ) -> Result<Command, ApiError> {
     let (ssh_keys, user_data) = (seed::keys(&body.ssh_keys)?, seed::user_data(&body.user_data)?);
     let tenant = resolve::tenant(state, caller, &body.tenant)?;
+    let groups = security::groups(state, caller, &body.tenant, &body.security_groups)?;
+    let image = resolve::usable_image(state, caller, &body.tenant, &body.image)?.id;
+    let extras = Box::new(model::VmExtras {
+        disks: body.data_disks.iter().map(Into::into).collect(),
+        affinity_group: body.affinity_group.clone(),
+        node_label: body.node_label.clone(),
+        hardware: model::HardwareChoice { cpu_model: body.cpu_model.clone(), machine_type: body.machine_type.clone() },
+        disk_limit: model::DiskLimit { operations: body.disk_iops, bytes: body.disk_bandwidth_bytes },
+        storage: volume::of_new_vm(state, caller, body)?,
+    });
     Ok(Command::Vm(VmCommand::Create {
-        groups: security::groups(state, caller, &body.tenant, &body.security_groups)?,
+        groups,
         tenant: tenant.id,
         name: body.name.clone(),
-        image: resolve::usable_image(state, caller, &body.tenant, &body.image)?.id,
+        image,
         flavor: api::former::flavor(body)?.into(),
         nics: nic::of_new_vm(state, caller, body)?,
         ssh_keys,
@@ -210,21 +220,12 @@ fn create(
         password_hash: password_hash.into(),
         anti_affinity_group: body.anti_affinity_group.clone(),
         count,
-        extras: Box::new(model::VmExtras {
-            disks: body.data_disks.iter().map(Into::into).collect(),
-            affinity_group: body.affinity_group.clone(),
-            node_label: body.node_label.clone(),
-            hardware: model::HardwareChoice {
-                cpu_model: body.cpu_model.clone(),
-                machine_type: body.machine_type.clone(),
-            },
-            disk_limit: model::DiskLimit { operations: body.disk_iops, bytes: body.disk_bandwidth_bytes },
-        }),
         recovery: match body.recovery.as_str() {
             "" if body.disposable => Recovery::Available,
-            "" => Recovery::default(),
+            "" => state.default_recovery(image, &extras),
             text => text.parse().map_err(ApiError::invalid)?,
         },
+        extras,
         disposable: body.disposable,
         priority: priority(body.priority)?,
     }))

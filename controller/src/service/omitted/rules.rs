@@ -15,7 +15,7 @@ pub(super) struct Table(pub Vec<Row>);
 
 impl Table {
     pub fn new() -> Self {
-        Self([common(), machines(), networks(), balancers(), images(), money(), people(), hosts()].concat())
+        Self([common(), machines(), volumes(), networks(), balancers(), images(), money(), people(), hosts()].concat())
     }
 
     pub fn rule(&self, call: &str, path: &str) -> Option<Rule> {
@@ -50,7 +50,7 @@ fn lists(words: &str, word: &str) -> bool {
 
 fn common() -> Vec<Row> {
     let unpaged = "GetFloatingPool ListAlerts ListFlavors ListInvoices ListPrices ListSettings ListTemplates ListUsers \
-                   SuggestMoves";
+                   ListStoragePools SuggestMoves";
     vec![
         ("", "vm name key", Required),
         ("", "tenant", Means("the caller's tenant, or the only one; in an operator's list, all")),
@@ -73,7 +73,7 @@ fn machines() -> Vec<Row> {
         ("CreateVm", "network", RequiredUnless("nics")),
         ("CreateVm", "ssh_keys user_data nics data_disks anti_affinity_group affinity_group template", Means("none")),
         ("CreateVm", "disposable password", Means("no")),
-        ("CreateVm", "recovery", Means("restart-in-place; available for a disposable machine")),
+        ("CreateVm", "recovery", Means("restart-in-place; available if it is disposable or all in Ceph")),
         ("CreateVm", "priority", Means("0, the lowest")),
         ("CreateVm", "security_groups", Means("the tenant's group `default`")),
         ("CreateVm", "node_label", Means("any node")),
@@ -106,6 +106,27 @@ fn machines() -> Vec<Row> {
         ("FollowConsole", "after", Means("from its last 64 KiB on")),
         ("SendConsoleInput", "data", Required),
         ("SetVmPassword", "user", Usual(json!(defaults::PASSWORD_USER))),
+    ]
+}
+
+fn volumes() -> Vec<Row> {
+    let sources = "from_image from_snapshot from_volume";
+    vec![
+        ("CreateVm", "storage_pool", Means("as the cloud's setting says")),
+        ("CreateVm", "keep_root", Means("its root volume is deleted with it")),
+        ("CreateVm", "volumes", Means("none")),
+        ("MoveVmDisk", "storage_pool", Required),
+        ("CreateVolume", "size_bytes", RequiredUnless(sources)),
+        ("CreateVolume", sources, Means("not from this")),
+        ("CreateVolume", "storage_pool", Means("that of its snapshot or volume, else as the cloud's setting says")),
+        ("ListVolumes", "vm storage_pool node", Means("no filter")),
+        ("ListVolumeSnapshots", "volume", Means("no filter")),
+        ("DetachVolume DeleteStoragePool", "force", Means("no")),
+        ("GrowVolume", "size_bytes", Required),
+        ("CreateVolumeSnapshot", "volume", Required),
+        ("CreateStoragePool", "fsid ceph_pool size_bytes", Required),
+        ("CreateStoragePool", "weight_milli", Means("the weight that the pool `local` has now")),
+        ("SetStoragePool", "size_bytes weight_milli closed", Kept),
     ]
 }
 

@@ -3,7 +3,7 @@
 use api::proto;
 use model::{HostProblem, Node, NodeState, State, Telemetry};
 
-use super::hypervisor;
+use super::{hypervisor, pool_access};
 
 /// Adds the CPU models and machine types, which are too long for a list of nodes.
 pub(crate) fn node_with_offer(state: &State, telemetry: &Telemetry, row: &Node) -> proto::Node {
@@ -73,6 +73,8 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         host_uuid: survey.map(|survey| survey.offer.uuid.clone()).unwrap_or_default(),
         problems: survey.into_iter().flat_map(|survey| &survey.problems).cloned().map(problem).collect(),
         unconfined_guests: status.unconfined,
+        storage_pools: state.storage_pools().values().map(|pool| pool_access(state, node, pool)).collect(),
+        volumes: state.volumes_on(node.id).count() as u64,
         kept_memory_bytes: status.memory_total_bytes.saturating_sub(for_machines.memory_bytes),
     }
 }

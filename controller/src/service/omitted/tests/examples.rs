@@ -17,6 +17,7 @@ pub struct Example {
 
 const ANN: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGFubmFubmFubmFubmFubmFubmFubmFubmFubmFubmFu ann";
 const BOB: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGJvYmJvYmJvYmJvYmJvYmJvYmJvYmJvYmJvYmJvYmJv bob";
+const FSID: &str = "0f6d3a52-7c1e-4b8a-9d20-5e4c1b7a9f33";
 const GIB: u64 = 1 << 30;
 
 pub fn all() -> Vec<Example> {
@@ -177,6 +178,22 @@ fn cloud() -> Vec<Example> {
             json!({ "weight_milli": 0 }),
             |state| state.flavors().values().next_back().unwrap().weight_milli.to_string(),
         ),
+        Example {
+            setup: vec![(
+                "CreateStoragePool",
+                json!({ "name": "p#", "fsid": FSID, "ceph_pool": "c#", "size_bytes": GIB }),
+            )],
+            ..of(
+                "SetStoragePool",
+                json!({ "name": "p#" }),
+                Some(json!({ "size_bytes": 2 * GIB, "weight_milli": 50, "closed": true })),
+                json!({ "size_bytes": 3 * GIB, "weight_milli": 0, "closed": false }),
+                |state| {
+                    let pool = state.storage_pools().values().next_back().unwrap();
+                    format!("{:?}", (pool.bytes, pool.weight_milli, pool.closed))
+                },
+            )
+        },
         of(
             "SetSeller",
             json!({}),

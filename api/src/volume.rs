@@ -1,0 +1,86 @@
+//! Describes volumes and storage pools for people, in the same words on the command line and in the console.
+
+use model::amount::size_text;
+
+use crate::proto::{StoragePool, Vm, VmVolume, Volume};
+
+impl Vm {
+    pub fn root_volume(&self) -> Option<&VmVolume> {
+        self.volumes.iter().find(|volume| volume.root)
+    }
+
+    /// Iterates over the volumes beside the root. The machine's backups and snapshots do not have them.
+    pub fn data_volumes(&self) -> impl Iterator<Item = &VmVolume> {
+        self.volumes.iter().filter(|volume| !volume.root)
+    }
+
+    /// Returns whether the machine has a root disk or a data disk on its node. Only those are ever set aside.
+    pub fn has_own_disks(&self) -> bool {
+        self.root_volume().is_none() || !self.data_disks.is_empty()
+    }
+
+    /// Describes the volumes beside the root: `db 20 GiB in fast, logs 1 GiB in local (attaching)`.
+    pub fn volumes_text(&self) -> String {
+        let told = |VmVolume { name, size_bytes, storage_pool, status, .. }: &VmVolume| {
+            let status = if status == "attached" { String::new() } else { format!(" ({status})") };
+            format!("{name} {} in {storage_pool}{status}", size_text(*size_bytes))
+        };
+        self.data_volumes().map(told).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Volume {
+    /// Describes the size: `10 GiB`, or `10 GiB, growing to 20 GiB`.
+    pub fn size_text(&self) -> String {
+        match self.wanted_bytes > self.size_bytes {
+            true => format!("{}, growing to {}", size_text(self.size_bytes), size_text(self.wanted_bytes)),
+            false => size_text(self.size_bytes),
+        }
+    }
+}
+
+impl StoragePool {
+    /// Describes what is promised and what is used: `2 TiB of 20 TiB promised; Ceph holds 1 TiB of 30 TiB`.
+    pub fn space_text(&self) -> String {
+        let [promised, most, used, total] =
+            [self.promised_bytes, self.size_bytes, self.used_bytes, self.total_bytes].map(size_text);
+        match (self.size_bytes, self.total_bytes) {
+            (0, _) => format!("{promised} promised"),
+            (_, 0) => format!("{promised} of {most} promised"),
+            _ => format!("{promised} of {most} promised; Ceph holds {used} of {total}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_lists_its_volumes_without_the_root() {
+        let volume = |name: &str, status: &str, root| VmVolume {
+            name: name.into(),
+            status: status.into(),
+            storage_pool: "fast".into(),
+            size_bytes: 1 << 30,
+            root,
+            ..VmVolume::default()
+        };
+        let volumes = vec![
+            volume("root-1", "attached", true),
+            volume("db", "attached", false),
+            volume("logs", "attaching", false),
+        ];
+        let vm = Vm { volumes, ..Vm::default() };
+        assert_eq!(vm.volumes_text(), "db 1 GiB in fast, logs 1 GiB in fast (attaching)");
+        assert!(!vm.has_own_disks() && Vm::default().has_own_disks());
+    }
+
+    #[test]
+    fn space_that_ceph_has_not_told_is_not_shown_as_empty() {
+        let pool = StoragePool { size_bytes: 2 << 40, promised_bytes: 1 << 40, ..StoragePool::default() };
+        assert_eq!(pool.space_text(), "1 TiB of 2 TiB promised");
+        let told = StoragePool { used_bytes: 1 << 30, total_bytes: 3 << 40, ..pool };
+        assert_eq!(told.space_text(), "1 TiB of 2 TiB promised; Ceph holds 1 GiB of 3 TiB");
+    }
+}
