@@ -31,10 +31,12 @@ pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
 pub mod setup;
 pub mod snapshot;
+pub mod storage_pool;
 pub mod tenant;
 pub mod token;
 pub mod user;
 pub mod vm;
+pub mod volume;
 pub mod watch;
 
 use api::error::ApiError;
@@ -47,6 +49,12 @@ pub enum Command {
     /// Virtual machines
     #[command(subcommand)]
     Vm(vm::VmCommand),
+    /// Disks that outlive a machine, and can be attached while it runs
+    #[command(subcommand)]
+    Volume(volume::VolumeCommand),
+    /// Where volumes are stored: on the nodes, or in Ceph
+    #[command(subcommand)]
+    StoragePool(storage_pool::StoragePoolCommand),
     /// Backups of machines, and restores from them
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -178,6 +186,8 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
     let context = || Context::new(global, format);
     match command {
         Command::Vm(command) => vm::run(command, &context()?).await,
+        Command::Volume(command) => volume::run(command, &context()?).await,
+        Command::StoragePool(command) => storage_pool::run(command, &context()?).await,
         Command::Image(command) => image::run(command, &context()?).await,
         Command::Network(command) => network::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,

@@ -65,6 +65,8 @@ pub enum Goal {
     Moved(u64),
     /// The machine runs, is suspended, or is stopped: whichever its owner wants.
     AtRest,
+    /// The move of the root disk has ended, in either pool.
+    DiskMoved,
 }
 
 /// Returns the machine as it was last seen; `None` when it is gone.
@@ -130,6 +132,7 @@ fn judge(vm: Option<&Vm>, goal: Goal) -> Option<Result<(), ApiError>> {
     let reached = match goal {
         Goal::Status(wanted) => wanted == vm.status,
         Goal::AtRest => rests(vm),
+        Goal::DiskMoved => vm.moves_disk_to.is_empty() && rests(vm),
         Goal::Gone | Goal::BackedUp(_) | Goal::Moved(_) => false,
     };
     if reached {
@@ -248,6 +251,8 @@ mod tests {
         let running = Goal::Status("running");
         assert_eq!(judge(Some(&vm("running", 0)), running), Some(Ok(())));
         assert_eq!(judge(None, Goal::Gone), Some(Ok(())));
+        assert_eq!(judge(Some(&Vm { moves_disk_to: "fast".into(), ..vm("stopped", 0) }), Goal::DiskMoved), None);
+        assert_eq!(judge(Some(&vm("stopped", 0)), Goal::DiskMoved), Some(Ok(())));
         for going_on in [vm("creating", 0), vm("pending", 5), vm("failed", 5)] {
             assert_eq!(judge(Some(&going_on), running), None, "{}", going_on.status);
         }

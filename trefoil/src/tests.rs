@@ -93,6 +93,10 @@ fn what_cannot_be_meant_is_refused() {
         "trefoil user create ann --role king",
         "trefoil parameter set k v --expected-version x",
         "trefoil vm list --output xml",
+        "trefoil volume create db 100",
+        "trefoil volume create db --from-image a --from-snapshot b",
+        "trefoil vm create web --image a --flavor b --network c --volume db --count 2",
+        "trefoil storage-pool set fast",
     ] {
         assert!(parse(line).is_err(), "{line}");
     }

@@ -90,7 +90,7 @@ pub enum AgentCommand {
 
 #[derive(Debug, Args)]
 pub struct HostArgs {
-    /// Directory for the agent's identity, images and guest disks
+    /// Directory for the agent's identity, images, guest disks, local volumes and the files of Ceph pools
     #[arg(long, value_name = "DIRECTORY")]
     data: PathBuf,
     #[command(flatten)]

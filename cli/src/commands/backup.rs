@@ -27,6 +27,8 @@ mod safety;
 pub enum BackupCommand {
     /// Backs up a machine's disks into an image while it runs; copies only the changes since its last backup, if they are known
     ///
+    /// The backup has the root disk and the data disks; 'volume backup' copies the machine's other volumes.
+    ///
     /// A wait ends when the backup has a copy on another node, or says why it has none. If the machine's schedule has --keep, the
     /// oldest backup beyond that number is then deleted; 'snapshot create' makes a copy that deletes none.
     #[command(after_help = "Examples:\n  trefoil backup create web\n  trefoil backup create web --full")]
@@ -39,12 +41,15 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Lists backups; 'trefoil image delete' deletes one
+    /// Lists backups of machines and volumes; 'trefoil image delete' deletes one
     #[command(after_help = "Example:\n  trefoil backup list --vm web")]
     List {
         /// Only backups of this machine, name or id
         #[arg(long)]
         vm: Option<String>,
+        /// Only backups of this volume, name or id
+        #[arg(long, conflicts_with = "vm")]
+        volume: Option<String>,
     },
     /// Makes a new machine from a backup; the old one stays as it is
     #[command(after_help = "Example:\n  trefoil backup restore backup-vm-3-12 web2 --flavor normal --network blue")]
@@ -106,8 +111,11 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
     let tenant = context.tenant.clone();
     match command {
         BackupCommand::Create { vm, full, wait } => back_up(vm, full, &wait, context).await,
-        BackupCommand::List { vm } => {
-            let images = backups(vm, context).await?;
+        BackupCommand::List { vm, volume } => {
+            let mut images = backups(vm, context).await?;
+            if let Some(volume) = volume {
+                images = of_volume(images, volume, context).await?;
+            }
             context.print(&images, || table(&images).render(None))
         }
         BackupCommand::Restore { backup, machine } => create(backup, *machine, context).await,
@@ -138,6 +146,9 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
             };
             let vm = change!(context.omitting(&omitted), set_vm_backup, body)?;
             tell_deleted(&before, &vm, context).await?;
+            if every.is_some_and(|every| every > 0) {
+                tell_left_out(&vm, context);
+            }
             context.print(&vm, || match vm.backups.as_ref().map_or(0, |backups| backups.every_millis) {
                 0 => format!("{} is backed up on demand only", vm.name),
                 _ => {
@@ -159,6 +170,7 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
                 &format!("{} keeps {} backups; older ones are deleted when this one is safe", vm.name, backups.keep),
             );
         }
+        tell_left_out(&vm, context);
         let said = format!("a backup of {0} is being made: 'trefoil backup list --vm {0}' shows it", vm.name);
         return context.print(&vm, || said);
     }
@@ -172,6 +184,7 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
     let before = names_if(state.keep > 0, &vm.id, context).await?;
     let copied = until_copied(change!(context, back_up_vm, body)?, None, wait, give_up, context).await?;
     tell_deleted(&before, &copied.vm, context).await?;
+    tell_left_out(&copied.vm, context);
     context.print(&copied, || match &copied.copy {
         Some(copy) => format!("a backup of {} is made: {} on {}", vm.name, copy.name, copy.replicas.join(", ")),
         None => format!(
@@ -179,6 +192,18 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
             vm.name
         ),
     })
+}
+
+/// Says which volumes a machine's backups and snapshots lack.
+pub(super) fn tell_left_out(vm: &Vm, context: &Context) {
+    let names: Vec<&str> = vm.data_volumes().map(|volume| volume.name.as_str()).collect();
+    if !names.is_empty() {
+        let names = names.join(", ");
+        note(
+            context,
+            &format!("a copy of {} lacks these volumes: {names}; 'trefoil volume backup' copies one", vm.name),
+        );
+    }
 }
 
 /// Lists the names of a machine's backups if retention may delete some, and if there is a person to tell.
@@ -253,6 +278,7 @@ fn rehearsal(image: &Image) -> String {
 fn in_short(image: &Image) -> String {
     match &image.rehearsed {
         Some(last) if image.rehearsal.is_none() => format!("{} at {}", last.verdict, moment_text(last.at_millis)),
+        _ if !image.backup_of_volume.is_empty() => "-".into(),
         _ => rehearsal(image),
     }
 }
@@ -264,7 +290,7 @@ pub(super) fn outcome(last: &Rehearsed) -> String {
     format!("{} at {}{took}: {}", last.verdict, moment_text(last.at_millis), last.reason)
 }
 
-/// Lists the backups of one machine or of all machines, snapshots included.
+/// Lists the backups of one machine, or of all machines and volumes. Machines' snapshots are included.
 pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
     let of = match vm {
         // Backups outlive their machine, so an id is not looked up.
@@ -282,11 +308,24 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
         Ok((page.images, page.next))
     })
     .await?;
-    images.retain(|image| !image.backup_of.is_empty() && of.as_ref().is_none_or(|of| *of == image.backup_of));
+    images.retain(|image| match &of {
+        Some(vm) => *vm == image.backup_of,
+        None => !(image.backup_of.is_empty() && image.backup_of_volume.is_empty()),
+    });
     if let Some(vm) = of.filter(|_| images.is_empty()) {
         must_have_existed(vm, context).await?;
     }
     output::label(context.format, read_at.as_ref());
+    Ok(images)
+}
+
+/// Keeps the backups of one volume. They outlive it, so an id that has backups is not looked up.
+async fn of_volume(mut images: Vec<Image>, volume: String, context: &Context) -> Result<Vec<Image>, ApiError> {
+    let id = match volume.parse::<api::VolumeId>() {
+        Ok(_) if images.iter().any(|image| image.backup_of_volume == volume) => volume,
+        _ => read!(context, get_volume, context.named(volume))?.id,
+    };
+    images.retain(|image| image.backup_of_volume == id);
     Ok(images)
 }
 
@@ -303,9 +342,13 @@ pub(super) async fn must_have_existed(vm: String, context: &Context) -> Result<(
     }
 }
 
-/// Returns the name of a backup's machine, or its id once it is deleted.
-pub(super) fn machine(image: &Image) -> String {
-    if image.backup_of_name.is_empty() { &image.backup_of } else { &image.backup_of_name }.clone()
+/// Returns the name of a backup's machine or volume, or its id once it is deleted.
+pub(super) fn origin(image: &Image) -> String {
+    let named = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };
+    match image.backup_of_volume.is_empty() {
+        true => named(&image.backup_of_name, &image.backup_of),
+        false => format!("volume {}", named(&image.backup_of_volume_name, &image.backup_of_volume)),
+    }
 }
 
 /// Formats a backup's chain: `full`, or `3 on backup-vm-3-11, 120 MiB` (chain length, parent, and size of the whole chain).
@@ -321,7 +364,7 @@ fn table(images: &[Image]) -> Rows {
     let row = |image: &Image| {
         vec![
             image.name.clone(),
-            machine(image),
+            origin(image),
             moment_text(image.taken_at_millis),
             image.consistency.clone(),
             size_text(image.size_bytes),

@@ -1,6 +1,7 @@
 //! `trefoil doctor`: checks this machine against the manual, before or after it joins a cloud. It needs no controller.
 //!
-//! `host` has the checks of a host's files and kernel. `guest` is `--guest`, which tries a real guest through the cloud.
+//! `host` has the checks of a host's files and kernel, and `pool` those of its Ceph pools. `guest` is `--guest`, which tries a real
+//! guest through the cloud.
 
 use std::{
     io::{self, Write},
@@ -26,6 +27,8 @@ mod agent;
 #[cfg(feature = "agent")]
 mod guest;
 mod host;
+#[cfg(feature = "agent")]
+mod pool;
 #[cfg(feature = "agent")]
 pub(super) mod routes;
 
@@ -150,7 +153,10 @@ pub fn of_machine(controller: bool, host: bool, data: &Path) -> Vec<Check> {
         findings.push(("kernel", host::kernel()));
         findings.push(("host-ports", ports(&HOST_PORTS)));
         #[cfg(feature = "agent")]
-        findings.extend(agent::problems(&agent::directory(data)));
+        {
+            findings.extend(agent::problems(&agent::directory(data)));
+            findings.extend(pool::all(&agent::directory(data)).map(|finding| ("storage-pool", finding)));
+        }
         #[cfg(feature = "libvirt")]
         {
             findings.extend(agent::of_libvirt(&agent::directory(data), &findings));

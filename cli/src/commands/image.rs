@@ -40,7 +40,7 @@ pub enum ImageCommand {
         /// Name of the image that was being uploaded
         name: String,
     },
-    /// Makes an image of the disk of a running or stopped machine
+    /// Makes an image of the root disk of a running or stopped machine
     #[command(after_help = "Example:\n  trefoil image create web web-base --wait")]
     Create(CopyArgs),
     /// Lets other tenants list, export and boot an image, which they name OWNER/NAME

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{CordonNodeRequest, LabelNodeRequest, MaintainNodeRequest, Node, Probe, RemoveNodeRequest},
+    proto::{CordonNodeRequest, LabelNodeRequest, MaintainNodeRequest, Node, PoolAccess, Probe, RemoveNodeRequest},
 };
 use clap::Subcommand;
 use serde_json::json;
@@ -53,7 +53,7 @@ pub enum NodeCommand {
         /// Name or id
         node: String,
     },
-    /// Moves all machines, running or stopped, off a node; the node gets no new machines until it is uncordoned
+    /// Moves all machines, running or stopped, and all local volumes off a node; the node gets no new machines until it is uncordoned
     #[command(after_help = "Example:\n  trefoil node drain node-2 --wait")]
     Drain {
         /// Name or id
@@ -83,12 +83,12 @@ pub enum NodeCommand {
         #[arg(long)]
         over: bool,
     },
-    /// Removes a node from the cloud; refused while it has machines
+    /// Removes a node from the cloud; refused while it has machines or local volumes
     #[command(after_help = "Example:\n  trefoil node remove node-2")]
     Remove {
         /// Name or id
         node: String,
-        /// Remove a node that is gone for ever, and its machines with it
+        /// Remove a node that is gone for ever, with the disks and the local volumes that are on it
         #[arg(long)]
         force: bool,
     },
@@ -179,6 +179,8 @@ fn describe(node: &Node) -> String {
             ("bridges", node.bridges.join(" ")),
             ("tunnel MTU", if node.mtu == 0 { String::new() } else { node.mtu.to_string() }),
             ("machines", node.vms.to_string()),
+            ("local volumes", if node.volumes == 0 { String::new() } else { node.volumes.to_string() }),
+            ("storage pools", pools(node)),
             ("unconfined", unconfined(node)),
             ("vcpus", vcpus),
             ("memory", of(node.reserved_memory_bytes, node.promisable_memory_bytes, node.memory_bytes)),
@@ -213,6 +215,11 @@ fn measured(node: &Node, figure: String) -> Option<String> {
 
 fn problems(node: &Node) -> String {
     node.problems.iter().map(|it| format!("{}\n  {}", it.what, it.remedy)).collect::<Vec<_>>().join("\n")
+}
+
+fn pools(node: &Node) -> String {
+    let line = |it: &PoolAccess| format!("{} {}", it.storage_pool, super::storage_pool::access_text(it));
+    node.storage_pools.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn unconfined(node: &Node) -> String {

@@ -165,13 +165,14 @@ async fn restore(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
     let body = SaveSetAsideRequest { of: Some(disk.named()), tenant, name: image.unwrap_or(disk.entry) };
     let saved = save(body, vm.is_some(), context).await?;
     let (tenant, from) = (saved.tenant.clone(), saved.name.clone());
-    if let Some(vm) = vm {
-        set_aside.announce(&vm, context)?;
-        let body = RecoverVmRequest { tenant, vm: vm.id, from_image: Some(from) };
+    if let Some(before) = vm {
+        set_aside.announce(&before, context)?;
+        let body = RecoverVmRequest { tenant, vm: before.id.clone(), from_image: Some(from) };
         let client = &context.client;
         let vm =
             client.mutate(new_request_id(), body, |mut stub, request| async move { stub.recover_vm(request).await });
         let vm = vm.await?;
+        super::vm::tell_left_behind(Some(&before), &vm, context);
         return follow(vm, Goal::AtRest, &wait, context).await;
     }
     let Some(name) = new else {

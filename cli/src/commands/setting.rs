@@ -1,7 +1,7 @@
 //! `trefoil setting`: values that an operator may change while the cloud runs.
 
 use api::{
-    CPU_MODEL, MACHINE_TYPE,
+    CPU_MODEL, MACHINE_TYPE, STORAGE_POOL,
     error::ApiError,
     proto::{Setting, TextSetting},
 };
@@ -19,7 +19,7 @@ pub enum SettingCommand {
     Set {
         /// Name, as the list shows it
         name: String,
-        /// New value: a number, or a name for cpu-model and machine-type
+        /// New value: a number, or a name for cpu-model, machine-type and storage-pool
         value: String,
     },
     /// Lists settings with their ranges and what they are for
@@ -29,7 +29,7 @@ pub enum SettingCommand {
 
 pub async fn run(command: SettingCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        SettingCommand::Set { name, value } if [CPU_MODEL, MACHINE_TYPE].contains(&name.as_str()) => {
+        SettingCommand::Set { name, value } if [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL].contains(&name.as_str()) => {
             let setting = change!(context, set_text_setting, TextSetting { name, value, ..TextSetting::default() })?;
             context.print(&setting, || format!("{} {}", setting.name, setting.value))
         }

@@ -7,7 +7,7 @@ use api::{
 use clap::{Args, Subcommand};
 
 use super::{
-    backup::{backups, machine, until_copied},
+    backup::{backups, origin, tell_left_out, until_copied},
     vm::{SetAsideArgs, follow},
 };
 use crate::{
@@ -20,14 +20,17 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Copies all disks of a running or stopped machine; kept until it is deleted
+    /// Copies the root disk and the data disks of a running or stopped machine; kept until it is deleted
+    ///
+    /// Its other volumes are not copied: see 'volume snapshot'.
     ///
     /// A wait ends when the snapshot has a copy on another node, or says why it has none.
     #[command(after_help = "Example:\n  trefoil snapshot create web before-upgrade --wait")]
     Create {
         #[command(flatten)]
         args: CopyArgs,
-        /// Save its memory too, so that it resumes without a boot after a revert. The machine pauses while its memory is written
+        /// Save its memory too, so that it resumes without a boot after a revert. The machine pauses while its memory is written.
+        /// Not for a machine with volumes
         #[arg(long)]
         memory: bool,
     },
@@ -42,6 +45,8 @@ pub enum SnapshotCommand {
     ///
     /// The present disks are set aside on the machine's node, and count against the quota until 'vm delete-set-aside'. A node keeps
     /// three of a machine, and deletes the oldest for a fourth.
+    ///
+    /// Attached volumes stay as they are. For a machine with a root volume, use 'vm recover --from-image SNAPSHOT'.
     #[command(
         after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes",
         alias = "rollback"
@@ -108,6 +113,9 @@ pub(super) async fn copy(kind: &str, args: CopyArgs, context: &Context) -> Resul
     let CopyArgs { vm, name, wait } = args;
     let body = CopyVmDiskRequest { tenant: context.tenant.clone(), vm, kind: kind.into(), name: name.clone() };
     let vm = change!(context, copy_vm_disk, body)?;
+    if kind != "image" {
+        tell_left_out(&vm, context);
+    }
     if !wait.wanted(context) {
         return context.print(&vm, || format!("{} '{name}' of {} is being made", kind.replace('-', " "), vm.name));
     }
@@ -122,7 +130,7 @@ fn table(images: &[Image]) -> Rows {
     let row = |image: &Image| {
         vec![
             image.name.clone(),
-            machine(image),
+            origin(image),
             moment_text(image.taken_at_millis),
             if image.has_memory { "with memory".into() } else { image.consistency.clone() },
             size_text(image.size_bytes),

@@ -53,7 +53,7 @@ pub struct QuotaArgs {
     /// Memory of all machines together [default of a new tenant: 1TiB]
     #[arg(long, value_name = "SIZE", value_parser = size_limit)]
     memory: Option<u64>,
-    /// Disk of all machines together [default of a new tenant: 10TiB]
+    /// Disk of all machines, volumes and volume snapshots together [default of a new tenant: 10TiB]
     #[arg(long, value_name = "SIZE", value_parser = size_limit)]
     disk: Option<u64>,
     /// Networks [default of a new tenant: 20]

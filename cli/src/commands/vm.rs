@@ -22,6 +22,7 @@ pub(super) use cloud_init::user_data;
 pub(super) use create::{CreateArgs, create};
 pub(super) use hardware::LimitFlags;
 use page::describe;
+pub(super) use root::tell_left_behind;
 pub(super) use set_aside::SetAsideArgs;
 pub(super) use ssh_key::ssh_keys;
 
@@ -36,6 +37,7 @@ mod hardware;
 mod list;
 mod nic;
 mod page;
+mod root;
 mod set_aside;
 mod ssh_key;
 
@@ -45,7 +47,8 @@ What becomes of it when its node is lost:
 - none: the same, but stays off when it went down with its node
 - available: re-created elsewhere from its newest backup; may go on for a time on a node that is only cut off
 - exclusive: the same, but never two copies: a node that is cut off pauses it when its lease ends
-Without a backup on another node the last two wait as well, unless the machine is disposable.";
+With all its disks in Ceph, the last two start it elsewhere with every flushed write, and need no backup.
+Otherwise they wait as well without a backup on another node, unless the machine is disposable.";
 
 #[derive(Debug, Subcommand)]
 pub enum VmCommand {
@@ -74,8 +77,8 @@ pub enum VmCommand {
     History(Target),
     /// Deletes a machine and its disks
     ///
-    /// Its data disks go with it, and so do former disks that its node has set aside. It leaves its load balancers. Its backups,
-    /// snapshots and floating IP stay.
+    /// Its data disks go with it, and so do former disks that its node has set aside. A root volume goes too, unless it was created
+    /// with --keep-root or has snapshots. It leaves its load balancers. Its other volumes, backups, snapshots and floating IP stay.
     #[command(after_help = "Example:\n  trefoil vm delete web")]
     Delete(delete::DeleteArgs),
     /// Deletes the former disks of a machine, which reverts and recoveries have set aside, and frees their quota
@@ -112,7 +115,8 @@ pub enum VmCommand {
         hard: bool,
     },
     /// Migrates a machine to another node: live while it runs, or its disk while it is stopped (operators)
-    #[command(after_help = "A machine stays as it is: one that runs goes on there, one that is stopped stays so.\n\n\
+    #[command(after_help = "A machine stays as it is: one that runs goes on there, one that is stopped stays so.\n\
+                            Its local volumes go with it, and those in Ceph are not copied.\n\n\
                             Example:\n  trefoil vm migrate web\n  trefoil vm migrate web --to node-2 --wait")]
     Migrate(MigrateArgs),
     /// Sets what happens to a machine when its node is lost
@@ -140,10 +144,18 @@ pub enum VmCommand {
         /// true: it cannot be deleted, not even with --force
         #[arg(long, value_name = "BOOL")]
         protected: Option<bool>,
-        /// Larger size of its root disk; only while it is stopped
+        /// Larger size of its root disk; only while it is stopped, unless that is a volume
         #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
         disk: Option<u64>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
+    /// Moves the root disk of a stopped machine to another storage pool: from its node into Ceph, back, or between pools
+    ///
+    /// The disk goes by way of a full backup, which stays. Disks that the machine had on its node are set aside, and count against
+    /// the quota until 'vm delete-set-aside'.
+    #[command(after_help = "Example:\n  trefoil vm move-disk web fast")]
+    MoveDisk(root::MoveArgs),
     /// Gives a machine the vCPUs and the memory of another flavor; a running one can only grow
     ///
     /// What a running machine cannot take comes at its next start, and is billed from then on.
@@ -196,6 +208,9 @@ pub enum VmCommand {
     ///
     /// For a machine whose node is lost or was removed; also for one that is stopped or failed: its node then sets the present
     /// disk aside. That disk counts against the quota; a node keeps three of a machine, and deletes the oldest for a fourth.
+    ///
+    /// A machine on a lost node keeps its root volume with all its data, unless --from-image is given. Otherwise it gets a new root
+    /// volume, and the old one stays, detached.
     #[command(
         after_help = "Examples:\n  trefoil vm recover web\n  trefoil vm recover web --from-image\n  trefoil vm recover web --from-image backup-vm-3-12"
     )]
@@ -285,11 +300,12 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             let vm = change!(context, set_vm_recovery, body)?;
             context.print(&vm, || describe(&vm))
         }
-        VmCommand::Set { target, name, protected, disk: disk_bytes } => {
+        VmCommand::Set { target, name, protected, disk: disk_bytes, wait } => {
             let body = SetVmRequest { tenant: context.tenant.clone(), vm: target.vm, name, protected, disk_bytes };
-            let vm = change!(context, set_vm, body)?;
+            let vm = root::until_grown(change!(context, set_vm, body)?, disk_bytes, &wait, context).await?;
             context.print(&vm, || describe(&vm))
         }
+        VmCommand::MoveDisk(args) => root::move_disk(args, context).await,
         VmCommand::Resize { target, flavor } => guest::resize(target.vm, flavor, context).await,
         VmCommand::SecurityGroups { target, groups, default: _ } => {
             let (tenant, vm) = (context.tenant.clone(), target.vm);
@@ -298,13 +314,14 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             context.print(&vm, || describe(&vm))
         }
         VmCommand::Recover { target, from_image, set_aside, wait } => {
-            set_aside.announce_for(&target.vm, context).await?;
+            let before = set_aside.announce_for(&target.vm, context).await?;
             let (tenant, vm) = (context.tenant.clone(), target.vm);
             let with_flag = |error: ApiError| match error.detail.as_str() {
                 "no-backup" => ApiError { message: format!("{error}: --from-image does that"), ..error },
                 _ => error,
             };
             let vm = change!(context, recover_vm, RecoverVmRequest { tenant, vm, from_image }).map_err(with_flag)?;
+            tell_left_behind(before.as_ref(), &vm, context);
             follow(vm, Goal::AtRest, &wait, context).await
         }
         VmCommand::Rate(args) => nic::rate(args, context).await,

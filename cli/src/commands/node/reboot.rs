@@ -24,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub struct RebootArgs {
     /// Name or id
     node: String,
-    /// Move its machines to other nodes first; not with --no-wait
+    /// Move its machines and local volumes to other nodes first; not with --no-wait
     #[arg(long, conflicts_with = "no_wait")]
     drain: bool,
     /// Time that machines get to shut down before they are switched off

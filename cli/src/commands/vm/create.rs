@@ -31,7 +31,7 @@ pub struct CreateArgs {
     /// File with cloud-init user data: cloud-config, a script or multi-part, plain or compressed by gzip
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
-    #[arg(long, default_value = "", hide_default_value = true, help = format!("{POLICIES}\n[default: restart-in-place; with --disposable: available]"))]
+    #[arg(long, default_value = "", hide_default_value = true, help = format!("{POLICIES}\n[default: restart-in-place; with --disposable, or with all disks in Ceph: available]"))]
     recovery: String,
     /// Security groups, at most 5; they say what it lets in [default: the group 'default', if there is one]
     #[arg(long = "security-group", value_delimiter = ',', value_name = "GROUP")]
@@ -54,6 +54,15 @@ pub struct CreateArgs {
     /// Empty disk beside the root disk: db=20G. Up to 8; Linux has it as /dev/disk/by-id/virtio-NAME
     #[arg(long = "data-disk", value_name = "NAME=SIZE", value_parser = super::disk::parse)]
     data_disks: Vec<DataDisk>,
+    /// Storage pool of its root disk; in a Ceph pool the disk is a volume, and outlasts the node [default: the setting storage-pool]
+    #[arg(long, value_name = "POOL")]
+    storage_pool: Option<String>,
+    /// Keep its root volume when the machine is deleted
+    #[arg(long)]
+    keep_root: bool,
+    /// Volume to attach. Up to 8; Linux has it as /dev/disk/by-id/virtio-NAME
+    #[arg(long = "volume", value_name = "VOLUME", value_delimiter = ',', conflicts_with = "count")]
+    volumes: Vec<String>,
     #[command(flatten)]
     hardware: hardware::HardwareFlags,
     #[command(flatten)]
@@ -99,6 +108,9 @@ pub async fn create(image: String, args: CreateArgs, context: &Context) -> Resul
         affinity_group: args.affinity_group.unwrap_or_default(),
         node_label: args.node_label.unwrap_or_default(),
         data_disks: args.data_disks,
+        storage_pool: args.storage_pool.unwrap_or_default(),
+        keep_root: args.keep_root,
+        volumes: args.volumes,
         cpu_model: args.hardware.cpu_model.unwrap_or_default(),
         machine_type: args.hardware.machine_type.unwrap_or_default(),
         disk_iops: args.limit.disk_iops.unwrap_or(0),

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{DataDisk, DeleteVmRequest, Vm},
+    proto::{DataDisk, DeleteVmRequest, Vm, VmVolume},
 };
 use clap::Args;
 use serde_json::json;
@@ -52,7 +52,11 @@ pub(super) async fn run(args: DeleteArgs, context: &Context) -> Result<(), ApiEr
 
 fn consequences(vm: &Vm) -> Vec<String> {
     let has_backups = vm.backups.as_ref().is_some_and(|backups| !backups.newest_image.is_empty());
+    let (going, staying): (Vec<_>, Vec<_>) = vm.volumes.iter().partition(|volume| volume.ends_with_vm);
+    let names = |volumes: &[&VmVolume]| volumes.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ");
     let all = [
+        (!going.is_empty(), format!("its root volume goes with it: {}", names(&going))),
+        (!staying.is_empty(), format!("these volumes stay, detached, and are still billed: {}", names(&staying))),
         (!vm.data_disks.is_empty(), format!("its data disks go with it: {}", DataDisk::list_text(&vm.data_disks))),
         (
             vm.status == "lost",
@@ -62,4 +66,20 @@ fn consequences(vm: &Vm) -> Vec<String> {
         (has_backups, format!("its backups and snapshots stay: trefoil backup list --vm {}", vm.id)),
     ];
     all.into_iter().filter_map(|(holds, said)| holds.then_some(said)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_says_which_volumes_go_and_which_stay() {
+        let volume = |name: &str, ends_with_vm| VmVolume { name: name.into(), ends_with_vm, ..VmVolume::default() };
+        let said = consequences(&Vm { volumes: vec![volume("root-1", true), volume("db", false)], ..Vm::default() });
+        assert_eq!(
+            said,
+            ["its root volume goes with it: root-1", "these volumes stay, detached, and are still billed: db"]
+        );
+        assert!(consequences(&Vm::default()).is_empty());
+    }
 }

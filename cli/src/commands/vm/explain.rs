@@ -1,8 +1,10 @@
 //! `trefoil vm explain`: why a machine is where it is, and where else it could go.
 
+use std::collections::BTreeSet;
+
 use api::{
     error::ApiError,
-    proto::{ExplainVmReply, GetVmRequest, NodeVerdict},
+    proto::{ExplainVmReply, GetVmRequest, NodeVerdict, Vm},
 };
 
 use crate::{
@@ -20,12 +22,21 @@ pub(super) async fn explain(vm: String, context: &Context) -> Result<(), ApiErro
 
 fn table(reply: &ExplainVmReply) -> String {
     let vm = reply.vm.clone().unwrap_or_default();
-    let disks = vm.disk_bytes + vm.data_disks.iter().map(|disk| disk.size_bytes).sum::<u64>();
-    let needs = [format!("{} vCPUs", vm.vcpus), size_text(vm.memory_bytes), size_text(disks)].join(", ");
+    let needs = needs(&vm);
     let why = if vm.reason.is_empty() { String::new() } else { format!(": {}", vm.reason) };
     let header = &["NODE", ">LOAD", ">FREE VCPUS", ">MEMORY", ">DISK", "VERDICT"];
     let nodes = Rows::new(header, reply.nodes.iter().map(row)).render(None);
     format!("'{}' is {}{why}\nit needs {needs}\n\n{nodes}\n\n{}", vm.name, vm.status, advice(&reply.nodes))
+}
+
+/// Describes what a node must have: only the disks outside Ceph take its space.
+fn needs(vm: &Vm) -> String {
+    let root = if vm.root_volume().is_some() { 0 } else { vm.disk_bytes };
+    let (local, in_ceph): (Vec<_>, Vec<_>) = vm.volumes.iter().partition(|volume| volume.local);
+    let others = vm.data_disks.iter().map(|disk| disk.size_bytes).chain(local.iter().map(|volume| volume.size_bytes));
+    let pools: BTreeSet<_> = in_ceph.iter().map(|volume| format!(", storage pool {}", volume.storage_pool)).collect();
+    let disks = size_text(root + others.sum::<u64>());
+    format!("{} vCPUs, {}, {disks}{}", vm.vcpus, size_text(vm.memory_bytes), String::from_iter(pools))
 }
 
 fn row(node: &NodeVerdict) -> Vec<String> {
@@ -54,9 +65,17 @@ _ => "A machine goes to the least loaded node that it fits; of nearly equal ones
 
 #[cfg(test)]
 mod tests {
-    use api::proto::{FailedCheck, Vm};
+    use api::proto::{FailedCheck, VmVolume};
 
     use super::*;
+
+    #[test]
+    fn disks_in_ceph_need_the_pool_and_no_space() {
+        let root = VmVolume { root: true, storage_pool: "fast".into(), size_bytes: 9 << 30, ..VmVolume::default() };
+        let logs = VmVolume { local: true, size_bytes: 1 << 30, ..VmVolume::default() };
+        let vm = Vm { disk_bytes: 9 << 30, volumes: vec![root, logs], ..Vm::default() };
+        assert_eq!(needs(&vm), "0 vCPUs, 0 B, 1 GiB, storage pool fast");
+    }
 
     #[test]
     fn each_node_has_its_reason() {

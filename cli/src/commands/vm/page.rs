@@ -38,7 +38,11 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             }
         };
         let on = if loss.node.is_empty() { String::new() } else { format!(" on {}", loss.node) };
-        format!("{}: its disk{on} was given up; {data}", moment_text(loss.at_millis))
+        let what = match loss.root_kept {
+            true => format!("its root volume was kept, and its data disks{on} were"),
+            false => format!("its disk{on} was"),
+        };
+        format!("{}: {what} given up; {data}", moment_text(loss.at_millis))
     });
     let retry = (vm.retry_at_millis > 0).then(|| moment_text(vm.retry_at_millis));
     let process = guest.and_then(|guest| guest.process.as_ref());
@@ -78,8 +82,9 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("node label", vm.node_label.clone()),
             ("vcpus", vcpus),
             ("memory", memory),
-            ("disk", size_text(vm.disk_bytes)),
+            ("disk", root_disk(vm)),
             ("data disks", DataDisk::list_text(&vm.data_disks)),
+            ("volumes", vm.volumes_text()),
             ("set aside", super::set_aside::set_aside_text(&vm.set_aside)),
             ("disk limit", vm.disk_limit().to_string()),
             ("hardware", vm.hardware_text()),
@@ -152,15 +157,37 @@ fn last_move(vm: &Vm) -> String {
     }
 }
 
+fn root_disk(vm: &Vm) -> String {
+    let volume = vm.root_volume().map(|root| {
+        let stays = if root.ends_with_vm { "" } else { ", which outlives it" };
+        format!(", volume {} in {}{stays}", root.name, root.storage_pool)
+    });
+    let moves = if vm.moves_disk_to.is_empty() { "" } else { ", being moved to " };
+    format!("{}{}{moves}{}", size_text(vm.disk_bytes), volume.unwrap_or_default(), vm.moves_disk_to)
+}
+
 /// Describes which data would be lost if the machine's node were lost now.
 fn data_loss_window(vm: &Vm) -> String {
-    match vm.backups.as_ref() {
-        None => String::new(),
-        Some(backups) if backups.safe_at_millis > 0 => {
-            format!("since {}, by {}", moment_text(backups.safe_at_millis), backups.safe_image)
-        }
-        Some(_) => "everything: no backup of it is on another node".into(),
+    let Some(backups) = &vm.backups else { return String::new() };
+    if vm.loses_nothing {
+        return "none: all its disks are in Ceph".into();
     }
+    let window = match backups.safe_at_millis {
+        0 => "everything: no backup of it is on another node".into(),
+        at => format!("since {}, by {}", moment_text(at), backups.safe_image),
+    };
+    let own = match (vm.root_volume(), vm.has_own_disks()) {
+        (None, _) => Some(window),
+        (Some(_), true) => Some(format!("of its data disks, {window}")),
+        (Some(_), false) => None,
+    };
+    let names = |local| {
+        let names: Vec<_> = vm.volumes.iter().filter(|it| it.local == local).map(|it| it.name.as_str()).collect();
+        Some(names.join(", ")).filter(|names| !names.is_empty())
+    };
+    let local = names(true).map(|names| format!("of {names}, all since the last 'volume backup'"));
+    let in_ceph = names(false).map(|names| format!("of {names}, none"));
+    [own, local, in_ceph].into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
 /// Describes the last rehearsal. Verification proves only that a backup is whole, not that a machine boots from it.
@@ -183,4 +210,23 @@ fn schedule(vm: &Vm) -> String {
     let failed =
         if backups.reason.is_empty() { String::new() } else { format!(", the last failed: {}", backups.reason) };
     format!("{every}{keep}{full}{now}{failed}")
+}
+
+#[cfg(test)]
+mod tests {
+    use api::proto::{VmBackups, VmVolume};
+
+    use super::*;
+
+    #[test]
+    fn only_disks_on_the_node_can_be_lost_with_it() {
+        let root = VmVolume { name: "root-1".into(), root: true, ..VmVolume::default() };
+        let logs = VmVolume { name: "logs".into(), local: true, ..VmVolume::default() };
+        let plain = Vm { backups: Some(VmBackups::default()), ..Vm::default() };
+        assert_eq!(data_loss_window(&plain), "everything: no backup of it is on another node");
+        let in_ceph = Vm { volumes: vec![root.clone()], loses_nothing: true, ..plain.clone() };
+        assert_eq!(data_loss_window(&in_ceph), "none: all its disks are in Ceph");
+        let mixed = Vm { volumes: vec![root, logs], ..plain };
+        assert_eq!(data_loss_window(&mixed), "of logs, all since the last 'volume backup'\nof root-1, none");
+    }
 }

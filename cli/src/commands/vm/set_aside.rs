@@ -22,18 +22,19 @@ pub struct SetAsideArgs {
 }
 
 impl SetAsideArgs {
-    /// Says which former disk is deleted when the machine's disk is replaced. The change itself refuses an unknown machine.
-    pub(in crate::commands) async fn announce_for(&self, vm: &str, context: &Context) -> Result<(), ApiError> {
+    /// Says which former disk is deleted when the machine's disk is replaced, and returns the machine. The change itself refuses
+    /// an unknown machine.
+    pub(in crate::commands) async fn announce_for(&self, vm: &str, context: &Context) -> Result<Option<Vm>, ApiError> {
         match get(vm.into(), false, context).await {
-            Ok(vm) => self.announce(&vm, context),
+            Ok(vm) => self.announce(&vm, context).map(|()| Some(vm)),
             Err(error) if self.keep_set_aside || error.code != "not-found" => Err(error),
-            Err(_) => Ok(()),
+            Err(_) => Ok(None),
         }
     }
 
     pub(in crate::commands) fn announce(&self, vm: &Vm, context: &Context) -> Result<(), ApiError> {
         // The disk of a lost machine is not set aside beside the others.
-        let goes = vm.set_aside.iter().filter(|disk| disk.goes_next && vm.status != "lost");
+        let goes = vm.set_aside.iter().filter(|disk| disk.goes_next && vm.status != "lost" && vm.has_own_disks());
         self.give_up(vm, goes, "a node keeps three former disks of a machine, so replacing its disk", context)
     }
 
