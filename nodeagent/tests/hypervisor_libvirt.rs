@@ -19,6 +19,7 @@ use nodeagent::hypervisor::{
     job::Job,
     qemu_process,
 };
+use nodeagent::pool;
 use storage::images::ImageStore;
 
 use host::{CLUSTER, Host, shell, wait};
@@ -32,7 +33,7 @@ mod host;
 mod hypervisor {
     pub use nodeagent::hypervisor::*;
 
-    #[expect(dead_code, reason = "each program runs one half of the suite")]
+    #[expect(dead_code, reason = "each program runs one part of the suite")]
     pub mod contract;
 }
 

@@ -7,7 +7,7 @@
 use std::{
     fs,
     io::{self, Read, Write},
-    net::{IpAddr, Ipv4Addr, Shutdown},
+    net::Shutdown,
     os::unix::{
         fs::MetadataExt,
         net::{UnixListener, UnixStream},
@@ -18,28 +18,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::{
-    proto::node_data_client::NodeDataClient,
-    tls::{CertificateAuthority, Identity, RecoveryKey},
-};
-use model::{DataDisk, DiskLimit, Firmware, Hardware, MoveEnd, NodeId, VmId};
+use model::{DataDisk, DiskLimit, Firmware, Hardware, VmId};
 use nodeagent::{
-    agent::serve_data,
     hypervisor::{
         GuestPower, GuestSpec, Hypervisor, HypervisorError, OffReason, job::Job, libvirt::Libvirt,
         local_xml::find_firmware, migration::Route,
     },
-    network::simulated::SimulatedNetwork,
-    relay::{self, Arrival, Arrivals, Departure},
-    trust::Trust,
+    pool,
+    relay::{self, Departure},
 };
-use storage::images::ImageStore;
-use tokio::{net::TcpListener, runtime::Runtime};
-use tonic::transport::Channel;
 
-use host::{CLUSTER, Host, wait};
+use cloud::{Cloud, Member, SOCKETS, VM};
+use host::{Host, wait};
 use hypervisor::contract::migration::{Pair, Side, run};
 
+#[path = "libvirt_host/cloud.rs"]
+mod cloud;
 #[path = "libvirt_host/host.rs"]
 mod host;
 
@@ -48,15 +42,12 @@ mod host;
 mod hypervisor {
     pub use nodeagent::hypervisor::*;
 
-    #[expect(dead_code, reason = "each program runs one half of the suite")]
+    #[expect(dead_code, reason = "each program runs one part of the suite")]
     pub mod contract;
 }
 
-const VM: VmId = VmId(17);
 const PATIENCE: Duration = Duration::from_secs(180);
 const MOVED: GuestPower = GuestPower::Off(OffReason::Moved);
-/// Where libvirt and QEMU see the sockets, on every host.
-const SOCKETS: &str = "/run/moving";
 
 #[test]
 fn guests_move_between_hosts_as_the_contract_says() {
@@ -299,96 +290,6 @@ fn ticks(h: &Libvirt) -> Vec<u64> {
     let text = String::from_utf8_lossy(&console).into_owned();
     let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
     whole.lines().filter_map(|line| line.trim().strip_prefix("tick ")?.parse().ok()).collect()
-}
-
-/// Two hosts with agents' data servers, members of one cloud.
-struct Cloud {
-    runtime: Runtime,
-    one: Member,
-    two: Member,
-}
-
-struct Member {
-    host: Host,
-    hypervisor: Arc<Libvirt>,
-    agent: Arc<nodeagent::host::Host>,
-    address: String,
-}
-
-impl Cloud {
-    fn new(one: Host, two: Host) -> Self {
-        let runtime = Runtime::new().unwrap();
-        let ca = CertificateAuthority::create(CLUSTER, &RecoveryKey::new([1; 32])).unwrap();
-        let [one, two] = [(one, 1), (two, 2)].map(|(host, number)| {
-            let identity = ca.issue(&format!("node-{number}")).unwrap();
-            runtime.block_on(Member::new(host, NodeId(number), identity))
-        });
-        Self { runtime, one, two }
-    }
-
-    /// Prepares a migration on both hosts, as the quorum would request.
-    fn prepare(&self, from: &Member, to: &Member, spec: &GuestSpec) -> Departure {
-        self.expect(from, to, spec);
-        let agent = &from.agent;
-        let end = to.end(spec.epoch);
-        let opened = Departure::open(&agent.arrivals, &agent.trust, &end, VM);
-        self.runtime.block_on(opened).unwrap()
-    }
-
-    /// Prepares only the destination, and returns a client for it.
-    fn expect(&self, from: &Member, to: &Member, spec: &GuestSpec) -> NodeDataClient<Channel> {
-        let destination = to.hypervisor.prepare_migration(spec).unwrap();
-        to.agent.arrivals.expect(VM, Arrival { source: from.agent.node, spec: spec.clone(), destination });
-        let end = to.end(spec.epoch);
-        let asked = relay::query_destination(&from.agent.trust, &end, VM);
-        self.runtime.block_on(asked).unwrap().0
-    }
-
-    /// Returns the route with the paths that libvirt sees. The test's agents see the same sockets from outside the hosts.
-    fn route(&self) -> Route {
-        Route::new(Path::new(SOCKETS), VM)
-    }
-
-    fn powers(&self) -> [Option<GuestPower>; 2] {
-        [&self.one, &self.two].map(Member::power)
-    }
-}
-
-impl Member {
-    fn end(&self, epoch: u64) -> MoveEnd {
-        MoveEnd { node: self.agent.node, address: self.address.clone(), epoch }
-    }
-
-    async fn new(host: Host, node: NodeId, identity: Identity) -> Self {
-        let root = host.dir.path();
-        let sockets = root.join(SOCKETS.trim_start_matches('/'));
-        fs::create_dir_all(&sockets).unwrap();
-        let hypervisor = Arc::new(host.open());
-        let agent = Arc::new(nodeagent::host::Host {
-            shutdown: nodeagent::shutdown::Shutdown::default(),
-            cluster: CLUSTER.into(),
-            node,
-            trust: Trust::open(&host.agent_dir(), identity).unwrap(),
-            data: host.agent_dir(),
-            leases: Arc::new(nodeagent::lease::Leases::open(&host.agent_dir()).unwrap()),
-            underlay: IpAddr::V4(Ipv4Addr::LOCALHOST),
-            hypervisor: hypervisor.clone(),
-            network: Arc::new(SimulatedNetwork::new()),
-            images: ImageStore::open(&host.agent_dir(), 0).unwrap(),
-            pipelines: Default::default(),
-            bucket: None,
-            view: Arc::default(),
-            arrivals: Arrivals::new(sockets, Some(root.join("run/libvirt/libvirt-sock"))),
-        });
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(serve_data(agent.clone(), listener));
-        Self { host, hypervisor, agent, address }
-    }
-
-    fn power(&self) -> Option<GuestPower> {
-        self.hypervisor.guests().unwrap().first().map(|guest| guest.power)
-    }
 }
 
 /// Relays a route's sockets: connections on `source` are forwarded to `destination`.

@@ -29,7 +29,7 @@ use super::{
 pub const ACCOUNT_PREFIX: &str = "trefoil-guest-";
 
 /// The folders in the agent's directory that hold one folder for each QEMU.
-const PARENTS: [&str; 4] = ["vms", "quarantine", "rehearsals", "warm"];
+const PARENTS: [&str; 5] = ["vms", "quarantine", "rehearsals", "warm", "exports"];
 const IMAGES: &str = "images";
 const BASES: &str = "bases";
 

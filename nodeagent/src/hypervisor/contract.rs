@@ -16,6 +16,7 @@ use super::{GuestPower, GuestSpec, Hypervisor, HypervisorError, OffReason, job::
 
 mod increments;
 pub mod migration;
+pub mod volumes;
 
 /// A guest under software emulation on a busy host boots in half a minute; shutting down takes some seconds more.
 const PATIENCE: Duration = Duration::from_secs(180);

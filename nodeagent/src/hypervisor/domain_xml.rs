@@ -2,7 +2,7 @@
 //!
 //! Every machine is the same simple PC: BIOS or UEFI, i440FX, a virtio disk over the base image, data disks, a read-only seed
 //! disk, virtio NICs, a logged serial console, and the guest agent's channel. Deliberately not here: calls to libvirt, and
-//! anything host-specific except the kind of hypervisor (`local_xml` adds that).
+//! anything host-specific except the kind of hypervisor (`local_xml` adds that), and volumes (`volume_xml`).
 
 use std::{
     borrow::Cow,
@@ -41,7 +41,7 @@ const CARD_SLOT: usize = 0x10;
 pub const DISK: &str = "vda";
 const SEED: &str = "vdb";
 /// Names of the root disk and the data disks.
-const DISKS: [&str; 1 + DataDisks::MOST] = [DISK, "vdc", "vdd", "vde", "vdf", "vdg", "vdh", "vdi", "vdj"];
+pub const DISKS: [&str; 1 + DataDisks::MOST] = [DISK, "vdc", "vdd", "vde", "vdf", "vdg", "vdh", "vdi", "vdj"];
 /// PCI slot of the first data disk. Data disks come last, so that adding one moves no other device.
 const DATA_DISK_SLOT: usize = 0x18;
 
@@ -191,11 +191,16 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
 
 /// Tells libvirt where a backup puts the root disk and each data disk: whole, or what was written since a checkpoint.
 pub fn backup_xml(files: &[PathBuf], since: Option<&str>) -> String {
+    copy_xml(&DISKS, files, since)
+}
+
+/// As [`backup_xml`], for the disks with these target names. libvirt leaves the others out.
+pub fn copy_xml(targets: &[&str], files: &[PathBuf], since: Option<&str>) -> String {
     document(|w| {
         element(w, "domainbackup", &[("mode", "push")], |w| {
             since.map_or(Ok(()), |checkpoint| text(w, "incremental", &[], checkpoint))?;
             element(w, "disks", &[], |w| {
-                for (name, file) in DISKS.into_iter().zip(files) {
+                for (name, file) in targets.iter().copied().zip(files) {
                     element(w, "disk", &[("name", name), ("backup", "yes"), ("type", "file")], |w| {
                         leaf(w, "driver", &[("type", "qcow2")])?;
                         leaf(w, "target", &[("file", &file.to_string_lossy())])
@@ -268,7 +273,7 @@ pub fn read_mark(xml: &str) -> Option<Mark> {
     }
 }
 
-type Xml = Writer<Vec<u8>>;
+pub(super) type Xml = Writer<Vec<u8>>;
 
 /// Returns libvirt's name for a kind of hypervisor.
 pub fn type_of(kind: HypervisorKind) -> &'static str {
@@ -369,7 +374,9 @@ fn lifecycle(w: &mut Xml) -> io::Result<()> {
 
 fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     let qcow2 = ("qcow2", spec.hardware.io_thread);
-    file_disk(w, qcow2, &paths.disk, DISK, |_| Ok(()))?;
+    if spec.root_volume().is_none() {
+        file_disk(w, qcow2, &paths.disk, DISK, |_| Ok(()))?;
+    }
     file_disk(w, ("raw", false), &paths.seed, SEED, |w| leaf(w, "readonly", &[]))?;
     for (((number, disk), target), slot) in spec.disks.list.iter().zip(&DISKS[1..]).zip(DATA_DISK_SLOT..) {
         file_disk(w, qcow2, &data_disk(&paths.disk, *number), target, |w| {
@@ -431,7 +438,7 @@ fn interface(w: &mut Xml, spec: &GuestSpec, nic: &GuestNic, slot: usize) -> io::
     })
 }
 
-fn document(body: impl FnOnce(&mut Xml) -> io::Result<()>) -> String {
+pub(super) fn document(body: impl FnOnce(&mut Xml) -> io::Result<()>) -> String {
     let mut w = Writer::new_with_indent(Vec::new(), b' ', 2);
     body(&mut w).expect("writing to memory does not fail");
     let mut bytes = w.into_inner();
@@ -439,9 +446,9 @@ fn document(body: impl FnOnce(&mut Xml) -> io::Result<()>) -> String {
     String::from_utf8(bytes).expect("every part of it was text")
 }
 
-type Attributes<'a> = [(&'a str, &'a str)];
+pub(super) type Attributes<'a> = [(&'a str, &'a str)];
 
-fn element(
+pub(super) fn element(
     w: &mut Xml,
     name: &str,
     with: &Attributes,
@@ -451,12 +458,12 @@ fn element(
     w.create_element(name).with_attributes(with).write_inner_content(inner).map(drop)
 }
 
-fn leaf(w: &mut Xml, name: &str, with: &Attributes) -> io::Result<()> {
+pub(super) fn leaf(w: &mut Xml, name: &str, with: &Attributes) -> io::Result<()> {
     let with = with.iter().map(|(key, value)| (*key, legal(value)));
     w.create_element(name).with_attributes(with).write_empty().map(drop)
 }
 
-fn text(w: &mut Xml, name: &str, with: &Attributes, content: &str) -> io::Result<()> {
+pub(super) fn text(w: &mut Xml, name: &str, with: &Attributes, content: &str) -> io::Result<()> {
     let with = with.iter().map(|(key, value)| (*key, legal(value)));
     w.create_element(name).with_attributes(with).write_text_content(BytesText::new(&legal(content))).map(drop)
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json (data-1.qcow2  backup.qcow2  variables.fd  bases/)
 //!                         with volumes: volumes.json  vol-3.qcow2 (a link); with a root volume disk.qcow2 is empty
-//! DIR/exports/vm-17/      as long as a volume is copied
+//! DIR/exports/            as long as a volume is copied
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
 //! ```

@@ -1,14 +1,17 @@
 //! A long-running job on a guest. The worker updates its progress, others can read it, and anyone can cancel the job.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 /// Shared between the thread that works and those that watch it.
 #[derive(Debug)]
 pub struct Job {
-    deadline: Instant,
+    deadline: Mutex<Instant>,
     cancelled: AtomicBool,
     done_bytes: AtomicU64,
     total_bytes: AtomicU64,
@@ -25,7 +28,7 @@ impl Job {
     /// Makes a job that must end when it is not done within `limit` from now.
     pub fn new(limit: Duration) -> Self {
         Self {
-            deadline: Instant::now() + limit,
+            deadline: Mutex::new(Instant::now() + limit),
             cancelled: AtomicBool::new(false),
             done_bytes: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
@@ -35,6 +38,14 @@ impl Job {
     /// Asks the job to end. The worker returns an error soon after, with everything as it was before.
     pub fn cancel(&self) {
         self.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the job last for `limit` from now, unless it is late already.
+    pub fn set_limit(&self, limit: Duration) {
+        let (mut deadline, now) = (self.deadline(), Instant::now());
+        if now < *deadline {
+            *deadline = now + limit;
+        }
     }
 
     pub fn progress(&self) -> Progress {
@@ -53,11 +64,15 @@ impl Job {
     pub(crate) fn must_end(&self) -> Option<&'static str> {
         if self.cancelled.load(Ordering::Relaxed) {
             Some("it was cancelled")
-        } else if Instant::now() >= self.deadline {
+        } else if Instant::now() >= *self.deadline() {
             Some("it was not done in time")
         } else {
             None
         }
+    }
+
+    fn deadline(&self) -> MutexGuard<'_, Instant> {
+        self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

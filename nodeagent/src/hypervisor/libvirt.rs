@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
 };
 
 use model::{Capacity, Digest, DiskLimit, HostProblem, HypervisorKind, Offer, VmId, telemetry::NodeStatus};
@@ -32,10 +32,12 @@ mod data_disk;
 mod disk;
 mod domain_job;
 mod freeze;
+mod fs_freeze;
 mod grow;
 mod handle;
 mod host;
 mod increment;
+mod inquiry;
 mod limits;
 mod memory;
 mod migration;
@@ -51,6 +53,8 @@ mod start;
 mod stopped;
 mod usage;
 mod users;
+mod volume_copy;
+mod volumes;
 mod warm;
 
 use connection::{Connection, is_missing};
@@ -91,6 +95,9 @@ pub struct Libvirt {
     waking: Mutex<BTreeSet<VmId>>,
     /// Guests that are paused while their memory is saved, each with the power state to report meanwhile.
     saving: Mutex<BTreeMap<VmId, GuestPower>>,
+    /// Guests whose file systems this process is freezing or thawing.
+    freezing: Mutex<BTreeSet<VmId>>,
+    inquiry: Arc<inquiry::Inquiry>,
 }
 
 impl Libvirt {
@@ -117,6 +124,8 @@ impl Libvirt {
             freezer: freeze::Freezer::new(dirs.root()),
             waking: Mutex::default(),
             saving: Mutex::default(),
+            freezing: Mutex::default(),
+            inquiry: Arc::default(),
             dirs,
         })
     }
@@ -189,7 +198,7 @@ impl Libvirt {
         }
         let (power, news) = power::settle(record.as_ref(), domain.seen()?);
         if news.is_none() {
-            return Ok(pause::by_room(power, &self.dirs.dir(vm)));
+            return pause::by_room(self, vm, power);
         }
         // Looks again under the lock, so that nobody can start or stop the guest between the record and the answer of
         // libvirt.
@@ -211,8 +220,8 @@ impl Libvirt {
         let stopped = if found.is_empty() { BTreeSet::new() } else { stopped::vms(self) };
         for vm in found {
             if guests.iter().any(|guest| guest.vm == vm) {
-                // A QEMU that the guard has stopped would block this scan until it resumes, so a later scan does the cleanup.
-                if stopped.contains(&vm) {
+                // A QEMU that the guard has stopped, or that waits for Ceph, would block this scan, so a later scan does the cleanup.
+                if stopped.contains(&vm) || self.waits_for_ceph(vm) {
                     lock(&self.found_at_start).push(vm);
                 } else if let Err(e) = backup::clear(self, vm) {
                     tracing::warn!(%vm, error = %e, "cannot clear away what was under way when the last agent ended");
@@ -321,16 +330,7 @@ impl Hypervisor for Libvirt {
     }
 
     fn usage(&self) -> Result<Vec<(VmId, GuestUsage)>> {
-        let mut all = Vec::new();
-        let stopped = stopped::vms(self);
-        for (domain, mark) in self.marked()? {
-            // libvirt keeps the question waiting until the guest has started, and with it those about all other guests.
-            if !stopped.contains(&mark.vm) && domain.seen().is_ok_and(|seen| seen.is_on() && seen != Seen::Starting) {
-                let macs = self.dirs.read::<Record>(mark.vm)?.map_or_else(Vec::new, |record| record.macs);
-                all.push((mark.vm, usage::of(&domain.domain, &self.dirs.paths(mark.vm).disk, &macs)));
-            }
-        }
-        Ok(all)
+        usage::of_all(self)
     }
 
     fn bound_consoles(&self) -> Result<()> {
@@ -352,10 +352,6 @@ impl Hypervisor for Libvirt {
 
     fn check_disk(&self, vm: VmId) -> Result<()> {
         disk::must_be_there(&self.dirs.paths(vm).disk)
-    }
-
-    fn start(&self, spec: &GuestSpec) -> Result<()> {
-        start::start(self, spec)
     }
 
     fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>> {
@@ -398,6 +394,7 @@ impl Hypervisor for Libvirt {
 
     fn reset(&self, vm: VmId) -> Result<()> {
         let (domain, _) = self.running(vm)?;
+        self.must_not_be_held(vm)?;
         // An earlier press of the power button no longer counts. From now on a shutdown is attributed to the guest again.
         self.amend(vm, |record| record.stopping = false)?;
         domain.call("resetting", |d| d.reset().map(drop))?;
@@ -422,10 +419,6 @@ impl Hypervisor for Libvirt {
 
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed> {
         rehearsal::rehearse(self, rehearsal, job)
-    }
-
-    fn prepare_migration(&self, spec: &GuestSpec) -> Result<Destination> {
-        migration::prepare(self, spec)
     }
 
     fn migrate(&self, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Result<()> {

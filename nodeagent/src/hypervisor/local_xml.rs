@@ -1,5 +1,5 @@
 //! Adds to a domain's XML what holds on one host only, and takes it out again: QEMU's user, the images under the root disk, the
-//! paths of the UEFI firmware, and the disk limit. The guest sees none of it.
+//! paths of the UEFI firmware, the disk limit, and the way to each volume. The guest sees none of it.
 //!
 //! Every QEMU is started from XML that went through [`local_xml`]: a boot, restored memory, and an incoming migration. XML that
 //! leaves the host goes through [`portable_xml`].
@@ -21,6 +21,8 @@ use super::{
     confinement::User,
     domain_xml::{DISK, OVMF_CODE, OVMF_VARIABLES},
     moved_xml::{changed, unfit},
+    volume_xml::with_sources,
+    volumes::GuestVolume,
 };
 
 /// The throttle group that all disks of a guest share.
@@ -48,6 +50,8 @@ pub struct Local {
     /// The UEFI firmware and the template of its variables; `None` leaves the XML's own.
     pub firmware: Option<(&'static str, &'static str)>,
     pub disk_limit: DiskLimit,
+    /// The volumes that the XML must have, and how this host opens them.
+    pub volumes: Vec<GuestVolume>,
 }
 
 /// The user of a guest's QEMU.
@@ -84,9 +88,9 @@ pub fn throttle(limit: DiskLimit) -> [(&'static str, u64); 2] {
 /// Returns the XML for this host. Whatever it said of another host is replaced.
 ///
 /// # Errors
-/// When it is not XML.
+/// When it is not XML, or has other volumes.
 pub fn local_xml(xml: &str, local: &Local) -> Result<String> {
-    rewrite(xml, Some(local))
+    rewrite(&with_sources(xml, &local.volumes)?, Some(local))
 }
 
 /// Returns the XML in the form that every host takes, also one whose agent does not call [`local_xml`].
@@ -95,18 +99,6 @@ pub fn local_xml(xml: &str, local: &Local) -> Result<String> {
 /// When it is not XML.
 pub fn portable_xml(xml: &str) -> Result<String> {
     rewrite(xml, None)
-}
-
-/// Lists libvirt's names of the disks in a domain's XML.
-pub fn disk_names(xml: &str) -> Vec<String> {
-    let (mut reader, mut names) = (Reader::from_str(xml), Vec::new());
-    loop {
-        match reader.read_event() {
-            Ok(Event::Empty(element)) => names.extend(disk_name(&element)),
-            Ok(Event::Eof) | Err(_) => return names,
-            Ok(_) => {}
-        }
-    }
 }
 
 /// Returns the name in a disk's `<target>`. The targets of other devices have no bus.

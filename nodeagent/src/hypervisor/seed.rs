@@ -177,6 +177,7 @@ mod tests {
             seed_revision: 0,
             hardware: Default::default(),
             disk_limit: Default::default(),
+            volumes: vec![],
         }
     }
 

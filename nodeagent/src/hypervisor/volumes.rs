@@ -20,7 +20,7 @@ use model::{
     steps::{Fault, FaultKind},
 };
 
-use super::{GuestPower, GuestSpec, Hypervisor, HypervisorError, Result, guest_dir::GuestDirs, job::Job, migration::Destination};
+use super::{GuestPower, GuestSpec, Hypervisor, HypervisorError, Result, confinement::User, guest_dir::GuestDirs, job::Job, migration::Destination};
 use crate::pool::{Access, Pool, PoolError};
 
 mod backup;
@@ -28,6 +28,8 @@ mod clients;
 mod open;
 mod record;
 mod scan;
+#[cfg(test)]
+mod tests;
 mod variables;
 
 pub use open::partial_marker;
@@ -63,6 +65,10 @@ pub trait GuestVolumes {
     /// Fails while a call of an earlier agent may still give the guest a volume.
     fn must_be_idle(&self, _vm: VmId) -> Result<()> {
         Ok(())
+    }
+    /// Returns the user as which `qemu-img` works for this folder, and reserves that user while the folder exists.
+    fn tool_user(&self, _folder: &Path) -> Result<User> {
+        Ok(User::of_this_process())
     }
     /// Defines the guest and switches it on, as `Hypervisor::start` says. A guest that is off needs all its volumes
     /// ([`GuestSpec::must_be_given`]), and always boots if it has one. It stays paused if [`GuestDirs::is_held`].

@@ -2,7 +2,7 @@
 //!
 //! The source's libvirtd tells the destination's what to start in one call, `Prepare3Params`. This file changes three parameters
 //! of that call as it passes: the domain's XML, and the paths of the two sockets that QEMU listens on. So the destination alone
-//! decides how a guest runs on it, whatever the source's version is. All other messages pass unchanged.
+//! decides how a guest runs on it and reaches its volumes, whatever the source's version is. All other messages pass unchanged.
 //!
 //! The format is libvirt's stable RPC protocol (`virnetprotocol.x`, `remote_protocol.x`), in XDR (RFC 4506).
 

@@ -122,6 +122,11 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
         return Err(ApiError::invalid("the first message must be the header").into());
     };
     let (vm, arrival) = host.arrivals.find(&header.vm, header.epoch, &peer)?;
+    if let Some(carried) = arrival.spec.volumes.iter().find(|volume| volume.carried) {
+        // The hand-over would make the empty file that was prepared here the volume.
+        let why = format!("{vm} has gone off, and only a live migration brings its volume '{}'", carried.name);
+        return Err(ApiError::new("precondition", why).into());
+    }
     // Writes to a temporary name, so that the prepared disk stays unchanged until the received disk is complete.
     let file = arrival.destination.disk.with_extension("coming");
     let (parts, arrived) = mpsc::channel(CHUNKS_UNDER_WAY);

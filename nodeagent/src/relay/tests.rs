@@ -28,6 +28,7 @@ pub fn spec() -> GuestSpec {
         seed_revision: 0,
         hardware: Default::default(),
         disk_limit: Default::default(),
+        volumes: vec![],
     }
 }
 

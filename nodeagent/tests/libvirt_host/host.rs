@@ -37,10 +37,11 @@ pub struct Host {
     unshare: Child,
     init: u32,
     number: u32,
+    has_own_network: bool,
 }
 
 /// Says on the terminal, and in the list of the test command, that the test of this thread did not run.
-fn skipped(reason: &str) {
+pub fn skipped(reason: &str) {
     let current = thread::current();
     let test = current.name().unwrap_or_default();
     println!("skipped: {test}: {reason}");
@@ -67,12 +68,17 @@ impl Host {
 
     /// Starts a host. Returns `None`, and marks the test as skipped, if that is impossible here.
     pub fn start(number: u32) -> Option<Self> {
-        Self::start_with(number, CONFINED)
+        Self::start_with(number, CONFINED, true)
+    }
+
+    /// Starts a host in the network namespace of this thread, without a bridge. Its guests reach the test's own servers.
+    pub fn start_in_this_network(number: u32) -> Option<Self> {
+        Self::start_with(number, CONFINED, false)
     }
 
     /// Starts a host whose libvirt runs guests as root, as feature level 1 needed it.
     pub fn start_as_root(number: u32) -> Option<Self> {
-        Self::start_with(number, AS_ROOT)
+        Self::start_with(number, AS_ROOT, true)
     }
 
     /// Gives libvirt the settings of [`Self::start`], and restarts it.
@@ -82,7 +88,7 @@ impl Host {
         self.start_libvirtd();
     }
 
-    fn start_with(number: u32, settings: &str) -> Option<Self> {
+    fn start_with(number: u32, settings: &str, has_own_network: bool) -> Option<Self> {
         let skip = |why: &str| {
             skipped(why);
             None
@@ -105,18 +111,19 @@ impl Host {
         write_users(dir.path(), number);
         fs::write(dir.path().join("etc/libvirt.conf"), "").ok()?;
         fs::write(dir.path().join("hosts"), format!("127.0.0.1 localhost contract-host-{number}\n")).ok()?;
-        fs::write(dir.path().join("init.sh"), INIT.replace("contract-host", &format!("contract-host-{number}")))
-            .ok()?;
+        let init = INIT.lines().filter(|line| has_own_network || !line.starts_with("ip link")).collect::<Vec<_>>();
+        let init = init.join("\n").replace("contract-host", &format!("contract-host-{number}"));
+        fs::write(dir.path().join("init.sh"), init).ok()?;
         let base = dir.path().join("base.qcow2");
         match std::env::var_os("TREFOIL_TEST_IMAGE") {
             Some(image) => drop(fs::copy(image, &base).expect("the test image can be read")),
             None => shell(&format!("qemu-img create -q -f qcow2 {} 45M", base.display())),
         }
         shell(&format!("chmod 711 {}; chmod 444 {}", dir.path().display(), base.display()));
-        let Some((unshare, init)) = enter(dir.path()) else {
+        let Some((unshare, init)) = enter(dir.path(), has_own_network) else {
             return skip("namespaces cannot be made here");
         };
-        let host = Self { dir, unshare, init, number };
+        let host = Self { dir, unshare, init, number, has_own_network };
         host.start_libvirtd();
         Some(host)
     }
@@ -203,6 +210,7 @@ impl Host {
             seed_revision: 0,
             hardware: Default::default(),
             disk_limit: Default::default(),
+            volumes: vec![],
         }
     }
 
@@ -270,7 +278,7 @@ impl Host {
     }
 
     pub fn boot(&mut self) {
-        let (unshare, init) = enter(self.dir.path()).expect("the host boots again");
+        let (unshare, init) = enter(self.dir.path(), self.has_own_network).expect("the host boots again");
         (self.unshare, self.init) = (unshare, init);
         self.start_libvirtd();
     }
@@ -304,7 +312,7 @@ fn write_users(dir: &Path, number: u32) {
 }
 
 /// Make the namespaces; returns when the first process in them is set up.
-fn enter(dir: &Path) -> Option<(Child, u32)> {
+fn enter(dir: &Path, has_own_network: bool) -> Option<(Child, u32)> {
     for fresh in ["run", "var", "cache", "log"] {
         fs::create_dir_all(dir.join(fresh)).ok()?;
     }
@@ -312,7 +320,8 @@ fn enter(dir: &Path) -> Option<(Child, u32)> {
     fs::remove_dir_all(dir.join("run")).ok()?;
     fs::create_dir_all(dir.join("run")).ok()?;
     let mut unshare = Command::new("unshare")
-        .args(["--net", "--mount", "--uts", "--pid", "--ipc", "--fork", "--kill-child=KILL", "sh"])
+        .args(has_own_network.then_some("--net"))
+        .args(["--mount", "--uts", "--pid", "--ipc", "--fork", "--kill-child=KILL", "sh"])
         .arg(dir.join("init.sh"))
         .arg(dir)
         .stdin(Stdio::null())

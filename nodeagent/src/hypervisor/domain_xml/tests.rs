@@ -7,7 +7,8 @@ use model::{Capacity, ImageFormat, Mac, NetworkId};
 use super::*;
 use crate::hypervisor::{
     confinement::User,
-    local_xml::{Local, RunsAs, disk_names, local_xml, portable_xml},
+    local_xml::{Local, RunsAs, local_xml, portable_xml},
+    volume_xml,
 };
 
 fn spec() -> GuestSpec {
@@ -38,6 +39,7 @@ fn spec() -> GuestSpec {
         seed_revision: 0,
         hardware: Default::default(),
         disk_limit: Default::default(),
+        volumes: vec![],
     }
 }
 
@@ -119,10 +121,12 @@ fn a_confined_guest_has_its_user_and_chain_and_takes_neither_to_another_host() {
         chain: vec![(link("incre'ment"), ImageFormat::Qcow2), (link("full"), ImageFormat::Raw)],
         firmware: Some(("/usr/share/edk2/code.fd", "/usr/share/edk2/variables.fd")),
         disk_limit: model::DiskLimit { operations: 200, bytes: u64::MAX },
+        volumes: vec![],
     };
     let confined = local_xml(&plain, &local).unwrap();
     check("domain-confined.xml", &confined);
-    assert_eq!(disk_names(&confined), ["vda", "vdb", "vdc"]);
+    let targets: Vec<_> = volume_xml::disks(&confined).into_iter().map(|disk| disk.target).collect();
+    assert_eq!(targets, ["vda", "vdb", "vdc"]);
 
     let running =
         confined.replace("<devices>", "<cputune><shares>200</shares></cputune><seclabel model='apparmor'/><devices>");

@@ -24,7 +24,7 @@ use model::{Consistency, DataDisks, Extent, ImageParts, VmId};
 
 use super::{
     super::{
-        Backup, GuestPower, HypervisorError, OffReason, Parent, Result,
+        Backup, GuestPower, HypervisorError, OffReason, Parent, Result, archive,
         confinement::{User, give, give_empty, link_named_bases, make_subfolder},
         domain_xml::{backup_xml, checkpoint_xml, uefi_variables},
         guest_dir::{RECORD, data_disk, data_disks, failed, remove_file, remove_tree},
@@ -34,6 +34,7 @@ use super::{
     Libvirt,
     disk::{allocated_bytes, on_base, qemu_img, qemu_img_command, rename_backing, virtual_bytes},
     domain_job::{self, GLANCE},
+    fs_freeze,
     handle::Handle,
     increment, memory, parts,
     power::Record,
@@ -41,7 +42,7 @@ use super::{
 
 const ROOT: &str = "disk.qcow2";
 const ROOT_COPY: &str = "backup.part";
-const PARTS: &str = "backup.parts";
+pub const PARTS: &str = "backup.parts";
 
 pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
     clear(h, vm)?;
@@ -75,10 +76,12 @@ pub fn save(folder: &Path, user: User, job: &Job) -> Result<Backup> {
     let (root, mut data) = (folder.join(ROOT), recorded_disks(folder)?);
     let is_gone = |file: &Path| matches!(file.try_exists(), Ok(false));
     data.list.retain(|(number, _)| !is_gone(&data_disk(&root, *number)));
-    if is_gone(&root) && !data.list.is_empty() {
+    let is_volume = fs::metadata(&root).is_ok_and(|file| file.len() == 0);
+    if (is_volume || is_gone(&root)) && !data.list.is_empty() {
         let files = data.list.iter().map(|(number, disk)| format!("'{}' is data-{number}.qcow2", disk.name));
         let (files, folder) = (files.collect::<Vec<_>>().join(", "), folder.display());
-        let why = format!("its root disk is gone; copy its data disks from {folder} on the node: {files}");
+        let root = if is_volume { "is a volume" } else { "is gone" };
+        let why = format!("its root disk {root}; copy its data disks from {folder} on the node: {files}");
         return Err(HypervisorError::Permanent(why));
     }
     let draft = Draft::begin(folder, Extent::Disks, data, user)?;
@@ -87,7 +90,7 @@ pub fn save(folder: &Path, user: User, job: &Job) -> Result<Backup> {
 }
 
 /// Reads the data disks from the record in a guest's folder.
-fn recorded_disks(guest: &Path) -> Result<DataDisks> {
+pub fn recorded_disks(guest: &Path) -> Result<DataDisks> {
     let record = fs::read(guest.join(RECORD)).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
     if record.is_none() && !data_disks(&guest.join(ROOT))?.is_empty() {
         return Err(transient("the names of its data disks are lost with its record"));
@@ -144,12 +147,12 @@ impl Draft {
         }
         if self.parts.uefi_variables {
             let variables = uefi_variables(&self.disks[0]);
-            fs::copy(&variables, self.folder.join(parts::VARIABLES)).map_err(|e| failed("copy", &variables, e))?;
+            fs::copy(&variables, self.folder.join(archive::VARIABLES)).map_err(|e| failed("copy", &variables, e))?;
         }
         let (root, file) = (&self.copies[0], self.copies[0].with_extension("qcow2"));
         // Other guests will run on this file.
         give(root, User::of_this_process())?;
-        parts::append(root, &self.folder)?;
+        archive::append(root, &self.folder)?;
         fs::rename(root, &file).map_err(|e| failed("move", root, e))?;
         let size_bytes = fs::metadata(&file).map_err(|e| failed("look at", &file, e))?.len();
         let (parent, parts) = (parent.map(|parent| parent.digest), self.parts.clone());
@@ -176,9 +179,7 @@ pub fn clear(h: &Libvirt, vm: VmId) -> Result<()> {
     {
         domain_job::end(&domain)?;
         increment::tidy(h, vm, &domain)?;
-        if h.dirs.read::<Record>(vm)?.is_some_and(|record| record.frozen) {
-            thaw(h, vm, &domain)?;
-        }
+        fs_freeze::thaw_leftover(h, vm, &domain)?;
     }
     remove_draft(&h.dirs.dir(vm))?;
     remove_file(&h.dirs.backup(vm))
@@ -193,23 +194,7 @@ fn push<'a>(
     copies: &[PathBuf],
     job: &Job,
 ) -> Result<(Consistency, Option<&'a Parent>)> {
-    // Records the freeze first, so that the guest is thawed even if this agent dies.
-    h.amend(vm, |record| record.frozen = true)?;
-    let frozen = match domain_job::freeze(&domain.domain) {
-        Ok(()) => Consistency::Frozen,
-        Err(e) => {
-            tracing::info!(%vm, reason = e.message(), "the guest was not frozen; its backup is as after a power failure");
-            Consistency::Crash
-        }
-    };
-    let begun = begin(h, vm, domain, parent, copies);
-    let thawed = if frozen == Consistency::Frozen {
-        thaw(h, vm, domain)
-    } else {
-        // Thaws anyway, because the freeze may have succeeded with a late response.
-        let _ = domain_job::thaw(&domain.domain);
-        h.amend(vm, |record| record.frozen = false)
-    };
+    let (begun, frozen, thawed) = fs_freeze::around(h, vm, domain, || begin(h, vm, domain, parent, copies))?;
     let parent = begun?;
     watch(domain, job).and(thawed).map(|()| (frozen, parent))
 }
@@ -266,16 +251,8 @@ fn follow(domain: &Handle, job: &Job) -> Result<()> {
     Err(transient("the guest went off"))
 }
 
-fn thaw(h: &Libvirt, vm: VmId, domain: &Handle) -> Result<()> {
-    match domain.call("thawing", domain_job::thaw) {
-        // The guest may hang, or be booting: the next `clear` tries again.
-        Err(e) if domain.seen()?.is_on() => Err(e),
-        _ => h.amend(vm, |record| record.frozen = false),
-    }
-}
-
 /// Copies the disk with `qemu-img`. That takes QEMU's own lock on the disk, so a guest cannot run meanwhile.
-fn convert(disk: &Path, part: &Path, user: User, job: &Job) -> Result<()> {
+pub fn convert(disk: &Path, part: &Path, user: User, job: &Job) -> Result<()> {
     let bases = link_named_bases(disk)?;
     give(disk, user)?;
     give_empty(part, user)?;
@@ -324,7 +301,7 @@ fn set_backing_file(file: &Path, parent: &Parent, user: User) -> Result<()> {
 }
 
 /// Checks that the file names `parent` as its backing file, and that its qcow2 tables are consistent.
-fn check(file: &Path, parent: Option<&Parent>, user: User) -> Result<()> {
+pub fn check(file: &Path, parent: Option<&Parent>, user: User) -> Result<()> {
     let stands = qcow2::stands_on(file, parent.map(|parent| parent.digest));
     stands.map_err(|why| transient(&format!("the backup {why}")))?;
     // The parents are not opened: they may be in a bucket.

@@ -24,9 +24,13 @@ use super::{
     },
     Libvirt,
 };
+use crate::durable;
 
-/// Creates the overlay atomically.
+/// Creates the overlay atomically. With a root volume the file is empty: it only shows that the guest's other files are complete.
 pub fn make_overlay(spec: &GuestSpec, disk: &Path, user: User) -> Result<()> {
+    if spec.root_volume().is_some() {
+        return durable::replace(disk, b"").map_err(|e| failed("make", disk, e));
+    }
     if spec.size.disk_bytes < spec.base_virtual_bytes {
         return Err(HypervisorError::Permanent(format!(
             "the image is a disk of {} bytes, the machine's has only {}",
@@ -51,7 +55,7 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     h.claim(spec)?;
     write_whole(&paths.seed, &seed_image(spec)?)?;
     super::data_disk::fit(h, spec.vm, &spec.disks)?;
-    if virtual_bytes(&paths.disk)? < spec.size.disk_bytes {
+    if spec.root_volume().is_none() && virtual_bytes(&paths.disk)? < spec.size.disk_bytes {
         // The next backup must be a full one, because the earlier backup has another disk size.
         h.amend(spec.vm, |record| record.since = None)?;
         grow(&paths.disk, spec.size.disk_bytes, h.tool_user(&h.dirs.dir(spec.vm))?)?;

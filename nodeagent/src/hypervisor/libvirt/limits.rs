@@ -12,7 +12,7 @@ use virt::{
 use super::{
     super::{
         HypervisorError, Result,
-        local_xml::{THROTTLE_GROUP, disk_names, throttle},
+        local_xml::{THROTTLE_GROUP, throttle},
     },
     Libvirt,
     handle::Handle,
@@ -28,8 +28,10 @@ pub fn set_disk_limit(h: &Libvirt, vm: VmId, limit: DiskLimit) -> Result<()> {
     }
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
     let flags = sys::VIR_DOMAIN_AFFECT_CONFIG | if domain.seen()?.is_on() { LIVE } else { 0 };
-    for disk in disk_names(&domain.call("describing", |d| d.xml_desc(0))?) {
-        domain.call("limiting the disks of", |d| tune(d, &disk, limit, flags))?;
+    for disk in domain.disks()? {
+        // The definition has no volumes.
+        let flags = if disk.volume.is_some() { LIVE } else { flags };
+        domain.call("limiting the disks of", |d| tune(d, &disk.target, limit, flags))?;
     }
     h.amend(vm, |record| record.disk_limit = limit)
 }

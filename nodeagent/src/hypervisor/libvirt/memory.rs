@@ -68,6 +68,9 @@ pub fn save(h: &Libvirt, vm: VmId, copies: &[PathBuf], folder: &Path, user: User
     let rests: Vec<_> = (0..copies.len()).map(|number| folder.join(number.to_string())).collect();
     let paused = || {
         domain.call("suspending", |d| d.suspend())?;
+        if domain.disks()?.iter().any(|disk| disk.volume.is_some()) {
+            return Err(HypervisorError::Transient("the memory of a machine with volumes cannot be saved".into()));
+        }
         domain
             .call("backing up", |d| domain_job::begin_backup(d, &backup_xml(&rests, record.begun.as_deref()), None))?;
         backup::watch(&domain, job)?;

@@ -7,7 +7,8 @@
 //! paused (starting up), paused (migrating)       transient      Arriving
 //! paused (user)                                  persistent     Arrived: made persistent in its last step
 //! ```
-//! Only the overlay's data is copied, into an overlay on the same base image.
+//! Only the overlay's data is copied, into an overlay on the same base image. Data disks and local volumes are copied whole, and
+//! volumes in Ceph not at all.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -47,7 +48,6 @@ const FLAGS: u32 = sys::VIR_MIGRATE_LIVE
     | sys::VIR_MIGRATE_PEER2PEER
     | sys::VIR_MIGRATE_PERSIST_DEST
     | sys::VIR_MIGRATE_PAUSED
-    | sys::VIR_MIGRATE_NON_SHARED_INC
     // Aborts on an I/O error, because a guest that stays on the source is better than one that cannot be started again.
     | sys::VIR_MIGRATE_ABORT_ON_ERROR
     // Throttles a guest that dirties memory faster than the network can copy it, until the migration converges.
@@ -102,6 +102,7 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
         return Ok(());
     }
     h.running(vm)?;
+    h.must_not_be_held(vm)?;
     backup::clear(h, vm)?;
     increment::forget(h, vm, &domain)?;
     if let Some(why) = job.must_end() {
@@ -113,11 +114,16 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
         moved_xml(&domain.call("describing", |d| d.xml_desc(flags))?, &here, to)
     };
     let socket = |path: &std::path::Path| path.to_string_lossy().replace('\0', "");
+    let disks = domain.disks()?;
+    let files: Vec<_> = disks.iter().filter(|it| !it.is_in_ceph && !it.is_read_only).map(|it| it.target.clone()).collect();
+    let flags = if files.is_empty() { FLAGS } else { FLAGS | sys::VIR_MIGRATE_NON_SHARED_INC };
     let parameters = MigrateParameters {
         dest_xml: Some(described(0)?),
         persist_xml: Some(described(sys::VIR_DOMAIN_XML_INACTIVE)?),
         uri: Some(format!("unix://{}", socket(&route.memory))),
-        disks_uri: Some(format!("unix://{}", socket(&route.disk))),
+        disks_uri: (!files.is_empty()).then(|| format!("unix://{}", socket(&route.disk))),
+        // Without a list libvirt copies every disk that can be written.
+        migrate_disks: if disks.iter().any(|disk| disk.is_in_ceph) { files } else { Vec::new() },
         ..MigrateParameters::default()
     };
     let destination = format!("qemu+unix:///system?socket={}", socket(&route.control));
@@ -126,7 +132,7 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     let over = AtomicBool::new(false);
     let moved = thread::scope(|scope| {
         scope.spawn(|| attend(&domain, job, downtime, &over));
-        let moved = domain.call("moving", |d| d.migrate_to_uri3(Some(&destination), parameters, FLAGS));
+        let moved = domain.call("moving", |d| d.migrate_to_uri3(Some(&destination), parameters, flags));
         over.store(true, Ordering::Relaxed);
         moved
     });

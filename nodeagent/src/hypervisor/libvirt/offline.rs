@@ -32,7 +32,9 @@ pub fn take_in(h: &Libvirt, spec: &GuestSpec, disk: &Path) -> Result<()> {
         Some(_) => {}
         None => return Err(HypervisorError::Transient(format!("{vm} is not expected here"))),
     }
-    disk::set_backing_file(spec, disk, h.tool_user(&h.dirs.dir(vm))?)?;
+    if spec.root_volume().is_none() {
+        disk::set_backing_file(spec, disk, h.tool_user(&h.dirs.dir(vm))?)?;
+    }
     disk::put_in_place(disk, &h.dirs.paths(vm).disk)?;
     h.define(spec, &h.local(spec, &h.dirs.paths(vm).disk)?)?;
     h.amend(vm, |record| (record.remembered, record.disk_limit) = (Remembered::Arrived, spec.disk_limit))

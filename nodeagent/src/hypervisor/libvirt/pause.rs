@@ -5,7 +5,6 @@
 //! running.
 
 use std::{
-    path::Path,
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -36,6 +35,8 @@ pub fn suspend(h: &Libvirt, vm: VmId) -> Result<()> {
 
 pub fn resume(h: &Libvirt, vm: VmId) -> Result<()> {
     let (domain, seen) = h.running(vm)?;
+    h.must_not_be_held(vm)?;
+    h.inquiry.forget_stall(vm);
     match seen {
         Seen::Starting | Seen::Running => Ok(()),
         Seen::Asleep => wake(vm, &domain),
@@ -78,11 +79,13 @@ fn tell_time(vm: VmId, domain: &Handle) {
 }
 
 /// Reports a stalled guest as suspended once the host has free space again, because then only the pause keeps it from running.
-pub fn by_room(power: GuestPower, dir: &Path) -> GuestPower {
+/// A guest that Ceph may have refused stays stalled.
+pub fn by_room(h: &Libvirt, vm: VmId, power: GuestPower) -> Result<GuestPower> {
     let has_room = || {
         // If the free space cannot be measured, it is assumed to be enough.
-        let found = nix::sys::statvfs::statvfs(dir).ok();
+        let found = nix::sys::statvfs::statvfs(&h.dirs.dir(vm)).ok();
         found.is_none_or(|found| found.blocks_available() * found.fragment_size() >= ROOM_BYTES)
     };
-    if power == GuestPower::Stalled && has_room() { GuestPower::Suspended } else { power }
+    let lacked_room = power == GuestPower::Stalled && (!h.dirs.uses_ceph(vm)? || h.inquiry.lacks_room(vm));
+    Ok(if lacked_room && has_room() { GuestPower::Suspended } else { power })
 }

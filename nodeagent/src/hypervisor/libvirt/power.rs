@@ -17,7 +17,7 @@ use virt::domain::{
 };
 
 use super::{
-    super::{GuestPower, GuestSpec, OffReason, Result, access::Started},
+    super::{GuestPower, GuestSpec, Hypervisor, OffReason, Result, access::Started},
     Libvirt,
     increment::Since,
     lock, pause,
@@ -133,7 +133,7 @@ pub fn seen(state: DomainStateEnum, reason: DomainStateReasonEnum) -> Seen {
             match reason.known() {
                 Some(DomainPausedReason::StartingUp) => Seen::Starting,
                 Some(DomainPausedReason::Crashed) => Seen::Died,
-                // QEMU pauses a guest only when the host's file system is full. It passes all other I/O errors to the guest.
+                // QEMU pauses a guest when the host's file system is full, or a Ceph volume fails. It passes other I/O errors on.
                 Some(DomainPausedReason::IOError) => Seen::Stalled,
                 _ => Seen::Suspended,
             }
@@ -205,6 +205,10 @@ pub fn press_button(h: &Libvirt, vm: VmId) -> Result<()> {
     if !seen.is_on() {
         return Ok(());
     }
+    // It has not begun to boot, so it has nothing to shut down.
+    if h.dirs.is_held(vm)? {
+        return h.power_off(vm);
+    }
     if seen != Seen::Running {
         pause::resume(h, vm)?;
     }
@@ -255,6 +259,7 @@ mod tests {
             seed_revision: 0,
             hardware: Default::default(),
             disk_limit: Default::default(),
+            volumes: vec![],
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })
     }

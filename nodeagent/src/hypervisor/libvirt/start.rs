@@ -1,8 +1,8 @@
 //! Creates a guest's disk and starts the guest: by a warm start if possible, else by a normal boot.
 
 use super::{
-    super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image},
-    Libvirt, Record, Remembered, disk, limits, memory, migration, other_placement, parts, warm,
+    super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image, volumes::GuestVolume},
+    Libvirt, Record, Remembered, disk, limits, memory, migration, other_placement, parts, volumes, warm,
 };
 
 pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
@@ -22,7 +22,7 @@ pub fn make_disk(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     h.amend(spec.vm, |record| record.blank = (spec.warm.is_some() || spec.base_parts.memory) && !record.arriving)
 }
 
-pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
+pub fn start(h: &Libvirt, spec: &GuestSpec, given: &[GuestVolume]) -> Result<()> {
     let vm = spec.vm;
     let found = h.domain(vm)?;
     if let Some(domain) = &found {
@@ -37,12 +37,17 @@ pub fn start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
         // A crashed guest can have a process still.
         domain.destroy()?;
     }
+    spec.must_be_given(given)?;
     disk::prepare_start(h, spec)?;
     let local = h.local(spec, &h.dirs.paths(vm).disk)?;
     let blank = found.is_none() && h.dirs.read::<Record>(vm)?.is_some_and(|record| record.blank);
     h.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
     let domain = h.define(spec, &local)?;
     let switch_on = || {
+        if !given.is_empty() {
+            volumes::boot(h, spec, &local, given, &domain)?;
+            return Ok(blank.then(|| Started::Cold { reason: "a machine with volumes always boots".into() }));
+        }
         let started = match spec.warm {
             _ if !blank => None,
             Some(address) => Some(warm::start(h, spec, &local, address, &domain)?),

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use model::VmId;
 use virt::{
     domain::{Domain, MemoryStat},
     sys::{
@@ -12,17 +13,49 @@ use virt::{
 
 use super::{
     super::{
-        GuestUsage,
+        GuestUsage, Result,
         guest_dir::{data_disk, data_disks},
     },
+    Libvirt, Record, Seen,
     disk::allocated_bytes,
+    stopped,
 };
 
-pub fn of(domain: &Domain, disk: &Path, macs: &[String]) -> GuestUsage {
+pub fn of_all(h: &Libvirt) -> Result<Vec<(VmId, GuestUsage)>> {
+    let (stopped, mut guests, mut with_ceph) = (stopped::vms(h), h.marked()?, Vec::new());
+    // libvirt keeps the question waiting until the guest has started, and with it those about all other guests.
+    guests.retain(|(domain, mark)| {
+        !stopped.contains(&mark.vm) && domain.seen().is_ok_and(|seen| seen.is_on() && seen != Seen::Starting)
+    });
+    for (domain, mark) in &guests {
+        if h.dirs.uses_ceph(mark.vm)? {
+            with_ceph.push((mark.vm, domain.domain.clone(), domain.connect.clone()));
+        }
+    }
+    let asked: Vec<_> = with_ceph.iter().map(|(vm, ..)| *vm).collect();
+    h.inquiry.renew(with_ceph);
+    let mut all = Vec::new();
+    for (domain, mark) in guests {
+        let vm = mark.vm;
+        let macs = h.dirs.read::<Record>(vm)?.map_or_else(Vec::new, |record| record.macs);
+        let mut usage = of(&domain.domain, &h.dirs.paths(vm).disk, &macs);
+        usage.memory_used_bytes = if asked.contains(&vm) { h.inquiry.memory_used_bytes(vm) } else { memory(&domain.domain) };
+        usage.disk_used_bytes += h.dirs.volume_links(vm).unwrap_or_default().values().map(|link| allocated_bytes(link)).sum::<u64>();
+        all.push((vm, usage));
+    }
+    Ok(all)
+}
+
+/// Asks QEMU for the memory that its guest uses.
+pub fn memory(domain: &Domain) -> u64 {
+    domain.memory_stats(0).map_or(0, |stats| memory_used(&stats))
+}
+
+/// Measures what needs no answer from QEMU.
+fn of(domain: &Domain, disk: &Path, macs: &[String]) -> GuestUsage {
     let data = data_disks(disk).into_iter().flatten().map(|number| allocated_bytes(&data_disk(disk, number)));
     let mut usage = GuestUsage {
         cpu_time_millis: domain.info().map_or(0, |info| info.cpu_time / 1_000_000),
-        memory_used_bytes: domain.memory_stats(0).map_or(0, |stats| memory_used(&stats)),
         disk_used_bytes: allocated_bytes(disk) + data.sum::<u64>(),
         ..GuestUsage::default()
     };

@@ -33,10 +33,11 @@ impl Libvirt {
                 None => open_to(folder, shared).map(|()| RunsAs::Shared(shared))?,
             },
         };
-        let links = link_bases(folder, &images_under(spec, disk)?)?;
+        let images = if spec.root_volume().is_some() { Vec::new() } else { images_under(spec, disk)? };
+        let links = link_bases(folder, &images)?;
         let formats = iter::once(spec.base_format).chain(iter::repeat(ImageFormat::Qcow2));
         let chain = links.into_iter().zip(formats).collect();
-        Ok(Local { runs_as, chain, firmware: find_firmware(), disk_limit: spec.disk_limit })
+        Ok(Local { runs_as, chain, firmware: find_firmware(), disk_limit: spec.disk_limit, volumes: Vec::new() })
     }
 
     /// Returns the user as which `qemu-img` works in this folder, and lets that user in.

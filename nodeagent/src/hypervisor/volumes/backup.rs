@@ -17,7 +17,7 @@ use super::{
         Backup, GuestPower, OffReason, Parent,
         archive::{self, VARIABLES},
         confinement::make_folder,
-        guest_dir::{failed, remove_tree, write_whole},
+        guest_dir::{failed, remove_file, remove_tree, write_whole},
         job::Job,
         qcow2,
     },
@@ -147,12 +147,15 @@ impl Volumes<'_> {
 
     /// Gives `work` the path of a new file, and an empty folder for parts. Only the file of a success is left.
     fn in_scratch<T>(&self, name: &str, work: impl FnOnce(&Path, &Path) -> Outcome<T>) -> Outcome<T> {
-        let dir = self.dirs().exports().join(name);
-        let (file, parts) = (dir.join("backup.qcow2"), dir.join("parts"));
-        remove_tree(&dir)?;
-        make_folder(&dir)?;
-        let made = fs::create_dir(&parts).map_err(|e| failed("make", &parts, e).into()).and_then(|()| work(&file, &parts));
-        remove_tree(if made.is_ok() { &parts } else { &dir })?;
+        let parts = self.dirs().exports().join(name);
+        let file = parts.with_extension("qcow2");
+        remove_tree(&parts).and(remove_file(&file))?;
+        make_folder(&parts)?;
+        let made = work(&file, &parts);
+        remove_tree(&parts)?;
+        if made.is_err() {
+            remove_file(&file)?;
+        }
         made
     }
 }

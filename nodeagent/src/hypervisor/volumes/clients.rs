@@ -45,7 +45,7 @@ impl Volumes<'_> {
         Ok(self.dirs().amend_volumes(vm, |record| record.held = false)?)
     }
 
-    /// Drops the entry of a volume that is no longer open. Returns its client if that has certainly left Ceph.
+    /// Closes the entry of a volume that is no longer open. Returns its client if that has certainly left Ceph.
     pub fn close(&self, vm: VmId, volume: VolumeId) -> Outcome<Option<ClientAddress>> {
         let Some(entry) = self.dirs().volumes(vm)?.entry(volume).cloned() else { return Ok(None) };
         self.hypervisor.must_be_idle(vm)?;
@@ -57,7 +57,7 @@ impl Volumes<'_> {
         });
         let left = entry.client.filter(|client| in_order && self.has_left(&entry, *client));
         remove_file(&self.dirs().volume_link(vm, volume))?;
-        self.dirs().amend_volumes(vm, |record| record.entries.retain(|entry| entry.volume != volume))?;
+        self.dirs().amend_volumes(vm, |record| record.change(volume, |entry| (entry.closed, entry.client) = (true, None)))?;
         Ok(left)
     }
 
@@ -71,6 +71,10 @@ impl Volumes<'_> {
     }
 
     fn new_client(&self, vm: VmId, entry: &Entry) -> Outcome<ClientAddress> {
+        if entry.closed {
+            // Another guest may have been given the volume since.
+            return Err(transient(format!("volume '{}' was opened after it was reported closed", entry.name)));
+        }
         let began = Instant::now();
         loop {
             let mut new = self.clients(entry)?;
@@ -81,6 +85,9 @@ impl Volumes<'_> {
             }
             match new[..] {
                 [only] => return Ok(only),
+                [] if self.hypervisor.power(vm)? == Some(GuestPower::Arriving) => {
+                    return Err(Fault { kind: FaultKind::NotNow, reason: format!("{vm} is still arriving") });
+                }
                 _ if began.elapsed() < FIND_LIMIT => thread::sleep(GLANCE),
                 _ => {
                     let (name, count) = (&entry.name, new.len());

@@ -76,6 +76,10 @@ impl Volumes<'_> {
 
     /// Asks a guest once to give a volume back. The scan tells whether it has.
     pub fn unplug(&self, vm: VmId, volume: VolumeId) -> Outcome<()> {
+        // QEMU lets the request be repeated only if it was made after the guest had begun to run.
+        if self.dirs().is_held(vm)? {
+            return Ok(());
+        }
         Ok(self.hypervisor.unplug(vm, volume)?)
     }
 
@@ -159,7 +163,7 @@ impl Volumes<'_> {
             }
         };
         let name = desired.name.clone();
-        let entry = Entry { volume, pool, name, slot, bytes, file_epoch, before, client: None, awaited: false };
+        let entry = Entry { volume, pool, name, slot, bytes, file_epoch, before, client: None, awaited: false, closed: false };
         Ok(Some((entry, self.guest_volume(vm, desired)?)))
     }
 

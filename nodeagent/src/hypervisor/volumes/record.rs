@@ -46,6 +46,8 @@ pub(super) struct Entry {
     pub client: Option<ClientAddress>,
     /// The entry is for a guest that was not handed over yet. It need not be open, and there is nothing to close until it was.
     pub awaited: bool,
+    /// The volume was seen closed. The entry stays until its slot is used again, in case a late call opens the volume after all.
+    pub closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +65,7 @@ pub(super) struct Variables {
 
 impl Record {
     pub fn entry(&self, volume: VolumeId) -> Option<&Entry> {
-        self.entries.iter().find(|entry| entry.volume == volume)
+        self.entries.iter().find(|entry| entry.volume == volume && !entry.closed)
     }
 
     pub fn change(&mut self, volume: VolumeId, change: impl FnOnce(&mut Entry)) {
@@ -73,7 +75,7 @@ impl Record {
     }
 
     pub fn put(&mut self, entry: Entry) {
-        self.entries.retain(|other| other.volume != entry.volume);
+        self.entries.retain(|other| other.volume != entry.volume && !(other.closed && other.slot == entry.slot));
         self.entries.push(entry);
     }
 }

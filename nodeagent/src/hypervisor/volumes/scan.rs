@@ -43,7 +43,7 @@ pub fn scan(hypervisor: &dyn Hypervisor) -> Result<(Vec<Guest>, ScannedStorage)>
         let (open, mut plugged) = (hypervisor.open_volumes(vm)?, BTreeMap::new());
         for entry in record.entries {
             let is_open = open.contains(&entry.volume);
-            if is_open || !entry.awaited || entry.client.is_some() {
+            if is_open || entry.client.is_some() || !(entry.awaited || entry.closed) {
                 plugged.insert(entry.volume, Plugged { pool: entry.pool, is_open, client: entry.client });
             }
         }

@@ -1,0 +1,97 @@
+//! Copies some of a guest's disks, whole: one local volume, or the data disks beside a root volume. These copies make no
+//! checkpoint, so the machine's own increments go on.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use model::{Consistency, DataDisk, VmId, VolumeId};
+
+use super::{
+    super::{
+        HypervisorError, Result,
+        confinement::{User, give, make_subfolder},
+        domain_xml::{DISKS, copy_xml},
+        guest_dir::{data_disk, failed, remove_tree},
+        job::Job,
+    },
+    Libvirt, backup, domain_job, fs_freeze,
+    handle::Handle,
+    parts, volumes,
+};
+
+pub fn volume(h: &Libvirt, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Result<Consistency> {
+    backup::clear(h, vm)?;
+    let (domain, _) = h.running(vm)?;
+    let target = volumes::target_of(&domain, volume)?;
+    drafted(h, vm, &[to.into()], job, |copies, _| push(h, vm, &domain, &[&target], copies, &mut || (), job))
+}
+
+pub fn data_disks(
+    h: &Libvirt,
+    vm: VmId,
+    to: &Path,
+    moment: &mut dyn FnMut(),
+    job: &Job,
+) -> Result<(Consistency, Vec<DataDisk>)> {
+    backup::clear(h, vm)?;
+    let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
+    let (disks, root) = (backup::recorded_disks(&h.dirs.dir(vm))?, h.dirs.paths(vm).disk);
+    let files: Vec<_> = disks.iter().map(|disk| to.join(parts::name_of(disk))).collect();
+    let consistency = drafted(h, vm, &files, job, |copies, user| {
+        if domain.seen()?.is_on() {
+            return push(h, vm, &domain, &DISKS[1..], copies, moment, job);
+        }
+        moment();
+        let mut pairs = disks.list.iter().zip(copies);
+        pairs.try_for_each(|((number, _), copy)| backup::convert(&data_disk(&root, *number), copy, user, job))?;
+        Ok(Consistency::Off)
+    })?;
+    Ok((consistency, disks.iter().cloned().collect()))
+}
+
+/// Has `copy` write one file for each of `files`, where the guest's user can. Checks them, and moves them to their places.
+fn drafted(
+    h: &Libvirt,
+    vm: VmId,
+    files: &[PathBuf],
+    job: &Job,
+    copy: impl FnOnce(&[PathBuf], User) -> Result<Consistency>,
+) -> Result<Consistency> {
+    let (user, folder) = (h.tool_user(&h.dirs.dir(vm))?, h.dirs.dir(vm).join(backup::PARTS));
+    make_subfolder(&folder)?;
+    let copies: Vec<_> = (0..files.len()).map(|number| folder.join(number.to_string())).collect();
+    let made = copy(&copies, user).and_then(|consistency| {
+        job.must_end().map_or(Ok(()), |why| Err(HypervisorError::Transient(why.into())))?;
+        for (copy, file) in copies.iter().zip(files) {
+            backup::check(copy, None, user)?;
+            give(copy, User::of_this_process())?;
+            fs::rename(copy, file).map_err(|e| failed("move", copy, e))?;
+        }
+        Ok(consistency)
+    });
+    remove_tree(&folder).and(made)
+}
+
+fn push(
+    h: &Libvirt,
+    vm: VmId,
+    domain: &Handle,
+    targets: &[&str],
+    copies: &[PathBuf],
+    moment: &mut dyn FnMut(),
+    job: &Job,
+) -> Result<Consistency> {
+    // Drops the result of an earlier job, so that it is not taken for this one's.
+    domain_job::ended(domain)?;
+    let xml = copy_xml(targets, copies, None);
+    let (begun, consistency, thawed) = fs_freeze::around(h, vm, domain, || {
+        // The data disks of a running guest may be none yet: a change takes effect at its next start.
+        let begun = if copies.is_empty() { Ok(()) } else { domain.call("copying", |d| domain_job::begin_backup(d, &xml, None)) };
+        begun.map(|()| moment())
+    })?;
+    begun?;
+    let copied = if copies.is_empty() { Ok(()) } else { backup::watch(domain, job) };
+    copied.and(thawed).map(|()| consistency)
+}
