@@ -17,13 +17,13 @@ PROGRAM := $(CARGO_TARGET_DIR)/release/trefoil
 .PHONY: help deps build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
 
 help:
-	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests)'
+	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts ONLY=part of a line)'
+	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|volumes ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
-	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
+	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
@@ -32,7 +32,7 @@ help:
 	@echo "              (ARGS='--grown 20000 --hosts 10000' and more: ARGS=--help)"
 	@echo 'make recovery  cuts the power of real hosts in namespaces TIMES times (20), and measures (root)'
 	@echo 'make jepsen   clients and machines on a real cloud under faults of every family, ten minutes; a verdict'
-	@echo '              (TIME=seconds SEED=number NEMESIS=kill,host,mix WORKLOAD=register,machines CONTROLLERS=5)'
+	@echo '              (TIME=seconds SEED=number NEMESIS=kill,host,mix WORKLOAD=register,machines CONTROLLERS=5; WORKLOAD=lb or volumes runs by itself)'
 	@echo 'make jepsen-all  each family for itself, five controllers, mixes, every state of the links: hours'
 	@echo 'make jepsen-selftest  bugs put into a copy of the product: does the named checker find each? (ONLY=part of a name)'
 	@echo 'make upgrade  from the released program to this one, back, and forward again, under load and under real guests (root)'
@@ -42,7 +42,7 @@ help:
 	@echo 'make package  the Debian packages trefoil and trefoil-host, with the images (they need the packages of make deps)'
 	@echo "make picture  the README's picture of the web console"
 	@echo 'make fmt      write the source in the one format'
-	@echo 'make deps     say which Debian packages are missing; as root, install them (FOR=build or FOR=demo)'
+	@echo 'make deps     say which Debian packages are missing; as root, install them (FOR=build|test|demo|ceph)'
 
 deps:
 	@scripts/deps $(or $(FOR),demo)
@@ -80,7 +80,7 @@ picture: build
 	base64 -d $(CARGO_TARGET_DIR)/picture >docs/console.png
 
 demo:
-	@scripts/deps demo && scripts/rocksdb
+	@scripts/deps $(if $(filter storage,$(STORY)),ceph,demo) && scripts/rocksdb
 	@echo 'building: a few minutes the first time, on two cores'
 	cargo build --locked --workspace --bin trefoil --bin demo
 	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))

@@ -96,6 +96,7 @@ fn from_agents() -> Vec<FromAgent> {
             HostCommand::Describe { survey, .. } => FromAgent::Survey(survey),
             HostCommand::NoteFailedStarts { starts, .. } => FromAgent::FailedStarts(starts),
             HostCommand::TakeStock { guests, .. } => FromAgent::Stock(guests),
+            HostCommand::TakeStockWithVolumes { guests, volumes, .. } => FromAgent::StockWithVolumes(guests, volumes),
             HostCommand::ShutDown { .. } => FromAgent::ShutsDown { number: 1 },
         })
     };

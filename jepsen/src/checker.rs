@@ -15,6 +15,7 @@ pub mod revision;
 pub mod set;
 #[cfg(test)]
 pub mod trial;
+pub mod volume;
 pub mod watch;
 
 /// Verdict of a checker.

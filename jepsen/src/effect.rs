@@ -6,9 +6,10 @@ use std::{io, path::Path};
 
 use serde::Deserialize;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
+    #[default]
     Start,
     Stop,
     Suspend,
@@ -20,9 +21,13 @@ pub enum Kind {
     Power,
     /// The host answers for a floating IP.
     Claim,
+    /// A guest's write to a volume was acknowledged.
+    Write,
+    /// The pool has refused a guest's write, and the guest stands still.
+    Stall,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Effect {
     /// Time in nanoseconds. The file has CLOCK_MONOTONIC values; within a run they count from the run's start.
     #[serde(rename = "time_ns")]
@@ -39,6 +44,11 @@ pub struct Effect {
     /// The floating IP of a claim.
     #[serde(default)]
     pub address: String,
+    /// The volume of a write, and the number that was written.
+    #[serde(default)]
+    pub volume: String,
+    #[serde(default)]
+    pub number: u64,
 }
 
 impl Effect {
@@ -78,7 +88,7 @@ pub struct Span {
 /// Returns every span in which a guest ran, in order of their beginnings.
 pub fn spans(effects: &[Effect]) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
-    for effect in effects {
+    for effect in effects.iter().filter(|effect| effect.kind != Kind::Write) {
         let here = |span: &Span| span.to == u64::MAX && span.host == effect.host;
         if effect.kind == Kind::Power {
             spans.iter_mut().filter(|span| here(span)).for_each(|span| span.to = effect.time);

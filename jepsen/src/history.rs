@@ -70,6 +70,8 @@ pub enum Function {
     Grow,
     /// The answer is the servers of a load balancer.
     Servers,
+    /// Changes a volume. The value is the verb, such as `attach`.
+    Volume,
     /// A message of a watch. The value is the index that the watch continues after, then `[index, kind, id, present]` for each
     /// change.
     Watch,
@@ -96,6 +98,7 @@ impl Function {
                 | Self::Import
                 | Self::Weigh
                 | Self::Grow
+                | Self::Volume
         )
     }
 }

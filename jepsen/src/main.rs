@@ -34,7 +34,7 @@ struct Run {
     /// Families of faults; by default all, in turn.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Family::value_variants().to_vec())]
     nemesis: Vec<Family>,
-    /// Workloads; by default all but lb, which runs separately, together with register.
+    /// Workloads; by default all but lb and volumes, which run separately, each together with register.
     #[arg(long, value_delimiter = ',', value_parser = workload_names())]
     workload: Vec<String>,
     #[command(flatten)]
@@ -114,9 +114,12 @@ async fn main() -> ExitCode {
 async fn strike(arguments: &Run, seed: u64, folder: &Path) -> anyhow::Result<Verdict> {
     let wanted = |name: &str| arguments.workload.is_empty() || arguments.workload.iter().any(|asked| asked == name);
     let mut workloads: Vec<_> = workload::ALL.iter().copied().filter(|workload| wanted(workload.name())).collect();
-    if arguments.workload.iter().any(|name| name == "lb") {
-        anyhow::ensure!(workloads.iter().all(|it| it.name() == "register"), "workload lb runs with register alone");
-        workloads = workload::BALANCING.to_vec();
+    for (name, together) in [("lb", workload::BALANCING), ("volumes", workload::STORAGE)] {
+        if arguments.workload.iter().any(|asked| asked == name) {
+            let alone = arguments.workload.iter().all(|asked| asked == name || asked == "register");
+            anyhow::ensure!(alone, "workload {name} runs with register alone");
+            workloads = together.to_vec();
+        }
     }
     let plan = run::Plan {
         seconds: arguments.seconds,
@@ -144,5 +147,5 @@ async fn hold_links(arguments: &Liveness, seed: u64, folder: &Path) -> anyhow::R
 }
 
 fn workload_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()).chain(["lb"]))
+    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()).chain(["lb", "volumes"]))
 }

@@ -37,6 +37,7 @@ pub mod machines;
 pub mod networks;
 pub mod register;
 pub mod set;
+pub mod volumes;
 pub mod watch;
 
 /// The workloads that run together.
@@ -54,6 +55,9 @@ pub const ALL: &[&dyn Workload] = &[
 /// Workloads for load balancers. They run separately, because `machines` accounts for every machine of the cloud. Registers are
 /// included so that the disk checkers have writes to check.
 pub const BALANCING: &[&dyn Workload] = &[&register::Registers, &balancers::Balancers];
+
+/// Workloads for volumes. They run separately for the same reason, and because a released program has no volumes.
+pub const STORAGE: &[&dyn Workload] = &[&register::Registers, &volumes::Volumes];
 
 /// The tenant in which all of them work.
 pub const TENANT: &str = "jepsen";

@@ -17,6 +17,8 @@ pub struct Cloud {
     dir: PathBuf,
     /// True if `trefoil up` may make this network namespace the cloud's router.
     pub online: bool,
+    /// A folder that the cloud's processes search first for programs.
+    pub tools: Option<PathBuf>,
 }
 
 /// Directory with the names of network namespaces.
@@ -33,7 +35,7 @@ impl Cloud {
     /// When the binary is not there or the folder exists.
     pub fn new(dir: &Path) -> Result<Self> {
         ensure!(!dir.exists(), "{} exists already", dir.display());
-        Ok(Self { binary: crate::cluster::binary()?, dir: dir.to_owned(), online: false })
+        Ok(Self { binary: crate::cluster::binary()?, dir: dir.to_owned(), online: false, tools: None })
     }
 
     /// Returns the same cloud, with its commands run by another program.
@@ -75,6 +77,9 @@ impl Cloud {
         command.args(arguments).env("TREFOIL_DIR", &self.dir).env("TREFOIL_CONFIG", self.config());
         for name in ["TREFOIL_ENDPOINTS", "TREFOIL_TOKEN", "TREFOIL_CA", "TREFOIL_TENANT", "TREFOIL_OUTPUT"] {
             command.env_remove(name);
+        }
+        if let Some(tools) = &self.tools {
+            command.env("PATH", format!("{}:{}", tools.display(), std::env::var("PATH").unwrap_or_default()));
         }
         command.env("TREFOIL_OFFLINE", (!self.online).to_string()).stdin(Stdio::null());
         command

@@ -146,12 +146,19 @@ impl Guest {
     /// # Errors
     /// As [`Self::asks`].
     pub fn fetches(&self, cloud: &Cloud, from: &str) -> Result<String> {
-        let script = format!("timeout 8 wget -q -O - {from}; echo");
+        self.runs(cloud, &format!("timeout 8 wget -q -O - {from}; echo"))
+    }
+
+    /// Runs a shell script in the guest; returns what it printed.
+    ///
+    /// # Errors
+    /// When the guest does not answer, or the script fails.
+    pub fn runs(&self, cloud: &Cloud, script: &str) -> Result<String> {
         let url = format!("http://{}/cgi-bin/sh", self.ip);
-        let heard = cloud.http(&self.node, &self.tenant.network, &url, Some(&script), ANSWER * 2);
-        let heard = heard.with_context(|| format!("{} could not be asked to fetch {from}", self.name))?;
+        let heard = cloud.http(&self.node, &self.tenant.network, &url, Some(script), ANSWER * 2);
+        let heard = heard.with_context(|| format!("{} could not be asked to run: {script}", self.name))?;
         let said = heard.strip_suffix("rc=0\n").or_else(|| heard.strip_suffix("rc=0"));
-        Ok(said.with_context(|| format!("{} could not ask: {heard}", self.name))?.to_owned())
+        Ok(said.with_context(|| format!("in {}, {script}: {heard}", self.name))?.to_owned())
     }
 }
 

@@ -20,7 +20,10 @@ use api::{
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, OFTEN, Options};
+use crate::{
+    cluster::{Cluster, OFTEN, Options},
+    simulated_pool::SimulatedCeph,
+};
 
 /// Time limit for a named condition: if it is not true by then, it will not become true.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -74,6 +77,16 @@ impl TestCloud {
         cloud.trefoil_ok(&["image", "import", &file, "--name", "disk", "--format", "raw"]);
         cloud.create_network("blue", "10.0.0.0/24").await.expect("a network is created");
         cloud
+    }
+
+    /// Gives every host a simulated Ceph, and records it as a storage pool of 1 TiB with the weight 0.05.
+    pub fn add_pool(&self, name: &str) -> SimulatedCeph {
+        let ceph = self.cluster.install_pool(name).expect("the hosts get the pool's files");
+        let (fsid, pool) = (SimulatedCeph::FSID, SimulatedCeph::POOL);
+        self.typed(&format!(
+            "storage-pool create {name} --fsid {fsid} --ceph-pool {pool} --size 1TiB --weight 0.05 --wait"
+        ));
+        ceph
     }
 
     /// Writes a file of the test's own; returns its path.
@@ -250,7 +263,8 @@ impl TestCloud {
             let hosts = on.entry(text("vm")).or_default();
             match text("effect").as_str() {
                 "start" | "resume" | "continue" => drop(hosts.insert(text("host"))),
-                "stop" | "suspend" | "pause" | "remove" => drop(hosts.remove(&text("host"))),
+                "stop" | "suspend" | "pause" | "stall" | "remove" => drop(hosts.remove(&text("host"))),
+                "write" => {}
                 other => panic!("'{other}' is no effect that is known here"),
             }
             assert!(hosts.len() <= 1, "{} is on at {hosts:?}: {effects}", text("vm"));

@@ -22,6 +22,7 @@ pub mod hosts;
 pub mod networks;
 pub mod placement;
 pub mod trust;
+pub mod volumes;
 
 /// Parts that can be asked for by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -40,6 +41,8 @@ pub enum Part {
     Surfaces,
     /// Whole emulated Debian hosts, the installation, mixed hardware, and a bucket that fails.
     Hosts,
+    /// Volumes on a real Ceph: takeovers, killed jobs, an outage, and what a guest sees.
+    Volumes,
 }
 
 impl Part {
@@ -52,6 +55,7 @@ impl Part {
             Self::Networks => networks::lines(),
             Self::Surfaces => console::lines(),
             Self::Hosts => hosts::lines(),
+            Self::Volumes => volumes::lines(),
         }
     }
 }
@@ -112,7 +116,7 @@ pub async fn run(parts: &[Part], only: &str) -> Count {
     let (began, mut count) = (Instant::now(), Count::default());
     tell("what | bar | seen | verdict\n");
     for part in parts {
-        let _clouds = (balancing::Shared, hosts::Shared);
+        let _clouds = (balancing::Shared, hosts::Shared, volumes::Shared);
         for line in part.lines().iter().filter(|line| line.what.contains(only)) {
             // Print this before the attempt, for people who wait.
             tell(&format!("{} | {} | ", line.what, line.bar));

@@ -10,9 +10,10 @@ use self::teller::Teller;
 mod balancing;
 mod guests;
 mod moving;
-mod quorum;
+pub(crate) mod quorum;
 mod recovery;
 mod shop;
+mod storage;
 mod story;
 mod teller;
 pub mod upgrade;
@@ -26,6 +27,8 @@ pub enum Story {
     Balancing,
     /// A warm machine beside a cold one, and a machine that grows while it runs.
     Guests,
+    /// A guest that counts on its disk in Ceph, loses its host, and counts on elsewhere.
+    Storage,
 }
 
 /// Runs the demonstration and prints each step; true when every step was verified.
@@ -35,6 +38,7 @@ pub fn tell(cloud: &Cloud, story: Story, keep: bool) -> bool {
         Story::All => story::all(cloud, &mut teller),
         Story::Balancing => shop::story(cloud, &mut teller),
         Story::Guests => guests::story(cloud, &mut teller),
+        Story::Storage => storage::story(cloud, &mut teller),
     };
     if keep && outcome.is_ok() {
         teller.note(&format!("left running: export TREFOIL_CONFIG={}", cloud.config().display()));

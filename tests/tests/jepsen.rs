@@ -5,7 +5,7 @@ use jepsen::{
     nemesis::Family,
     run,
     verdict::Verdict,
-    workload::ALL,
+    workload::{ALL, STORAGE, Workload},
 };
 use testkit::{
     cluster::{shim::Shim, switch::Switch},
@@ -42,10 +42,23 @@ async fn a_minute_of_wrong_clocks_failing_disks_and_new_members_breaks_no_promis
     passes("d", 60, vec![Family::Disk, Family::Clock, Family::Membership]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes more than a minute: make test-long PART=jepsen"]
+async fn a_volume_never_has_two_writers_while_hosts_and_controllers_are_cut_off() {
+    if let Some(obstacle) = Switch::obstacle() {
+        return skipped("jepsen: volumes", &obstacle);
+    }
+    passes_with(STORAGE, "v", 60, vec![Family::Host, Family::Partition, Family::Kill]).await;
+}
+
 async fn passes(name: &str, seconds: u64, families: Vec<Family>) {
+    passes_with(ALL, name, seconds, families).await;
+}
+
+async fn passes_with(workloads: &[&'static dyn Workload], name: &str, seconds: u64, families: Vec<Family>) {
     let folder = std::env::temp_dir().join(format!("tfj-{}-{name}", std::process::id()));
     let plan =
-        run::Plan { seconds, seed: 1, families, controllers: 3, workloads: ALL.to_vec(), folder: folder.clone() };
+        run::Plan { seconds, seed: 1, families, controllers: 3, workloads: workloads.to_vec(), folder: folder.clone() };
     let report = run::run(&plan).await.expect("the harness works");
     report.print(&folder);
     assert_eq!(report.verdict, Verdict::Pass, "kept in {}: {:?} {:?}", folder.display(), report.findings, report.gaps);

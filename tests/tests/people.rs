@@ -187,6 +187,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
     for line in [
         "vm create web --image disk --flavor tiny --network blue --wait",
         "security-group create web --in tcp/80",
+        "volume create db 1G",
         "lb image disk",
         "lb create shop --network blue --port 80",
         "invoice seller Example --currency EUR",
@@ -203,6 +204,8 @@ async fn every_command_that_lists_or_shows_prints_json() {
         "invoice show invoice-1",
         "network show blue",
         "security-group show web",
+        "volume show db",
+        "storage-pool show local",
         &node,
     ];
     let mut tried = 0;

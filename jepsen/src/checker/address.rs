@@ -152,15 +152,7 @@ mod tests {
     }
 
     fn effect(time: u64, vm: &str, kind: effect::Kind) -> Effect {
-        Effect {
-            address: String::new(),
-            time,
-            host: format!("of-{vm}"),
-            vm: vm.into(),
-            epoch: 1,
-            kind,
-            macs: Vec::new(),
-        }
+        Effect { time, host: format!("of-{vm}"), vm: vm.into(), epoch: 1, kind, ..Effect::default() }
     }
 
     #[test]

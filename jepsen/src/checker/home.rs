@@ -105,7 +105,7 @@ mod tests {
     use crate::{checker::trial, effect};
 
     fn effect(time: u64, host: &str, epoch: u64, kind: effect::Kind) -> Effect {
-        Effect { address: String::new(), time, host: host.into(), vm: "vm-1".into(), epoch, kind, macs: Vec::new() }
+        Effect { time, host: host.into(), vm: "vm-1".into(), epoch, kind, ..Effect::default() }
     }
 
     fn seen(end: u64, epoch: u64, recovery: &str) -> Operation {

@@ -203,13 +203,12 @@ mod tests {
 
     fn ran(from: u64, to: u64) -> Vec<Effect> {
         let effect = |time, kind| Effect {
-            address: String::new(),
             time: time * 1_000_000,
             host: "host-1".into(),
             vm: "vm-1".into(),
             epoch: 1,
             kind,
-            macs: Vec::new(),
+            ..Effect::default()
         };
         vec![effect(from, effect::Kind::Start), effect(to, effect::Kind::Stop)]
     }

@@ -197,7 +197,8 @@ fn on_disk(data: &Path) -> io::Result<BTreeMap<String, String>> {
     Ok(found)
 }
 
-fn tell(shared: &Arc<Shared>, key: &str, who: &str, value: Value) {
+/// Records a final answer that no controller gave.
+pub(super) fn tell(shared: &Arc<Shared>, key: &str, who: &str, value: Value) {
     let worker = Worker::new(shared, Vec::new(), Chance::new(0));
     let (key, node) = (key.to_owned(), who.to_owned());
     let asked = Asked { f: Function::Final, key, value: Value::Null, node, req: String::new() };

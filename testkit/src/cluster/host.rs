@@ -13,7 +13,7 @@ use anyhow::Context;
 use api::proto::{ListRequest, ListVmsRequest, Node, Vm};
 
 use super::{Cluster, launch::CONTROLLER_PORT, process::runs, relay::Relay};
-use crate::clock::monotonic_nanos;
+use crate::{clock::monotonic_nanos, simulated_pool::SimulatedCeph};
 
 /// Timeout of a list request. The list decides what a fault hits, so the timeout allows for a busy machine.
 const LISTED: Duration = Duration::from_secs(10);
@@ -40,6 +40,25 @@ impl Cluster {
     /// Returns the file in which all agents write what they did to guests, one JSON object per line.
     pub fn effects(&self) -> PathBuf {
         self.root.join("effects")
+    }
+
+    /// Returns the simulated Ceph of the storage pool with this name.
+    pub fn pool(&self, name: &str) -> SimulatedCeph {
+        SimulatedCeph::at(&self.pool_folder(name))
+    }
+
+    /// Makes a simulated Ceph, and gives every host its files for the storage pool with this name.
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn install_pool(&self, name: &str) -> anyhow::Result<SimulatedCeph> {
+        let ceph = SimulatedCeph::create(&self.pool_folder(name))?;
+        self.agents.iter().try_for_each(|agent| ceph.install(&agent.data, name, &agent.name))?;
+        Ok(ceph)
+    }
+
+    fn pool_folder(&self, name: &str) -> PathBuf {
+        self.root.join(format!("pool-{name}"))
     }
 
     /// Kills an agent and returns whether it died of SIGKILL.

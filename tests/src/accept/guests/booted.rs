@@ -14,7 +14,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Gives the small image a GPT and no boot code. The firmware's shell runs `startup.nsh`, which starts the kernel.
-const UEFI_ONLY: &str = r#"
+pub(crate) const UEFI_ONLY: &str = r#"
     qemu-img convert -O raw "$small" raw; truncate -s +1M raw
     table=$(sfdisk -d raw | sed -n 's/type=e, bootable/type=U/p; s/type=83/type=L/p')
     dd if=/dev/zero of=raw count=1 conv=notrunc; echo "$table" | sfdisk -q --no-tell-kernel -W never -X gpt raw
@@ -23,7 +23,7 @@ const UEFI_ONLY: &str = r#"
     qemu-img convert -O vhdx raw image"#;
 
 /// Shell code that sets `$v` to the file of a UEFI variable.
-const VARIABLE: &str =
+pub(crate) const VARIABLE: &str =
     "insmod /lib/mods/efivarfs.ko; mount -t efivarfs none /mnt; v=/mnt/Test-7ef011ed-0000-4000-8000-000000000001";
 
 pub fn from_a_vmdk() -> Seen {

@@ -80,7 +80,7 @@ fn next_beat(host: &Host, seq: u64, nonce: u64) -> Vec<u8> {
         watchdog: false,
         swept: 0,
         uplink_works: None,
-        unconfined: 0,
+        ..NodeStatus::default()
     };
     let status = (seq % STATUS_EVERY == 1 || seq < STATUS_EVERY).then(|| StatusPart {
         node: idle,

@@ -1,0 +1,177 @@
+//! `make accept PART=volumes`: volumes and machines on a real Ceph.
+//!
+//! Most lines share one cloud and one guest, `web`, which counts on its root volume. Each leaves them as it found them.
+
+use std::{
+    cell::RefCell,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::Result;
+use testkit::{
+    ceph::takeover::Trial,
+    cloud::Cloud,
+    counter::{Counter, Takeover},
+    guest::build_image,
+    storage_cloud::{POOL, StorageCloud, obstacle},
+};
+
+use super::{Line, Seen};
+
+pub mod bill;
+mod inside;
+mod kills;
+mod outage;
+mod sizes;
+mod takeovers;
+pub mod trial;
+
+/// A line on the shared cloud.
+macro_rules! shared {
+    ($what:literal, $bar:literal, $attempt:expr) => {
+        Line { what: $what, bar: $bar, attempt: || Box::pin(with_site($attempt)) }
+    };
+}
+
+pub fn lines() -> Vec<Line> {
+    let mut lines = vec![
+        Line {
+            what: "200 takeovers from a killed, frozen, cut-off or idle owner, with numbered writes",
+            bar: "0 flushed writes lost, 0 late writes; without the fence the test fails",
+            attempt: || Box::pin(async { without_guests(|| trial::takeovers(200)) }),
+        },
+        Line {
+            what: "5 takeovers on three OSDs and three copies, one OSD killed together with each owner",
+            bar: "the same",
+            attempt: || Box::pin(async { without_guests(|| trial::takeovers_with_an_osd(5)) }),
+        },
+        Line {
+            what: "The agent killed at each step of each job",
+            bar: "no image without a row, no row stuck, the bill exact",
+            attempt: || Box::pin(async { alone(|cloud| kills::at_each_step(cloud, kills::Victim::Agent)) }),
+        },
+        Line {
+            what: "The leader killed at each step of each job",
+            bar: "the same",
+            attempt: || Box::pin(async { alone(|cloud| kills::at_each_step(cloud, kills::Victim::Leader)) }),
+        },
+        shared!("A volume from an image, until ready: 1 TiB beside 1 GiB", "at most 1.5 times", sizes::creation),
+    ];
+    lines.extend(seen_by_guests());
+    lines.extend([
+        shared!("Live migration with a volume of 10 GiB, beside 100 MiB", "at most 1.2 times", sizes::migration),
+        shared!("Ceph away for two minutes", "no guest error, no host lost; a local machine starts", outage::away),
+        shared!("A host loses power, until QEMU runs elsewhere", "median at most 12 s", takeovers::power),
+        shared!(
+            "10 takeovers of a real guest, whose host loses power, is frozen or is cut off",
+            "0 flushed writes lost, 0 late writes",
+            takeovers::ten
+        ),
+        shared!(
+            "A real guest on three OSDs and three copies, one OSD killed together with the host",
+            "no flushed write lost",
+            takeovers::with_an_osd
+        ),
+    ]);
+    lines
+}
+
+/// Returns the lines without a figure, which `make test-long` runs too.
+pub fn seen_by_guests() -> Vec<Line> {
+    vec![
+        shared!(
+            "A volume in Ceph, in a guest that runs",
+            "it comes, grows, is copied by snapshot, clone and backup, migrates and goes",
+            |site| inside::life(site, POOL)
+        ),
+        shared!("A local volume, in a guest that runs", "the same", |site| inside::life(site, "local")),
+        shared!("A full and an incremental backup of a root volume", "each restores its data", inside::backups),
+        shared!("vm move-disk, to local and back", "the guest counts on from the same number", inside::move_disk),
+        shared!("UEFI variables of a machine whose host loses power", "the guest finds them elsewhere", inside::uefi),
+    ]
+}
+
+/// Whether the bar was reached, and what was measured.
+type Measured = Result<(bool, String)>;
+
+struct Site {
+    storage: StorageCloud,
+    web: Counter,
+    /// Every takeover of `web` so far. Each costs a boot, so two lines judge the same ones.
+    takeovers: Vec<Takeover>,
+}
+
+thread_local! {
+    static CLOUD: RefCell<Option<Cloud>> = const { RefCell::new(None) };
+    static SITE: RefCell<Option<Site>> = const { RefCell::new(None) };
+}
+
+/// Removes the shared cloud when it is dropped.
+pub struct Shared;
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        SITE.take();
+        if let Some(Err(error)) = CLOUD.take().map(|cloud| cloud.down()) {
+            eprintln!("{error}");
+        }
+    }
+}
+
+/// Runs an attempt on the shared cloud. If an attempt breaks off, the next attempt gets a new cloud.
+async fn with_site(attempt: fn(&mut Site) -> Measured) -> Seen {
+    if let Some(why) = obstacle() {
+        return Seen::Skipped(why);
+    }
+    // Yield here so that an interrupt is noticed, because the attempts themselves block.
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let open = || {
+        let storage = StorageCloud::open(&new_cloud()?)?;
+        storage.import(&build_image(&[])?, "guest")?;
+        let web = Counter::create(&storage, "web", &format!("--image guest --flavor it --storage-pool {POOL}"))?;
+        anyhow::Ok(Site { storage, web, takeovers: Vec::new() })
+    };
+    seen(SITE.take().map_or_else(open, Ok).and_then(|mut site| attempt(&mut site).inspect(|_| SITE.set(Some(site)))))
+}
+
+fn without_guests(attempt: fn() -> Measured) -> Seen {
+    Trial::obstacle().map_or_else(|| seen(attempt()), Seen::Skipped)
+}
+
+/// Runs an attempt that starts a cloud of its own.
+fn alone(attempt: fn(Cloud) -> Measured) -> Seen {
+    let _cloud = Shared;
+    obstacle().map_or_else(|| seen(new_cloud().and_then(attempt)), Seen::Skipped)
+}
+
+fn new_cloud() -> Result<Cloud> {
+    drop(Shared);
+    let cloud = Cloud::new(&std::env::temp_dir().join(format!("tfv-{}", std::process::id())))?;
+    CLOUD.set(Some(cloud.clone()));
+    Ok(cloud)
+}
+
+fn seen(measured: Measured) -> Seen {
+    match measured {
+        Ok((true, seen)) => Seen::Reached(seen),
+        Ok((false, seen)) => Seen::Missed(seen),
+        Err(error) => Seen::Missed(format!("{error:#}{}", keep_logs().unwrap_or_default())),
+    }
+}
+
+/// Moves the logs out of the cloud's folder; returns words that say where they are.
+fn keep_logs() -> Option<String> {
+    let cloud = CLOUD.with_borrow(Clone::clone)?;
+    let logs = cloud.dir().with_file_name(format!("trefoil-volumes-logs-{}", unix_millis()));
+    std::fs::rename(cloud.dir().join("log"), &logs).ok()?;
+    Some(format!("; logs: {}", logs.display()))
+}
+
+fn unix_millis() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.sort();
+    (times[(times.len() - 1) / 2] + times[times.len() / 2]) / 2
+}
