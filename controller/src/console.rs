@@ -28,11 +28,13 @@ mod money;
 mod networks;
 mod overview;
 mod people;
+mod pools;
 mod reference;
 mod session;
 mod visit;
 mod vm_settings;
 mod vms;
+mod volumes;
 mod widget;
 
 use frame::Page;
@@ -126,7 +128,7 @@ async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
 async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
     let parts: Vec<&str> = visit.path.split('/').skip(1).collect();
     let page = match parts[..] {
-        ["vms", "new"] | ["bill"] if visit.tenant().is_none() => frame::choose_tenant(visit),
+        ["vms" | "volumes", "new"] | ["bill"] if visit.tenant().is_none() => frame::choose_tenant(visit),
         [""] => overview::page(visit).await?,
         ["vms"] => vms::list(visit).await?,
         ["vms", "new"] => vms::new(visit).await?,
@@ -134,6 +136,9 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
         ["vms", vm, "settings"] => vm_settings::page(visit, vm).await?,
         ["vms", vm, "console"] => return vms::serial(visit, vm).await,
         ["vms", vm, "screen"] => return vms::screen(visit, vm).await,
+        ["volumes"] => volumes::list(visit).await?,
+        ["volumes", "new"] => volumes::new(visit).await?,
+        ["volumes", volume] => volumes::show(visit, volume).await?,
         ["api"] => reference::page(visit, "vms")?,
         ["api", noun] => reference::page(visit, noun)?,
         ["manual", folder, file] => manual::page(visit, folder, file)?,
@@ -153,6 +158,8 @@ async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
         ["tenants"] => people::tenants(visit).await?,
         ["nodes"] => hosts::list(visit).await?,
         ["nodes", node] => hosts::show(visit, node).await?,
+        ["storage-pools"] => pools::list(visit).await?,
+        ["storage-pools", pool] => pools::show(visit, pool).await?,
         ["quorum"] => hosts::quorum(visit).await?,
         ["settings"] => hosts::settings(visit).await?,
         _ => return Err(ApiError::not_found("there is no such page")),

@@ -6,9 +6,10 @@ use maud::{DOCTYPE, Markup, html};
 use super::{Visit, manual, widget::sentence};
 use crate::http::{self, Body};
 
-pub(super) const OF_TENANTS: [(&str, &str); 12] = [
+pub(super) const OF_TENANTS: [(&str, &str); 13] = [
     ("", "Overview"),
     ("vms", "Machines"),
+    ("volumes", "Volumes"),
     ("images", "Images"),
     ("backups", "Backups"),
     ("networks", "Networks"),
@@ -20,8 +21,13 @@ pub(super) const OF_TENANTS: [(&str, &str); 12] = [
     ("access", "Access"),
     ("api", "API"),
 ];
-pub(super) const OF_OPERATORS: [(&str, &str); 4] =
-    [("nodes", "Nodes"), ("tenants", "Tenants"), ("quorum", "Quorum"), ("settings", "Settings")];
+pub(super) const OF_OPERATORS: [(&str, &str); 5] = [
+    ("nodes", "Nodes"),
+    ("storage-pools", "Storage pools"),
+    ("tenants", "Tenants"),
+    ("quorum", "Quorum"),
+    ("settings", "Settings"),
+];
 
 pub(super) struct Page {
     title: String,

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
+    pools,
     visit::ROWS,
     widget::{count, facts, pager, remedy, share, status, status_with, table},
 };
@@ -33,7 +34,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
         }
     } };
     let mut drains: Vec<proto::DrainStatus> = Vec::new();
-    for node in nodes.iter().filter(|node| node.draining && node.vms > 0).take(MOST_DRAINS) {
+    for node in nodes.iter().filter(|node| node.draining && node.vms + node.volumes > 0).take(MOST_DRAINS) {
         drains.push(visit.read("GetDrain", visit.named(&node.id)).await?);
     }
     let titles =
@@ -53,17 +54,21 @@ fn button(node: &proto::Node, label: &str, action: &str) -> Markup {
     form::button(label, &node.name, &format!("{action}&name={}", node.id))
 }
 
-/// Draws the first machines of a node; while it is drained, each with the reason why it is still there.
+/// Draws the first machines and local volumes of a node; while it is drained, each with the reason why it is still there.
 fn machines(node: &proto::Node, left: &[proto::Left], most: usize) -> Markup {
-    let rows = html! { @for vm in left.iter().take(most) {
-        tr id=(vm.id) {
-            td { a href={ "/vms/" (vm.id) } { (vm.name) } small { (vm.tenant) } }
-            td { @if node.state == "silent" { (status("unknown")) } @else { (status(&vm.status)) } @if node.draining { small { (vm.why) } } }
+    let rows = html! { @for row in left.iter().take(most) {
+        @let (section, kind) = if row.id.starts_with("vol-") { ("volumes", "volume of ") } else { ("vms", "") };
+        tr id=(row.id) {
+            td { a href={ "/" (section) "/" (row.id) } { (row.name) } small { (kind) (row.tenant) } }
+            td { @if node.state == "silent" { (status("unknown")) } @else { (status(&row.status)) } @if node.draining { small { (row.why) } } }
         }
     } };
     html! {
         (table(&format!("machines on {}", node.name), &["Name", "Status"], rows))
-        @if left.len() > most { p { a href={ "/vms?node=" (node.name) } { "All " (node.vms) " machines" } } }
+        @if left.len() > most { p.row {
+            a href={ "/vms?node=" (node.name) } { "All " (node.vms) " machines" }
+            @if node.volumes > 0 { a href={ "/volumes?node=" (node.name) } { "All " (node.volumes) " volumes" } }
+        } }
     }
 }
 
@@ -91,7 +96,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
                 @if node.maintenance { (button("End maintenance", "MaintainNode?maintenance=false")) }
                 @else { (button("Begin maintenance", "MaintainNode?maintenance=true")) }
             }
-            p.faint { "A cordoned node gets no new machines. Draining also moves its machines away. In maintenance it may be off." }
+            p.faint { "A cordoned node gets no new machines. Draining also moves its machines and volumes away. In maintenance it may be off." }
         }
         (facts(&[
             ("Address", node.address.clone()),
@@ -107,7 +112,11 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("CPU models", node.cpu_models.join(", ")),
             ("Machine types", node.machine_types.join(", ")),
         ]))
-        h2 { "Machines on it" }
+        @if !node.storage_pools.is_empty() {
+            h2 { "Storage pools" }
+            (pools::access("Storage pool", &node.storage_pools, |row| (format!("/storage-pools/{}", row.storage_pool), row.storage_pool.clone())))
+        }
+        h2 { "Machines " @if node.volumes > 0 { "and volumes " } "on it" }
         (machines(&node, &drain.left, ROWS))
     };
     Ok(Page::new(&node.name, body).watching(&node.id).command(&format!("node show {}", node.name)))
@@ -146,6 +155,7 @@ pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
 
 pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let proto::ListSettingsReply { settings, text_settings } = visit.read("ListSettings", visit.listing()).await?;
+    let pools = pools::choices(&pools::all(visit).await?);
     let rows = html! { @for row in &settings {
         @let form = Form::new(visit, &row.name);
         @let field = form.text("value", &row.name, &count(row.value), &format!("{} to {}", row.min, row.max));
@@ -157,7 +167,11 @@ pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
         }
     } @for row in &text_settings {
         @let form = Form::new(visit, &row.name);
-        @let field = form.text("value", &row.name, &row.value, "auto, or a name from a node's page");
+        @let field = if row.name == api::STORAGE_POOL {
+            form.choice("value", &row.name, &row.value, pools.clone())
+        } else {
+            form.text("value", &row.name, &row.value, "auto, or a name from a node's page")
+        };
         tr {
             td { code { (row.name) } small { (row.about) } }
             td.number { (row.value) }

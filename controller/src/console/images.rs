@@ -26,8 +26,13 @@ pub(super) async fn fitting(
     Ok((images, next))
 }
 
+/// Returns whether the image is a backup or a snapshot of a machine, or a backup of a volume.
+pub(super) fn is_backup(image: &proto::Image) -> bool {
+    !image.backup_of.is_empty() || !image.backup_of_volume.is_empty()
+}
+
 pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let (images, next) = fitting(visit, ROWS, |image| image.backup_of.is_empty()).await?;
+    let (images, next) = fitting(visit, ROWS, |image| !is_backup(image)).await?;
     let rows = html! { @for image in &images {
         tr id=(image.id) {
             td { (image.name) (owner(visit, &image.tenant)) }
@@ -77,17 +82,20 @@ fn download(image: &proto::Image) -> Markup {
 }
 
 pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let fits =
-        |image: &proto::Image| !image.backup_of.is_empty() && ["", &image.backup_of].contains(&visit.asked("of"));
+    let of = visit.asked("of");
+    let fits = |image: &proto::Image| is_backup(image) && ["", &image.backup_of, &image.backup_of_volume].contains(&of);
     let (backups, next) = fitting(visit, ROWS, fits).await?;
     // Backups outlive their machine.
-    let vm = if visit.asked("of").is_empty() { None } else { vms::get(visit, visit.asked("of")).await.ok() };
+    let vm = if of.is_empty() { None } else { vms::get(visit, of).await.ok() };
+    // A machine with a root volume cannot be reverted.
+    let revertible = vm.as_ref().filter(|vm| vm.root_volume().is_none());
     let rows = html! { @for backup in &backups {
         tr id=(backup.id) {
             td { (backup.name) (owner(visit, &backup.tenant)) }
             td {
                 @if backup.snapshot { "snapshot" } @else { "backup" }
                 @if !backup.backup_of_name.is_empty() { " of " (backup.backup_of_name) }
+                @if !backup.backup_of_volume.is_empty() { " of volume " (backup.backup_of_volume_name) }
                 @if backup.has_memory { small { "with memory" } }
             }
             td { (time(backup.taken_at_millis)) }
@@ -100,17 +108,22 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 @else { "never" }
             }
             td { @if visit.may_change() { .row {
-                a.button href={ "/vms/new?tenant=" (backup.tenant) "&image=" (backup.name) "&like=" (backup.backup_of) } { "Restore as new" span.unseen { " " (backup.name) } }
+                @let restore = if backup.backup_of.is_empty() {
+                    format!("/volumes/new?tenant={}&image={}", backup.tenant, backup.id)
+                } else {
+                    format!("/vms/new?tenant={}&image={}&like={}", backup.tenant, backup.name, backup.backup_of)
+                };
+                a.button href=(restore) { "Restore as new" span.unseen { " " (backup.name) } }
                 @if backup.parent.is_empty() { (download(backup)) }
-                (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}", backup.id)))
-                @if backup.snapshot { (revert(visit, backup, vm.as_ref())) }
+                @if !backup.backup_of.is_empty() { (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}", backup.id))) }
+                @if backup.snapshot { (revert(visit, backup, revertible)) }
                 (form::delete(visit, &backup.id, &backup.name, &format!("DeleteImage?name={}", backup.id)))
             } } }
         }
     } };
     let body = html! {
-        p { "Back a machine up on its own page. A rehearsal boots a backup without a network, to see that it works." }
-        @if let Some(vm) = vm.as_ref().filter(|_| visit.may_change() && backups.iter().any(|backup| backup.snapshot)) {
+        p { "Back a machine or a volume up on its own page. A rehearsal boots a machine's backup without a network, to see that it works." }
+        @if let Some(vm) = revertible.filter(|_| visit.may_change() && backups.iter().any(|backup| backup.snapshot)) {
             (vm_settings::power(vm, "A machine is reverted to a snapshot while it is stopped."))
         }
         (table("backups", &["Name", "Kind", "Taken", ">Size", "Health", "Copies on", "Rehearsed", "Actions"], rows))

@@ -17,6 +17,7 @@ macro_rules! pages {
 const PAGES: &[(&str, &str, &str)] = pages! {
     "" => "concepts/health.md",
     "vms" => "using/machines.md",
+    "volumes" => "using/volumes.md",
     "images" => "using/images.md",
     "backups" => "using/backups.md",
     "networks" => "using/networks.md",
@@ -29,6 +30,7 @@ const PAGES: &[(&str, &str, &str)] = pages! {
     "api" => "using/http-api.md",
     "terminal" => "using/client.md",
     "nodes" => "operating/hosts.md",
+    "storage-pools" => "operating/ceph.md",
     "tenants" => "operating/tenants.md",
     "quorum" => "operating/controllers.md",
     "settings" => "reference/settings.md",

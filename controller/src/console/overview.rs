@@ -100,6 +100,8 @@ fn alert(visit: &Visit, alert: &proto::Alert) -> Markup {
     let place = match id.split_once('-').map(|(prefix, _)| prefix) {
         Some("vm") => format!("/vms/{id}"),
         Some("node") => format!("/nodes/{id}"),
+        Some("vol") => format!("/volumes/{id}"),
+        Some("pool") => format!("/storage-pools/{id}"),
         Some("lb") => format!("/load-balancers/{id}"),
         Some("net") => "/networks".into(),
         Some("img") if alert.kind.starts_with("backup") => "/backups".into(),

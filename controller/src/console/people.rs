@@ -32,7 +32,14 @@ pub(super) async fn activity(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Activity", body).command("audit list"))
 }
 
-pub(super) fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
+/// Draws the newest changes of one thing.
+pub(super) async fn recent(visit: &Visit<'_>, tenant: &str, id: &str) -> Result<Markup, ApiError> {
+    let asked = proto::ListAuditRequest { tenant: tenant.into(), on: id.into(), limit: 10, ..Default::default() };
+    let history: proto::ListAuditReply = visit.read("ListAudit", asked).await?;
+    Ok(records(visit, &history.records))
+}
+
+fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
     let rows = html! { @for record in records {
         tr id={ "record-" (record.index) } {
             td { (time(record.at_millis)) }

@@ -6,7 +6,9 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
+    pools,
     vms::{self, CHOICES, START, STOP},
+    volumes,
     widget::table,
 };
 
@@ -18,21 +20,23 @@ pub(super) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
     let ask = |after, limit| proto::ListRequest { tenant: vm.tenant.clone(), after, limit, consistency: None };
     let split = |page: proto::ListNetworksReply| (page.networks, page.next);
     let (networks, _) = visit.rows("ListNetworks", CHOICES, ask, split).await?;
+    let pools = pools::all(visit).await?;
     let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
     let is_at_rest = vm.node.is_empty() || ["stopped", "failed"].contains(&vm.status.as_str());
     let body = html! {
         p { a href=(visit.link(&format!("/vms/{}", vm.id))) { "Back to " (vm.name) } }
-        (power(&vm, "Hardware, disks and network cards change while the machine is stopped."))
+        (power(&vm, "Hardware, network cards and its own disks change while the machine is stopped; volumes at any time."))
         (general(visit, &vm, &it, vms::flavors(visit).await?))
         @if is_at_rest { (hardware(visit, &vm, &it)) }
         (protection(&vm))
         h2 { "Disks" }
         (disks(visit, &vm, &it, is_at_rest))
+        (move_disk(visit, &vm, &it, &pools))
         (disk_limit(visit, &vm, &it))
         h2 { "Network cards" }
         (cards(visit, &vm, &it, is_at_rest, &networks))
     };
-    Ok(Page::new(&format!("{}: settings", vm.name), body).watching(&vm.id).command("vm --help"))
+    Ok(Page::new(&format!("{}: settings", vm.name), body).watching(&vms::watched(&vm)).command("vm --help"))
 }
 
 /// Draws the machine's status and the button that stops or starts it, for pages whose forms need it stopped.
@@ -42,7 +46,7 @@ pub(super) fn power(vm: &proto::Vm, why: &str) -> Markup {
         .row.aside {
             span { (vms::state(vm)) }
             @match vm.status.as_str() {
-                "running" | "suspended" => (button("Stop", STOP)),
+                "running" | "suspended" | "interrupted" => (button("Stop", STOP)),
                 "stopped" => (button("Start", START)),
                 _ => {},
             }
@@ -112,7 +116,10 @@ fn disks(visit: &Visit, vm: &proto::Vm, it: &str, is_at_rest: bool) -> Markup {
     };
     let rows = html! {
         tr #root-disk {
-            td { "Root disk" }
+            td {
+                "Root disk"
+                @if let Some(root) = vm.root_volume() { small { "volume " (volumes::link(visit, &root.id, &root.name)) " in " (root.storage_pool) } }
+            }
             td.number { (size_text(vm.disk_bytes)) }
             @if is_at_rest { td { (grow("root", "the root disk", "disk_bytes", &format!("SetVm?{it}"))) } }
         }
@@ -138,6 +145,28 @@ fn disks(visit: &Visit, vm: &proto::Vm, it: &str, is_at_rest: bool) -> Markup {
     html! {
         (table("disks", &["Disk", ">Size", "Actions"][..2 + usize::from(is_at_rest)], rows))
         @if is_at_rest { (add.folded("Add a data disk", fields, "Add disk", &format!("AddVmDisk?{it}"))) }
+    }
+}
+
+/// Draws the form that moves the root disk, if the cloud has another storage pool.
+fn move_disk(visit: &Visit, vm: &proto::Vm, it: &str, pools: &[proto::StoragePool]) -> Markup {
+    let mut others = pools::choices(pools);
+    others.retain(|(name, _)| *name != vm.storage_pool);
+    let form = Form::new(visit, "move-disk");
+    html! {
+        @if !vm.moves_disk_to.is_empty() {
+            p { "Its root disk is being moved to storage pool " (vm.moves_disk_to) "." }
+        } @else if !others.is_empty() && vm.status == "stopped" {
+            @let fields = html! {
+                (form.choice("storage_pool", "Storage pool", "", others))
+                p { "The disk is copied by way of a backup, which is billed, and cannot be deleted while the machine is made from it." }
+                @if vm.has_own_disks() { p { "Its present disks on the node are set aside, and count against the quota until you delete them." } }
+                @if vm.recovery == "available" && !vm.disposable { p { "In the pool local its recovery becomes restart-in-place." } }
+            };
+            (form.folded("Move the root disk", fields, "Move", &format!("MoveVmDisk?{it}")))
+        } @else if !others.is_empty() {
+            p.faint { "While it is stopped, its root disk can move to another storage pool." }
+        }
     }
 }
 

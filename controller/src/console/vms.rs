@@ -7,25 +7,25 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
-    frame, images, people,
+    frame, images, people, pools,
     visit::ROWS,
-    vm_settings,
-    widget::{facts, money, owner, pager, remedy, status_with, table, time},
+    vm_settings, volumes,
+    widget::{facts, filters, monthly, owner, pager, progress, remedy, status_with, table, time},
 };
 use crate::http::Body;
 
 /// Limits the images and networks that a form offers.
 pub(super) const CHOICES: usize = 500;
-const HOURS_A_MONTH: i128 = 730;
 pub(super) const START: &str = "SetVmPower?wanted=running";
 pub(super) const STOP: &str = "SetVmPower?wanted=stopped";
 const REBOOT: &str = "RebootVm?";
 const BACK_UP: &str = "BackUpVm?full=false";
 const MIGRATE: &str = "MigrateVm?to=";
-const RECOVERIES: [(&str, &str); 4] = [
+const RECOVERIES: [(&str, &str); 5] = [
+    ("", "default: available if all its disks are in Ceph, else restart-in-place"),
     ("restart-in-place", "restart-in-place: waits for its node"),
-    ("exclusive", "exclusive: made elsewhere from its backup; never two run"),
-    ("available", "available: made elsewhere from its backup; two may run"),
+    ("exclusive", "exclusive: goes elsewhere, from Ceph or its backup; never two run"),
+    ("available", "available: goes elsewhere, from Ceph or its backup; two may run"),
     ("none", "none: stays off"),
 ];
 
@@ -61,11 +61,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 a.tab href=(visit.here_with("status", word)) aria-current=[(asked.status == word).then_some("true")] { (text) }
             }
         }
-        @for (name, label, value) in [("text", "with", &asked.text), ("node", "on node", &asked.node), ("image", "made from", &asked.image)] {
-            @if !value.is_empty() {
-                p { "Only machines " (label) " '" (value) "'. " a href=(visit.here_with(name, "")) { "Remove this filter" } }
-            }
-        }
+        (filters(visit, "machines", &[("text", "with", &asked.text), ("node", "on node", &asked.node), ("image", "made from", &asked.image)]))
         (Form::new(visit, "ticked").around(html! {
             (table("machines", &titles[..6 + usize::from(visit.may_change())], rows))
             @if visit.may_change() && !vms.is_empty() {
@@ -88,9 +84,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
 pub(super) fn state(vm: &proto::Vm) -> Markup {
     html! {
         (status_with(&vm.status, vm.health.as_ref()))
-        @if let Some(progress) = &vm.progress {
-            progress max="100" value=(progress.percent) aria-label=(progress.step) {} small { (progress.step) }
-        }
+        (progress(vm.progress.as_ref()))
         @if !vm.health.as_ref().is_some_and(|health| health.reason.contains(&vm.reason)) { small { (vm.reason) } }
     }
 }
@@ -102,17 +96,22 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let name = like.as_ref().map(|vm| format!("{}-restored", vm.name)).unwrap_or_default();
     let like = like.unwrap_or_default();
     let (images, _) =
-        images::fitting(visit, CHOICES, |image| image.backup_of.is_empty() || image.name == visit.asked("image"))
+        images::fitting(visit, CHOICES, |image| !images::is_backup(image) || image.name == visit.asked("image"))
             .await?;
     let (networks, _) =
         visit.list("ListNetworks", CHOICES, |page: proto::ListNetworksReply| (page.networks, page.next)).await?;
     let flavors = flavors(visit).await?;
+    let pools = pools::all(visit).await?;
+    let pool = pools.iter().find(|pool| pool.name == like.storage_pool).or(pools.iter().find(|pool| pool.is_default));
     let form = Form::new(visit, "new");
     let fields = html! {
         (form.tenant())
         (form.text("name", "Name", &name, "Lower-case letters, digits and dashes. It becomes the host name."))
         (form.choice("image", "Image", visit.asked("image"), images.iter().map(|row| (&row.name, &row.name))))
         (form.choice("flavor", "Flavor", &like.flavor, flavors))
+        @if pools.len() > 1 {
+            (form.choice("storage_pool", "Storage pool of its root disk", pool.map_or("", |pool| &pool.name), pools::choices(&pools)))
+        }
         @let network = like.nics.first().map_or("", |nic| &nic.network);
         (form.choice("network", "Network", network, networks.iter().map(|row| (&row.name, format!("{} ({})", row.name, row.range)))))
         (form.lines("ssh_keys", "SSH keys", "Public keys, one a line."))
@@ -120,6 +119,10 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
             summary { "More" }
             (form.text("security_groups", "Security groups", &like.security_groups.join(", "), "Names, by commas. Empty: the group 'default'."))
             (form.lines("user_data", "User data", "For cloud-init."))
+            (form.text("volumes", "Volumes", "", "Names of detached volumes, by commas."))
+            @if pools.len() > 1 {
+                (form.choice("keep_root", "A root disk in Ceph", "", [("false", "is deleted with the machine"), ("true", "stays as a volume")]))
+            }
             (form.text("anti_affinity_group", "Anti-affinity group", "", "A name of your choice. Machines with the same one never share a node."))
             (form.text("affinity_group", "Affinity group", "", "A name of your choice. Machines with the same one share a node."))
             (form.text("node_label", "Node label", &like.node_label, "It runs only on nodes with this label. Empty: on any."))
@@ -152,7 +155,7 @@ pub(super) async fn flavors(visit: &Visit<'_>) -> Result<Vec<(String, String)>, 
     let proto::ListFlavorsReply { mut flavors } = visit.read("ListFlavors", visit.listing()).await?;
     flavors.sort_by_key(|flavor| flavor.weight_milli);
     let text = |row: &proto::Flavor| {
-        let month = money(i128::from(row.nano_per_hour) * HOURS_A_MONTH);
+        let month = monthly(row.nano_per_hour);
         format!("{}: {} vCPU, {}, costs {month} a month", row.name, row.vcpus, size_text(row.memory_bytes))
     };
     Ok(flavors.iter().map(|row| (row.name.clone(), text(row))).collect())
@@ -164,11 +167,11 @@ pub(super) async fn get(visit: &Visit<'_>, vm: &str) -> Result<proto::Vm, ApiErr
 
 pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> {
     let vm = get(visit, vm).await?;
-    let asked =
-        proto::ListAuditRequest { tenant: vm.tenant.clone(), on: vm.id.clone(), limit: 10, ..Default::default() };
-    let history: proto::ListAuditReply = visit.read("ListAudit", asked).await?;
+    let history = people::recent(visit, &vm.tenant, &vm.id).await?;
     let backups = vm.backups.clone().unwrap_or_default();
     let safe = match backups.safe_at_millis {
+        0 if vm.loses_nothing => "none: its data is only in Ceph".into(),
+        0 if vm.volumes.iter().any(|volume| !volume.local) => "none: its local disks are on one host only".into(),
         0 => "none: its data is on one host only".into(),
         at => format!("of {}", time(at)),
     };
@@ -186,6 +189,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
             ("Floating IP", vm.floating_ip.clone()),
             ("Security groups", if vm.security_groups.is_empty() { "none: it lets nothing in".into() } else { vm.security_groups.join(", ") }),
             ("Flavor", format!("{}: {} vCPU, {} of memory, {} of disk", vm.flavor, vm.vcpus, size_text(vm.memory_bytes), size_text(vm.disk_bytes))),
+            ("Root disk", root_disk(&vm)),
             ("Data disks", api::proto::DataDisk::list_text(&vm.data_disks)),
             ("Former disks", former_disks(&vm.set_aside)),
             ("Disk limit", vm.disk_limit().to_string()),
@@ -199,6 +203,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
             ("Anti-affinity group", vm.anti_affinity_group.clone()),
             ("Last move failed", vm.move_failure.clone()),
             ("Recovery", if vm.priority == 0 { vm.recovery.clone() } else { format!("{}, priority {}", vm.recovery, vm.priority) }),
+            ("Data loss window", if vm.loses_nothing { "none: all its disks are in Ceph" } else { "" }.into()),
             ("Protection", if vm.protected { "it cannot be deleted" } else { "" }.into()),
             ("Safe backup", if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") }),
             ("Last backup failed", backups.reason.clone()),
@@ -211,10 +216,21 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
             a href={ "/activity?tenant=" (vm.tenant) "&on=" (vm.id) } { "Its whole history" }
         }
         @if visit.may_change() { (changes(visit, &vm)) }
+        (volumes::of_machine(visit, &vm))
         h2 { "Recent changes" }
-        (people::records(visit, &history.records))
+        (history)
     };
-    Ok(Page::new(&vm.name, body).watching(&vm.id).command(&format!("vm show {}", vm.name)))
+    Ok(Page::new(&vm.name, body).watching(&watched(&vm)).command(&format!("vm show {}", vm.name)))
+}
+
+/// Returns the ids whose changes show on a machine's pages.
+pub(super) fn watched(vm: &proto::Vm) -> String {
+    vm.volumes.iter().fold(vm.id.clone(), |ids, volume| ids + " " + &volume.id)
+}
+
+fn root_disk(vm: &proto::Vm) -> String {
+    let place = format!("in storage pool {}", vm.storage_pool);
+    if vm.moves_disk_to.is_empty() { place } else { format!("{place}; it is being moved to {}", vm.moves_disk_to) }
 }
 
 fn former_disks(disks: &[proto::FormerDisk]) -> String {
@@ -226,7 +242,7 @@ fn former_disks(disks: &[proto::FormerDisk]) -> String {
 fn buttons(visit: &Visit, vm: &proto::Vm) -> Markup {
     let mut all = vec![
         (if vm.status == "suspended" { "Resume" } else { "Start" }, START, &["stopped", "failed", "suspended"][..]),
-        ("Stop", STOP, &["running", "suspended"]),
+        ("Stop", STOP, &["running", "suspended", "interrupted"]),
         ("Reboot", REBOOT, &["running"]),
         ("Suspend", "SetVmPower?wanted=suspended", &["running"]),
         ("Back up", BACK_UP, &["running", "stopped", "suspended"]),
@@ -255,12 +271,17 @@ fn changes(visit: &Visit, vm: &proto::Vm) -> Markup {
     let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
     let [login, snapshot] = ["password", "snapshot"].map(|id| Form::new(visit, id));
     let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
-    let name = snapshot.text(
-        "name",
-        "Snapshot name",
-        "",
-        "It stays until you delete it, and you can revert the machine to it.",
-    );
+    let about = match vm.root_volume() {
+        Some(_) => "It stays until you delete it, and you can restore it as a new machine.",
+        None => "It stays until you delete it, and you can revert the machine to it.",
+    };
+    let name = snapshot.text("name", "Snapshot name", "", about);
+    let loss = match vm.root_volume() {
+        Some(root) if root.ends_with_vm => "This cannot be undone. Its root volume is deleted too; other volumes stay.",
+        _ if vm.volumes.is_empty() => "This cannot be undone.",
+        _ => "This cannot be undone. Its volumes stay, and are still billed.",
+    };
+    let deletion = Form::new(visit, &format!("delete-{}", vm.id));
     html! {
         (login.folded("Set a password", user, "Make password", &format!("SetVmPassword?{it}")))
         (snapshot.folded("Take a snapshot", name, "Take snapshot", &format!("CopyVmDisk?{it}&kind=snapshot")))
@@ -270,7 +291,7 @@ fn changes(visit: &Visit, vm: &proto::Vm) -> Markup {
                 .confirmed("Delete former disks", &vm.name, warning, "Delete them", &format!("DeleteVmSetAside?{it}")))
         }
         @if vm.protected { (vm_settings::protection(vm)) }
-        @else { (form::delete(visit, &vm.id, &vm.name, &format!("DeleteVm?{it}&_then=/vms"))) }
+        @else { (deletion.confirmed("Delete", &vm.name, loss, &format!("Delete {}", vm.name), &format!("DeleteVm?{it}&_then=/vms"))) }
     }
 }
 

@@ -5,6 +5,8 @@ use maud::{Markup, html};
 
 use super::Visit;
 
+const HOURS_A_MONTH: i128 = 730;
+
 /// Renders a table with a column for each title. A title that begins with `>` marks a numeric column.
 pub(super) fn table(name: &str, titles: &[&str], rows: Markup) -> Markup {
     html! {
@@ -28,6 +30,13 @@ pub(super) fn pager(visit: &Visit, next: &str) -> Markup {
     }
 }
 
+/// Names each filter of a list that is in force, with a link that removes it. A filter is its query parameter, a label and its value.
+pub(super) fn filters(visit: &Visit, things: &str, all: &[(&str, &str, &String)]) -> Markup {
+    html! { @for (name, label, value) in all { @if !value.is_empty() {
+        p { "Only " (things) " " (label) " '" (value) "'. " a href=(visit.here_with(name, "")) { "Remove this filter" } }
+    } } }
+}
+
 /// Draws names and values; those without a value are left out.
 pub(super) fn facts(pairs: &[(&str, String)]) -> Markup {
     html! { dl.facts { @for (name, value) in pairs { @if !value.is_empty() { dt { (name) } dd { (value) } } } } }
@@ -40,10 +49,9 @@ pub(super) fn status(word: &str) -> Markup {
 
 fn colour(word: &str) -> &'static str {
     match word {
-        "running" | "up" | "in" | "active" | "leader" | "voter" | "ok" => "good",
-        "failed" | "lost" | "interrupted" | "out" | "fail-open" | "unreachable" | "silent" | "agent-away" | "down" => {
-            "bad"
-        }
+        "running" | "up" | "in" | "active" | "leader" | "voter" | "ok" | "ready" | "attached" => "good",
+        "failed" | "lost" | "interrupted" | "out" | "fail-open" | "unreachable" | "silent" | "agent-away" | "down"
+        | "lacking" => "bad",
         "stopped" | "suspended" | "off" => "rest",
         _ => "busy",
     }
@@ -59,6 +67,11 @@ pub(super) fn health(health: &Option<proto::Health>) -> Markup {
 pub(super) fn status_with(word: &str, health: Option<&proto::Health>) -> Markup {
     let Some(health) = health else { return status(word) };
     html! { span.status.(colour(&health.state)) { (word) } @if !health.reason.is_empty() { small { (health.reason) } } }
+}
+
+/// Draws how far a step has come. While a page has such a bar, its script refreshes it twice a second.
+pub(super) fn progress(of: Option<&proto::Progress>) -> Markup {
+    html! { @if let Some(of) = of { progress max="100" value=(of.percent) aria-label=(of.step) {} small { (of.step) } } }
 }
 
 /// Draws what to do about a thing's health, if anything.
@@ -91,6 +104,11 @@ pub(super) fn time(millis: u64) -> String {
 /// Formats an amount of nano-units with at most four decimals, rounded half up.
 pub(super) fn money(nano: impl Into<i128>) -> String {
     decimal((nano.into() + 50_000) / 100_000, 4, 2)
+}
+
+/// Formats what a month costs.
+pub(super) fn monthly(nano_per_hour: u64) -> String {
+    money(i128::from(nano_per_hour) * HOURS_A_MONTH)
 }
 
 /// Turns a message of the API into a sentence.

@@ -16,8 +16,10 @@ mod judges;
 mod pages;
 mod sign_on;
 mod tasks;
+mod volumes;
 
 pub use tasks::twelve_tasks;
+pub use volumes::volume_tasks;
 
 const MACHINE: &str = "--image debian-13 --flavor tiny --network blue";
 const NO_BROWSER: &str = "the packages chromium and chromium-driver are not installed";
@@ -28,6 +30,11 @@ pub fn lines() -> Vec<Line> {
             what: "Twelve tasks in the web console, by role and visible name",
             bar: "each is finished within its steps",
             attempt: || async { twelve_tasks() }.boxed_local(),
+        },
+        Line {
+            what: "Volumes and storage pools in the web console",
+            bar: "each form does what it says, and the pages follow by themselves",
+            attempt: || async { volume_tasks() }.boxed_local(),
         },
         Line {
             what: "The web console with 20,000 machines",

@@ -7,14 +7,16 @@ use std::{
 };
 
 use serde_json::json;
-use testkit::up::Up;
+use testkit::{simulated_pool::SimulatedCeph, up::Up};
 
 use super::{Desk, MACHINE, NO_BROWSER, Seen};
 
 const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const PAGES: &str = "/login / /vms /vms/new /vms/web /vms/web/console /vms/web/screen /images /backups /networks /security-groups \
     /floating-ips /load-balancers /load-balancers/shop /bill /bill/invoice-1 /activity /access /api/images /nodes /nodes/node-1 \
-    /tenants /quorum /settings /vms/spare /vms/spare/settings /backups?of=vm-1 /vms?text=web";
+    /tenants /quorum /settings /vms/spare /vms/spare/settings /backups?of=vm-1 /vms?text=web \
+    /volumes /volumes/new /volumes/db /volumes/scratch /storage-pools /storage-pools/fast /storage-pools/local /vms/pooled \
+    /vms/pooled/settings";
 
 /// Returns the folder of a tool, which is installed at its first use.
 pub(super) fn tool(name: &str) -> Result<PathBuf, String> {
@@ -28,8 +30,13 @@ pub(super) fn axe() -> Result<Seen, String> {
     let axe = fs::read_to_string(tool("axe-core")?.join("node_modules/axe-core/axe.min.js")).expect("axe-core has it");
     let Desk { browser, up, link, address } = &Desk::new().ok_or(NO_BROWSER)?;
     furnish(up);
+    super::volumes::ceph_of(up, 2);
+    let (fsid, pool) = (SimulatedCeph::FSID, SimulatedCeph::POOL);
     let lines = format!(
-        "snapshot create web before --wait; network create green --range 10.1.0.0/24; node label node-1 ssd; \
+        "storage-pool create fast --fsid {fsid} --ceph-pool {pool} --size 1TiB --wait; volume create scratch 1G --wait; \
+         volume create db 1G --storage-pool fast --wait; vm create pooled {MACHINE} --storage-pool fast --volume db --wait; \
+         volume snapshot create db first --wait; volume backup db --wait; vm stop pooled --wait; \
+         snapshot create web before --wait; network create green --range 10.1.0.0/24; node label node-1 ssd; \
          vm create spare {MACHINE} --node-label ssd --wait; vm stop spare --wait; vm add-disk spare logs 1G; node drain node-1 --no-wait"
     );
     lines.split("; ").for_each(|line| drop(up.typed(line)));

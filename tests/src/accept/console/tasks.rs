@@ -49,7 +49,7 @@ impl Desk {
     }
 
     /// Unfolds a form, fills it in, and sends it.
-    fn fill(&self, fold: &str, fields: &[(&str, &str)], button: &str) {
+    pub(super) fn fill(&self, fold: &str, fields: &[(&str, &str)], button: &str) {
         self.browser.click(FOLD, fold);
         fields.iter().for_each(|(name, text)| self.browser.keys("textbox", name, text));
         self.browser.click("button", button);

@@ -1,0 +1,183 @@
+//! Operators' pages for storage pools, and the choice of a pool in other pages' forms.
+
+use api::{error::ApiError, proto, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    visit::ROWS,
+    widget::{count, facts, health, monthly, remedy, share, status, table, time},
+};
+
+const WEIGHT: &str = "Weight of one GiB";
+
+/// Reads all pools, `local` first. They are one page, which tenants may read too.
+pub(super) async fn all(visit: &Visit<'_>) -> Result<Vec<proto::StoragePool>, ApiError> {
+    let reply: proto::ListStoragePoolsReply = visit.read("ListStoragePools", proto::ListRequest::default()).await?;
+    Ok(reply.storage_pools)
+}
+
+/// Returns the name of each pool that takes new volumes, and a text with its kind and price.
+pub(super) fn choices(pools: &[proto::StoragePool]) -> Vec<(String, String)> {
+    let text = |pool: &proto::StoragePool| {
+        let place = if is_ceph(pool) { "in Ceph" } else { "on one node" };
+        format!("{}: {place}, a GiB costs {} a month", pool.name, monthly(pool.nano_per_gib_hour))
+    };
+    pools.iter().filter(|pool| !pool.closed).map(|pool| (pool.name.clone(), text(pool))).collect()
+}
+
+fn is_ceph(pool: &proto::StoragePool) -> bool {
+    pool.kind == "ceph"
+}
+
+fn marks(pool: &proto::StoragePool) -> String {
+    let marks = [(pool.is_default, "default"), (pool.closed, "closed")];
+    marks.into_iter().filter_map(|(is, word)| is.then_some(word)).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    if !visit.sees_all() {
+        return Err(ApiError::forbidden("this page needs the role operator or auditor"));
+    }
+    let pools = all(visit).await?;
+    let rows = html! { @for pool in &pools {
+        tr id=(pool.id) {
+            td { a href=(visit.link(&format!("/storage-pools/{}", pool.id))) { (pool.name) } small { (marks(pool)) } }
+            td { (health(&pool.health)) }
+            td.number { (pool.volumes) }
+            td { (share("Promised", pool.promised_bytes, if is_ceph(pool) { pool.size_bytes } else { u64::MAX }, size_text)) }
+            td { @if pool.total_bytes > 0 { (share("Used in Ceph", pool.used_bytes, pool.total_bytes, size_text)) } }
+            td.number { (pool.usable_nodes) }
+        }
+    } };
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.text("name", "Name", "", "Each host needs Ceph's configuration and key in pools/NAME/ of its agent's directory."))
+        (form.text("fsid", "Ceph's fsid", "", "As 'ceph fsid' prints it."))
+        (form.text("ceph_pool", "Ceph pool", "", "The name of an RBD pool in that Ceph."))
+        (form.text("size_bytes", "Size", "", "Such as 20TiB. It limits the sizes of all volumes and snapshots together."))
+        (form.text("weight_milli", WEIGHT, "", "In thousandths. Empty: that of the pool local."))
+    };
+    let body = html! {
+        @if visit.is_operator() { (form.folded("New storage pool", fields, "Create storage pool", "CreateStoragePool?_then=/storage-pools/{id}")) }
+        (table("storage pools", &["Name", "Health", ">Volumes", "Promised", "Used in Ceph", ">Usable on nodes"], rows))
+    };
+    Ok(Page::new("Storage pools", body).watching("storage-pool").command("storage-pool list"))
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let asked = proto::NamedRef { name: name.into(), ..Default::default() };
+    let pool: proto::StoragePool = visit.read("GetStoragePool", asked).await?;
+    let of_ceph = |text: String| if is_ceph(&pool) { text } else { String::new() };
+    let used = match pool.total_bytes {
+        0 => format!("not known; {}", pool.fill),
+        total => format!("{} of {}; {}", size_text(pool.used_bytes), size_text(total), pool.fill),
+    };
+    let body = html! {
+        p { (health(&pool.health)) small { (marks(&pool)) } }
+        (remedy(pool.health.as_ref()))
+        (facts(&[
+            ("Kind", if is_ceph(&pool) { "Ceph RBD" } else { "built in: files on the nodes' own disks" }.into()),
+            ("Ceph's fsid", pool.fsid.clone()),
+            ("Ceph pool", pool.ceph_pool.clone()),
+            ("Volumes", count(pool.volumes)),
+            ("Promised", size_text(pool.promised_bytes) + &of_ceph(format!(" of {}", size_text(pool.size_bytes)))),
+            ("Used in Ceph", of_ceph(used)),
+            (WEIGHT, format!("{} thousandths, which cost {} a month", pool.weight_milli, monthly(pool.nano_per_gib_hour))),
+            ("Created", of_ceph(format!("{} as {}", time(pool.created_at_millis), pool.id))),
+        ]))
+        p { a href={ "/volumes?pool=" (pool.name) } { "Its volumes" } }
+        @if visit.is_operator() { (changes(visit, &pool)) }
+        @if is_ceph(&pool) {
+            h2 { "Access of the nodes" }
+            (access("Node", &pool.access, |row| (format!("/nodes/{}", row.node), row.node.clone())))
+            h2 { "Unknown images" }
+            (unknown_images(&pool))
+        }
+    };
+    Ok(Page::new(&pool.name, body).watching(&pool.id).command(&format!("storage-pool show {}", pool.name)))
+}
+
+fn changes(visit: &Visit, pool: &proto::StoragePool) -> Markup {
+    let (form, set) = (Form::new(visit, "set"), format!("SetStoragePool?name={}", pool.id));
+    let fields = html! {
+        (form.text("size_bytes", "Size", "", "Such as 20TiB. Empty: as it is."))
+        (form.text("weight_milli", WEIGHT, "", "In thousandths. Empty: as it is."))
+    };
+    let deletion = Form::new(visit, "delete");
+    let warning = "The cloud forgets the pool, which must have no volumes. Nothing is deleted in Ceph.";
+    html! {
+        .row.aside {
+            @if !pool.is_default && !pool.closed {
+                (form::button("Make default", &pool.name, &format!("SetTextSetting?name={}&value={}", api::STORAGE_POOL, pool.name)))
+            }
+            @if is_ceph(pool) {
+                (form::button(if pool.closed { "Open" } else { "Close" }, &pool.name, &format!("{set}&closed={}", !pool.closed)))
+                span.faint { "A closed pool takes no new volumes." }
+            }
+        }
+        @if is_ceph(pool) {
+            (form.folded("Change size or weight", fields, "Save", &set))
+            (deletion.confirmed("Delete", &pool.name, warning, &format!("Delete {}", pool.name), &format!("DeleteStoragePool?name={}&_then=/storage-pools", pool.id)))
+        }
+    }
+}
+
+/// Draws who can use what, faults first. `link` gives the address and the text of a row's first cell.
+pub(super) fn access(
+    title: &str,
+    all: &[proto::PoolAccess],
+    link: impl Fn(&proto::PoolAccess) -> (String, String),
+) -> Markup {
+    let mut all: Vec<_> = all.iter().collect();
+    all.sort_by_key(|row| (row.state != "lacking", row.state == "ok"));
+    let rows = html! { @for row in all.iter().take(ROWS) {
+        @let (address, name) = link(row);
+        tr {
+            td { a href=(address) { (name) } }
+            td { (status(&row.state)) small { (row.reason) } }
+            td { @if row.since_millis > 0 { (time(row.since_millis)) } }
+        }
+    } };
+    html! {
+        (table(&format!("{}s", title.to_lowercase()), &[title, "Access", "Since"], rows))
+        (more(all.len()))
+    }
+}
+
+fn unknown_images(pool: &proto::StoragePool) -> Markup {
+    let rows = html! { @for image in pool.unknown_images.iter().take(ROWS) { tr { td { code { (image) } } } } };
+    html! {
+        @if pool.unlisted.is_empty() {
+            p { "Images in Ceph that have this cloud's names, and belong to no volume. The cloud never deletes them." }
+            (table("unknown images", &["Image"], rows))
+            (more(pool.unknown_images.len()))
+        } @else {
+            p.notice { "The images are not listed: " (pool.unlisted) }
+        }
+    }
+}
+
+fn more(rows: usize) -> Markup {
+    html! { @if rows > ROWS { p { "And " (rows - ROWS) " more, which the command line shows." } } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_lacks_something_is_shown_among_any_number_and_its_text_stays_text() {
+        let mut all = vec![proto::PoolAccess { state: "ok".into(), ..Default::default() }; 2 * ROWS];
+        all.push(proto::PoolAccess { state: "lacking".into(), reason: "no <b>key</b>".into(), ..Default::default() });
+        let drawn = access("Node", &all, |row| (String::new(), row.node.clone())).0;
+        assert!(drawn.contains("no &lt;b&gt;key") && drawn.contains("And 51 more"), "{drawn}");
+    }
+
+    #[test]
+    fn images_that_could_not_be_listed_are_not_called_none() {
+        let drawn = unknown_images(&proto::StoragePool { unlisted: "no node answers".into(), ..Default::default() }).0;
+        assert!(drawn.contains("no node answers") && !drawn.contains("No unknown images"), "{drawn}");
+    }
+}

@@ -1,0 +1,248 @@
+//! Pages for volumes: the list, the creation form, a volume with its snapshots, and the volumes of a machine.
+
+use api::{error::ApiError, proto, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    images, people, pools,
+    visit::ROWS,
+    vms::{self, CHOICES},
+    widget::{facts, filters, owner, pager, progress, remedy, status, status_with, table, time},
+};
+
+const NAME_HINT: &str = "At most 20 lower-case letters, digits and dashes. The guest finds the disk by it.";
+const CREATE: &str = "CreateVolume?_then=/volumes/{id}";
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let [tenant, node, storage_pool] = ["tenant", "node", "pool"].map(|name| visit.asked(name).trim().to_owned());
+    let asked = proto::ListVolumesRequest { tenant, node, storage_pool, ..Default::default() };
+    let ask = |after, limit| proto::ListVolumesRequest { after, limit, ..asked.clone() };
+    let split = |page: proto::ListVolumesReply| (page.volumes, page.next);
+    let (volumes, next) = visit.rows("ListVolumes", ROWS, ask, split).await?;
+    let rows = html! { @for volume in &volumes {
+        tr id=(volume.id) {
+            td { (link(visit, &volume.id, &volume.name)) (owner(visit, &volume.tenant)) }
+            td { (state(volume)) }
+            td.number { (volume.size_text()) }
+            td { (volume.storage_pool) small { (volume.node) } }
+            td { (machine(visit, volume)) @if volume.root { small { "root disk" } } }
+            td.number { (volume.snapshots) }
+        }
+    } };
+    let body = html! {
+        @if visit.may_change() { p { a.button.primary href=(visit.link("/volumes/new")) { "New volume" } } }
+        (filters(visit, "volumes", &[("pool", "in storage pool", &asked.storage_pool), ("node", "on node", &asked.node)]))
+        (table("volumes", &["Name", "Status", ">Size", "Storage pool", "Machine", ">Snapshots"], rows))
+        (pager(visit, &next))
+    };
+    // New volumes appear at the end of the list, so only the last page watches all volumes.
+    let watched = if next.is_empty() { vec!["volume"] } else { volumes.iter().map(|row| row.id.as_str()).collect() };
+    Ok(Page::new("Volumes", body).watching(&watched.join(" ")).command("volume list"))
+}
+
+pub(super) fn link(visit: &Visit, id: &str, name: &str) -> Markup {
+    html! { a href=(visit.link(&format!("/volumes/{id}"))) { (name) } }
+}
+
+fn machine(visit: &Visit, volume: &proto::Volume) -> Markup {
+    html! { @if !volume.vm_id.is_empty() { a href=(visit.link(&format!("/vms/{}", volume.vm_id))) { (volume.vm) } } }
+}
+
+fn state(volume: &proto::Volume) -> Markup {
+    html! {
+        (status_with(&volume.status, volume.health.as_ref()))
+        (progress(volume.progress.as_ref()))
+        @if !volume.health.as_ref().is_some_and(|health| health.reason.contains(&volume.reason)) { small { (volume.reason) } }
+    }
+}
+
+/// The form for a new volume. The query may have the id of an `image`, such as a backup, or of a `snapshot`.
+pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (image, snapshot) = (visit.asked("image"), visit.asked("snapshot"));
+    let (images, _) = images::fitting(visit, CHOICES, |row| !images::is_backup(row) || row.id == image).await?;
+    let mut snapshots = match snapshot {
+        "" => snapshots(visit, visit.asked("tenant"), "").await?,
+        id => vec![visit.read::<proto::VolumeSnapshot>("GetVolumeSnapshot", visit.named(id)).await?],
+    };
+    snapshots.retain(|row| row.status == "ready");
+    let pools = pools::all(visit).await?;
+    let or_none = |rows: Vec<(String, String)>| [(String::new(), "None".to_owned())].into_iter().chain(rows);
+    let images = images.iter().map(|row| (row.id.clone(), format!("{} ({})", row.name, size_text(row.virtual_bytes))));
+    let snapshots = snapshots.iter().map(|row| (row.id.clone(), format!("{}, of {}", row.name, row.volume)));
+    let usual = pools.iter().find(|pool| pool.is_default).map_or("local", |pool| &pool.name);
+    let automatic = (String::new(), format!("default: {usual}, or the snapshot's pool"));
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.tenant())
+        (form.text("name", "Name", "", NAME_HINT))
+        (form.text("size_bytes", "Size", "", "Such as 100GiB. Empty: that of the image or the snapshot."))
+        (form.choice("from_image", "From an image", image, or_none(images.collect())))
+        (form.choice("from_snapshot", "From a snapshot", snapshot, or_none(snapshots.collect())))
+        (form.choice("storage_pool", "Storage pool", "", [automatic].into_iter().chain(pools::choices(&pools))))
+        p { button.primary name="_do" value=(CREATE) { "Create volume" } }
+    };
+    let body = html! { p { "Without an image or a snapshot the volume is empty." } (form.around(fields)) };
+    Ok(Page::new("New volume", body).watching("image volume-snapshot storage-pool").command("volume create NAME SIZE"))
+}
+
+/// Reads the snapshots of a volume, or of all volumes if `volume` is empty.
+async fn snapshots(visit: &Visit<'_>, tenant: &str, volume: &str) -> Result<Vec<proto::VolumeSnapshot>, ApiError> {
+    let asked =
+        proto::ListVolumeSnapshotsRequest { tenant: tenant.into(), volume: volume.into(), ..Default::default() };
+    let ask = |after, limit| proto::ListVolumeSnapshotsRequest { after, limit, ..asked.clone() };
+    let split = |page: proto::ListVolumeSnapshotsReply| (page.volume_snapshots, page.next);
+    Ok(visit.rows("ListVolumeSnapshots", CHOICES, ask, split).await?.0)
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let volume: proto::Volume = visit.read("GetVolume", visit.named(name)).await?;
+    let snapshots = snapshots(visit, &volume.tenant, &volume.id).await?;
+    let history = people::recent(visit, &volume.tenant, &volume.id).await?;
+    let is_attached = !volume.vm_id.is_empty();
+    let is_on_lost_node = is_attached && vms::get(visit, &volume.vm_id).await.is_ok_and(|vm| vm.status == "lost");
+    let may_change = visit.may_change() && volume.status != "deleting";
+    let is_whole = !["creating", "failed"].contains(&volume.status.as_str());
+    let body = html! {
+        p { (state(&volume)) }
+        (remedy(volume.health.as_ref()))
+        (details(&volume))
+        p.row {
+            @if is_attached { a href=(visit.link(&format!("/vms/{}", volume.vm_id))) { "Its machine " (volume.vm) } }
+            a href={ "/backups?tenant=" (volume.tenant) "&of=" (volume.id) } { "Its backups" }
+            a href={ "/bill?tenant=" (volume.tenant) "&of=" (volume.id) } { "Its cost" }
+            a href={ "/activity?tenant=" (volume.tenant) "&on=" (volume.id) } { "Its whole history" }
+        }
+        @if may_change {
+            @if is_whole { (form::button("Back up", &volume.name, &format!("BackUpVolume?name={}", volume.id))) }
+            (attachment(visit, &volume, is_on_lost_node))
+            @if is_whole { (changes(visit, &volume)) }
+            @if !is_attached && snapshots.iter().all(|row| row.status == "deleting") {
+                (form::delete(visit, &volume.id, &volume.name, &format!("DeleteVolume?name={}&_then=/volumes", volume.id)))
+            } @else {
+                p.faint { "It can be deleted when no machine has it, and it has no snapshots." }
+            }
+        }
+        h2 { "Snapshots" }
+        (snapshot_table(visit, &snapshots))
+        h2 { "Recent changes" }
+        (history)
+    };
+    let watched = format!("{} volume-snapshot", volume.id);
+    Ok(Page::new(&volume.name, body).watching(&watched).command(&format!("volume show {}", volume.name)))
+}
+
+fn details(volume: &proto::Volume) -> Markup {
+    let machine = match (volume.root, volume.ends_with_vm) {
+        (false, _) => volume.vm.clone(),
+        (true, false) => format!("{}, as its root disk; it stays when that is deleted", volume.vm),
+        (true, true) => format!("{}, as its root disk; it is deleted with that", volume.vm),
+    };
+    let newest = if volume.newest_backup.is_empty() { "none" } else { &volume.newest_backup };
+    let client = |it: &proto::CephClient| {
+        format!("{} on {}{}", it.address, it.node, if it.stale { " (being fenced)" } else { "" })
+    };
+    facts(&[
+        ("Size", volume.size_text()),
+        ("Storage pool", volume.storage_pool.clone()),
+        ("Node of its file", volume.node.clone()),
+        ("Machine", machine),
+        ("In the guest", volume.device.clone()),
+        ("Made from", volume.source.clone()),
+        ("Newest backup", if volume.backing_up { format!("{newest}; a backup is being made") } else { newest.into() }),
+        ("Last backup failed", volume.backup_reason.clone()),
+        ("Image in Ceph", volume.ceph_image.clone()),
+        ("Ceph clients", volume.clients.iter().map(client).collect::<Vec<_>>().join(", ")),
+        ("Created", format!("{} as {} of {}", time(volume.created_at_millis), volume.id, volume.tenant)),
+    ])
+}
+
+/// Draws the forms that give the volume to a machine, or take it away.
+fn attachment(visit: &Visit, volume: &proto::Volume, is_on_lost_node: bool) -> Markup {
+    let it = format!("name={}&tenant={}", volume.id, volume.tenant);
+    let [attach, detach, force] = ["attach", "detach", "force"].map(|id| Form::new(visit, id));
+    let is_free = volume.vm_id.is_empty();
+    // A guest on a lost node may have a detached volume open. Only the remedy tells that, and only an operator can end it.
+    let is_advised = volume.health.as_ref().is_some_and(|health| health.remedy.contains("--force"));
+    let is_stuck = is_on_lost_node || (is_advised && (!is_free || visit.is_operator()));
+    let warning = if visit.is_operator() {
+        "Make sure first that the lost node is off: if its guest still writes, the volume is damaged."
+    } else {
+        "It does not wait for the lost node. The guest there loses the disk without unmounting it."
+    };
+    html! {
+        @if is_free && volume.status != "failed" {
+            @let field = attach.text("vm", "Machine", "", "Its name. It may be running.");
+            (attach.folded("Attach to a machine", field, "Attach", &format!("AttachVolume?{it}")))
+        } @else if !is_free && !volume.root && volume.status != "detaching" {
+            @let advice = html! { p { "Unmount it in the guest first: the disk is taken away also while it is mounted." } };
+            (detach.folded(&format!("Detach from {}", volume.vm), advice, "Detach", &format!("DetachVolume?{it}")))
+        }
+        @if is_stuck && !volume.root {
+            (force.confirmed("Detach by force", &volume.name, warning, "Force it", &format!("DetachVolume?{it}&force=true")))
+        }
+    }
+}
+
+/// Draws the forms that need the volume to be whole.
+fn changes(visit: &Visit, volume: &proto::Volume) -> Markup {
+    let (id, tenant) = (&volume.id, &volume.tenant);
+    let [grow, snapshot, copy] = ["grow", "snapshot", "clone"].map(|id| Form::new(visit, id));
+    let size =
+        grow.text("size_bytes", "New size", "", "Such as 200GiB. It never shrinks. Grow the file system afterwards.");
+    let name =
+        snapshot.text("name", "Snapshot name", "", "It stays until you delete it. To go back, make a volume from it.");
+    let of_clone = html! {
+        (copy.text("name", "Name of the clone", "", NAME_HINT))
+        (copy.text("size_bytes", "Size of the clone", "", "Empty: the same."))
+    };
+    html! {
+        (grow.folded("Change its size", size, "Grow", &format!("GrowVolume?name={id}&tenant={tenant}")))
+        (snapshot.folded("Take a snapshot", name, "Take snapshot", &format!("CreateVolumeSnapshot?volume={id}&tenant={tenant}")))
+        (copy.folded("Clone", of_clone, "Create clone", &format!("{CREATE}&from_volume={id}&tenant={tenant}")))
+    }
+}
+
+fn snapshot_table(visit: &Visit, snapshots: &[proto::VolumeSnapshot]) -> Markup {
+    let rows = html! { @for row in snapshots {
+        tr id=(row.id) {
+            td { (row.name) }
+            td { (status(&row.status)) (progress(row.progress.as_ref())) small { (row.reason) } }
+            td.number { (size_text(row.size_bytes)) }
+            td { (time(row.created_at_millis)) }
+            td { (row.consistency) }
+            @if visit.may_change() { td { .row {
+                @if row.status == "ready" {
+                    a.button href={ "/volumes/new?tenant=" (row.tenant) "&snapshot=" (row.id) } { "New volume" span.unseen { " from " (row.name) } }
+                }
+                @if row.status != "deleting" { (form::delete(visit, &row.id, &row.name, &format!("DeleteVolumeSnapshot?name={}", row.id))) }
+            } } }
+        }
+    } };
+    let titles = ["Name", "Status", ">Size", "Taken", "Consistency", "Actions"];
+    table("snapshots", &titles[..5 + usize::from(visit.may_change())], rows)
+}
+
+/// Draws a machine's volumes, and the form that gives it another.
+pub(super) fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let rows = html! { @for volume in &vm.volumes {
+        tr id=(volume.id) {
+            td {
+                (link(visit, &volume.id, &volume.name))
+                small { @if volume.root { "root disk" } @else { "/dev/disk/by-id/virtio-" (volume.name) } }
+            }
+            td { (status(&volume.status)) }
+            td.number { (size_text(volume.size_bytes)) }
+            td { (volume.storage_pool) }
+        }
+    } };
+    let form = Form::new(visit, "attach");
+    let field = form.text("name", "Volume", "", "The name of a detached volume. The machine may be running.");
+    html! {
+        h2 { "Volumes" }
+        (table("volumes", &["Name", "Status", ">Size", "Storage pool"], rows))
+        @if !vm.volumes.is_empty() { p.faint { "Each volume has its own line on the bill. Of them only a root disk is in the machine's backups." } }
+        @if visit.may_change() { (form.folded("Attach a volume", field, "Attach", &format!("AttachVolume?vm={}&tenant={}", vm.id, vm.tenant))) }
+    }
+}
