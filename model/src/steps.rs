@@ -145,7 +145,7 @@ enum Next {
     Wait,
     /// The guest is on, and nothing can be said of it yet: it is held, or its pool was not probed.
     Undecided,
-    /// The VM cannot run until this pool is back.
+    /// The VM cannot run, because of this pool or of a volume in it.
     Interrupted(StoragePoolId),
     /// The VM is in its desired state, or only the quorum can decide the next step.
     Rest {
@@ -333,7 +333,9 @@ fn next(desired: &DesiredVm, observed: &Observed) -> Next {
         (_, Some(guest)) if moving::comes_first(desired, guest.power, record) => {
             moving::settle(desired, guest.power, record)
         }
-        (Power::Stopped, Some(guest)) => power::stop(desired, guest.power, record, observed.now_millis),
+        (Power::Stopped, Some(guest)) => {
+            pools::stop(desired, guest.power, observed, power::stop(desired, guest.power, record, observed.now_millis))
+        }
         (Power::Arriving, _) => Next::Wait,
         (Power::Running | Power::Suspended, None) => start(desired, observed, record, false),
         (Power::Running | Power::Suspended, Some(guest)) => power::keep_on(desired, guest.power, observed, record),

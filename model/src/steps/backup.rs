@@ -10,6 +10,12 @@ pub(super) fn backup(generation: u64, desired: &DesiredVm, observed: &Observed, 
     let made = observed.backups.get(&desired.vm).filter(|made| (made.epoch, made.number) == (desired.epoch, number));
     match made {
         Some(made) => out.extend(observed.report_if_changed(Report::Backup(made.clone()))),
+        None if needs_no_guest(desired, observed) => {
+            let may_try = observed.may_try(Subject::Backup(desired.vm), generation);
+            if may_try && volumes::may_back_up(desired, observed) {
+                out.push(Step::BackUp { vm: desired.vm, number, parent });
+            }
+        }
         // A disk that was replaced while the VM was stopped is only created at its next start. The backup must not wait for that.
         None if desired.power == Power::Stopped && observed.guest(desired).is_none() => {
             let outcome = Err("its host has no disk of it; start it first".into());
@@ -30,4 +36,11 @@ pub(super) fn backup(generation: u64, desired: &DesiredVm, observed: &Observed, 
             }
         }
     }
+}
+
+/// Returns whether the VM is stopped, has never run here, and has its only disk in a pool.
+fn needs_no_guest(desired: &DesiredVm, observed: &Observed) -> bool {
+    (desired.power, observed.guest(desired)) == (Power::Stopped, None)
+        && desired.disks.list.is_empty()
+        && desired.root_volume().is_some_and(|root| root.may_open)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Observed, Step, Subject};
 use crate::{
-    Assignment, AttachState, DesiredVolume, VmId, VolumeId,
+    Assignment, AttachState, DesiredVm, DesiredVolume, VmId, VolumeId,
     assignment::{DesiredJob, Task},
 };
 
@@ -23,7 +23,9 @@ pub(super) fn conflict(
     assignment: &Assignment,
     observed: &Observed,
 ) -> Option<Conflict> {
-    if matches!(step, Step::RunJob(DesiredJob { task: Task::Fence(_), .. })) {
+    let is_storage = |step: &Step| matches!(step, Step::RunJob(_));
+    let has_storage = !assignment.storage.pools.is_empty() || is_storage(step) || busy.values().any(is_storage);
+    if !has_storage || matches!(step, Step::RunJob(DesiredJob { task: Task::Fence(_), .. })) {
         return None;
     }
     let excludes = |one, other| excludes(one, other, assignment, observed);
@@ -46,6 +48,10 @@ fn excludes(one: &Step, other: &Step, assignment: &Assignment, observed: &Observ
         (Step::RunJob(job), Step::RunJob(other)) => copied_by(job).is_some_and(|vm| copied_by(other) == Some(vm)),
         // The job would count as the guest's Ceph client, or the guest would miss a new size.
         (Step::RunJob(job), _) => job.id.volume().is_some_and(|volume| touches(other, volume, assignment, observed)),
+        (Step::BackUp { vm, .. }, _) => {
+            let root = assignment.vms.iter().find(|desired| desired.vm == *vm).and_then(DesiredVm::root_volume);
+            root.is_some_and(|root| touches(other, root.volume, assignment, observed))
+        }
         _ => false,
     }
 }

@@ -183,7 +183,7 @@ impl Ledger {
         let Some(assignment) = self.assignment.clone() else { return Vec::new() };
         let assigned = AssignmentIndex::of(&assignment);
         self.tidy(&assigned);
-        self.see_storage(&assignment.storage);
+        self.see_storage(&assignment);
         for desired in &assignment.vms {
             // A VM that is off on request does not count as having switched itself off.
             if desired.power == Power::Stopped {

@@ -2,13 +2,16 @@
 
 use super::{Next, Observed, ObservedPower, Step, Subject, VmRecord};
 use crate::{
-    DesiredVm, Phase, Power, Report, StoragePoolId,
+    AttachState, DesiredVm, Fill, Phase, Power, Report, StoragePool, StoragePoolId,
     assignment::{DesiredFence, DesiredStorage},
     command::{LiftReport, PoolReport},
 };
 
 /// Time from the end of a fenced client to the lifting of its fence. A write that it sent may still be on its way for a while.
 pub const LIFT_AFTER_MILLIS: u64 = 3_600_000;
+
+/// A restart that waits longer than this for a volume is reported. A usual fence takes a few seconds.
+const SILENT_WAIT_MILLIS: u64 = 10_000;
 
 pub(super) fn pools(desired: &DesiredStorage, observed: &Observed, out: &mut Vec<Step>) {
     for pool in &desired.pools {
@@ -60,18 +63,37 @@ pub(super) fn keeps_from_running(desired: &DesiredVm, power: ObservedPower, obse
     (!all_work(desired, observed)).then_some(Next::Undecided)
 }
 
-/// Returns the state of a VM that went down unasked and cannot come up for a pool. The quorum believes that it runs.
+/// Adapts the usual way to stop a guest to one that has volumes in Ceph.
+pub(super) fn stop(desired: &DesiredVm, power: ObservedPower, observed: &Observed, usual: Next) -> Next {
+    match usual {
+        // Such a guest is never resumed, so it cannot shut down.
+        _ if power == ObservedPower::Stalled && open_pools(desired, observed).next().is_some() => {
+            Next::Do(Step::PowerOff(desired.vm))
+        }
+        // The call could hang, and block a later request to switch the guest off at once.
+        Next::Do(Step::Resume(_)) if !all_work(desired, observed) => Next::Wait,
+        usual => usual,
+    }
+}
+
+/// Returns the state of a VM that went down unasked and cannot come up for a volume. The quorum believes that it runs.
 pub(super) fn interruption(desired: &DesiredVm, observed: &Observed, record: VmRecord) -> Option<Next> {
     let counts_as_on = record.existed && !record.stop_requested;
-    let mut pools = desired.volumes.iter().map(|volume| volume.pool);
-    pools.find(|pool| counts_as_on && observed.storage.is_down(*pool)).map(Next::Interrupted)
+    let off_since = observed.storage_records.off_since_millis.get(&desired.vm);
+    let is_overdue = off_since.is_some_and(|since| observed.now_millis.saturating_sub(*since) >= SILENT_WAIT_MILLIS);
+    let needed = || desired.volumes.iter().filter(|volume| counts_as_on && volume.state != AttachState::Detaching);
+    let down = needed().find(|volume| observed.storage.is_down(volume.pool));
+    down.or_else(|| needed().find(|volume| is_overdue && !volume.may_open)).map(|volume| Next::Interrupted(volume.pool))
 }
 
 /// Says why a pool interrupts a VM.
 pub(super) fn reason(desired: &DesiredStorage, pool: StoragePoolId, observed: &Observed) -> String {
-    let name = desired.pool(pool).map_or_else(|| pool.to_string(), |pool| pool.name.clone());
-    match observed.storage.reaches(pool) {
-        true => format!("storage pool {name} is full; it goes on when there is room"),
-        false => format!("its host cannot reach storage pool {name}; it goes on when that is back"),
+    let name = desired.pool(pool).map_or(StoragePool::LOCAL_NAME, |pool| &pool.name);
+    match observed.storage.pools.get(&pool) {
+        Some(Ok(Fill::Full)) => format!("storage pool {name} is full; it goes on when there is room"),
+        Some(Err(_)) => format!("its host cannot reach storage pool {name}; it goes on when that is back"),
+        Some(Ok(_)) | None => {
+            format!("it went down, and starts again when it may open its volume in storage pool {name}")
+        }
     }
 }

@@ -35,6 +35,8 @@ pub struct Plugged {
 pub struct StorageRecords {
     /// VMs with a step in progress. The observation of their volumes may be older than that step.
     pub(super) changing: BTreeSet<VmId>,
+    /// The time since which each VM with volumes that should be on has been off.
+    pub(super) off_since_millis: BTreeMap<VmId, u64>,
     pub(super) plugs: BTreeMap<(VmId, VolumeId), PlugRecord>,
     /// The last client of each volume, if it was seen to leave Ceph.
     pub(super) closed: BTreeMap<(VmId, VolumeId), ClientAddress>,

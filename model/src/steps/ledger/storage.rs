@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{AssignmentIndex, Done, Fault, FaultKind, Ledger};
 use crate::{
-    DesiredImage, DesiredVm, DesiredVolume, JobId, Report, VmId, VolumeId,
+    Assignment, DesiredImage, DesiredVm, DesiredVolume, JobId, Power, Report, VmId, VolumeId,
     assignment::{DesiredJob, DesiredStorage},
     command::{JobOutcome, JobReport, Plug, VolumeReport},
     steps::{FAILURES_BEFORE_REPORT, Observed, Step, Subject, storage::PlugRecord},
@@ -33,8 +33,15 @@ impl Ledger {
         }
     }
 
-    pub(super) fn see_storage(&mut self, desired: &DesiredStorage) {
-        let Observed { storage, storage_records: records, now_millis, .. } = &mut self.observed;
+    pub(super) fn see_storage(&mut self, assignment: &Assignment) {
+        let Observed { storage, storage_records: records, now_millis, guests, .. } = &mut self.observed;
+        let is_off = |desired: &&DesiredVm| {
+            !desired.volumes.is_empty()
+                && matches!(desired.power, Power::Running | Power::Suspended)
+                && !guests.get(&desired.vm).is_some_and(|guest| guest.power.is_on())
+        };
+        let since = |vm| (vm, records.off_since_millis.get(&vm).copied().unwrap_or(*now_millis));
+        records.off_since_millis = assignment.vms.iter().filter(is_off).map(|desired| since(desired.vm)).collect();
         let of_vm = |subject: &Subject| if let Subject::Vm(vm) = subject { Some(*vm) } else { None };
         records.changing = self.busy.keys().filter_map(of_vm).collect();
         for (&(vm, volume), record) in &mut records.plugs {
@@ -43,12 +50,13 @@ impl Ledger {
                 record.verdict = None;
             }
         }
-        if desired.fences.is_empty() {
+        let fences = &assignment.storage.fences;
+        if fences.is_empty() {
             return;
         }
         let open = storage.plugged.values().flat_map(|entries| entries.values()).filter(|entry| entry.is_open);
         let used: BTreeSet<_> = open.filter_map(|entry| entry.client).collect();
-        for fence in &desired.fences {
+        for fence in fences {
             if used.contains(&fence.client) {
                 records.unused_since_millis.remove(&fence.client);
             } else {

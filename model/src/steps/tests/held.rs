@@ -116,6 +116,17 @@ fn a_crashed_guest_starts_again_only_when_its_client_has_left_the_log() {
 }
 
 #[test]
+fn a_restart_that_waits_long_for_its_volume_is_reported() {
+    let mut host = Host::running(vec![volume(1, FAST, Attached)]);
+    host.power(ObservedPower::Crashed);
+    host.scan.storage.plugged.clear();
+    host.expect(&[CLOSED]);
+    (0..4).for_each(|_| host.expect(&[]));
+    let reason = "it went down, and starts again when it may open its volume in storage pool fast";
+    host.expect(&[&format!("report vm-1 epoch 7 Interrupted rebooted 0: {reason}")]);
+}
+
+#[test]
 fn a_pool_that_is_away_or_full_interrupts_its_guests_and_they_can_still_be_stopped() {
     let mut host = Host::running(vec![volume(1, FAST, Attached)]);
     host.scan.storage.pools.clear();
@@ -140,6 +151,8 @@ fn a_guest_that_ceph_has_refused_is_interrupted_and_not_resumed() {
     host.power(ObservedPower::Stalled);
     let [report] = &host.turn()[..] else { panic!("more than a report") };
     assert!(report.contains("Interrupted") && report.contains("storage pool"), "{report}");
+    host.vm().power = Power::Stopped;
+    host.expect(&["power off vm-1"]);
 }
 
 #[test]

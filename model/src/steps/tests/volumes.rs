@@ -153,3 +153,18 @@ fn a_backup_waits_for_the_pool_of_its_root_volume() {
     host.scan.storage.pools = probes;
     host.expect(&["back up vm-1, number 1"]);
 }
+
+#[test]
+fn a_root_volume_is_backed_up_without_a_guest_and_a_start_waits_until_that_has_ended() {
+    let mut host = Host::with(vec![DesiredVolume { slot: 0, ..volume(1, FAST, Attached) }]);
+    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    host.done(&["make disk vm-1", CLOSED]);
+    host.vm().power = Power::Stopped;
+    host.expect(&["report vm-1 epoch 7 Stopped rebooted 0", "back up vm-1, number 1"]);
+    host.vm().power = Power::Running;
+    host.expect(&[]);
+    assert_eq!(host.cancelled, [Subject::Backup(VM)]);
+    host.expect(&[]);
+    host.end(Err(FaultKind::NotNow));
+    host.expect(&["start vm-1"]);
+}
