@@ -8,7 +8,8 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use model::{
-    AssignmentDelta, Capacity, Held, HypervisorKind, NodeId, NodeSummary, Report, Survey, VmId, command::FailedStart,
+    AssignmentDelta, Capacity, Held, HypervisorKind, NodeId, NodeSummary, Report, Survey, VmId, VolumeStock,
+    command::FailedStart,
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +62,8 @@ pub enum FromAgent {
     Survey(Survey),
     /// Starts that have failed for the first time.
     FailedStarts(Vec<FailedStart>),
+    /// Takes the place of `Stock` on a host that holds volumes.
+    StockWithVolumes(Vec<(VmId, Held)>, VolumeStock),
 }
 
 /// Controllers and removed nodes, which every host has to know.

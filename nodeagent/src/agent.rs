@@ -1,7 +1,7 @@
 //! `trefoil agent`: joins a cloud once, then runs on the host and connects all parts of the agent.
 //!
 //! ```text
-//!   session ── assignment ──► executor ── acts on ──► hypervisor, network, images
+//!   session ── assignment ──► executor ── acts on ──► hypervisor, network, images, storage pools
 //!      ▲                        │   │
 //!      └──────── outbox ◄───────┘   └── view ──► beats (UDP, to every controller)
 //!   data server: images and consoles, for controllers and other agents
@@ -45,6 +45,7 @@ use crate::{
     executor::Executor,
     guard::supervisor::{GuardProgram, Supervisor},
     host::Host,
+    host_pools::HostPools,
     hypervisor::{
         Hypervisor,
         simulated::{Simulated, SimulatedConfig},
@@ -249,6 +250,11 @@ pub async fn run_in(
     let trust = Trust::open(&config.data, member.identity.clone())?;
     let address = config.advertise.unwrap_or(member.address);
     let bucket = config.bucket.map(|s3| Bucket::open(s3, &member.cluster, member.node, &dir.path)).transpose()?;
+    let pools = match config.hypervisor {
+        HypervisorChoice::Libvirt { .. } => HostPools::real(&config.data, hypervisor.clone())?,
+        HypervisorChoice::Simulated { delay_permille, .. } => HostPools::simulated(&config.data, delay_permille)?,
+    };
+    let local = pools.local.clone();
     let host = Arc::new(Host {
         cluster: member.cluster.clone(),
         node: member.node,
@@ -257,6 +263,7 @@ pub async fn run_in(
         underlay: config.underlay,
         hypervisor: hypervisor.clone(),
         network: network.clone(),
+        pools,
         images,
         pipelines: Pipelines::new(address.clone()),
         bucket,
@@ -275,7 +282,7 @@ pub async fn run_in(
     let session = Session {
         trust,
         controllers: [config.controllers, known].concat(),
-        introduction: Introduction { address, underlay: config.underlay, hypervisor, network },
+        introduction: Introduction { address, underlay: config.underlay, hypervisor, network, local },
         outbox: outbox.clone(),
         heard: heard.clone(),
         leader,

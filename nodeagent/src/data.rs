@@ -18,10 +18,10 @@ use api::{
     proto::{
         Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
         GetImageBytesRequest, Guest, GuestConsoleLogRequest, JoinPipelineReply, JoinPipelineRequest,
-        ListQuarantineReply, ListQuarantineRequest, ProbeReply, ProbeRequest, PutImageRequest, QuarantineRef,
-        ReadConsoleReply, ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest,
-        SetGuestPasswordRequest, UploadKey, UploadOffset, WriteConsoleRequest, node_data_server::NodeData,
-        put_image_request::Part,
+        ListPoolImagesReply, ListPoolImagesRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply,
+        ProbeRequest, PutImageRequest, QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest,
+        RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest, UploadKey, UploadOffset,
+        WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
     },
     share::{Slot, Slots},
     transfer_budget::{Outflow, TransferBudget, outflow},
@@ -39,9 +39,11 @@ use crate::{
 };
 
 use access::Access;
+use pool_images::PoolImages;
 use salvage::Salvage;
 
 mod access;
+pub(crate) mod pool_images;
 mod salvage;
 mod screen;
 
@@ -62,6 +64,7 @@ pub struct DataService {
     host: Arc<Host>,
     access: Access,
     salvage: Salvage,
+    pool_images: PoolImages,
     for_people: Slots<String>,
     for_hosts: Slots<()>,
     probing: Semaphore,
@@ -72,6 +75,7 @@ impl DataService {
         Self {
             access: Access::new(host.hypervisor.clone()),
             salvage: Salvage::new(host.clone()),
+            pool_images: PoolImages::new(host.clone()),
             host,
             for_people: Slots::new(MOST_FOR_PEOPLE, MOST_FOR_A_TENANT),
             for_hosts: Slots::new(MOST_FOR_HOSTS, MOST_FOR_HOSTS),
@@ -275,6 +279,14 @@ impl NodeData for DataService {
         self.host.trust.controller(&request)?;
         self.salvage.delete(request.into_inner().name).await?;
         Ok(Response::new(Done {}))
+    }
+
+    async fn list_pool_images(
+        &self,
+        request: Request<ListPoolImagesRequest>,
+    ) -> Result<Response<ListPoolImagesReply>, Status> {
+        self.host.trust.controller(&request)?;
+        Ok(Response::new(self.pool_images.list(request.into_inner()).await?))
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {

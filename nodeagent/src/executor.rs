@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   assignment ──┐
+//!   a probe ─────┤
 //!   every 5 s ───┼──► scan ──► model::steps ──► journal ──► act, one step at a time per object ─┐
 //!   step done ───┘     ▲                                └──► report, into the outbox            │
 //!                      └────────────────────────────────────────────────────────────────────────┘
@@ -31,6 +32,7 @@ use tokio::{
 use crate::{
     clock,
     host::Host,
+    host_pools::Probes,
     hypervisor::{HypervisorError, job::Job},
     journal::Journal,
     outbox::Outbox,
@@ -42,9 +44,11 @@ use observe::Scanned;
 mod act;
 mod heard;
 mod images;
+mod jobs;
 mod moving;
 mod observe;
 mod silence;
+mod volumes;
 
 /// Longest pause between two scans of the host. Unreported changes are found within this time.
 const SCAN_PERIOD: Duration = Duration::from_secs(5);
@@ -53,6 +57,8 @@ const BUSY_SCAN_PERIOD: Duration = Duration::from_secs(1);
 /// Timeout for a backup or a migration. Copying a large disk on slow storage takes hours, but a copy that takes a day will never
 /// finish.
 const COPY_LIMIT: Duration = Duration::from_secs(24 * 3600);
+/// Timeout for a storage job. It is enough to copy the largest volume at 30 MB/s.
+const JOB_LIMIT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Extra time, on top of a rehearsal's boot timeout, to create the disk and to switch the guest on and off. It bounds a call that
 /// hangs.
 const AROUND_REHEARSAL: Duration = Duration::from_secs(120);
@@ -64,6 +70,7 @@ pub struct Executor {
     ledger: Ledger,
     /// Jobs of the steps that take long and can be cancelled.
     jobs: BTreeMap<Subject, Arc<Job>>,
+    probes: Probes,
     done_sender: mpsc::UnboundedSender<Ended>,
     /// Holds at most one message for each busy subject.
     done: mpsc::UnboundedReceiver<Ended>,
@@ -86,6 +93,7 @@ impl Executor {
             ledger: Ledger::resume(journal.seen(), journal.records()),
             journal,
             jobs: BTreeMap::new(),
+            probes: Probes::default(),
             done_sender,
             done,
             blind: false,
@@ -120,6 +128,7 @@ impl Executor {
                     None => return Ok(()),
                 },
                 Some(done) = self.done.recv() => self.finish(done)?,
+                () = self.host.pools.changed() => {}
                 () = sleep(pause) => {}
             }
             while let Ok(done) = self.done.try_recv() {
@@ -152,6 +161,7 @@ impl Executor {
         images::let_go(&self.host.images, old.as_deref(), &new);
         self.save()?;
         self.host.leases.assigned(&new);
+        self.probes.follow(&self.host, &new.storage.pools);
         Ok(())
     }
 
@@ -209,6 +219,7 @@ impl Executor {
         let limit = match step {
             Step::Report(report) => return self.outbox.report(report),
             Step::Migrate { .. } | Step::BackUp { .. } => Some(COPY_LIMIT),
+            Step::RunJob(_) => Some(JOB_LIMIT),
             Step::Rehearse { image, .. } => {
                 let desired = assignment.rehearsals.iter().find(|desired| desired.image == image);
                 desired.map(|desired| Duration::from_millis(desired.limit_millis) + AROUND_REHEARSAL)
@@ -217,6 +228,9 @@ impl Executor {
         };
         let job = limit.map(|limit| Arc::new(Job::new(limit)));
         self.jobs.extend(step.subject().zip(job.clone()));
+        if let (Some(Subject::Volume(volume)), Some(job)) = (step.subject(), &job) {
+            self.host.view.begin_job(volume, job.clone());
+        }
         let (host, assignment, done) = (self.host.clone(), assignment.clone(), self.done_sender.clone());
         tokio::spawn(async move {
             let result = act(host, assignment, step.clone(), job).await;
@@ -228,14 +242,21 @@ impl Executor {
     /// Kills a guest that is to be removed or quarantined, if the guard has stopped its process. The running step may be waiting
     /// for that process to answer, which would block the next step too.
     fn free(&self, step: &Step) {
-        if let Step::Quarantine { vm, .. } | Step::Remove(vm) = *step {
-            let hypervisor = self.host.hypervisor.clone();
-            spawn_blocking(move || hypervisor.end_if_stopped(vm));
-        }
+        let vm = match *step {
+            Step::Quarantine { vm, .. } | Step::Remove(vm) => vm,
+            // A guest with volumes is switched off before it is removed.
+            Step::PowerOff(vm) if self.ledger.observed().storage.plugged.contains_key(&vm) => vm,
+            _ => return,
+        };
+        let hypervisor = self.host.hypervisor.clone();
+        spawn_blocking(move || hypervisor.end_if_stopped(vm));
     }
 
     fn finish(&mut self, Ended { step, result }: Ended) -> io::Result<()> {
         self.jobs.retain(|subject, _| Some(*subject) != step.subject());
+        if let Some(Subject::Volume(volume)) = step.subject() {
+            self.host.view.end_job(volume);
+        }
         match (&step, &result) {
             (_, Ok(_)) => {}
             (_, Err(Fault { kind: FaultKind::NotNow, reason })) => tracing::warn!(reason, "not possible just now"),

@@ -6,6 +6,7 @@ use model::NodeId;
 use storage::images::ImageStore;
 
 use crate::{
+    host_pools::HostPools,
     hypervisor::Hypervisor,
     images::{bucket::Bucket, pipeline::Pipelines},
     lease::Leases,
@@ -26,6 +27,7 @@ pub struct Host {
     pub underlay: IpAddr,
     pub hypervisor: Arc<dyn Hypervisor>,
     pub network: Arc<dyn Network>,
+    pub pools: HostPools,
     pub images: ImageStore,
     pub pipelines: Pipelines,
     /// S3 bucket that holds this host's image replicas instead of its disk.

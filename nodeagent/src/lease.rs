@@ -12,6 +12,7 @@ use std::{
     io,
     path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 pub use model::permit::{Machine, Permit, Standing, Verdict};
@@ -66,6 +67,12 @@ impl Leases {
             return Err("no guard works on this host that could stop it in time");
         }
         self.tracker().force().may_run(desired, now)
+    }
+
+    /// Returns how long this agent's own lease lasts. An extension that the guard got does not count: the quorum gives the jobs of a
+    /// stalled agent to other hosts.
+    pub fn left(&self) -> Duration {
+        Duration::from_nanos(self.tracker().force().until.saturating_sub(clock::boottime_nanos()))
     }
 
     /// Returns the permit in force, including lease extensions that the guard got while this process was stalled.

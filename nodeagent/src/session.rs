@@ -4,7 +4,7 @@
 //!   for each controller: attach ──► refused: not the leader (it may name the leader) ──► the next one
 //!                          │
 //!                          ├── Hello ──► Welcome{incarnation, addresses and key for heartbeats}
-//!                          ├── Stock (the host's guests), on request
+//!                          ├── Stock (the host's guests and volumes), on request
 //!                          ├── reports ──► Reported
 //!                          ◄── the new parts of the assignment, whenever it changes
 //!                          └── ended ──► start over, after a short pause
@@ -27,7 +27,7 @@ use api::{
     tls::{KeyAndRequest, connect_session, make_key_and_csr},
 };
 use model::{
-    Assignment, Held, Phase,
+    Assignment, Held, Phase, VolumeStock,
     format::{decode, encode},
     level,
 };
@@ -41,9 +41,10 @@ use tonic::{Code, Status, Streaming};
 
 use crate::{
     clock,
-    hypervisor::{Guest, GuestPower, Hypervisor},
+    hypervisor::{Guest, GuestPower, Hypervisor, volumes},
     network::Network,
     outbox::Outbox,
+    pool::local::Local,
     trust::Trust,
 };
 
@@ -86,6 +87,7 @@ pub struct Introduction {
     pub underlay: IpAddr,
     pub hypervisor: Arc<dyn Hypervisor>,
     pub network: Arc<dyn Network>,
+    pub local: Arc<Local>,
 }
 
 pub struct Session {
@@ -316,27 +318,14 @@ impl Session {
         self.heard.beat_targets.send_replace(roster.controllers);
     }
 
-    /// Lists the guests that this host holds, for a quorum that may know less.
     async fn stock(&self) -> Option<FromAgent> {
-        let hypervisor = self.introduction.hypervisor.clone();
-        let looked = tokio::task::spawn_blocking(move || hypervisor.guests()).await.ok()?;
-        let guests =
-            looked.inspect_err(|error| tracing::warn!(%error, "the guests of this host cannot be told")).ok()?;
-        let phase = |power| {
-            Some(match power {
-                GuestPower::Running => Phase::Running,
-                GuestPower::Suspended | GuestPower::Asleep | GuestPower::Stalled => Phase::Suspended,
-                GuestPower::Off(_) => Phase::Stopped,
-                // The guest was not handed over to this host, as far as it knows: the source still holds it.
-                GuestPower::Arriving | GuestPower::Arrived => return None,
-            })
-        };
-        let held = |guest: Guest| Some((guest.vm, Held { epoch: guest.epoch, phase: phase(guest.power)? }));
-        Some(FromAgent::Stock(guests.into_iter().filter_map(held).collect()))
+        let Introduction { hypervisor, local, .. } = self.introduction.clone();
+        let looked = tokio::task::spawn_blocking(move || stock(&*hypervisor, &local)).await.ok()?;
+        looked.inspect_err(|error| tracing::warn!(%error, "the guests of this host cannot be told")).ok()
     }
 
     async fn hello(&self) -> Option<FromAgent> {
-        let Introduction { address, underlay, hypervisor, network } = self.introduction.clone();
+        let Introduction { address, underlay, hypervisor, network, .. } = self.introduction.clone();
         let bridges = network.bridges().await;
         let bridges = bridges.inspect_err(|error| tracing::warn!(%error, "the host's bridges cannot be told")).ok()?;
         let wiring = network.wiring().await;
@@ -362,6 +351,29 @@ impl Session {
             survey,
         })
     }
+}
+
+/// Lists the guests and volumes that this host holds, for a quorum that may know less. Never waits for Ceph.
+pub(crate) fn stock(hypervisor: &dyn Hypervisor, local: &Local) -> anyhow::Result<FromAgent> {
+    let (guests, scanned) = volumes::scan(hypervisor)?;
+    let volumes = VolumeStock { open: volumes::stock(hypervisor, &guests)?, files: local.volumes()? };
+    let phase = |guest: &Guest| {
+        Some(match guest.power {
+            // Nobody has suspended a guest that waits for its clients to enter the log.
+            _ if scanned.held.contains(&guest.vm) => Phase::Running,
+            GuestPower::Running => Phase::Running,
+            GuestPower::Suspended | GuestPower::Asleep | GuestPower::Stalled => Phase::Suspended,
+            GuestPower::Off(_) => Phase::Stopped,
+            // The guest was not handed over to this host, as far as it knows: the source still holds it.
+            GuestPower::Arriving | GuestPower::Arrived => return None,
+        })
+    };
+    let held = |guest: &Guest| Some((guest.vm, Held { epoch: guest.epoch, phase: phase(guest)? }));
+    let guests = guests.iter().filter_map(held).collect();
+    Ok(match volumes == VolumeStock::default() {
+        true => FromAgent::Stock(guests),
+        false => FromAgent::StockWithVolumes(guests, volumes),
+    })
 }
 
 async fn addresses(endpoint: &str) -> Vec<SocketAddr> {

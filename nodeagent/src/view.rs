@@ -3,16 +3,19 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
 use model::{
-    Assignment, DesiredVm, Digest, Phase, VmId,
-    telemetry::{NodeStatus, Progress, VmStatus},
+    Assignment, DesiredVm, Digest, Phase, StoragePoolId, VmId, VolumeId,
+    telemetry::{NodeStatus, PoolSpace, Progress, VmStatus},
 };
 
-use crate::{director::Directors, hypervisor::GuestUsage};
+use crate::{
+    director::Directors,
+    hypervisor::{GuestUsage, job::Job},
+};
 
 #[derive(Default)]
 pub struct View {
@@ -34,6 +37,11 @@ struct Seen {
     /// Progress of each outgoing migration, as (bytes sent, total bytes).
     moved: BTreeMap<VmId, (u64, u64)>,
     directors: Directors,
+    pools: BTreeMap<StoragePoolId, PoolSpace>,
+    /// Counts the statuses that were sent. Each has room for one pool.
+    pool_turn: usize,
+    /// The jobs that work on volumes.
+    jobs: BTreeMap<VolumeId, Arc<Job>>,
 }
 
 /// A machine as the executor found it.
@@ -119,6 +127,28 @@ impl View {
         self.seen().moved.remove(&vm);
     }
 
+    /// Notes the space of a Ceph pool; `None` while it is unknown.
+    pub fn set_pool(&self, pool: StoragePoolId, space: Option<PoolSpace>) {
+        let mut seen = self.seen();
+        seen.pools.remove(&pool);
+        seen.pools.extend(space.map(|space| (pool, space)));
+    }
+
+    /// Returns the space of another pool at each call.
+    pub fn next_pool(&self) -> Option<PoolSpace> {
+        let mut seen = self.seen();
+        seen.pool_turn = (seen.pool_turn + 1).checked_rem(seen.pools.len())?;
+        seen.pools.values().nth(seen.pool_turn).copied()
+    }
+
+    pub fn begin_job(&self, volume: VolumeId, job: Arc<Job>) {
+        self.seen().jobs.insert(volume, job);
+    }
+
+    pub fn end_job(&self, volume: VolumeId) {
+        self.seen().jobs.remove(&volume);
+    }
+
     /// `None` until host and guests have been looked at.
     pub fn status(&self) -> Option<Status> {
         let seen = self.seen();
@@ -126,7 +156,7 @@ impl View {
         let vms = machines.iter().map(|machine| seen.vm_status(machine)).collect();
         let creating = machines.iter().any(|machine| machine.stage.is_some());
         let Seen { swept, uplink_works, unconfined, .. } = *seen;
-        let node = NodeStatus { swept, uplink_works, unconfined, ..seen.node.clone()? };
+        let node = NodeStatus { swept, uplink_works, unconfined, jobs: seen.copies(), ..seen.node.clone()? };
         Some(Status { node, vms, creating })
     }
 
@@ -136,6 +166,16 @@ impl View {
 }
 
 impl Seen {
+    /// Returns the progress of the jobs that count bytes, as many as a heartbeat takes.
+    fn copies(&self) -> Vec<(VolumeId, u8)> {
+        let percent = |(volume, job): (&VolumeId, &Arc<Job>)| {
+            let progress = job.progress();
+            let percent = (u128::from(progress.done_bytes) * 100).checked_div(progress.total_bytes.into())?;
+            Some((*volume, percent.min(100) as u8))
+        };
+        self.jobs.iter().filter_map(percent).take(NodeStatus::MOST_JOBS).collect()
+    }
+
     fn vm_status(&self, machine: &Machine) -> VmStatus {
         let usage = self.usage.get(&machine.vm).cloned().unwrap_or_default();
         VmStatus {
@@ -194,5 +234,26 @@ mod tests {
         assert_eq!(view.status().unwrap().node.swept, 7);
         view.set_machines(None);
         assert_eq!(view.status(), None, "the hypervisor does not answer");
+    }
+
+    #[test]
+    fn pools_take_turns_and_only_a_few_jobs_that_copy_are_told() {
+        let view = View::default();
+        view.set_machines(Some(vec![]));
+        view.set_node(NodeStatus::default());
+        assert_eq!(view.next_pool(), None);
+        for pool in [1, 2, 3].map(StoragePoolId) {
+            view.set_pool(pool, Some(PoolSpace { pool, used_bytes: 1, total_bytes: 2 }));
+        }
+        view.set_pool(StoragePoolId(2), None);
+        assert_eq!([(); 3].map(|()| view.next_pool().unwrap().pool.0), [3, 1, 3]);
+        for volume in 0..9 {
+            let job = Arc::new(Job::new(Default::default()));
+            job.note(volume, if volume == 1 { 0 } else { 10 });
+            view.begin_job(VolumeId(volume), job);
+        }
+        view.end_job(VolumeId(0));
+        let told = view.status().unwrap().node.jobs;
+        assert_eq!(told, [2, 3, 4, 5].map(|volume: u8| (VolumeId(volume.into()), volume * 10)));
     }
 }

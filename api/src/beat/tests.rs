@@ -1,6 +1,9 @@
 //! Tests heartbeats on the wire: they decode to what was encoded, and nothing else is accepted.
 
-use model::{Phase, VmId, telemetry::Progress};
+use model::{
+    Phase, StoragePoolId, VmId, VolumeId,
+    telemetry::{PoolSpace, Progress},
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -73,6 +76,8 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         swept: full,
         uplink_works: Some(true),
         unconfined: u32::MAX,
+        pool: Some(PoolSpace { pool: StoragePoolId(full), used_bytes: full, total_bytes: full }),
+        jobs: vec![(VolumeId(full), u8::MAX); NodeStatus::MOST_JOBS],
     };
     let parts = split_status(&node, &vms);
     assert_eq!(parts.iter().map(|part| part.vms.len()).sum::<usize>(), 300);
@@ -90,6 +95,8 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         };
         assert!(encode(&largest, &key(1)).unwrap().len() <= MAX_DATAGRAM_BYTES);
     }
+    let fixed = format::encode(&node).len() + (1 + 50 + 1 + 10 + 3);
+    assert!(fixed <= FIXED_BODY_BYTES, "{fixed} bytes");
     assert_eq!(split_status(&node, &[]).len(), 1, "a host without machines still has a status");
 }
 

@@ -4,7 +4,7 @@
 //! ```text
 //!   agent ── Hello ──► leader: Attach enters the log ──► Welcome{incarnation}, Assignment
 //!         ── Reports{n} ────► the log ──► Reported{n}
-//!         ── Stock: all guests on the host, if the Welcome asks for them; the Assignment then waits for this
+//!         ── Stock: all guests and volumes on the host, if the Welcome asks for them; the Assignment then waits for this
 //!         ── Strays: guests that the assignment does not list
 //!         ◄── Level, from feature level 2 on ── Survey, FailedStarts ──► the log
 //!         ◄── Renew, when its key is old ── CertificateRequest ──► Certificate; the next session uses it
@@ -31,10 +31,10 @@ use api::{
 };
 use model::{
     Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase,
-    Rejection, Reply, State, Survey, VmId,
+    Rejection, Reply, State, Survey, VmId, VolumeStock,
     command::{Report, VmReport},
     format::{decode_known, encode},
-    setting,
+    level, setting,
 };
 use tokio::{
     sync::mpsc,
@@ -190,11 +190,8 @@ impl Session {
                 self.alert_of(&reports);
                 (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
-            FromAgent::Stock(guests) => {
-                tracing::info!(%node, guests = guests.len(), "a node said what it holds");
-                self.alert_of_claims(&guests);
-                (HostCommand::TakeStock { node, incarnation, guests }, None)
-            }
+            FromAgent::Stock(guests) => (self.take_stock(guests, None), None),
+            FromAgent::StockWithVolumes(guests, volumes) => (self.take_stock(guests, Some(volumes)), None),
             FromAgent::ShutsDown { number } => {
                 tracing::warn!(%node, "a node is being shut down as planned; its machines wait for it");
                 (HostCommand::ShutDown { node, incarnation }, Some(number))
@@ -215,6 +212,23 @@ impl Session {
             Err(Rejection::Stale(why)) => Err(ApiError::new("stale", why)),
             Err(rejection) => Err(rejection.into()),
         }
+    }
+
+    fn take_stock(&self, guests: Vec<(VmId, Held)>, volumes: Option<VolumeStock>) -> HostCommand {
+        let (node, incarnation) = (self.node, self.incarnation);
+        tracing::info!(%node, guests = guests.len(), "a node said what it holds");
+        self.alert_of_claims(&guests);
+        match volumes {
+            Some(volumes) if self.core.replica.read(|state| state.quorum().level >= level::VOLUMES) => {
+                return HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes };
+            }
+            // The backup is older than the feature level that has volumes.
+            Some(_) => {
+                tracing::error!(%node, "alert: a node holds volumes that the quorum does not know; they are left as they are")
+            }
+            None => {}
+        }
+        HostCommand::TakeStock { node, incarnation, guests }
     }
 
     /// Notes guests that are not in the assignment. The next update says which of them have left the host. The others stay as they

@@ -161,6 +161,7 @@ fn all_new(whole: Assignment) -> AssignmentDelta {
         leaving,
         awaited,
         rebuilding,
+        storage,
     } = whole;
     let vms = Pieces { gone: vec![], new: vms };
     let networks = Pieces { gone: vec![], new: networks };
@@ -177,6 +178,7 @@ fn all_new(whole: Assignment) -> AssignmentDelta {
         leaving,
         awaited,
         rebuilding,
+        storage,
     }
 }
 
@@ -278,6 +280,7 @@ async fn other_host(ca: &CertificateAuthority, dir: &std::path::Path, bytes: Opt
         underlay: IpAddr::V4(Ipv4Addr::LOCALHOST),
         hypervisor: Arc::new(Simulated::open(simulated).unwrap()),
         network: Arc::new(SimulatedNetwork::new()),
+        pools: HostPools::simulated(dir, 0).unwrap(),
         images,
         pipelines: Pipelines::new(address.clone()),
         bucket: None,

@@ -128,8 +128,9 @@ impl AgentSender {
         let directors: Vec<_> = vms.filter_map(|vm| vm.director?.report).collect();
         let due = due || directors != self.directors;
         match status {
-            Some(status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
+            Some(mut status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
                 (self.status_at, self.uplink_works, self.directors) = (now, status.node.uplink_works, directors);
+                status.node.pool = self.view.next_pool();
                 split_status(&status.node, &status.vms).into_iter().map(Some).collect()
             }
             _ => vec![None],

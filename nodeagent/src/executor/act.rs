@@ -4,14 +4,14 @@ use std::{panic::AssertUnwindSafe, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use model::{
-    Assignment, DesiredImage, Digest, VmId,
+    Assignment, DesiredImage, DesiredVm, Digest, VmId,
     assignment::DesiredRehearsal,
     command::{BackupMade, RehearsalReport},
     steps::{Done, Fault, FaultKind, IMAGE_IDLE_MILLIS, Step},
 };
 use tokio::task::spawn_blocking;
 
-use super::moving;
+use super::{jobs, moving, volumes};
 use crate::{
     clock,
     host::Host,
@@ -62,9 +62,17 @@ async fn perform(
     let done = match step {
         Step::BackUp { vm, parent, .. } => {
             let job = job.ok_or_else(|| mistake("a backup without a job"))?;
-            let desired = assignment.vms.iter().find(|desired| desired.vm == vm).and_then(|desired| desired.backup);
-            return back_up(host, vm, desired.map(|desired| desired.extent).unwrap_or_default(), parent, job).await;
+            return back_up(host, assignment, vm, parent, job).await;
         }
+        Step::RunJob(desired) => {
+            let job = job.ok_or_else(|| mistake("a storage job that cannot be cancelled"))?;
+            return jobs::run(host, assignment, desired, job).await.map(Done::Job);
+        }
+        Step::Start { vm, .. } => {
+            return volumes::with_spec(host, assignment, vm, |volumes, spec| volumes.start(spec)).await;
+        }
+        Step::Plug { vm, volume } => return volumes::plug(host, assignment, vm, volume).await,
+        Step::Close { vm, volume } => return volumes::close(host, assignment, vm, volume).await,
         Step::Rehearse { image, epoch } => {
             let desired =
                 assignment.rehearsals.iter().find(|desired| (desired.image, desired.epoch) == (image, epoch)).cloned();
@@ -81,13 +89,27 @@ async fn perform(
             host.network.ensure(&desired, host.underlay).await.map_err(|error| fault(FaultKind::Transient, error))
         }
         Step::RemoveNetwork(id) => host.network.remove(id).await.map_err(|error| fault(FaultKind::Transient, error)),
-        Step::MakeDisk(vm) => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.make_disk(spec)).await,
+        Step::MakeDisk(vm) => make_disk(host, assignment, vm).await,
+        // Nothing is lost with the folder of a machine whose disks are all volumes.
+        Step::CheckDisk(vm) if volumes::desired(&assignment, vm).is_ok_and(has_no_disk) => {
+            make_disk(host, assignment, vm).await
+        }
         Step::CheckDisk(vm) => hypervisor(host, move |hypervisor| hypervisor.check_disk(vm)).await,
         Step::FitDisks { vm, disks } => hypervisor(host, move |hypervisor| hypervisor.fit_disks(vm, &disks)).await,
-        Step::Start { vm, .. } => with_spec(host, assignment, vm, |hypervisor, spec| hypervisor.start(spec)).await,
+        Step::FindClients(vm) => volumes::run(host, assignment, move |_, _, volumes| volumes.find_clients(vm)).await,
+        Step::Release(vm) => volumes::run(host, assignment, move |_, _, volumes| volumes.release(vm)).await,
+        Step::Unplug { vm, volume } => {
+            volumes::run(host, assignment, move |_, _, volumes| volumes.unplug(vm, volume)).await
+        }
+        Step::SaveVariables(vm) => volumes::save_variables(host, assignment, vm).await,
+        Step::Lift(fence) => volumes::lift(host, assignment, fence).await,
         Step::Suspend(vm) => hypervisor(host, move |hypervisor| hypervisor.suspend(vm)).await,
         Step::Resume(vm) => hypervisor(host, move |hypervisor| hypervisor.resume(vm)).await,
-        Step::PressPower(vm) => hypervisor(host, move |hypervisor| hypervisor.press_power(vm)).await,
+        // A guest that waits for Ceph may not answer. Its grace period must begin all the same, or it could never be stopped.
+        Step::PressPower(vm) => {
+            let pressed = hypervisor(host.clone(), move |hypervisor| hypervisor.press_power(vm)).await;
+            if volumes::waits_for_pool(&host, &assignment, vm) { Ok(()) } else { pressed }
+        }
         Step::PowerOff(vm) => hypervisor(host, move |hypervisor| hypervisor.power_off(vm)).await,
         Step::Reset { vm, .. } => hypervisor(host, move |hypervisor| hypervisor.reset(vm)).await,
         // A failed resize does not mark a running machine as failed.
@@ -111,16 +133,16 @@ async fn perform(
         }
         Step::PrepareMigration(vm) => moving::prepare(host, assignment, vm).await,
         Step::Migrate { vm, .. } => {
-            let desired = assignment.vms.iter().find(|desired| desired.vm == vm);
-            let end = desired.and_then(|desired| desired.moves.as_ref());
-            let end = end.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer moves it"))?;
+            let desired = volumes::desired(&assignment, vm)?;
+            let end =
+                desired.moves.as_ref().ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer moves it"))?;
             let job = job.ok_or_else(|| mistake("a move without a job"))?;
-            let departed = moving::depart(host.clone(), end, vm, job).await;
+            let departed = moving::depart(host.clone(), desired, end, job).await;
             host.view.end_move(vm);
             departed
         }
         Step::FinishMigration { vm, run } => {
-            with_spec(host, assignment, vm, move |hypervisor, spec| hypervisor.finish_migration(spec, run)).await
+            volumes::with_spec(host, assignment, vm, move |volumes, spec| volumes.finish_migration(spec, run)).await
         }
         Step::CancelMigration(vm) => hypervisor(host, move |hypervisor| hypervisor.cancel_migration(vm)).await,
         // The executor delivers reports itself.
@@ -131,21 +153,23 @@ async fn perform(
 
 async fn back_up(
     host: Arc<Host>,
+    assignment: Arc<Assignment>,
     vm: VmId,
-    extent: model::Extent,
     parent: Option<Digest>,
     job: Arc<Job>,
 ) -> Result<Done, Fault> {
-    let copied = spawn_blocking(move || {
+    let copied = volumes::run(host, assignment, move |host, assignment, volumes| {
+        let desired = volumes::desired(assignment, vm)?;
+        let extent = desired.backup.map(|backup| backup.extent).unwrap_or_default();
         let at_millis = clock::boottime_millis();
         // Makes a full backup if this host has no undamaged parent.
         let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
         let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
         let parent = parent.map(|digest| Parent { digest });
-        let backup = host.hypervisor.copy(vm, extent, parent.as_ref(), &job).map_err(hypervisor_fault)?;
+        let backup = volumes.back_up(vm, desired.root_volume(), &desired.disks, extent, parent.as_ref(), &job)?;
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
-        if let Err(error) = host.hypervisor.backed_up(vm, held.digest) {
-            tracing::warn!(%vm, %error, "the next backup of it will be a full one");
+        if let Err(failed) = volumes.backed_up(vm, held.digest) {
+            tracing::warn!(%vm, error = failed.reason, "the next backup of it will be a full one");
         }
         let made = BackupMade {
             digest: held.digest,
@@ -158,7 +182,7 @@ async fn back_up(
         };
         Ok(Done::Copied { made, at_millis })
     });
-    copied.await.map_err(|_| cut_short())?
+    copied.await
 }
 
 /// Boots the machine of a backup as it would be restored, but without networks and SSH keys.
@@ -191,11 +215,11 @@ async fn rehearse(
             seed_revision: 0,
             hardware: Default::default(),
             disk_limit: Default::default(),
+            volumes: vec![],
         };
         let (image, limit) = (desired.image, Duration::from_millis(desired.limit_millis));
         let rehearsal = Rehearsal { image, spec, limit, expect: desired.expect };
-        let Rehearsed { verdict, took, reason } =
-            host.hypervisor.rehearse(&rehearsal, &job).map_err(hypervisor_fault)?;
+        let Rehearsed { verdict, took, reason } = host.hypervisor.rehearse(&rehearsal, &job)?;
         tracing::info!(%image, %verdict, reason, "a rehearsal ended");
         let took_millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         Ok(RehearsalReport { image, epoch: desired.epoch, verdict, took_millis, reason })
@@ -231,7 +255,7 @@ async fn fetch(host: &Host, image: DesiredImage) -> Result<(), Fault> {
 }
 
 /// Returns the image's file after verifying the image and all its parents. Blocks.
-fn base(host: &Host, image: &DesiredImage) -> Result<PathBuf, Fault> {
+pub fn base(host: &Host, image: &DesiredImage) -> Result<PathBuf, Fault> {
     for digest in image.parents.iter().map(|parent| parent.digest) {
         host.images.verified(digest).map_err(|error| fault(FaultKind::Transient, error))?;
         host.images.touch(digest);
@@ -241,31 +265,26 @@ fn base(host: &Host, image: &DesiredImage) -> Result<PathBuf, Fault> {
     Ok(base)
 }
 
-async fn with_spec(
-    host: Arc<Host>,
-    assignment: Arc<Assignment>,
-    vm: VmId,
-    work: impl FnOnce(&dyn Hypervisor, &GuestSpec) -> Result<(), HypervisorError> + Send + 'static,
-) -> Result<(), Fault> {
-    let done = spawn_blocking(move || {
-        let spec = spec(&host, &assignment, vm)?;
-        work(&*host.hypervisor, &spec).map_err(hypervisor_fault)
-    });
+async fn make_disk(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> Result<(), Fault> {
+    let done = spawn_blocking(move || Ok(host.hypervisor.make_disk(&spec(&host, &assignment, vm)?)?));
     done.await.map_err(|_| cut_short())?
+}
+
+fn has_no_disk(desired: &DesiredVm) -> bool {
+    desired.root_volume().is_some() && desired.disks.list.is_empty()
 }
 
 async fn hypervisor(
     host: Arc<Host>,
     work: impl FnOnce(&dyn Hypervisor) -> Result<(), HypervisorError> + Send + 'static,
 ) -> Result<(), Fault> {
-    spawn_blocking(move || work(&*host.hypervisor)).await.map_err(|_| cut_short())?.map_err(hypervisor_fault)
+    spawn_blocking(move || work(&*host.hypervisor)).await.map_err(|_| cut_short())?.map_err(Fault::from)
 }
 
 /// Builds the guest's spec. Blocks while it verifies the base image again, so that no guest uses a damaged base.
 pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec, Fault> {
-    let desired = assignment.vms.iter().find(|desired| desired.vm == vm);
-    let desired = desired.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer has it"))?;
-    let base = base(host, &desired.image)?;
+    let desired = volumes::desired(assignment, vm)?;
+    let base = if desired.needs_image() { base(host, &desired.image)? } else { PathBuf::new() };
     let nic = |nic: &model::NicRef| GuestNic {
         network: nic.network,
         mac: nic.mac,
@@ -294,6 +313,7 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         seed_revision: desired.seed_revision,
         hardware: desired.hardware.clone(),
         disk_limit: desired.disk_limit,
+        volumes: desired.volumes.clone(),
     })
 }
 
@@ -303,15 +323,6 @@ fn address(assignment: &Assignment, nic: &model::NicRef) -> Option<WakeAddress> 
         return None;
     }
     Some(WakeAddress { ip: network.nics.iter().find(|card| card.mac == nic.mac)?.ip, prefix: network.range.prefix })
-}
-
-pub fn hypervisor_fault(error: HypervisorError) -> Fault {
-    let kind = match error {
-        HypervisorError::Unreachable(_) => FaultKind::NotNow,
-        HypervisorError::Transient(_) => FaultKind::Transient,
-        HypervisorError::Permanent(_) => FaultKind::Permanent,
-    };
-    fault(kind, error)
 }
 
 pub fn cut_short() -> Fault {

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use model::{
-    Assignment, MoveEnd, Power, VmId,
+    Assignment, DesiredVm, MoveEnd, Power, VmId,
     steps::{Fault, FaultKind},
 };
 use tokio::{
@@ -14,7 +14,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::act::{cut_short, fault, hypervisor_fault, spec};
+use super::{
+    act::{cut_short, fault, spec},
+    volumes,
+};
 use crate::{
     host::Host,
     hypervisor::job::Job,
@@ -34,22 +37,26 @@ pub async fn prepare(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> 
     let desired = assignment.vms.iter().find(|desired| desired.vm == vm);
     let source = desired.and_then(|desired| desired.moves.as_ref()).map(|end| end.node);
     let source = source.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer has it"))?;
-    let prepared = spawn_blocking(move || {
-        let spec = spec(&host, &assignment, vm)?;
+    let prepared = volumes::run(host, assignment, move |host, assignment, volumes| {
+        let spec = spec(host, assignment, vm)?;
         host.arrivals.make_dir().map_err(|error| fault(FaultKind::Transient, error))?;
-        let destination = host.hypervisor.prepare_migration(&spec).map_err(hypervisor_fault)?;
+        let destination = volumes.prepare_migration(&spec)?;
         host.arrivals.expect(vm, Arrival { source, spec, destination });
         Ok(())
     });
-    prepared.await.map_err(|_| cut_short())?
+    prepared.await
 }
 
 /// Sends a running guest from the source, or the disk of one that is off. Fails with `NotNow`, and with nothing
 /// begun, until the destination is ready.
-pub async fn depart(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> Result<(), Fault> {
-    let worker = host.clone();
+pub async fn depart(host: Arc<Host>, desired: &DesiredVm, end: &MoveEnd, job: Arc<Job>) -> Result<(), Fault> {
+    let (vm, worker) = (desired.vm, host.clone());
     let at_rest = spawn_blocking(move || worker.hypervisor.disk_at_rest(vm));
-    match at_rest.await.map_err(|_| cut_short())?.map_err(hypervisor_fault)? {
+    match at_rest.await.map_err(|_| cut_short())?? {
+        // The hand-over would make the destination's empty file the volume.
+        Some(_) if desired.volumes.iter().any(|volume| volume.carried) => {
+            Err(fault(FaultKind::Transient, "it went off before its local volumes were copied; migrate it again"))
+        }
         Some(disk) => send_disk(host, end, vm, disk, job).await,
         None => send_guest(host, end, vm, job).await,
     }
@@ -73,7 +80,7 @@ async fn send_disk(host: Arc<Host>, end: &MoveEnd, vm: VmId, disk: PathBuf, job:
     // The destination has the whole disk. Nothing starts the guest here before this step ends, and later only if the
     // move is given up.
     let let_go = spawn_blocking(move || host.hypervisor.let_go(vm));
-    let_go.await.map_err(|_| cut_short())?.map_err(hypervisor_fault)
+    let_go.await.map_err(|_| cut_short())?.map_err(Fault::from)
 }
 
 async fn send_guest(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> Result<(), Fault> {
@@ -97,7 +104,7 @@ async fn send_guest(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> 
             }
         };
         tokio::select! {
-            done = &mut work => return done.map_err(|_| cut_short())?.map_err(hypervisor_fault),
+            done = &mut work => return done.map_err(|_| cut_short())?.map_err(Fault::from),
             () = abandoned => return Err(fault(FaultKind::Transient, "it was ended, and the hypervisor does not say so")),
             () = sleep(GLANCE) => {}
         }

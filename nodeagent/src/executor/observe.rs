@@ -1,4 +1,5 @@
-//! Scans the host for the current state of its guests, networks and images. The scan keeps no state.
+//! Scans the host for the current state of its guests, volumes, networks and images. The scan keeps no state, and never
+//! waits for Ceph.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +15,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     host::Host,
-    hypervisor::{Guest, GuestPower, Hypervisor, HypervisorError, OffReason},
+    hypervisor::{Guest, GuestPower, Hypervisor, HypervisorError, OffReason, volumes},
     view::{Machine, Stage},
 };
 
@@ -39,14 +40,19 @@ pub async fn scan(
     let growing: Vec<VmId> = under.iter().flat_map(|it| &it.vms).filter(|it| it.is_growing).map(|it| it.vm).collect();
     let blocking = host.clone();
     let scanned = spawn_blocking(move || {
-        let guests = blocking.hypervisor.guests()?;
+        let (guests, storage) = volumes::scan(&*blocking.hypervisor)?;
         let images = images(&blocking.images);
         let pinned_images = pinned(&images, &*blocking.hypervisor)?;
         let sizes = blocking.hypervisor.sizes()?;
-        let runs = |vm: &VmId| guests.iter().any(|guest| guest.vm == *vm && guest.power == GuestPower::Running);
+        // A guest that waits for a pool may not answer.
+        let waits = |vm: &VmId| {
+            storage.plugged.get(vm).is_some_and(|open| open.values().any(|entry| blocking.pools.is_down(entry.pool)))
+        };
+        let runs =
+            |vm: &VmId| guests.iter().any(|guest| guest.vm == *vm && guest.power == GuestPower::Running) && !waits(vm);
         let has = growing.into_iter().filter(runs).filter_map(|vm| Some((vm, size_of(vm, &*blocking.hypervisor)?)));
         let has: BTreeMap<_, _> = has.collect();
-        Ok((guests, images, pinned_images, sizes, has))
+        Ok((guests, storage, images, pinned_images, sizes, has))
     });
     // Both scans run concurrently, because a machine that is being created waits for a scan after each step.
     let networks = async {
@@ -56,7 +62,7 @@ pub async fn scan(
         }
     };
     let (scanned, networks) = tokio::join!(scanned, networks);
-    let (guests, images, pinned_images, sizes, has) =
+    let (guests, mut storage, images, pinned_images, sizes, has) =
         scanned.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
     let all_networks = networks.as_ref().is_some_and(Result::is_ok);
     let networks = networks.map(|networks| match networks {
@@ -71,7 +77,8 @@ pub async fn scan(
     let disk_limits = guests.iter().map(|guest| (guest.vm, guest.disk_limit)).collect();
     let guests = guests.into_iter().map(|guest| (guest.vm, observed_guest(&guest))).collect();
     let expected = host.arrivals.epochs();
-    let scan = Scan { guests, networks, images, pinned_images, expected, sizes, has, disk_limits };
+    storage.pools = host.pools.found();
+    let scan = Scan { guests, networks, images, pinned_images, expected, sizes, has, disk_limits, storage };
     Ok(Scanned { scan, under, all_networks })
 }
 
@@ -156,7 +163,8 @@ pub fn machines(assignment: Option<&Assignment>, observed: &Observed) -> Vec<Mac
 }
 
 fn stage(desired: &DesiredVm, observed: &Observed) -> Stage {
-    if let Some(image) = desired.image.first_missing(|digest| observed.images.contains_key(&digest)) {
+    let missing = desired.image.first_missing(|digest| observed.images.contains_key(&digest));
+    if let Some(image) = missing.filter(|_| desired.needs_image()) {
         return Stage::FetchImage(image.digest);
     }
     if !observed.record(desired).disk_made {

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard},
     thread,
@@ -39,6 +40,8 @@ mod offline;
 pub mod outside;
 mod record;
 mod rehearsal;
+mod volumes;
+mod writes;
 
 use effect::{Effect, EffectLog};
 use record::{Power, SimGuest};
@@ -77,6 +80,8 @@ struct State {
     guests: BTreeMap<VmId, SimGuest>,
     /// End of the lease when it was last enforced, on CLOCK_BOOTTIME; 0 if it never was.
     lease_end_nanos: u64,
+    /// The time at which the guests last wrote to their volumes.
+    wrote_nanos: u64,
     random: u64,
 }
 
@@ -99,7 +104,7 @@ impl Simulated {
             }
         }
         let effects = EffectLog::new(config.effects.clone(), config.host.clone());
-        let state = Mutex::new(State { guests, lease_end_nanos: 0, random: config.seed });
+        let state = Mutex::new(State { guests, lease_end_nanos: 0, wrote_nanos: 0, random: config.seed });
         let simulated = Self { config, dirs, effects, state };
         simulated.end_those_of_an_earlier_boot()?;
         // A killed agent may have recorded the end of a guest without logging the effect.
@@ -126,8 +131,12 @@ impl Simulated {
     fn switch_off(&self, guest: &mut SimGuest, why: OffReason) -> Result<()> {
         guest.power = Power::Off(why.into());
         guest.off_at_nanos = None;
+        let open = mem::take(&mut guest.volumes);
         self.dirs.write(guest.vm, guest)?;
         self.effects.append(guest, Effect::Stop);
+        if why != OffReason::Crashed {
+            volumes::close(&open);
+        }
         Ok(())
     }
 
@@ -160,7 +169,8 @@ impl Simulated {
         self.delay(SUSPEND_MILLIS);
         let mut state = self.look()?;
         let guest = self.running(&mut state, vm)?;
-        if guest.power != power {
+        // A guest would meet its I/O error again at once.
+        if guest.power != power && !guest.has_io_error {
             guest.power = power;
             self.dirs.write(vm, guest)?;
             self.effects.append(guest, effect);
@@ -230,10 +240,7 @@ impl Hypervisor for Simulated {
             memory_total_bytes: all.memory_bytes,
             disk_used_bytes: disk.min(all.disk_bytes),
             disk_total_bytes: all.disk_bytes,
-            watchdog: false,
-            swept: 0,
-            uplink_works: None,
-            unconfined: 0,
+            ..NodeStatus::default()
         })
     }
 
@@ -250,6 +257,7 @@ impl Hypervisor for Simulated {
 
     fn bases(&self) -> Result<BTreeSet<PathBuf>> {
         let kept = self.dirs.all()?.into_iter().filter_map(|dir| record::read_kept(&dir));
+        let kept = kept.filter(|guest| !guest.has_root_volume);
         let with_parents = |base: PathBuf| qcow2::files_under(&base).into_iter().chain([base]).collect::<Vec<_>>();
         Ok(kept.flat_map(|guest| with_parents(guest.base)).collect())
     }
@@ -260,11 +268,12 @@ impl Hypervisor for Simulated {
         }
         self.delay(MAKE_DISK_MILLIS);
         self.chance("making the disk")?;
-        if !spec.base_parents.is_empty() {
+        let is_overlay = spec.root_volume().is_none();
+        if is_overlay && !spec.base_parents.is_empty() {
             let fit = qcow2::chain_is(&spec.base, &spec.base_parents);
             fit.map_err(|why| HypervisorError::Permanent(format!("the image {}: {why}", spec.base.display())))?;
         }
-        if spec.size.disk_bytes < spec.base_virtual_bytes {
+        if is_overlay && spec.size.disk_bytes < spec.base_virtual_bytes {
             return Err(HypervisorError::Permanent("the image is larger than the machine's disk".into()));
         }
         let mut state = self.lock();
@@ -286,35 +295,6 @@ impl Hypervisor for Simulated {
             return Ok(());
         }
         Err(HypervisorError::Permanent(format!("its disk is gone: {}", self.dirs.dir(vm).display())))
-    }
-
-    fn start(&self, spec: &GuestSpec) -> Result<()> {
-        let on_disk = self.dirs.read::<SimGuest>(spec.vm)?.is_some();
-        match self.look()?.guests.get_mut(&spec.vm).filter(|_| on_disk) {
-            Some(guest) if guest.is_coming() => {
-                guest.same_placement(spec)?;
-                return Err(migration::not_handed_over(spec.vm));
-            }
-            None => return Err(HypervisorError::Transient(format!("{} has no disk here", spec.vm))),
-            Some(guest) => {
-                guest.same_placement(spec)?;
-                if guest.is_on() {
-                    guest.off_at_nanos = None;
-                    return self.dirs.write(spec.vm, guest);
-                }
-            }
-        }
-        offer::must_run(self.dirs.root(), &spec.hardware)?;
-        self.delay(START_MILLIS);
-        self.chance("starting the guest")?;
-        let mut state = self.lock();
-        let guest = state.guests.get_mut(&spec.vm).ok_or_else(|| not_running(spec.vm))?;
-        if !guest.is_on() {
-            guest.switch_on(spec, now_nanos());
-            self.dirs.write(spec.vm, guest)?;
-            self.effects.append(guest, Effect::Start);
-        }
-        Ok(())
     }
 
     fn sizes(&self) -> Result<BTreeMap<VmId, Capacity>> {
@@ -342,6 +322,7 @@ impl Hypervisor for Simulated {
     }
 
     fn resume(&self, vm: VmId) -> Result<()> {
+        self.must_not_be_held(vm)?;
         self.set_power(vm, Power::On, Effect::Resume)
     }
 
@@ -351,12 +332,15 @@ impl Hypervisor for Simulated {
             Some(guest) if guest.is_coming() => return Err(migration::not_handed_over(vm)),
             _ => return Ok(()),
         };
+        if self.dirs.is_held(vm)? {
+            return self.power_off(vm);
+        }
         if suspended {
             self.resume(vm)?;
         }
         let takes = SHUTDOWN_MILLIS * self.config.delay_permille * 1000;
         let press = |guest: &mut SimGuest| {
-            if !guest.ignores_button {
+            if !guest.ignores_button && !guest.has_io_error {
                 guest.off_at_nanos.get_or_insert(now_nanos() + takes);
             }
         };
@@ -373,6 +357,7 @@ impl Hypervisor for Simulated {
     fn reset(&self, vm: VmId) -> Result<()> {
         let mut state = self.look()?;
         let guest = self.running(&mut state, vm)?;
+        self.must_not_be_held(vm)?;
         guest.power = Power::On;
         guest.off_at_nanos = None;
         self.dirs.write(vm, guest)
@@ -384,6 +369,7 @@ impl Hypervisor for Simulated {
         self.dirs.remove(vm)?;
         if let Some(guest) = state.guests.remove(&vm) {
             self.effects.append(&guest, Effect::Remove);
+            volumes::close(&guest.volumes);
         }
         Ok(())
     }
@@ -393,6 +379,8 @@ impl Hypervisor for Simulated {
         let mut state = self.lock();
         if let Some(guest) = state.guests.get(&vm) {
             self.dirs.quarantine(vm, guest.epoch)?;
+            // A guest that is arriving is not on, and has volumes open.
+            volumes::close(&guest.volumes);
             state.guests.remove(&vm);
         }
         Ok(())
@@ -412,10 +400,6 @@ impl Hypervisor for Simulated {
 
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed> {
         rehearsal::rehearse(self, rehearsal, job)
-    }
-
-    fn prepare_migration(&self, spec: &GuestSpec) -> Result<Destination> {
-        migration::prepare(self, spec)
     }
 
     fn migrate(&self, vm: VmId, to: &Destination, _route: &Route, job: &Job) -> Result<()> {
@@ -447,7 +431,9 @@ impl Hypervisor for Simulated {
     }
 
     fn enforce(&self, permit: &Permit, boottime_nanos: u64) -> Result<()> {
-        leased::enforce(self, permit, boottime_nanos)
+        leased::enforce(self, permit, boottime_nanos)?;
+        self.write_when_due();
+        Ok(())
     }
 
     fn console_log(&self, vm: VmId, max_bytes: usize) -> Result<Vec<u8>> {

@@ -94,6 +94,7 @@ pub fn vm(vm: VmId, name: &str) -> DesiredVm {
         hardware: Default::default(),
         disk_limit: Default::default(),
         is_growing: false,
+        volumes: vec![],
     }
 }
 
@@ -111,6 +112,7 @@ pub fn assignment() -> Assignment {
         leaving: BTreeMap::new(),
         awaited: BTreeSet::new(),
         rebuilding: false,
+        storage: Default::default(),
     }
 }
 

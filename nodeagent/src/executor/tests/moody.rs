@@ -10,15 +10,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Capacity, Digest, HypervisorKind, VmId, telemetry::NodeStatus};
+use model::{Capacity, Consistency, DataDisk, Digest, HypervisorKind, VmId, VolumeId, telemetry::NodeStatus};
 
 use crate::hypervisor::{
-    Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
+    Backup, Guest, GuestPower, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
     access::{ConsoleOutput, GuestAccess, GuestFacts, GuestProcess},
+    guest_dir::GuestDirs,
     job::Job,
     migration::{Destination, Route},
     rehearsal::{Rehearsal, Rehearsed},
     simulated::Simulated,
+    volumes::{GuestVolume, GuestVolumes},
 };
 
 pub struct Moody {
@@ -29,6 +31,8 @@ pub struct Moody {
     pub rehearsals: AtomicU32,
     /// Calls that have begun to hang.
     pub hung: AtomicU32,
+    /// The sizes that guests were told of.
+    pub resized: Mutex<Vec<(VolumeId, u64)>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -52,7 +56,7 @@ type Hyper<T> = crate::hypervisor::Result<T>;
 impl Moody {
     pub fn new(inner: Simulated) -> Self {
         let [starts, resets, rehearsals, hung] = [const { AtomicU32::new(0) }; 4];
-        Self { inner, mood: Mutex::new(Mood::Good), starts, resets, rehearsals, hung }
+        Self { inner, mood: Mutex::new(Mood::Good), starts, resets, rehearsals, hung, resized: Mutex::default() }
     }
 
     pub fn set(&self, mood: Mood) {
@@ -116,26 +120,6 @@ impl Hypervisor for Moody {
     fn check_disk(&self, vm: VmId) -> Hyper<()> {
         self.inner.check_disk(vm)
     }
-    fn start(&self, spec: &GuestSpec) -> Hyper<()> {
-        self.check()?;
-        match self.mood() {
-            Mood::NoStart => return Err(HypervisorError::Permanent("no such machine type".into())),
-            Mood::Copying(vm) if vm == spec.vm => {
-                self.starts.fetch_add(1, Ordering::SeqCst);
-                return Err(HypervisorError::Transient("its disk is locked".into()));
-            }
-            Mood::Panics => panic!("a mistake in the hypervisor's code"),
-            Mood::Good
-            | Mood::Unreachable
-            | Mood::Starting(_)
-            | Mood::ScanHangs
-            | Mood::Copying(_)
-            | Mood::Stopped(_) => {}
-        }
-        self.starts.fetch_add(1, Ordering::SeqCst);
-        self.hang_while(Mood::Starting(spec.vm));
-        self.inner.start(spec)
-    }
     fn suspend(&self, vm: VmId) -> Hyper<()> {
         if self.mood() == Mood::Stopped(vm) {
             self.hang_while(Mood::Stopped(vm));
@@ -181,9 +165,6 @@ impl Hypervisor for Moody {
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Hyper<Rehearsed> {
         self.rehearsals.fetch_add(1, Ordering::SeqCst);
         self.inner.rehearse(rehearsal, job)
-    }
-    fn prepare_migration(&self, spec: &GuestSpec) -> Hyper<Destination> {
-        self.inner.prepare_migration(spec)
     }
     fn migrate(&self, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Hyper<()> {
         self.inner.migrate(vm, to, route, job)
@@ -240,5 +221,68 @@ impl GuestAccess for Moody {
     }
     fn set_password(&self, vm: VmId, user: &str, hash: &str) -> Hyper<()> {
         self.inner.set_password(vm, user, hash)
+    }
+}
+
+impl GuestVolumes for Moody {
+    fn start_with(&self, spec: &GuestSpec, volumes: &[GuestVolume]) -> Hyper<()> {
+        self.check()?;
+        match self.mood() {
+            Mood::NoStart => return Err(HypervisorError::Permanent("no such machine type".into())),
+            Mood::Copying(vm) if vm == spec.vm => {
+                self.starts.fetch_add(1, Ordering::SeqCst);
+                return Err(HypervisorError::Transient("its disk is locked".into()));
+            }
+            Mood::Panics => panic!("a mistake in the hypervisor's code"),
+            Mood::Good
+            | Mood::Unreachable
+            | Mood::Starting(_)
+            | Mood::ScanHangs
+            | Mood::Copying(_)
+            | Mood::Stopped(_) => {}
+        }
+        self.starts.fetch_add(1, Ordering::SeqCst);
+        self.hang_while(Mood::Starting(spec.vm));
+        self.inner.start_with(spec, volumes)
+    }
+    fn dirs(&self) -> &GuestDirs {
+        self.inner.dirs()
+    }
+    fn power(&self, vm: VmId) -> Hyper<Option<GuestPower>> {
+        self.inner.power(vm)
+    }
+    fn open_volumes(&self, vm: VmId) -> Hyper<BTreeSet<VolumeId>> {
+        self.inner.open_volumes(vm)
+    }
+    fn release(&self, vm: VmId) -> Hyper<()> {
+        self.inner.release(vm)
+    }
+    fn prepare_with(&self, spec: &GuestSpec, volumes: &[GuestVolume]) -> Hyper<Destination> {
+        self.inner.prepare_with(spec, volumes)
+    }
+    fn plug(&self, vm: VmId, volume: &GuestVolume) -> Hyper<()> {
+        self.inner.plug(vm, volume)
+    }
+    fn unplug(&self, vm: VmId, volume: VolumeId) -> Hyper<()> {
+        self.inner.unplug(vm, volume)
+    }
+    fn resize_volume(&self, vm: VmId, volume: VolumeId, bytes: u64) -> Hyper<()> {
+        self.resized.lock().unwrap().push((volume, bytes));
+        self.inner.resize_volume(vm, volume, bytes)
+    }
+    fn while_frozen(&self, vm: VmId, moment: &mut dyn FnMut()) -> Hyper<Consistency> {
+        self.inner.while_frozen(vm, moment)
+    }
+    fn copy_volume(&self, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Hyper<Consistency> {
+        self.inner.copy_volume(vm, volume, to, job)
+    }
+    fn copy_data_disks(
+        &self,
+        vm: VmId,
+        to: &Path,
+        moment: &mut dyn FnMut(),
+        job: &Job,
+    ) -> Hyper<(Consistency, Vec<DataDisk>)> {
+        self.inner.copy_data_disks(vm, to, moment, job)
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Time that the disk of a small guest took with libvirt on a busy host.
-const BACKUP_MILLIS: u64 = 450;
+pub const BACKUP_MILLIS: u64 = 450;
 
 pub fn back_up(h: &Simulated, vm: VmId, extent: Extent, parent: Option<&Parent>, job: &Job) -> Result<Backup> {
     let absent = || HypervisorError::Transient(format!("{vm} is not on this host"));

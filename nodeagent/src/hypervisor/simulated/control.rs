@@ -1,7 +1,7 @@
 //! Lets a test inject faults into the simulated guests of another process, through a file that is applied once and removed.
 //!
-//! `DIR/sim-control.json`: `{"crash": ["vm-1"], "shut_down": ["vm-2"], "ignore_power_button": ["vm-3"],
-//! "sleep": ["vm-4"], "power_failure": false}`, each part optional. Write it under another name and rename it.
+//! `DIR/sim-control.json`: `{"crash": ["vm-1"], "shut_down": ["vm-2"], "power_failure": false}`, with the parts of [`Control`],
+//! each optional. Write it under another name and rename it.
 
 use std::{fs, io, path::Path};
 
@@ -21,6 +21,21 @@ pub struct Control {
     pub ignore_power_button: Vec<VmId>,
     #[serde(deserialize_with = "names")]
     pub sleep: Vec<VmId>,
+    /// These guests stop writing to their volumes, and keep them open.
+    #[serde(deserialize_with = "names")]
+    pub idle: Vec<VmId>,
+    /// Undoes `idle`.
+    #[serde(deserialize_with = "names")]
+    pub busy: Vec<VmId>,
+    /// These guests ignore requests to give a volume back.
+    #[serde(deserialize_with = "names")]
+    pub keep_volumes: Vec<VmId>,
+    /// Undoes `keep_volumes`.
+    #[serde(deserialize_with = "names")]
+    pub yield_volumes: Vec<VmId>,
+    /// These guests eject all volumes but their root.
+    #[serde(deserialize_with = "names")]
+    pub eject: Vec<VmId>,
     /// Simulates a power failure of the host, which ends all its guests.
     pub power_failure: bool,
 }

@@ -30,6 +30,8 @@ pub enum Effect {
     Pause,
     /// The guest may run again.
     Continue,
+    /// The guest was paused by an I/O error on a volume.
+    Stall,
 }
 
 #[derive(Default)]
@@ -76,6 +78,14 @@ impl EffectLog {
     pub fn claim(&self, address: std::net::Ipv4Addr, epoch: u64) {
         let (time, host) = (now_nanos(), &self.host);
         self.write(json!({ "time_ns": time, "host": host, "effect": "claim", "address": address, "epoch": epoch }));
+    }
+
+    /// Logs that a guest was told that this write is on its volume.
+    pub fn wrote(&self, guest: &SimGuest, volume: model::VolumeId, number: u64) {
+        self.write(json!({
+            "time_ns": now_nanos(), "host": self.host, "vm": guest.vm.to_string(), "epoch": guest.epoch,
+            "effect": "write", "volume": volume.to_string(), "number": number,
+        }));
     }
 
     fn write(&self, line: impl Serialize) {

@@ -1,7 +1,7 @@
 //! Simulates a migration between two folders on one machine. The source writes its progress into the destination's folder, in
 //! place of sending memory and disk through sockets.
 
-use std::{fs, io, path::Path};
+use std::{collections::BTreeSet, fs, io, mem, path::Path};
 
 use model::VmId;
 
@@ -16,7 +16,9 @@ use super::{
     effect::Effect,
     now_nanos, offer,
     record::{Power, SimGuest, Why, read_kept},
+    volumes::{self, SimVolume},
 };
+use crate::pool::local::simulated as file;
 
 /// A small guest and its disk took 1.5 to 3 s with libvirt on a busy host.
 const MIGRATE_MILLIS: u64 = 2_000;
@@ -26,13 +28,13 @@ const ARRIVAL: &str = "arrival";
 const UNDER_WAY: &[u8] = b"under way";
 const COMPLETE: &[u8] = b"complete";
 
-pub fn prepare(h: &Simulated, spec: &GuestSpec) -> Result<Destination> {
+pub fn prepare(h: &Simulated, spec: &GuestSpec, awaited: Vec<SimVolume>) -> Result<Destination> {
     h.make_disk(spec)?;
     let mut state = h.look()?;
     let guest = state.guests.get_mut(&spec.vm).ok_or_else(|| not_handed_over(spec.vm))?;
     guest.same_placement(spec)?;
     if guest.power == Power::Made {
-        guest.expected = true;
+        (guest.expected, guest.awaited) = (true, awaited);
         h.dirs.write(spec.vm, guest)?;
     }
     Ok(Destination::of(spec, h.dirs.paths(spec.vm)))
@@ -48,9 +50,9 @@ pub fn migrate(h: &Simulated, vm: VmId, to: &Destination, job: &Job) -> Result<(
         (guest.memory_bytes, guest.hardware.clone())
     };
     let there = to.disk.parent().ok_or_else(|| unreachable("it has no folder"))?;
-    if !read_kept(there).is_some_and(|guest| guest.expected && guest.epoch == to.epoch) {
+    let Some(coming) = read_kept(there).filter(|guest| guest.expected && guest.epoch == to.epoch) else {
         return Err(unreachable("it does not expect this guest under this placement"));
-    }
+    };
     // As with libvirt, the destination refuses only when the guest comes. Its folder is DIR/vms/VM.
     offer::must_run(&there.join("../.."), &hardware).map_err(|why| HypervisorError::Transient(why.to_string()))?;
     write_whole(&there.join(ARRIVAL), UNDER_WAY)?;
@@ -58,6 +60,7 @@ pub fn migrate(h: &Simulated, vm: VmId, to: &Destination, job: &Job) -> Result<(
     let moved = moved.and_then(|()| {
         let mut state = h.look()?;
         let guest = h.running(&mut state, vm)?;
+        carry(&guest.volumes, &coming.awaited)?;
         h.switch_off(guest, OffReason::Moved)
     });
     if let Err(e) = moved {
@@ -67,20 +70,46 @@ pub fn migrate(h: &Simulated, vm: VmId, to: &Destination, job: &Job) -> Result<(
     write_whole(&there.join(ARRIVAL), COMPLETE)
 }
 
+/// Fills the destination's local volumes. The guest must have the volumes that the destination has prepared, and no others.
+fn carry(open: &[SimVolume], awaited: &[SimVolume]) -> Result<()> {
+    let ids = |volumes: &[SimVolume]| volumes.iter().map(|volume| volume.volume).collect::<BTreeSet<_>>();
+    if ids(open) != ids(awaited) {
+        return Err(HypervisorError::Transient("the guest has other volumes than its destination expects".into()));
+    }
+    for volume in open {
+        let to = awaited.iter().find(|other| other.volume == volume.volume).and_then(SimVolume::file);
+        if let Some((from, to)) = volume.file().zip(to) {
+            // Without the link, the destination has given the guest up.
+            to.metadata().and_then(|_| file::copy(from, to)).map_err(|e| failed("write", to, e))?;
+        }
+    }
+    Ok(())
+}
+
 /// Applies the progress that the source has written for an incoming guest.
 pub fn note_arrival(dirs: &GuestDirs, guest: &mut SimGuest) -> Result<()> {
     if !guest.expected || !matches!(guest.power, Power::Made | Power::Arriving | Power::Arrived) {
         return Ok(());
     }
-    let power = match read(&dirs.dir(guest.vm).join(ARRIVAL))?.as_deref() {
+    let mut power = match read(&dirs.dir(guest.vm).join(ARRIVAL))?.as_deref() {
         Some(COMPLETE) => Power::Arrived,
         Some(_) => Power::Arriving,
         None => Power::Made,
     };
-    if guest.power != power {
-        guest.power = power;
+    let before = (guest.power, guest.volumes.len());
+    let gone = if power == Power::Made { mem::take(&mut guest.volumes) } else { Vec::new() };
+    if power != Power::Made && guest.volumes.len() < guest.awaited.len() {
+        match volumes::open(&guest.awaited) {
+            Ok(open) => guest.volumes = open,
+            // Like QEMU, it waits for a pool that is away.
+            Err(_) => power = Power::Arriving,
+        }
+    }
+    guest.power = power;
+    if before != (power, guest.volumes.len()) {
         dirs.write(guest.vm, guest)?;
     }
+    volumes::close(&gone);
     Ok(())
 }
 

@@ -8,7 +8,10 @@ use std::{
 use model::{Capacity, Digest, DiskLimit, Hardware, Mac, VmId};
 use serde::{Deserialize, Serialize};
 
-use super::super::{Guest, GuestPower, GuestSpec, GuestUsage, HypervisorError, OffReason, Result, growth};
+use super::{
+    super::{Guest, GuestPower, GuestSpec, GuestUsage, HypervisorError, OffReason, Result, growth},
+    volumes::SimVolume,
+};
 use crate::clock::boot_id;
 
 /// Load of each vCPU of a simulated guest, in per mille, as measured on an idle Linux guest.
@@ -61,6 +64,23 @@ pub struct SimGuest {
     pub hardware: Hardware,
     #[serde(default)]
     pub disk_limit: DiskLimit,
+    #[serde(default)]
+    pub has_root_volume: bool,
+    /// The volumes that it has open.
+    #[serde(default)]
+    pub volumes: Vec<SimVolume>,
+    /// The volumes that it opens when it comes from another host.
+    #[serde(default)]
+    pub awaited: Vec<SimVolume>,
+    /// A volume has refused a write. The guest is stalled until it is switched off.
+    #[serde(default)]
+    pub has_io_error: bool,
+    /// It does not write to its volumes.
+    #[serde(default)]
+    pub is_idle: bool,
+    /// It ignores requests to give a volume back.
+    #[serde(default)]
+    pub keeps_volumes: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +134,12 @@ impl SimGuest {
             ceiling: growth::ceiling(spec.size),
             hardware: spec.hardware.clone(),
             disk_limit: spec.disk_limit,
+            has_root_volume: spec.root_volume().is_some(),
+            volumes: Vec::new(),
+            awaited: Vec::new(),
+            has_io_error: false,
+            is_idle: false,
+            keeps_volumes: false,
         }
     }
 
@@ -128,17 +154,22 @@ impl SimGuest {
         matches!(self.power, Power::On | Power::Suspended | Power::Asleep | Power::Stalled)
     }
 
+    /// Returns whether nothing keeps the guest from running.
+    pub fn runs(&self) -> bool {
+        self.power == Power::On && !self.held
+    }
+
     /// Returns whether the guest is on its way, or here and not handed over.
     pub fn is_coming(&self) -> bool {
         matches!(self.power, Power::Arriving | Power::Arrived | Power::ArrivedOff)
     }
 
-    /// Switches the guest on. Its size and name may have changed since the last time.
+    /// Switches the guest on, with the volumes that it has opened. Its size and name may have changed since the last time.
     pub fn switch_on(&mut self, spec: &GuestSpec, now_nanos: u64) {
-        let ignores_button = self.ignores_button;
+        let (ignores_button, volumes) = (self.ignores_button, std::mem::take(&mut self.volumes));
         let clean = matches!(self.power, Power::Off(Why::ByGuest | Why::ByAgent));
         let since = self.since.filter(|_| clean && self.disk_bytes == spec.size.disk_bytes);
-        *self = Self { power: Power::On, on_since_nanos: now_nanos, ignores_button, since, ..Self::new(spec) };
+        *self = Self { power: Power::On, on_since_nanos: now_nanos, ignores_button, since, volumes, ..Self::new(spec) };
     }
 
     /// Returns the guest for the list of guests; `None` for a disk that was never started.

@@ -49,6 +49,7 @@ fn spec(vm: u64) -> GuestSpec {
         seed_revision: 0,
         hardware: Default::default(),
         disk_limit: Default::default(),
+        volumes: vec![],
     }
 }
 

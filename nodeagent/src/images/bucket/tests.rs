@@ -92,6 +92,7 @@ async fn a_bucket_that_hides_missing_objects_is_named_and_its_lost_replica_stops
         leaving,
         awaited,
         rebuilding,
+        storage: Default::default(),
     };
     bucket.obey(Some(assignment.into()));
     mock.state().requests.clear();

@@ -1,0 +1,250 @@
+//! Runs one storage job to its end, in a Ceph pool or in `local`.
+//!
+//! Nothing about a job is journaled. After `kill -9` it is run again, so each task first looks at what is there already. The
+//! quorum gives a Ceph job to another host once this host's lease has ended, so such a job ends with the lease. Deliberately not
+//! here: when a job may run (`model::steps`), and what follows from its outcome.
+
+use std::{path::Path, pin::pin, sync::Arc, thread, time::Duration};
+
+use model::{
+    Assignment, ClientAddress, Consistency, DesiredImage, Digest, JobId, VolumeId,
+    assignment::{Contents, DesiredJob, Task},
+    command::{BackupMade, JobOutcome},
+    image_name,
+    steps::{Fault, FaultKind},
+    variables_name,
+};
+use tokio::time::sleep;
+
+use super::{
+    act::{base, cut_short, fault},
+    volumes::{must_have_lease, with_volumes},
+};
+use crate::{
+    host::Host,
+    host_pools::on_own_thread,
+    hypervisor::{
+        job::Job,
+        volumes::{Outcome, Volumes, variables_in},
+    },
+    pool::{BASE_SNAPSHOT, Content, Exported, Pool, Snapshot, Source, local::Local},
+};
+
+/// Interval at which a job learns that the lease was renewed. It is a small part of a lease.
+const GLANCE: Duration = Duration::from_millis(200);
+/// Begins the names of the snapshots that exports are made of. The job's epoch follows.
+const EXPORTS: &str = "export-";
+/// Time for deleting the snapshot of an export. Ceph frees its space later.
+const TIDY_LIMIT: Duration = Duration::from_secs(60);
+
+/// Runs the job. One that was cancelled, or ended with the lease, fails as `NotNow`.
+pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, work: Arc<Job>) -> Outcome<JobOutcome> {
+    let in_ceph = !job.pool.is_local();
+    if in_ceph {
+        must_have_lease(&host)?;
+    }
+    // An export only reads once it has its snapshot, and may take hours.
+    let is_leased = in_ceph && job.task != Task::Export;
+    let renew = || {
+        if is_leased {
+            work.set_limit(host.leases.left());
+        }
+    };
+    renew();
+    let (worker, working) = (host.clone(), work.clone());
+    let mut ended = pin!(on_own_thread(move || {
+        thread::sleep(worker.pools.job_delay);
+        let outcome = with_volumes(&worker, &assignment, |volumes| Run::new(&worker, volumes, &job, &working)?.all());
+        thread::sleep(worker.pools.job_delay);
+        outcome
+    }));
+    let outcome = loop {
+        tokio::select! {
+            outcome = &mut ended => break outcome.ok_or_else(cut_short)?,
+            () = sleep(GLANCE) => renew(),
+        }
+    };
+    outcome.map_err(|failed| match work.must_end() {
+        Some(_) => fault(FaultKind::NotNow, "it was cancelled, or the lease of this host has ended"),
+        None => failed,
+    })
+}
+
+struct Run<'a> {
+    host: &'a Host,
+    volumes: Volumes<'a>,
+    pool: &'a dyn Pool,
+    /// The name in the pool of what the job works on.
+    image: String,
+    job: &'a DesiredJob,
+    work: &'a Job,
+}
+
+impl<'a> Run<'a> {
+    fn new(host: &'a Host, volumes: Volumes<'a>, job: &'a DesiredJob, work: &'a Job) -> Outcome<Self> {
+        let unknown = || fault(FaultKind::NotNow, format!("the assignment does not name {}", job.pool));
+        let pool = &**volumes.pools.get(&job.pool).ok_or_else(unknown)?;
+        let image = match job.id.volume() {
+            Some(volume) if job.pool.is_local() => Local::name_of(volume, job.file_epoch),
+            _ => image_name(volumes.cluster, job.id),
+        };
+        Ok(Self { host, volumes, pool, image, job, work })
+    }
+
+    fn all(&self) -> Outcome<JobOutcome> {
+        if let Some(why) = self.work.must_end() {
+            return Err(fault(FaultKind::NotNow, why));
+        }
+        let done = match &self.job.task {
+            Task::Create { bytes, from } => self.create(*bytes, from),
+            Task::Import(image) => self.import(image),
+            Task::Grow { bytes } => return self.unless_missing(self.grow(*bytes).map(|()| JobOutcome::Done)),
+            Task::Snapshot(id) => return self.unless_missing(self.snapshot(&id.to_string())),
+            Task::DeleteSnapshot(id) => Ok(self.pool.delete_snapshot(self.at(&id.to_string()), self.work)?),
+            Task::Export => return self.unless_missing(self.export().map(JobOutcome::Exported)),
+            Task::Fence(clients) => self.fence(clients),
+            Task::Delete => self.delete(),
+        };
+        done.map(|()| JobOutcome::Done)
+    }
+
+    /// Turns a permanent fault into `Missing` if a listing lacks the image. That outcome fails the volume for good.
+    fn unless_missing(&self, outcome: Outcome<JobOutcome>) -> Outcome<JobOutcome> {
+        match outcome {
+            Err(Fault { kind: FaultKind::Permanent, .. }) if !self.pool.images()?.contains(&self.image) => {
+                Ok(JobOutcome::Missing)
+            }
+            other => other,
+        }
+    }
+
+    fn create(&self, bytes: u64, from: &Contents) -> Outcome<()> {
+        let create = |content: Content| -> Outcome<()> {
+            Ok(self.pool.create(&self.image, bytes, &content, self.job.epoch, self.work)?)
+        };
+        let cluster = self.volumes.cluster;
+        match from {
+            Contents::Empty => create(Content::Empty),
+            Contents::Base(base) => {
+                create(Content::Clone(Snapshot { image: &image_name(cluster, base), name: BASE_SNAPSHOT }))
+            }
+            Contents::Snapshot(volume, snapshot) => {
+                create(Content::Copy(Snapshot { image: &image_name(cluster, volume), name: &snapshot.to_string() }))
+            }
+            Contents::Image(image) => self.with_source(image, |source| {
+                // The variables come first, because the volume counts as whole once it has its name.
+                if image.parts.uefi_variables && !self.job.pool.is_local() && !self.pool.images()?.contains(&self.image)
+                {
+                    let name = variables_name(cluster, self.volume()?);
+                    self.pool.write_small(&name, &variables_in(source.file)?, self.job.epoch)?;
+                }
+                create(Content::File(source))
+            }),
+        }
+    }
+
+    fn import(&self, image: &DesiredImage) -> Outcome<()> {
+        self.with_source(image, |source| Ok(self.pool.import(&self.image, &source, self.job.epoch, self.work)?))
+    }
+
+    fn with_source(&self, image: &DesiredImage, copy: impl FnOnce(Source) -> Outcome<()>) -> Outcome<()> {
+        let (file, workplace) = (base(self.host, image)?, self.host.pools.local.workplace()?);
+        let parents: Vec<Digest> = image.parents.iter().map(|parent| parent.digest).collect();
+        copy(Source { file: &file, format: image.format, parents: Some(&parents), user: workplace.user()? })
+    }
+
+    fn grow(&self, bytes: u64) -> Outcome<()> {
+        let volume = self.volume()?;
+        let tell_guest = |bytes| self.job.vm.map_or(Ok(false), |vm| self.volumes.resize(vm, volume, bytes));
+        if !self.job.pool.is_local() {
+            // The image may be larger than was asked, and a guest that is told less would shrink it.
+            tell_guest(self.pool.grow(&self.image, bytes)?)?;
+        } else if !tell_guest(bytes)? {
+            self.pool.grow(&self.image, bytes)?;
+        }
+        Ok(())
+    }
+
+    fn snapshot(&self, name: &str) -> Outcome<JobOutcome> {
+        // Nobody knows any longer whether the guest was frozen for the snapshot of an earlier attempt.
+        let exists = self.snapshots()?.iter().any(|taken| taken == name);
+        Ok(JobOutcome::Snapshotted(if exists { Consistency::Crash } else { self.take(name)? }))
+    }
+
+    fn take(&self, name: &str) -> Outcome<Consistency> {
+        let take = || Ok(self.pool.snapshot(self.at(name))?);
+        self.volumes.while_frozen(self.job.vm, self.volume()?, take).map(|((), consistency)| consistency)
+    }
+
+    fn export(&self) -> Outcome<BackupMade> {
+        let (local, workplace) = (&self.host.pools.local, self.host.pools.local.workplace()?);
+        let to = workplace.folder.join("export.qcow2");
+        let by_guest = self.job.vm.filter(|_| self.job.pool.is_local());
+        let by_guest = by_guest.map(|vm| self.volumes.export(vm, self.volume()?, self.work)).transpose()?.flatten();
+        let (file, virtual_bytes, consistency) = match by_guest {
+            Some(copy) => (copy.file, copy.virtual_bytes, copy.consistency),
+            None if self.job.pool.is_local() => {
+                let virtual_bytes = local.copy(&self.image, &to, self.work)?.virtual_bytes;
+                (to, virtual_bytes, Consistency::Off)
+            }
+            None => {
+                let (exported, consistency) = self.export_snapshot(&to)?;
+                (to, exported.virtual_bytes, consistency)
+            }
+        };
+        let held = self.host.images.adopt(&file).map_err(|error| fault(FaultKind::Transient, error))?;
+        let (digest, size_bytes, parts) = (held.digest, held.size_bytes, Default::default());
+        Ok(BackupMade { digest, size_bytes, virtual_bytes, age_millis: 0, consistency, parent: None, parts })
+    }
+
+    fn export_snapshot(&self, to: &Path) -> Outcome<(Exported, Consistency)> {
+        // The snapshot of a later epoch belongs to the host that has the job now.
+        let is_left_over = |name: &&String| {
+            name.strip_prefix(EXPORTS)
+                .and_then(|epoch| epoch.parse::<u64>().ok())
+                .is_some_and(|it| it <= self.job.epoch)
+        };
+        for name in self.snapshots()?.iter().filter(is_left_over) {
+            self.pool.delete_snapshot(self.at(name), self.work)?;
+        }
+        let name = format!("{EXPORTS}{}", self.job.epoch);
+        let export = |consistency| Ok((self.pool.export(self.at(&name), None, to, self.work)?, consistency));
+        let exported = self.take(&name).and_then(export);
+        // Without a lease the guard may have stopped the guest, and deleting a snapshot would break its lock.
+        let tidy = |()| Ok(self.pool.delete_snapshot(self.at(&name), &Job::new(TIDY_LIMIT))?);
+        if let Err(Fault { reason, .. }) = must_have_lease(self.host).and_then(tidy) {
+            tracing::warn!(image = self.image, reason, "the snapshot of an export stays until the next export");
+        }
+        exported
+    }
+
+    /// Ceph's monitors commit about once a second, so the clients are fenced side by side.
+    fn fence(&self, clients: &[ClientAddress]) -> Outcome<()> {
+        thread::scope(|scope| {
+            let fence = |client: ClientAddress| scope.spawn(move || self.pool.fence(&self.image, client, self.work));
+            let fences: Vec<_> = clients.iter().copied().map(fence).collect();
+            fences.into_iter().try_for_each(|fence| Ok(fence.join().map_err(|_| cut_short())??))
+        })
+    }
+
+    fn delete(&self) -> Outcome<()> {
+        if let JobId::Volume(volume) = self.job.id
+            && !self.job.pool.is_local()
+        {
+            self.pool.delete(&variables_name(self.volumes.cluster, volume), self.work)?;
+        }
+        Ok(self.pool.delete(&self.image, self.work)?)
+    }
+
+    fn snapshots(&self) -> Outcome<Vec<String>> {
+        Ok(self.pool.info(&self.image)?.map(|info| info.snapshots).unwrap_or_default())
+    }
+
+    fn at<'b>(&'b self, name: &'b str) -> Snapshot<'b> {
+        Snapshot { image: &self.image, name }
+    }
+
+    fn volume(&self) -> Outcome<VolumeId> {
+        self.job.id.volume().ok_or_else(|| fault(FaultKind::Transient, format!("{} is no volume", self.job.id)))
+    }
+}

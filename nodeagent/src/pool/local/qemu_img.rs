@@ -1,0 +1,82 @@
+//! Runs `qemu-img` on local volumes. It runs as the job's user, gets its files as descriptors, and follows no backing file.
+
+use std::{fs::File, os::unix::fs::MetadataExt, path::Path, time::Duration};
+
+use serde_json::json;
+
+use super::{
+    super::{
+        rbd::tool::{Cut, Tool, path_of},
+        source::Chain,
+    },
+    PoolError, Result, failed,
+    workplace::pool_error,
+};
+use crate::hypervisor::{
+    confinement::{User, give},
+    job::Job,
+};
+
+/// Growing writes a few clusters. The limit is for a host whose disk is very busy.
+const GROW_LIMIT: Duration = Duration::from_secs(300);
+
+/// Makes the empty file `draft` an image of this size, with the content of `source` if there is one.
+pub fn make(draft: &Path, bytes: u64, source: Option<&Chain>, user: User, job: &Job) -> Result<()> {
+    lent(draft, user, |file| {
+        let create = tool(&["create", "-q", "-f", "qcow2", &path_of(file), &bytes.to_string()], user);
+        run(Tool { files: vec![file], job: Some(job), ..create })?;
+        let Some(chain) = source else { return Ok(()) };
+        let from = format!("json:{}", chain.node());
+        let convert = tool(&["convert", "-p", "-n", "--target-is-zero", "-t", "writeback", &from, &alone(file)], user);
+        let files = chain.layers.iter().map(|(layer, _)| layer).chain([file]).collect();
+        run(Tool { files, job: Some(job), total_bytes: chain.bytes, ..convert })
+    })
+}
+
+pub fn grow(volume: &Path, bytes: u64, user: User) -> Result<()> {
+    lent(volume, user, |file| {
+        let resize = tool(&["resize", "-q", &alone(file), &bytes.to_string()], user);
+        run(Tool { files: vec![file], limit: Some(GROW_LIMIT), ..resize })
+    })
+}
+
+/// Copies a volume into the empty file `to`. QEMU's own lock refuses a volume that a guest has open.
+pub fn copy(volume: &Path, to: &Path, user: User, job: &Job) -> Result<()> {
+    lent(volume, user, |from| {
+        // POSIX counts blocks of 512 bytes.
+        let total_bytes = from.metadata().map_err(failed("look at", volume))?.blocks() * 512;
+        lent(to, user, |to| {
+            let convert = tool(&["convert", "-p", "-t", "writeback", "-O", "qcow2", &alone(from), &path_of(to)], user);
+            run(Tool { files: vec![from, to], job: Some(job), total_bytes, ..convert })
+        })
+    })
+}
+
+/// Makes the file this user's while `work` runs.
+fn lent(path: &Path, user: User, work: impl FnOnce(&File) -> Result<()>) -> Result<()> {
+    let file = File::open(path).map_err(failed("open", path))?;
+    give(path, user).map_err(pool_error)?;
+    work(&file).and(give(path, User::of_this_process()).map_err(pool_error))
+}
+
+/// Names a qcow2 file with nothing under it, whatever its header says.
+fn alone(file: &File) -> String {
+    let file = json!({ "driver": "file", "filename": path_of(file) });
+    format!("json:{}", json!({ "driver": "qcow2", "file": file, "backing": null }))
+}
+
+fn tool<'a>(arguments: &[&str], user: User) -> Tool<'a> {
+    let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+    Tool { program: "qemu-img", arguments, user: Some(user), ..Tool::default() }
+}
+
+fn run(tool: Tool) -> Result<()> {
+    Err(PoolError::Failed(match tool.run() {
+        Ok(ended) if ended.status.success() => return Ok(()),
+        Ok(ended) => format!("qemu-img {} ended with {}: {}", tool.arguments[0], ended.status, ended.stderr.trim()),
+        Err(Cut::NotInstalled) => "qemu-img is not installed; install the package qemu-utils".into(),
+        Err(Cut::Late) => "qemu-img was not done in time".into(),
+        Err(Cut::Job(why)) => why.into(),
+        Err(Cut::Io(error)) => format!("cannot run qemu-img: {error}"),
+    }))
+}
