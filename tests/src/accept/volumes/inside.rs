@@ -96,7 +96,8 @@ pub(super) fn move_disk(site: &mut Site) -> Measured {
         }
     }
     shows(&storage.cloud, &web.guest, "db", "64 kept")?;
-    storage.run("volume detach db --wait; volume delete db --wait")?;
+    // On a local disk the machine has lost its policy of recovery.
+    storage.run("volume detach db --wait; volume delete db --wait; vm recovery web available")?;
     Ok((web.late_writes(&storage.cloud)? == 0, format!("it found {}", seen.join(", and "))))
 }
 
