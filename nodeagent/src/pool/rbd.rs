@@ -1,0 +1,200 @@
+//! A pool on Ceph RBD. It runs `rbd`, `rados`, `ceph` and `qemu-img`, and links nothing: a host without Ceph needs no package,
+//! and a call that hangs can be killed.
+//!
+//! Reading order: `files` (what the operator saved), `tool` (runs one program), `session` (runs them against this Ceph, and
+//! explains their failures), `probe`, `image` (inspects, changes and removes), `make`, `fence`, `export`.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{self, Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use super::{
+    Access, Client, Content, Exported, ImageInfo, POOLS, Pool, PoolError, PoolSpec, Result, Since, Snapshot, Source,
+    Space, check_name, checked_size,
+};
+use crate::hypervisor::job::Job;
+use files::Files;
+pub use files::{Key, Monitor};
+use session::Session;
+
+mod export;
+mod fence;
+mod files;
+mod image;
+mod make;
+mod probe;
+mod session;
+#[cfg(test)]
+mod tests;
+pub(super) mod tool;
+
+/// The folder in the agent's directory with the settings for QEMU, which cannot read the operator's files.
+const CLIENTS: &str = "pool-clients";
+
+/// What libvirt needs to open an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RbdAccess {
+    /// `POOL/IMAGE`.
+    pub name: String,
+    /// Empty if the monitors are found in the DNS.
+    pub monitors: Vec<Monitor>,
+    /// Without `client.`.
+    pub user: String,
+    pub key: Key,
+    /// Settings without a key, readable by every guest's user.
+    pub conf: PathBuf,
+}
+
+pub struct Rbd {
+    data: PathBuf,
+    spec: PoolSpec,
+    /// False while the quorum does not know the pool, and so names no fsid.
+    checks_fsid: bool,
+    known: Mutex<Known>,
+}
+
+/// What was learned from `ceph`, which takes half a second of CPU time for each start.
+#[derive(Default)]
+struct Known {
+    /// Files that lead to the right fsid.
+    verified: Option<Files>,
+    /// The last survey that found nothing lacking.
+    surveyed: Option<(Instant, Space)>,
+    full: bool,
+}
+
+impl Rbd {
+    pub fn new(data: &Path, spec: &PoolSpec) -> Self {
+        Self { data: data.to_owned(), spec: spec.clone(), checks_fsid: true, known: Mutex::default() }
+    }
+
+    pub fn spec(&self) -> &PoolSpec {
+        &self.spec
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn files(&self) -> Result<Files> {
+        for name in [&self.spec.name, &self.spec.ceph_pool] {
+            if !files::is_plain(name) {
+                return Err(PoolError::Lacking(format!("{name:?} cannot name a pool; use letters, digits and -_.")));
+            }
+        }
+        Files::read(&self.data.join(POOLS).join(&self.spec.name), self.checks_fsid.then_some(&self.spec.fsid))
+    }
+
+    /// Begins a call about one image.
+    fn about<'a>(&'a self, image: &str, job: Option<&'a Job>) -> Result<Session<'a>> {
+        check_name(image)?;
+        Session::begin(self, job)
+    }
+
+    fn write_guest_conf(&self, files: &Files) -> io::Result<PathBuf> {
+        let folder = path::absolute(self.data.join(CLIENTS))?;
+        let (conf, text) = (folder.join(format!("{}.conf", self.spec.name)), files.guest_conf());
+        // Two starts must not share the temporary file.
+        let _one_at_a_time = self.known();
+        fs::create_dir_all(&folder)?;
+        fs::set_permissions(&folder, Permissions::from_mode(0o711))?;
+        if fs::read(&conf).ok().as_deref() != Some(text.as_bytes()) {
+            let new = conf.with_extension("new");
+            fs::write(&new, text)?;
+            fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+            fs::rename(&new, &conf)?;
+        }
+        Ok(conf)
+    }
+}
+
+/// Checks what needs neither an fsid nor a Ceph pool, and returns the fsid.
+pub(super) fn inspect(data: &Path, name: &str) -> Result<String> {
+    // The Ceph pool appears only in a remedy.
+    let spec = PoolSpec { name: name.into(), fsid: String::new(), ceph_pool: "POOL".into() };
+    probe::inspect(&Session::impatient(&Rbd { checks_fsid: false, ..Rbd::new(data, &spec) })?)
+}
+
+impl Pool for Rbd {
+    fn probe(&self) -> Result<Space> {
+        probe::probe(&Session::impatient(self)?)
+    }
+
+    fn images(&self) -> Result<Vec<String>> {
+        image::list(&Session::begin(self, None)?)
+    }
+
+    fn info(&self, image: &str) -> Result<Option<ImageInfo>> {
+        image::info(&self.about(image, None)?, image)
+    }
+
+    fn create(&self, image: &str, bytes: u64, content: &Content, epoch: u64, job: &Job) -> Result<()> {
+        make::create(&self.about(image, Some(job))?, image, bytes, content, epoch)
+    }
+
+    fn import(&self, image: &str, source: &Source, epoch: u64, job: &Job) -> Result<()> {
+        make::import(&self.about(image, Some(job))?, image, source, epoch)
+    }
+
+    fn flatten(&self, image: &str, job: &Job) -> Result<()> {
+        image::flatten(&self.about(image, Some(job))?, image)
+    }
+
+    fn grow(&self, image: &str, bytes: u64) -> Result<u64> {
+        let bytes = checked_size(bytes)?;
+        image::grow(&self.about(image, None)?, image, bytes)
+    }
+
+    fn snapshot(&self, snapshot: Snapshot) -> Result<()> {
+        snapshot.check()?;
+        image::snapshot(&Session::begin(self, None)?, snapshot)
+    }
+
+    fn delete_snapshot(&self, snapshot: Snapshot, job: &Job) -> Result<()> {
+        snapshot.check()?;
+        image::delete_snapshot(&Session::begin(self, Some(job))?, snapshot)
+    }
+
+    fn delete(&self, image: &str, job: &Job) -> Result<()> {
+        make::delete(&self.about(image, Some(job))?, image)
+    }
+
+    fn clients(&self, image: &str) -> Result<Vec<Client>> {
+        fence::clients(&self.about(image, None)?, image)?.ok_or_else(|| PoolError::no_image(image))
+    }
+
+    fn fence(&self, image: &str, client: Client, job: &Job) -> Result<()> {
+        fence::fence(&self.about(image, Some(job))?, image, client)
+    }
+
+    fn lift(&self, client: Client) -> Result<()> {
+        fence::lift(&Session::begin(self, None)?, client)
+    }
+
+    fn export(&self, snapshot: Snapshot, since: Option<Since>, to: &Path, job: &Job) -> Result<Exported> {
+        snapshot.check()?;
+        export::export(&Session::begin(self, Some(job))?, snapshot, since, to)
+    }
+
+    fn read_small(&self, image: &str) -> Result<Option<Vec<u8>>> {
+        export::read_small(&self.about(image, None)?, image)
+    }
+
+    fn write_small(&self, image: &str, bytes: &[u8], epoch: u64) -> Result<()> {
+        make::write_small(&self.about(image, None)?, image, bytes, epoch)
+    }
+
+    fn access(&self, image: &str) -> Result<Access> {
+        check_name(image)?;
+        let files = self.files()?;
+        let conf = self.write_guest_conf(&files);
+        let conf = conf.map_err(|e| PoolError::Failed(format!("cannot write Ceph's settings for QEMU: {e}")))?;
+        let name = format!("{}/{image}", self.spec.ceph_pool);
+        Ok(Access::Rbd(RbdAccess { name, monitors: files.monitors(), user: files.user, key: files.key, conf }))
+    }
+}
