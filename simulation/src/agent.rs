@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use model::{
-    Assignment, NodeId, VmId,
+    Assignment, Fill, NodeId, StoragePoolId, VmId,
     lease::{BEAT_NANOS, BeatTracker, Sent},
     permit::{Permit, PermitTracker},
-    steps::{Ledger, Seen, Step, Unconfirmed, VmRecord},
+    steps::{Done, FaultKind, Ledger, Seen, Step, Unconfirmed, VmRecord},
     telemetry::NodeStatus,
 };
 
@@ -47,7 +47,10 @@ pub struct Agent {
     pub(crate) ledger: Ledger,
     /// Guests that are not in the assignment, each with its epoch. The flag is true until the quorum has been asked about them.
     pub(crate) strays: (BTreeMap<VmId, u64>, bool),
-    pub done: VecDeque<(Step, Result<(), ()>)>,
+    pub done: VecDeque<(Step, Result<Done, FaultKind>)>,
+    /// The last probe of each pool.
+    pub(crate) pools: BTreeMap<StoragePoolId, Result<Fill, String>>,
+    pub(crate) next_probe: u64,
     pub(crate) next_scan: u64,
     /// Generation of the newest assignment under which no unwanted network was left on the host.
     pub(crate) swept: u64,
@@ -73,6 +76,8 @@ impl Agent {
             ledger: Ledger::resume(journal.seen, journal.records),
             strays: Default::default(),
             done: VecDeque::new(),
+            pools: BTreeMap::new(),
+            next_probe: 0,
             next_scan: 0,
             swept: 0,
         }
@@ -135,10 +140,8 @@ impl Agent {
             memory_total_bytes: host.capacity.memory_bytes,
             disk_used_bytes: 0,
             disk_total_bytes: host.capacity.disk_bytes,
-            watchdog: false,
             swept: self.swept,
-            uplink_works: None,
-            unconfined: 0,
+            ..NodeStatus::default()
         }
     }
 
@@ -169,7 +172,11 @@ impl Agent {
         while let Some(message) = around.wires.next_down(now, stream) {
             match message {
                 Down::Refused => return self.end_session(around),
-                Down::Welcome(incarnation) => {
+                Down::Welcome { incarnation, takes_stock } => {
+                    if takes_stock {
+                        let stock = Up::Stock(crate::rebuild::stock(host), host.volume_stock(around));
+                        around.wires.say_up(now, &mut around.dice, stream, stock);
+                    }
                     self.welcomed = true;
                     self.incarnation = incarnation;
                     self.next_beat = 0;

@@ -9,7 +9,7 @@ use crate::{
     cloud::Cloud,
     coverage,
     dice::{MILLI, SECOND},
-    faults,
+    faults, rebuild, storage,
 };
 
 /// Timeout for the cloud to settle. It exceeds all pauses, deadlines and clock steps together, so a cloud that has not settled by
@@ -27,6 +27,7 @@ pub fn heal(cloud: &mut Cloud) {
     let now = cloud.around.now;
     cloud.around.story.tell(now, || "from here on nothing goes wrong".into());
     faults::heal_all(cloud);
+    storage::heal(cloud);
     (cloud.around.wires.loss_permille, cloud.around.wires.late_permille) = (0, 0);
     for controller in &mut cloud.controllers {
         (controller.running, controller.frozen_until, controller.wall_off) = (true, 0, 0);
@@ -107,6 +108,8 @@ pub fn start_what_is_stopped(cloud: &mut Cloud) {
 }
 
 fn ask_again(cloud: &mut Cloud) {
+    rebuild::end(cloud);
+    storage::ask_again(cloud);
     let lacking: Vec<VmId> =
         cloud.around.quorum.state.vms().values().filter(|vm| vm.lacks_disk()).map(|vm| vm.id).collect();
     for vm in lacking {
@@ -143,6 +146,7 @@ fn unsettled(cloud: &Cloud) -> Option<String> {
         .values()
         .find_map(|vm| unsettled_machine(cloud, vm))
         .or_else(|| left_over(cloud))
+        .or_else(|| storage::unsettled(cloud))
         .or_else(|| crate::addresses::unsettled(cloud))
 }
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use model::{
-    Actor, Capacity, Cidr, CloudCommand, Command, Digest, Entry, FlavorCommand, ImageCommand, ImageFormat, JoinRole,
-    NetworkCommand, NodeCommand, NodeId, Outside, Quota, Right, Role, TenantCommand, TenantId, VmId, setting,
+    Actor, Applied, Capacity, Cidr, CloudCommand, Command, Digest, Entry, FlavorCommand, ImageCommand, ImageFormat,
+    JoinRole, NetworkCommand, NodeCommand, NodeId, Outside, Quota, Right, Role, TenantCommand, TenantId, VmId, setting,
 };
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     host::Host,
     people::People,
     quorum::{CONTROLLERS, Quorum},
+    storage,
     surroundings::{Story, Surroundings},
     truth,
     wires::{Packet, Place, Wires},
@@ -49,6 +50,7 @@ impl Cloud {
             story: Story { wanted: tell, lines: Vec::new() },
             listeners: BTreeMap::new(),
             landings: Vec::new(),
+            storage: Default::default(),
         };
         let controllers = (0..CONTROLLERS).map(|number| Controller::new(number, &mut around)).collect();
         Self {
@@ -154,6 +156,13 @@ impl Cloud {
 
     /// Writes a command straight into the log, as if a leader had taken it at once.
     pub fn write(&mut self, command: Command) {
+        if let Some(Err(refusal)) = self.try_write(command) {
+            self.around.broken(format!("what founds or heals the cloud was refused: {refusal}"));
+        }
+    }
+
+    /// As `write`, for a command that may be refused.
+    pub fn try_write(&mut self, command: Command) -> Option<Applied> {
         let at = self.controllers[self.around.quorum.leader].wall(self.around.now);
         let actor = match command {
             _ if command.right() == Right::Controller => Actor::System,
@@ -162,17 +171,16 @@ impl Cloud {
         };
         let entry = Entry { at, request: None, actor, command };
         let index = self.around.quorum.append(self.around.now, entry, &mut self.around.coverage);
-        let slot = self.around.quorum.slot(index);
-        if let Some(Err(refusal)) = &slot.outcome {
-            let what = format!("what founds or heals the cloud was refused: {refusal}");
-            self.around.broken(what);
-        }
+        let Surroundings { now, quorum, story, .. } = &mut self.around;
+        story.tell(*now, || format!("entry {index}: {}", quorum.slot(index)));
+        quorum.slot(index).outcome.clone()
     }
 
     pub fn make_trouble(&mut self) {
         let mut faults = std::mem::take(&mut self.faults);
         faults.tick(self);
         self.faults = faults;
+        storage::strike(self);
         let mut people = std::mem::take(&mut self.people);
         people.tick(self);
         self.people = people;
@@ -266,7 +274,7 @@ impl Cloud {
         self.around.coverage.add(coverage::SIMULATED_SECONDS, self.around.now / SECOND);
         let Surroundings { coverage, story, quorum, .. } = self.around;
         let mut digest = quorum.state.hash();
-        let ends = quorum.log.len() as u64 ^ self.around.now;
+        let ends = quorum.last() ^ self.around.now;
         digest.iter_mut().zip(ends.to_le_bytes()).for_each(|(byte, other)| *byte ^= other);
         Outcome { seed, coverage, broken: quorum.broken, story: story.lines, digest }
     }

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Actor, Applied, Command, Entry, Node, NodeCommand, NodeId, NodeState, State, Telemetry, Timestamp, invariant, plan,
-    setting, table::RowChange,
+    setting,
 };
 
 use crate::{
     coverage,
     dice::{Clock, MILLI, SECOND},
-    quorum::CONTROLLERS,
+    quorum::{CONTROLLERS, Rows, store},
     session::Session,
     surroundings::Surroundings,
     wires::{Ack, Beat, Packet, Place},
@@ -34,7 +34,9 @@ pub struct Controller {
     /// Log index at which each host's tunnels changed last.
     pub(crate) woken: BTreeMap<NodeId, u64>,
     /// The rows in this controller's database, by table and key.
-    rows: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
+    rows: Rows,
+    /// True once the state was loaded from the rows. Until then it is the same as the log's own, which is checked there.
+    was_loaded: bool,
     /// Delay of this replica behind the leader's log, in nanoseconds.
     pub lag: u64,
     pub running: bool,
@@ -119,8 +121,8 @@ impl Flight {
         };
         if may && around.quorum.leads(&around.wires, leader) {
             self.index = Some(around.quorum.append(around.now, self.entry.clone(), &mut around.coverage));
-            let text = format!("entry {} by controller {}: {}", around.quorum.last(), from, told(&self.entry));
-            around.story.tell(around.now, || text);
+            let (quorum, index) = (&around.quorum, around.quorum.last());
+            around.story.tell(around.now, || format!("entry {index} by controller {from}: {}", quorum.slot(index)));
             return None;
         }
         if self.term.is_some() && !may {
@@ -129,11 +131,6 @@ impl Flight {
         }
         (around.now >= self.deadline).then_some(Landing::NotLeader)
     }
-}
-
-/// Describes an entry in one line.
-fn told(entry: &Entry) -> String {
-    entry.command.to_string()
 }
 
 impl Controller {
@@ -147,6 +144,7 @@ impl Controller {
             applied: 0,
             woken: BTreeMap::new(),
             rows: BTreeMap::new(),
+            was_loaded: false,
             lag: 0,
             running: true,
             frozen_until: 0,
@@ -197,11 +195,18 @@ impl Controller {
         self.orphans.retain_mut(|flight| flight.fly(around, number, applied).is_none());
     }
 
+    /// Starts the controller with these rows, as a member of a rebuilt quorum.
+    pub fn plant(&mut self, around: &mut Surroundings, rows: Rows) {
+        (self.rows, self.state, self.applied) = (rows, around.quorum.state.clone(), around.quorum.last());
+        (self.running, self.frozen_until) = (true, 0);
+        self.restart(around);
+    }
+
     /// Simulates `kill -9` and a restart from the database.
     pub fn restart(&mut self, around: &mut Surroundings) {
         let rows = self.rows.iter().map(|((table, key), row)| (*table, key.clone(), row.clone()));
         match State::load(rows) {
-            Ok(state) if state.hash() == self.state.hash() => self.state = state,
+            Ok(state) if state.hash() == self.state.hash() => (self.state, self.was_loaded) = (state, true),
             Ok(_) => around.broken(format!("controller {} loads another state than it stored", self.number)),
             Err(error) => around.broken(format!("controller {} cannot load what it stored: {error}", self.number)),
         }
@@ -236,12 +241,7 @@ impl Controller {
             let (entry, expected, hash) = (slot.entry.clone(), slot.outcome.clone(), slot.hash);
             if let Some(entry) = entry {
                 let outcome = self.state.apply(index, &entry);
-                for RowChange { table, key, row } in self.state.drain_changes() {
-                    match row {
-                        Some(row) => self.rows.insert((table, key), row),
-                        None => self.rows.remove(&(table, key)),
-                    };
-                }
+                store(&mut self.state, &mut self.rows);
                 if Some(outcome) != expected {
                     around.broken(format!("controller {} answers entry {index} differently", self.number));
                 }
@@ -253,6 +253,7 @@ impl Controller {
             self.applied = index;
         }
         if self.applied != before
+            && self.was_loaded
             && let Err(what) = invariant::check(&self.state)
         {
             around.broken(format!("controller {} at index {}: {what}", self.number, self.applied));

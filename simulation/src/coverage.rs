@@ -49,6 +49,36 @@ pub const REQUIRED: &[&str] = &[
     WALL_STEPPED,
 ];
 
+/// Events with volumes that have to happen even in the few seeds of `make test`.
+pub const OF_VOLUMES: &[&str] = &[
+    CEPH_AWAY,
+    CEPH_CUT_OFF,
+    CEPH_FULL,
+    DISK_MOVED,
+    FENCE_LIFTED,
+    JOB_CREATE_EMPTY,
+    JOB_CREATE_FROM_BASE,
+    JOB_CREATE_FROM_IMAGE,
+    JOB_CREATE_FROM_SNAPSHOT,
+    JOB_DELETE_FILE,
+    JOB_DELETE_IMAGE,
+    JOB_DELETE_SNAPSHOT,
+    JOB_EXPORT_FILE,
+    JOB_EXPORT_IMAGE,
+    JOB_FENCE,
+    JOB_GROW,
+    JOB_IMPORT,
+    JOB_SNAPSHOT,
+    QUORUM_REBUILT,
+    TAKEOVER_FROM_THE_DEAD,
+    TAKEOVER_FROM_THE_LIVING,
+    VOLUME_CARRIED,
+    VOLUME_PLUGGED,
+    VOLUME_SHARED,
+    VOLUME_TAKEN_BY_FORCE,
+    WRITE_REFUSED,
+];
+
 pub const ADDRESS_YIELDED: &str = "ticks in which a former owner of an address had to yield";
 pub const GATEWAY_PLACED: &str = "gateways placed";
 pub const AGENT_AWAY: &str = "nodes whose guard alone was heard";
@@ -90,6 +120,33 @@ pub const SERVER_DRAINED: &str = "servers that left a load balancer";
 pub const STALE_ASSIGNMENT: &str = "assignments refused as stale";
 pub const VNI_GIVEN_AGAIN: &str = "networks that got the VNI of an earlier one";
 pub const WALL_STEPPED: &str = "wall clocks stepped";
+pub const CEPH_AWAY: &str = "times that Ceph was away";
+pub const CEPH_CUT_OFF: &str = "hosts cut off from Ceph";
+pub const CEPH_FULL: &str = "times that Ceph was full";
+pub const DISK_MOVED: &str = "root disks moved to another pool";
+pub const FENCE_LIFTED: &str = "fences lifted";
+pub const JOB_CREATE_EMPTY: &str = "jobs that made an empty volume";
+pub const JOB_CREATE_FROM_BASE: &str = "jobs that cloned a base";
+pub const JOB_CREATE_FROM_IMAGE: &str = "jobs that made a volume from an image";
+pub const JOB_CREATE_FROM_SNAPSHOT: &str = "jobs that made a volume from a snapshot";
+pub const JOB_DELETE_FILE: &str = "jobs that deleted a file";
+pub const JOB_DELETE_IMAGE: &str = "jobs that deleted an image";
+pub const JOB_DELETE_SNAPSHOT: &str = "jobs that deleted a snapshot";
+pub const JOB_EXPORT_FILE: &str = "jobs that exported a file";
+pub const JOB_EXPORT_IMAGE: &str = "jobs that exported an image";
+pub const JOB_FENCE: &str = "jobs that fenced clients";
+pub const JOB_GROW: &str = "jobs that grew a volume";
+pub const JOB_IMPORT: &str = "jobs that imported a base";
+pub const JOB_SNAPSHOT: &str = "jobs that made a snapshot";
+pub const QUORUM_REBUILT: &str = "quorums rebuilt";
+pub const TAKEOVER_FROM_THE_DEAD: &str = "volumes taken over from a guest that had died";
+pub const TAKEOVER_FROM_THE_LIVING: &str = "volumes taken over from a guest that still had them";
+pub const VOLUME_CARRIED: &str = "local volumes copied by a live migration";
+pub const VOLUME_PLUGGED: &str = "volumes plugged into a running guest";
+pub const VOLUME_SHARED: &str = "Ceph volumes opened by a live migration";
+pub const VOLUME_TAKEN_BY_FORCE: &str = "volumes detached by force";
+pub const WRITE_REFUSED: &str = "writes of fenced clients refused";
+pub const VOLUME_MISSING: &str = "volumes found missing";
 pub const ENTRIES: &str = "log entries";
 pub const SIMULATED_SECONDS: &str = "simulated seconds";
 
@@ -112,7 +169,11 @@ impl Coverage {
 
     /// Returns the required events that never happened.
     pub fn missing(&self) -> Vec<&'static str> {
-        REQUIRED.iter().copied().filter(|what| self.of(what) == 0).collect()
+        [self.missing_of(REQUIRED), self.missing_of(OF_VOLUMES)].concat()
+    }
+
+    pub fn missing_of(&self, events: &[&'static str]) -> Vec<&'static str> {
+        events.iter().copied().filter(|what| self.of(what) == 0).collect()
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use model::{
     Assignment, Power, VmId,
-    steps::{Done, Fault, FaultKind, Scan, Step, Subject, is_swept, strays},
+    steps::{Fault, FaultKind, Scan, ScannedStorage, Step, Subject, is_swept, strays},
 };
 
 use crate::{agent::Agent, coverage, dice::MILLI, host::Host, surroundings::Surroundings};
 
 /// Shorter than in the real agent, which also scans at once after an event.
 const SCAN_PERIOD: u64 = 400 * MILLI;
+const PROBE_PERIOD: u64 = 5000 * MILLI;
 
 impl Agent {
     pub(crate) fn obey(&mut self, around: &mut Surroundings, host: &mut Host, new: Assignment) {
@@ -25,8 +26,9 @@ impl Agent {
         };
         around.story.tell(around.now, || format!("{id} obeys {}", new.to_string().replace('\n', "; ")));
         for subject in unwanted {
-            if let Subject::Vm(vm) = subject {
-                host.call_back(around, vm);
+            match subject {
+                Subject::Vm(vm) => host.call_back(around, vm),
+                _ => host.cancel(around, subject),
             }
         }
         self.permit_tracker.assigned(&new);
@@ -40,23 +42,28 @@ impl Agent {
     }
 
     pub(crate) fn execute(&mut self, around: &mut Surroundings, host: &mut Host) {
-        let clock = host.clock.at(around.now);
+        let (clock, millis) = (host.clock.at(around.now), host.ledger_millis(around));
         while let Some((step, result)) = self.done.pop_front() {
-            let fault = |()| Fault { kind: FaultKind::Transient, reason: format!("{step}: it failed") };
-            self.ledger.finish(&step, result.map(|()| Done::Nothing).map_err(fault), clock / MILLI);
+            let fault = |kind| Fault { kind, reason: format!("{step}: it failed") };
+            self.ledger.finish(&step, result.map_err(fault), millis);
             self.next_scan = 0;
         }
         let Some(assignment) = self.ledger.assignment().filter(|_| clock >= self.next_scan).cloned() else { return };
         self.next_scan = clock + SCAN_PERIOD;
+        if clock >= self.next_probe && !assignment.storage.pools.is_empty() {
+            (self.pools, self.next_probe) = (host.probe(around), clock + PROBE_PERIOD);
+        }
         self.scan(around, host, &assignment);
-        for step in self.ledger.turn(false).begin {
+        let turn = self.ledger.turn(false);
+        turn.cancel.into_iter().for_each(|subject| host.cancel(around, subject));
+        for step in turn.begin {
             let desired = assignment.vms.iter().find(|desired| Some(desired.vm) == step.needs_permit());
             match (step, desired.and_then(|desired| self.permit_tracker.force().may_run(desired, clock).err())) {
                 (Step::Report(report), _) => self.reports.add(report),
                 (step, None) => host.begin(around, step, &assignment, self.process),
                 (step, Some(why)) => {
                     let fault = Fault { kind: FaultKind::NotNow, reason: why.to_string() };
-                    self.ledger.finish(&step, Err(fault), clock / MILLI);
+                    self.ledger.finish(&step, Err(fault), millis);
                 }
             }
         }
@@ -79,9 +86,10 @@ impl Agent {
                 .then(|| host.networks.keys().map(|network| (*network, is_complete(network))).collect()),
             images: host.images.iter().map(|digest| (*digest, 0)).collect(),
             expected: listeners.map(|((_, vm), epoch)| (*vm, *epoch)).collect(),
+            storage: ScannedStorage { pools: self.pools.clone(), ..host.scan_storage(around) },
             ..Scan::default()
         };
-        self.ledger.see(scan, Some(assignment), host.clock.at(around.now) / MILLI);
+        self.ledger.see(scan, Some(assignment), host.ledger_millis(around));
         if at_networks && is_swept(assignment, self.ledger.observed()) {
             self.swept = assignment.generation;
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{
     Assignment, Capacity, DesiredVm, Digest, NetworkId, NodeId, VmId,
     permit::{Permit, Verdict},
-    steps::{ObservedGuest, ObservedPower, Step},
+    steps::{Done, FaultKind, ObservedGuest, ObservedPower, Step, Subject},
 };
 
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
     coverage,
     dice::{Clock, MILLI},
     standby_beats::StandbyBeats,
+    storage::HostStorage,
     surroundings::{Landing, Surroundings},
 };
 
@@ -33,13 +34,27 @@ pub struct Guest {
     pub written: u64,
 }
 
+impl Guest {
+    pub fn has_process(&self) -> bool {
+        self.power.is_on() || (self.power == ObservedPower::Arrived && !self.at_rest)
+    }
+}
+
 /// A step of the agent that is under way; its effect may come although the agent has died meanwhile.
 struct Operation {
     due: u64,
     step: Step,
     assignment: Assignment,
-    fails: bool,
+    fault: Option<FaultKind>,
     process: u64,
+}
+
+impl Operation {
+    /// Returns whether the agent itself does the work, so that it stands still and dies with the agent.
+    fn needs_agent(&self) -> bool {
+        use Step::{BackUp, Close, FindClients, Lift, RunJob, SaveVariables};
+        matches!(self.step, RunJob(_) | BackUp { .. } | FindClients(_) | Close { .. } | Lift(_) | SaveVariables(_))
+    }
 }
 
 pub struct Host {
@@ -55,6 +70,7 @@ pub struct Host {
     /// The floating IPs that the host answers for in each network, with their epochs.
     pub claims: BTreeMap<NetworkId, BTreeMap<std::net::Ipv4Addr, u64>>,
     pub images: BTreeSet<Digest>,
+    pub storage: HostStorage,
     /// The permit that agent and guard share; lost with the power.
     pub page: Permit,
     /// The time of the agent's last beat, on the host's own clock. The guard reads it, like `page`.
@@ -82,6 +98,7 @@ impl Host {
             networks: BTreeMap::new(),
             claims: BTreeMap::new(),
             images: BTreeSet::new(),
+            storage: HostStorage::default(),
             page: Permit::default(),
             agent_beat_at: 0,
             standby_beats: StandbyBeats::default(),
@@ -109,10 +126,16 @@ impl Host {
         self.powered && self.clock.at(now) < self.page.until
     }
 
+    /// Returns the time that the agent's ledger is given.
+    pub fn ledger_millis(&self, around: &Surroundings) -> u64 {
+        self.clock.at(around.now) / MILLI + around.storage.skipped_millis
+    }
+
     pub fn tick(&mut self, around: &mut Surroundings) {
         if !self.is_live(around.now) {
             return;
         }
+        self.end_clients(around);
         self.guard(around);
         self.standby_beats.tick(around, self.id, self.clock.at(around.now), self.agent_beat_at, &self.page);
         self.operate(around);
@@ -120,6 +143,7 @@ impl Host {
         // Runs the guard first, so that it sees newly started guests before anything else happens on the host.
         self.guard(around);
         self.write(around.now);
+        self.write_volumes(around);
         if self.agent.is_none() && around.now >= self.agent_starts_at {
             self.processes += 1;
             self.agent = Some(Agent::start(self.id, self.processes, self.journal.clone(), self.page.clone()));
@@ -142,9 +166,7 @@ impl Host {
     fn guard(&mut self, around: &mut Surroundings) {
         let now = self.clock.at(around.now);
         for (vm, guest) in &mut self.guests {
-            let process =
-                matches!(guest.power, ObservedPower::Running | ObservedPower::Suspended | ObservedPower::Arrived);
-            if !process || guest.at_rest {
+            if !guest.has_process() {
                 continue;
             }
             let stopped = match self.page.verdict(*vm, Some(guest.epoch), now) {
@@ -173,26 +195,47 @@ impl Host {
     }
 
     pub fn begin(&mut self, around: &mut Surroundings, step: Step, assignment: &Assignment, process: u64) {
-        let due = around.now + MILLI + around.dice.delay(1200, 30_000, 80);
-        let fails = around.dice.permille(self.failing_permille);
-        self.operations.push(Operation { due, step, assignment: assignment.clone(), fails, process });
+        // A machine with volumes takes three times the steps. They are quicker, so that as much happens in a run.
+        let (usual_millis, long_permille) = if around.storage.is_used { (600, 30) } else { (1200, 80) };
+        let due = around.now + MILLI + around.dice.delay(usual_millis, 30_000, long_permille);
+        let fault = around.dice.permille(self.failing_permille).then_some(FaultKind::Transient);
+        if let Step::RunJob(job) = &step {
+            self.begin_job(around, job);
+        }
+        self.operations.push(Operation { due, step, assignment: assignment.clone(), fault, process });
     }
 
     fn operate(&mut self, around: &mut Surroundings) {
-        let (due, later) = std::mem::take(&mut self.operations).into_iter().partition(|op| op.due <= around.now);
+        let hangs = self.agent.is_some() && around.now < self.agent_hung_until;
+        let is_due = |operation: &Operation| operation.due <= around.now && !(hangs && operation.needs_agent());
+        let (due, later) = std::mem::take(&mut self.operations).into_iter().partition(is_due);
         self.operations = later;
         let due: Vec<Operation> = due;
         for operation in due {
-            let result = if operation.fails { Err(()) } else { self.perform(around, &operation) };
+            let result = self.attempt(around, &operation);
+            let (id, step) = (self.id, &operation.step);
+            around.story.tell(around.now, || format!("{id} has done: {step}: {result:?}"));
             if let Some(agent) = self.agent.as_mut().filter(|agent| agent.process == operation.process) {
                 agent.done.push_back((operation.step, result));
             }
         }
     }
 
+    fn attempt(&mut self, around: &mut Surroundings, operation: &Operation) -> Result<Done, FaultKind> {
+        let Operation { step, assignment, fault, .. } = operation;
+        if let Some(fault) = fault {
+            self.fail_step(around, step, assignment);
+            return Err(*fault);
+        }
+        if let Some(result) = self.perform_on_storage(around, step, assignment) {
+            return result;
+        }
+        self.perform(around, operation).map_err(|()| FaultKind::Transient)?;
+        self.after_step(around, step);
+        Ok(Done::Nothing)
+    }
+
     fn perform(&mut self, around: &mut Surroundings, operation: &Operation) -> Result<(), ()> {
-        let (id, now) = (self.id, around.now);
-        around.story.tell(now, || format!("{id} has done: {}", operation.step));
         match &operation.step {
             Step::FetchImage(image) => drop(self.images.insert(image.digest)),
             Step::DropImage(digest) => drop(self.images.remove(digest)),
@@ -202,8 +245,10 @@ impl Host {
             }
             Step::RemoveNetwork(network) => drop((self.networks.remove(network), self.claims.remove(network))),
             Step::MakeDisk(_) | Step::CheckDisk(_) | Step::FitDisks { .. } => {}
-            // The simulation requests no backups or rehearsals, and reports are handled before this point.
-            Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) => {}
+            // The simulation requests no rehearsals. Reports and storage are handled before this point.
+            Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) | Step::RunJob(_) | Step::Lift(_) => {}
+            Step::Plug { .. } | Step::Unplug { .. } | Step::Close { .. } => {}
+            Step::FindClients(_) | Step::Release(_) | Step::SaveVariables(_) => {}
             Step::PrepareMigration(vm) => {
                 let desired = operation.assignment.vms.iter().find(|desired| desired.vm == *vm).ok_or(())?;
                 around.listeners.insert((self.id, *vm), desired.epoch);
@@ -228,7 +273,7 @@ impl Host {
                     power: ObservedPower::Running,
                     stopped: false,
                     at_rest: false,
-                    written: disk.map_or(0, |disk| disk.written),
+                    written: disk.map_or_else(|| around.storage.number_in(desired.image.digest), |disk| disk.written),
                     exclusive: model::permit::is_exclusive(desired),
                     size: desired.size,
                     address: address(&operation.assignment, desired),
@@ -265,6 +310,7 @@ impl Host {
             !matches!(guest.power, ObservedPower::Arriving | ObservedPower::Arrived | ObservedPower::Moved)
                 && !guest.stopped
         };
+        let volumes = self.luggage(vm);
         let guest = self.guests.get_mut(&vm).filter(whole).ok_or(())?;
         let at_rest = !matches!(guest.power, ObservedPower::Running | ObservedPower::Suspended);
         let open = around.listeners.get(&(end.node, vm)) == Some(&end.epoch);
@@ -274,7 +320,7 @@ impl Host {
         let due = around.now + around.dice.delay(200, 20_000, 60);
         let arrived =
             Guest { epoch: end.epoch, power: ObservedPower::Arrived, stopped: false, at_rest, ..guest.clone() };
-        around.landings.push(Landing { due, to: end.node, vm, guest: arrived });
+        around.landings.push(Landing { due, to: end.node, vm, guest: arrived, volumes });
         if around.dice.permille(120) {
             around.coverage.count(coverage::ANSWER_LOST);
             return Err(());
@@ -290,9 +336,9 @@ impl Host {
         let (landed, later) = std::mem::take(&mut around.landings).into_iter().partition(here);
         around.landings = later;
         let landed: Vec<Landing> = landed;
-        for Landing { vm, guest, .. } in landed {
+        for Landing { vm, guest, volumes, .. } in landed {
             let let_in = around.listeners.get(&(id, vm)) == Some(&guest.epoch);
-            if let_in && !self.guests.contains_key(&vm) {
+            if let_in && !self.guests.contains_key(&vm) && (guest.at_rest || self.take_in(around, vm, &volumes)) {
                 around.story.tell(now, || format!("{vm} has come to {id} for epoch {}", guest.epoch));
                 self.guests.insert(vm, guest);
             }
@@ -305,7 +351,14 @@ impl Host {
             |operation: &&mut Operation| matches!(operation.step, Step::Migrate { vm: going, .. } if going == vm);
         let late = around.dice.permille(400);
         for operation in self.operations.iter_mut().filter(goes).filter(|_| !late) {
-            (operation.due, operation.fails) = (around.now, true);
+            (operation.due, operation.fault) = (around.now, Some(FaultKind::Transient));
+        }
+    }
+
+    /// Cancels a job or a backup. Sometimes it has just ended.
+    pub fn cancel(&mut self, around: &mut Surroundings, subject: Subject) {
+        for operation in self.operations.iter_mut().filter(|operation| operation.step.subject() == Some(subject)) {
+            (operation.due, operation.fault) = (around.now, around.dice.permille(700).then_some(FaultKind::NotNow));
         }
     }
 
@@ -337,6 +390,13 @@ impl Host {
         // Steps about networks do not go on without the process.
         let goes_on = |step: &Step| !matches!(step, Step::EnsureNetwork(_) | Step::RemoveNetwork(_));
         self.operations.retain(|operation| around.dice.permille(500) && goes_on(&operation.step));
+        // The next agent sees a guest's volumes as they are: a step that changes them has either happened or not.
+        for operation in &mut self.operations {
+            let changes_volumes = matches!(operation.step.subject(), Some(Subject::Vm(vm)) if self.storage.concerns(vm, &operation.assignment));
+            if operation.needs_agent() || (changes_volumes && !matches!(operation.step, Step::Migrate { .. })) {
+                operation.due = around.now;
+            }
+        }
         around.listeners.retain(|(host, _), _| *host != self.id);
         self.agent_starts_at = starts_at;
     }
@@ -354,6 +414,7 @@ impl Host {
         (self.page, self.agent_beat_at, self.standby_beats) = (Permit::default(), 0, StandbyBeats::default());
         let guests: Vec<VmId> = self.guests.keys().copied().collect();
         guests.into_iter().for_each(|vm| self.crash_guest(vm));
+        self.end_clients(around);
         let (id, now) = (self.id, around.now);
         around.story.tell(now, || format!("{id} loses power"));
     }

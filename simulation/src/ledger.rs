@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use model::{Phase, State, TenantId, Timestamp, Wanted, bill, setting};
+use model::{Phase, Resource, Stage, State, TenantId, Timestamp, Wanted, bill, setting};
+
+use crate::storage::GIB;
 
 /// Each tenant's usage, as weight in thousandths times milliseconds. The price does not change in a simulation.
 #[derive(Default)]
@@ -28,18 +30,23 @@ impl Ledger {
             let weight_milli = vm.weight_milli * (1000 + servers as u64 * state.setting(setting::BILL_SERVER)) / 1000;
             *self.0.entry(vm.tenant).or_default() += u128::from(weight_milli * permille / 1000) * millis;
         }
+        for (tenant, weight_milli) in stored(state) {
+            *self.0.entry(tenant).or_default() += u128::from(weight_milli) * millis;
+        }
     }
 
-    /// Checks that each tenant's billed machine usage matches the ledger.
+    /// Checks that each tenant's billed usage of machines and volumes matches the ledger.
     ///
     /// # Errors
     /// When a bill differs from it.
     pub fn agrees(&self, state: &State) -> Result<(), String> {
         for tenant in state.tenants().values() {
             let bill = bill::bill(state, tenant.id, Timestamp(0), state.now(), state.now());
-            let machines = bill.lines.iter().filter(|line| matches!(line.resource, model::Resource::Vm(_)));
+            let counts =
+                |resource| matches!(resource, Resource::Vm(_) | Resource::Volume(_) | Resource::VolumeSnapshot(_));
+            let lines = bill.lines.iter().filter(|line| counts(line.resource));
             let billed: u128 =
-                machines.map(|line| u128::from(line.weight_milli) * u128::from(line.to.millis_since(line.from))).sum();
+                lines.map(|line| u128::from(line.weight_milli) * u128::from(line.to.millis_since(line.from))).sum();
             let used = self.0.get(&tenant.id).copied().unwrap_or_default();
             if billed != used {
                 return Err(format!("{} is billed {billed} weighted milliseconds, and used {used}", tenant.name));
@@ -47,4 +54,20 @@ impl Ledger {
         }
         Ok(())
     }
+}
+
+/// Iterates over the weights of the volumes and snapshots that are whole.
+fn stored(state: &State) -> impl Iterator<Item = (TenantId, u64)> {
+    let weight = |pool, bytes: u64| {
+        let of_pool = state.storage_pools().get(&pool).map(|pool| pool.weight_milli);
+        bytes.div_ceil(GIB) * of_pool.unwrap_or_else(|| state.setting(setting::BILL_DISK))
+    };
+    let volumes = state.volumes().values().filter(|row| row.stage == Stage::Ready).map(move |row| {
+        let boots = row.vm().filter(|_| row.is_root()).and_then(|vm| state.vms().get(&vm));
+        // The only flavor includes one GiB.
+        let included = if boots.is_some_and(|vm| vm.wanted != Wanted::Deleted) { GIB } else { 0 };
+        (row.tenant, weight(row.pool, row.bytes.saturating_sub(included)))
+    });
+    let snapshots = state.volume_snapshots().values().filter(|row| row.stage == Stage::Ready && row.clone.is_none());
+    volumes.chain(snapshots.map(move |row| (row.tenant, weight(row.pool, row.bytes) / 2)))
 }

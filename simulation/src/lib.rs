@@ -30,8 +30,10 @@ mod host;
 mod ledger;
 mod people;
 mod quorum;
+mod rebuild;
 mod session;
 mod standby_beats;
+mod storage;
 mod surroundings;
 mod truth;
 mod wires;
@@ -68,7 +70,14 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     if seed % 4 == 3 {
         balancing::begin(&mut cloud, seed % 8 == 7);
     }
+    if has_volumes(seed) {
+        storage::begin(&mut cloud);
+    }
+    let rebuilt_at = (seed % 8 == 6).then(|| cloud.around.dice.between(400, 1000) * TICK);
     while cloud.around.now < TROUBLE && cloud.is_whole() {
+        if Some(cloud.around.now) == rebuilt_at {
+            rebuild::rebuild(&mut cloud);
+        }
         cloud.make_trouble();
         cloud.tick();
     }
@@ -79,8 +88,13 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     if cloud.is_whole() {
         calm::start_what_is_stopped(&mut cloud);
         balancing::ebb(&mut cloud);
+        storage::clear(&mut cloud);
     }
     cloud.finish(seed)
+}
+
+pub fn has_volumes(seed: u64) -> bool {
+    seed.is_multiple_of(2)
 }
 
 /// Runs many seeds on all processors, and returns their outcomes in order of seed. Starts no seed above a seed that failed.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use model::{
     Actor, Cidr, CloudCommand, Command, DiskSource, Entry, ImageId, NetworkCommand, NetworkId, NodeCommand, NodeId,
-    Outside, Recovery, RequestId, Role, TenantId, VmCommand, VmId, Wanted, command::Request,
+    Outside, Recovery, RequestId, Role, TenantId, VmCommand, VmExtras, VmId, Wanted, command::Request,
 };
 
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
     controller::{Flight, Landing},
     dice::{Dice, SECOND},
     quorum::CONTROLLERS,
+    storage,
 };
 
 /// More machines than three hosts of six can hold.
@@ -31,6 +32,11 @@ struct Waiting {
 }
 
 impl People {
+    /// Returns the same people after the loss of the quorum. They give up on the requests that were under way.
+    pub fn after(before: &Self) -> Self {
+        Self { asked: before.asked, ..Self::default() }
+    }
+
     pub fn tick(&mut self, cloud: &mut Cloud) {
         let mut again = Vec::new();
         self.waiting.retain_mut(|waiting| {
@@ -55,7 +61,9 @@ impl People {
         let Some(command) = choose(cloud) else { return };
         self.asked += 1;
         let request = Request { id: RequestId(self.asked), body: self.asked.to_le_bytes(), token: 0 };
-        let actor = Actor::User { name: "root".into(), role: Role::Operator };
+        // An operator's forced detaching asserts that the host is off, which these people do not know.
+        let role = if matches!(command, Command::Volume(_)) { Role::Member(TenantId(1)) } else { Role::Operator };
+        let actor = Actor::User { name: "root".into(), role };
         self.send(cloud, Entry { at: Default::default(), request: Some(request), actor, command });
     }
 
@@ -68,6 +76,9 @@ impl People {
 }
 
 fn choose(cloud: &mut Cloud) -> Option<Command> {
+    if cloud.around.storage.is_used && cloud.around.dice.permille(600) {
+        return (0..3).find_map(|_| storage::choose(cloud));
+    }
     if cloud.around.dice.permille(200) {
         return crate::addresses::choose(cloud);
     }
@@ -152,7 +163,7 @@ fn create(cloud: &mut Cloud) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
-        extras: Default::default(),
+        extras: VmExtras { storage: storage::storage_of_new_machine(cloud), ..VmExtras::default() }.into(),
     })
 }
 

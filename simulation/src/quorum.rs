@@ -4,12 +4,12 @@
 //! This module also keeps the ground truth about the log: the state after each entry, each entry's result, and the hash that
 //! every replica must have at the same index.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use model::{
     Actor, Applied, Assignment, AutoRecovery, Capacity, Command, Entry, HostCommand, NetworkCommand, Node, NodeCommand,
     NodeState, Phase, Placement, Power, Rejection, Reply, Report, RequestId, State, VmCommand, VmId,
-    command::MoveOutcome, invariant,
+    command::MoveOutcome, invariant, table::RowChange,
 };
 
 use crate::{
@@ -22,6 +22,19 @@ use crate::{
 
 pub const CONTROLLERS: usize = 3;
 
+/// The rows in a controller's database, by table and key.
+pub type Rows = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
+
+/// Writes the state's changes to the database.
+pub fn store(state: &mut State, rows: &mut Rows) {
+    for RowChange { table, key, row } in state.drain_changes() {
+        match row {
+            Some(row) => rows.insert((table, key), row),
+            None => rows.remove(&(table, key)),
+        };
+    }
+}
+
 pub struct Slot {
     pub appended_at: u64,
     /// `None`: the blank entry that begins a term.
@@ -30,8 +43,17 @@ pub struct Slot {
     pub hash: [u8; 16],
 }
 
+impl fmt::Display for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entry.iter().try_for_each(|entry| entry.command.fmt(f))?;
+        if let Some(Err(refusal)) = &self.outcome { write!(f, " (refused: {refusal})") } else { Ok(()) }
+    }
+}
+
 pub struct Quorum {
     pub log: Vec<Slot>,
+    /// The index before the log's first. It is 0 unless the quorum was rebuilt.
+    skipped: u64,
     pub state: State,
     pub leader: usize,
     pub term: u64,
@@ -53,6 +75,7 @@ impl Quorum {
     pub fn new() -> Self {
         Self {
             log: Vec::new(),
+            skipped: 0,
             state: State::default(),
             leader: 0,
             term: 0,
@@ -68,11 +91,34 @@ impl Quorum {
 
     /// The index of the last entry.
     pub fn last(&self) -> u64 {
-        self.log.len() as u64
+        self.skipped + self.log.len() as u64
     }
 
     pub fn slot(&self, index: u64) -> &Slot {
-        &self.log[index as usize - 1]
+        &self.log[(index - self.skipped) as usize - 1]
+    }
+
+    pub fn is_rebuilt(&self) -> bool {
+        self.skipped > 0
+    }
+
+    /// Returns whether the quorum may not know what was done at this epoch, because it was rebuilt since.
+    pub fn may_have_forgotten(&self, epoch: u64) -> bool {
+        epoch <= self.skipped
+    }
+
+    /// Goes back to the state after `kept` entries, and begins a new log above `skipped`. Returns that state's rows.
+    pub fn go_back(&mut self, kept: usize, skipped: u64) -> Rows {
+        let mut rows = Rows::new();
+        (self.state, self.ledger, self.answers, self.skipped) =
+            (State::default(), Ledger::default(), BTreeMap::new(), skipped);
+        for (index, slot) in (1..).zip(self.log.drain(..).take(kept)) {
+            let Some(entry) = slot.entry else { continue };
+            self.ledger.pass(&self.state, self.state.now().max(entry.at));
+            let _ = (self.state.apply(index, &entry), self.state.take_woken());
+            store(&mut self.state, &mut rows);
+        }
+        rows
     }
 
     pub fn reaches_majority(&self, wires: &Wires, of: usize) -> bool {
@@ -157,7 +203,7 @@ struct Before {
     request_known: bool,
     /// VMs that are migrating, each with its destination placement.
     moving: Vec<(VmId, Placement)>,
-    /// Machines whose disk must be preserved. The simulation makes no backups.
+    /// Machines whose local disk must be preserved, because no backup of it was asked for.
     disks: Vec<VmId>,
 }
 
@@ -170,11 +216,14 @@ impl Before {
             Command::Host(HostCommand::Attach { node, .. }) => Some(*node),
             _ => None,
         };
+        let has_only_copy = |vm: &&model::Vm| {
+            vm.existed && !vm.disposable && vm.backups.asked == 0 && state.root_volume(vm.id).is_none()
+        };
         Self {
             auto_recovery: state.cluster().auto_recovery,
             node: node.and_then(|node| state.nodes().get(&node).cloned()),
             moving: state.vms().values().filter(|vm| vm.is_moving()).filter_map(destination).collect(),
-            disks: state.vms().values().filter(|vm| vm.existed && !vm.disposable).map(|vm| vm.id).collect(),
+            disks: state.vms().values().filter(has_only_copy).map(|vm| vm.id).collect(),
             request_known: entry.request.is_some_and(|request| state.requests().contains(&request.id)),
         }
     }
@@ -234,8 +283,8 @@ fn disks_are_kept(before: &Before, state: &State, entry: &Entry) -> Result<(), S
 
 /// Checks that no address is leased by two hosts, and that no VM is assigned to two hosts.
 fn addresses_have_one_host(state: &State, entry: &Entry) -> Result<(), String> {
-    // Hosts' reports change no placement, so they need no check.
-    if matches!(entry.command, Command::Host(_)) {
+    // Hosts' reports and volumes change no placement, so they need no check.
+    if matches!(entry.command, Command::Host(_) | Command::Volume(_)) {
         return Ok(());
     }
     let mut machines = BTreeMap::new();
@@ -290,6 +339,9 @@ fn count(entry: &Entry, outcome: &Applied, before: &Before, coverage: &mut Cover
             if before.node.as_ref().is_some_and(|node| node.state == NodeState::Lost) =>
         {
             coverage.count(coverage::NODE_RETURNED);
+        }
+        (Command::Volume(model::VolumeCommand::Detach { force: true, .. }), Ok(_)) => {
+            coverage.count(coverage::VOLUME_TAKEN_BY_FORCE);
         }
         (Command::Host(_), Err(Rejection::Stale(_))) => coverage.count(coverage::REPORT_STALE),
         (Command::Gateway(model::GatewayCommand::Place { node: Some(_), .. }), Ok(_)) => {

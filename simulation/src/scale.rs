@@ -182,10 +182,7 @@ impl Cloud {
             memory_total_bytes: capacity.memory_bytes,
             disk_used_bytes: capacity.disk_bytes / 20,
             disk_total_bytes: capacity.disk_bytes,
-            watchdog: false,
-            swept: 0,
-            uplink_works: None,
-            unconfined: 0,
+            ..NodeStatus::default()
         };
         self.telemetry.nodes.insert(node, Heard { at: 1, answered: Some(1), status, ..Heard::default() });
     }

@@ -105,7 +105,10 @@ impl Controller {
                 session.asked = true;
                 return true;
             }
-            (Up::Reports(..) | Up::Strays(_), None) => return false,
+            (Up::Stock(guests, volumes), Some(incarnation)) => {
+                (HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes }, None)
+            }
+            (Up::Reports(..) | Up::Strays(_) | Up::Stock(..), None) => return false,
         };
         let at = self.wall(around.now);
         let entry = Entry { at, request: None, actor: Actor::Node(node), command: Command::Host(command) };
@@ -126,14 +129,15 @@ impl Controller {
             (Ok(Reply::Incarnation(incarnation)), _) => {
                 self.with_telemetry(around.now, |telemetry| telemetry.greet(node));
                 session.incarnation = Some(incarnation);
-                around.wires.say_down(around.now, &mut around.dice, stream, Down::Welcome(incarnation));
+                let welcome = Down::Welcome { incarnation, takes_stock: self.state.awaits(node) };
+                around.wires.say_down(around.now, &mut around.dice, stream, welcome);
                 true
             }
             (Ok(_), Some(number)) => {
                 around.wires.say_down(around.now, &mut around.dice, stream, Down::Reported(number));
                 true
             }
-            _ => false,
+            (outcome, _) => outcome.is_ok(),
         }
     }
 
@@ -143,6 +147,9 @@ impl Controller {
         let Some(node) = self.state.nodes().get(&session.node) else { return false };
         if node.state == NodeState::Lost || node.incarnation != incarnation {
             return false;
+        }
+        if self.state.awaits(session.node) {
+            return true;
         }
         let risen = session.whole.as_ref().is_none_or(|whole| whole.generation < node.generation);
         let woken = self.woken.get(&session.node).is_some_and(|index| *index > session.told_at);
@@ -172,11 +179,15 @@ impl Controller {
     }
 }
 
+pub fn address(node: NodeId) -> String {
+    format!("{node}.test:7480")
+}
+
 fn attach(node: NodeId, capacity: model::Capacity) -> HostCommand {
     let number = u8::try_from(node.0).unwrap_or(255);
     HostCommand::Attach {
         node,
-        address: format!("{node}.test:7480"),
+        address: address(node),
         underlay: IpAddr::V4(Ipv4Addr::new(192, 0, 2, number)),
         hypervisor: HypervisorKind::Simulated,
         capacity,

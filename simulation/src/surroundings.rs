@@ -3,9 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use model::{NodeId, VmId};
+use model::{NodeId, VmId, VolumeId};
 
-use crate::{coverage::Coverage, dice::Dice, host::Guest, quorum::Quorum, wires::Wires};
+use crate::{
+    coverage::Coverage,
+    dice::Dice,
+    host::Guest,
+    quorum::Quorum,
+    storage::{Data, Storage},
+    wires::Wires,
+};
 
 pub struct Surroundings {
     /// True time in nanoseconds; nobody in the cloud can read it.
@@ -18,6 +25,7 @@ pub struct Surroundings {
     /// The incoming migrations that each host accepts, with their epochs.
     pub listeners: BTreeMap<(NodeId, VmId), u64>,
     pub landings: Vec<Landing>,
+    pub storage: Storage,
 }
 
 /// A guest whose memory and disk were fully copied to another host. That host notices at `due`.
@@ -26,6 +34,8 @@ pub struct Landing {
     pub to: NodeId,
     pub vm: VmId,
     pub guest: Guest,
+    /// The volumes of a guest that moves live, the local ones with their contents.
+    pub volumes: BTreeMap<VolumeId, Option<Data>>,
 }
 
 impl Surroundings {

@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Capacity, MigrationStage, NetworkId, NodeId, NodeState, Placement, VmId, Wanted};
 
-use crate::{addresses, cloud::Cloud, coverage, host::Guest};
+use crate::{addresses, cloud::Cloud, coverage, host::Guest, storage};
 
 pub fn look(cloud: &mut Cloud) {
+    storage::look(cloud);
+    if cloud.around.quorum.is_rebuilt() {
+        return;
+    }
     let rules = [
         no_exclusive_machine_runs_twice,
         no_lease_outlives_its_host,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{
-    Assignment, AssignmentDelta, Capacity, NodeId, Report, VmId,
+    Assignment, AssignmentDelta, Capacity, Held, NodeId, Report, VmId, VolumeStock,
     lease::{Answer, Grant},
     telemetry::NodeStatus,
 };
@@ -61,11 +61,12 @@ pub enum Up {
     Hello(Capacity),
     Reports(u64, Vec<Report>),
     Strays(BTreeMap<VmId, u64>),
+    Stock(Vec<(VmId, Held)>, VolumeStock),
 }
 
 pub enum Down {
     Refused,
-    Welcome(u64),
+    Welcome { incarnation: u64, takes_stock: bool },
     Delta(Box<AssignmentDelta>),
     Reported(u64),
 }

@@ -1,10 +1,15 @@
 //! Simulates a cloud under faults for each of several seeds. No rule may ever be broken, and the cloud must converge afterwards.
 //! The environment variable `SEEDS` sets the number of seeds; `make simulate` prints the trace of one that fails.
 
-use simulation::{coverage::Coverage, run, run_all};
+use simulation::{
+    coverage::{Coverage, OF_VOLUMES},
+    run, run_all,
+};
 
 /// Number of seeds. It is enough for every event of `coverage::REQUIRED` to happen, some often.
 const SEEDS: u64 = 64;
+/// Number of seeds in `make test`. It is enough for the events with volumes.
+const FEW_SEEDS: u64 = 16;
 
 #[test]
 fn no_seed_breaks_a_promise_and_all_come_to_rest() {
@@ -20,9 +25,12 @@ fn no_seed_breaks_a_promise_and_all_come_to_rest() {
     }
     assert_eq!(outcomes.len() as u64, seeds);
     println!("{seeds} seeds:\n{coverage}");
-    if seeds >= SEEDS {
-        assert!(coverage.missing().is_empty(), "no proof: these never happened: {:?}\n{coverage}", coverage.missing());
-    }
+    let missing = match seeds {
+        SEEDS.. => coverage.missing(),
+        FEW_SEEDS.. => coverage.missing_of(OF_VOLUMES),
+        _ => Vec::new(),
+    };
+    assert!(missing.is_empty(), "no proof: these never happened: {missing:?}\n{coverage}");
 }
 
 #[test]

@@ -1,0 +1,87 @@
+//! Volumes, in every second seed: a Ceph pool, files on hosts, and guests that write numbers to them.
+//!
+//! ```text
+//!   people ──► the log ──► assignment ──► steps ──► jobs ───► ceph, and the hosts' files ◄── rules, after every tick
+//!                                           └────► guests ── a numbered write each tick ──┘
+//! ```
+//!
+//! A disk is one number: how many writes it has taken. A copy has the number of its original. So a lost write shows as a number
+//! that is too low.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{CloudCommand, Command, Digest, NodeId, StoragePoolCommand, StoragePoolId, VolumeId, setting};
+
+pub use calm::{ask_again, clear, unsettled};
+pub use faults::{heal, strike};
+pub use guests::HostStorage;
+pub use people::{choose, storage_of_new_machine};
+pub use rules::look;
+
+use crate::cloud::Cloud;
+use ceph::Ceph;
+
+mod calm;
+mod ceph;
+mod faults;
+mod guests;
+mod jobs;
+mod people;
+mod rules;
+
+pub const POOL: StoragePoolId = StoragePoolId(1);
+pub const GIB: u64 = 1 << 30;
+
+/// The contents of a volume, a snapshot or an image.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Data {
+    pub number: u64,
+    pub bytes: u64,
+}
+
+/// The storage that all hosts share, and the truth about what was written.
+#[derive(Default)]
+pub struct Storage {
+    pub is_used: bool,
+    ceph: Ceph,
+    /// The contents of each blob that a host has made, and the hosts that have it.
+    blobs: BTreeMap<Digest, (Data, BTreeSet<NodeId>)>,
+    /// The last write to each volume that a guest saw flushed, and the client that made it.
+    flushed: BTreeMap<VolumeId, (u64, u32)>,
+    /// Volumes whose data was deleted, on request or by a fault.
+    destroyed: BTreeSet<VolumeId>,
+    roots: rules::Roots,
+    /// Time that only the agents' ledgers see, so that the hour before a fence is lifted need not be simulated.
+    pub skipped_millis: u64,
+    next_fault: u64,
+}
+
+impl Storage {
+    /// Returns the number on a machine's disk that is made from this blob.
+    pub fn number_in(&self, digest: Digest) -> u64 {
+        self.blobs.get(&digest).map_or(0, |(data, _)| data.number)
+    }
+
+    /// Forgets which clients were in the log, after the log has lost entries.
+    pub fn forget_the_log(&mut self) {
+        self.ceph.clients.iter_mut().for_each(|client| client.was_logged = false);
+    }
+
+    fn destroy(&mut self, volume: VolumeId) {
+        self.destroyed.insert(volume);
+        self.flushed.remove(&volume);
+    }
+}
+
+/// Gives a new cloud its Ceph pool, and prices for both pools.
+pub fn begin(cloud: &mut Cloud) {
+    cloud.around.storage.is_used = true;
+    cloud.write(Command::Cloud(CloudCommand::SetSetting { name: setting::BILL_DISK.into(), value: 30 }));
+    cloud.write(Command::StoragePool(StoragePoolCommand::Create {
+        name: "fast".into(),
+        fsid: "00000000-0000-4000-8000-000000000001".into(),
+        ceph_pool: "trefoil".into(),
+        bytes: 1000 * GIB,
+        weight_milli: 50,
+    }));
+}

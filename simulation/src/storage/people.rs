@@ -1,0 +1,106 @@
+//! What owners ask of volumes. Mostly they choose something that the request fits, so that much happens in a run.
+
+use model::{
+    Command, ImageId, NodeState, Stage, State, Status, StoragePoolId, TenantId, Vm, VmCommand, VmId, VmStorage, Volume,
+    VolumeCommand, VolumeId, VolumeSource, Wanted,
+};
+
+use super::{GIB, POOL};
+use crate::{cloud::Cloud, dice::Dice};
+
+/// Limits the volumes that are not root volumes.
+const MOST_VOLUMES: usize = 9;
+
+pub fn choose(cloud: &mut Cloud) -> Option<Command> {
+    let (state, dice) = (&cloud.around.quorum.state, &mut cloud.around.dice);
+    let is_lost = |row: &Volume| {
+        let host = row.vm().and_then(|vm| state.nodes().get(&state.vms().get(&vm)?.placement?.node));
+        !row.is_root() && host.is_some_and(|node| node.state == NodeState::Lost)
+    };
+    let is_ready = |row: &Volume| row.stage == Stage::Ready;
+    let has_room = state.volumes().values().filter(|row| !row.is_root()).count() < MOST_VOLUMES;
+    let command = match dice.below(40) {
+        0..=7 if has_room => create(state, dice)?,
+        0..=1 | 8..=9 => VolumeCommand::Delete { volume: volume(state, dice, |row| row.vm().is_none())? },
+        2..=7 | 10..=15 => {
+            let vm = machine(state, dice, |vm| matches!(vm.status(), Status::Running | Status::Stopped))?;
+            VolumeCommand::Attach { volume: volume(state, dice, |row| row.vm().is_none())?, vm }
+        }
+        16..=19 => {
+            let volume = volume(state, dice, |row| row.vm().is_some() && !row.is_root())?;
+            VolumeCommand::Detach { volume, force: false }
+        }
+        20..=22 => VolumeCommand::Detach { volume: volume(state, dice, is_lost)?, force: true },
+        23..=24 => {
+            let row = state.volumes().get(&volume(state, dice, is_ready)?)?;
+            VolumeCommand::Grow { volume: row.id, bytes: row.wanted_bytes + GIB / 2 }
+        }
+        25..=26 => VolumeCommand::Snapshot { volume: volume(state, dice, is_ready)?, name: name(dice) },
+        27..=28 => {
+            let snapshots = state.volume_snapshots().values().filter(|row| row.clone.is_none());
+            VolumeCommand::DeleteSnapshot { snapshot: dice.pick(&snapshots.map(|row| row.id).collect::<Vec<_>>())? }
+        }
+        29 => VolumeCommand::BackUp { volume: volume(state, dice, is_ready)? },
+        30..=34 => {
+            let Some(vm) = machine(state, dice, |vm| vm.status() == Status::Stopped) else {
+                let vm = machine(state, dice, |vm| vm.status() == Status::Running)?;
+                return Some(Command::Vm(VmCommand::SetPower { vm, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+            };
+            let pool = if state.root_volume(vm).is_some() { StoragePoolId::LOCAL } else { POOL };
+            return Some(Command::Vm(VmCommand::MoveDisk { vm, pool }));
+        }
+        _ => {
+            let vm = state.volumes().get(&volume(state, dice, |row| row.vm().is_some() && !row.is_root())?)?.vm()?;
+            let to = dice.pick(&state.nodes().values().map(|node| node.id).collect::<Vec<_>>())?;
+            return Some(Command::Vm(VmCommand::Migrate { vm, to }));
+        }
+    };
+    Some(Command::Volume(command))
+}
+
+pub fn storage_of_new_machine(cloud: &mut Cloud) -> VmStorage {
+    let (state, dice) = (&cloud.around.quorum.state, &mut cloud.around.dice);
+    if !cloud.around.storage.is_used {
+        return VmStorage::default();
+    }
+    let pool = dice.permille(650).then_some(POOL);
+    let volumes = volume(state, dice, |row| row.vm().is_none()).filter(|_| dice.permille(250)).into_iter().collect();
+    VmStorage { pool, keep_root: pool.is_some() && dice.permille(150), volumes }
+}
+
+fn create(state: &State, dice: &mut Dice) -> Option<VolumeCommand> {
+    let mut pool = Some(if dice.permille(500) { POOL } else { StoragePoolId::LOCAL });
+    let snapshots: Vec<_> = state.volume_snapshots().values().filter(|row| row.stage == Stage::Ready).collect();
+    let images: Vec<ImageId> = state.images().values().filter(|row| row.is_listed()).map(|row| row.id).collect();
+    let source = match dice.below(10) {
+        0..=1 => dice.pick(&images).map(VolumeSource::Image),
+        2..=3 => dice.pick(&snapshots).map(|row| VolumeSource::Snapshot(row.id)),
+        4..=5 => volume(state, dice, |row| row.stage == Stage::Ready).map(VolumeSource::Volume),
+        _ => None,
+    };
+    if matches!(source, Some(VolumeSource::Snapshot(_) | VolumeSource::Volume(_))) && pool != Some(POOL) {
+        pool = None;
+    }
+    let bytes = source.is_none().then_some(GIB);
+    Some(VolumeCommand::Create {
+        tenant: TenantId(1),
+        name: name(dice),
+        pool,
+        bytes,
+        source: source.unwrap_or_default(),
+    })
+}
+
+fn name(dice: &mut Dice) -> String {
+    format!("v{}", dice.below(1_000_000_000))
+}
+
+fn volume(state: &State, dice: &mut Dice, fits: impl Fn(&Volume) -> bool) -> Option<VolumeId> {
+    let any = dice.permille(100);
+    dice.pick(&state.volumes().values().filter(|row| any || fits(row)).map(|row| row.id).collect::<Vec<_>>())
+}
+
+fn machine(state: &State, dice: &mut Dice, fits: impl Fn(&Vm) -> bool) -> Option<VmId> {
+    let any = dice.permille(150);
+    dice.pick(&state.vms().values().filter(|vm| any || fits(vm)).map(|vm| vm.id).collect::<Vec<_>>())
+}
