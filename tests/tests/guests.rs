@@ -166,6 +166,7 @@ fn debians_cloud_init_reads_the_seeds() {
             seed_revision: 0,
             hardware: Default::default(),
             disk_limit: Default::default(),
+            volumes: Default::default(),
         };
         std::fs::write(dir.path().join(name), seed_image(&spec).unwrap()).unwrap();
     }
