@@ -10,8 +10,8 @@ use std::{
 };
 
 use model::{
-    Capacity, Consistency, DataDisks, DesiredVolume, Digest, DiskLimit, Extent, Firmware, Hardware, HostProblem, HypervisorKind,
-    ImageFormat, ImageParts, Mac, NetworkId, Offer, VmId, telemetry::NodeStatus,
+    Capacity, Consistency, DataDisks, DesiredVolume, Digest, DiskLimit, Extent, Firmware, Hardware, HostProblem,
+    HypervisorKind, ImageFormat, ImageParts, Mac, NetworkId, Offer, VmId, telemetry::NodeStatus,
 };
 
 use crate::lease::Permit;

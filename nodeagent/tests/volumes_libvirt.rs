@@ -22,6 +22,7 @@ use nodeagent::{
         domain_xml::{domain_name, uefi_variables},
         local_xml::find_firmware,
         migration::Destination,
+        qemu_process,
         volumes::{GuestVolumes, PoolMap, scan},
     },
     pool::{self, PoolSpec, Pools, local::Local},
@@ -106,6 +107,8 @@ fn a_guest_that_has_gone_off_does_not_leave_a_carried_volume_behind() {
     let spec = GuestSpec { volumes: vec![db.clone()], ..side.spec.clone() };
     side.hypervisor.make_disk(&spec).unwrap();
     side.start(&spec);
+    let saved = side.hypervisor.copy(VM, Extent::DisksAndMemory, None, &job());
+    assert!(saved.unwrap_err().to_string().contains("with volumes") && side.power() == Some(GuestPower::Running));
     side.hypervisor.power_off(VM).unwrap();
     let send = |epoch, carried| {
         let volumes = vec![DesiredVolume { carried, ..db.clone() }];
@@ -135,6 +138,8 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
     one.hypervisor.make_disk(&first).unwrap();
     one.start(&first);
     counts_on(&one);
+    let found = qemu_process::find_all(CLUSTER, &cloud.one.host.agent_dir()).unwrap();
+    assert_eq!(found.len(), 1, "the guard finds a guest without a root disk");
     assert_eq!(cloud.one.host.throttles(VM), [5000; 4]);
     wait("its guest agent answers", || one.hypervisor.facts(VM).is_ok());
     let copy = |parent| one.volumes().back_up(VM, Some(&root), &first.disks, Extent::Disks, parent, &job()).unwrap();
@@ -158,7 +163,8 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
     let flushed = last_flushed(&two).unwrap();
     two.hypervisor.power_off(VM).unwrap();
     let [from_ceph, from_file] = ["ceph", "file"].map(|name| cloud.two.host.dir.path().join(name));
-    ceph.rbd(&["export", "--no-progress", &format!("{}/{}", Ceph::POOL, two.image(3)), from_ceph.to_str().unwrap()]).unwrap();
+    ceph.rbd(&["export", "--no-progress", &format!("{}/{}", Ceph::POOL, two.image(3)), from_ceph.to_str().unwrap()])
+        .unwrap();
     shell(&format!("qemu-img convert -f qcow2 -O raw {} {}", two.file(&carried).display(), from_file.display()));
     [from_ceph, from_file].iter().for_each(|raw| has_every_block(raw, flushed));
 }

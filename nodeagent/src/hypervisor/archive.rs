@@ -60,5 +60,9 @@ pub fn read(backup: &Path, name: &str, most_bytes: usize) -> Result<Vec<u8>> {
 pub(super) fn at_most(from: impl Read, most_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(most_bytes as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > most_bytes { Err(io::Error::other(format!("it has more than {most_bytes} bytes"))) } else { Ok(bytes) }
+    if bytes.len() > most_bytes {
+        Err(io::Error::other(format!("it has more than {most_bytes} bytes")))
+    } else {
+        Ok(bytes)
+    }
 }

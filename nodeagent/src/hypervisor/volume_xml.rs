@@ -127,7 +127,10 @@ pub fn disks(xml: &str) -> Vec<Disk> {
             Ok(_) => continue,
         };
         let name = element.name();
-        if has_children && matches!(name.as_ref(), "source" | "backingStore" | "mirror") && reader.read_to_end(name).is_err() {
+        if has_children
+            && matches!(name.as_ref(), "source" | "backingStore" | "mirror")
+            && reader.read_to_end(name).is_err()
+        {
             return disks;
         }
         match name.as_ref() {

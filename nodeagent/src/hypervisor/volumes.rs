@@ -20,7 +20,10 @@ use model::{
     steps::{Fault, FaultKind},
 };
 
-use super::{GuestPower, GuestSpec, Hypervisor, HypervisorError, Result, confinement::User, guest_dir::GuestDirs, job::Job, migration::Destination};
+use super::{
+    GuestPower, GuestSpec, Hypervisor, HypervisorError, Result, confinement::User, guest_dir::GuestDirs, job::Job,
+    migration::Destination,
+};
 use crate::pool::{Access, Pool, PoolError};
 
 mod backup;

@@ -71,11 +71,14 @@ fn a_local_volume_needs_no_release(side: &Side) {
     assert_eq!((side.power(), side.is_held(), side.open()), (Some(GuestPower::Running), false, vec![9]));
     let copy = |parent| v.back_up(vm, None, &spec.disks, Extent::Disks, parent, &job()).expect("back up");
     let full = side.keep(&copy(None));
+    assert_eq!(v.plug(vm, &side.create(8, CEPH, 2)), Ok(Done::Nothing));
     let exported = v.export(vm, db.volume, &job()).expect("export").expect("it is open");
     assert_eq!((exported.virtual_bytes, exported.parent), (BYTES, None));
     qcow2::stands_on(&exported.file, None).expect("an export stands alone");
     let next = copy(Some(&full));
     assert_eq!((next.parent, next.parts.disks.len()), (Some(full.digest), 0), "the machine's increments go on");
+    let next = side.keep(&next);
+    assert_eq!(copy(Some(&next)).parent, Some(next.digest), "also beside a volume in Ceph");
     h.remove(vm).expect("remove");
     assert!(side.file(&db).exists(), "a volume outlasts its guest");
 }
@@ -217,7 +220,12 @@ impl Side<'_> {
 
     /// Makes a volume, and describes it as attached.
     pub fn create(&self, id: u64, pool: StoragePoolId, slot: u8) -> DesiredVolume {
-        let base = Source { file: &self.spec.base, format: ImageFormat::Qcow2, parents: Some(&[]), user: User::of_this_process() };
+        let base = Source {
+            file: &self.spec.base,
+            format: ImageFormat::Qcow2,
+            parents: Some(&[]),
+            user: User::of_this_process(),
+        };
         let content = if slot == 0 && self.boots { Content::File(base) } else { Content::Empty };
         let (image, file_epoch) = if pool.is_local() { (format!("vol-{id}-1"), 1) } else { (self.image(id), 0) };
         self.pools[&pool].create(&image, BYTES, &content, 1, &job()).expect("create a volume");

@@ -53,6 +53,8 @@ pub fn status(dir: &Path, earlier: CpuTicks, now: CpuTicks) -> Result<NodeStatus
         swept: 0,
         uplink_works: None,
         unconfined: 0,
+        pool: None,
+        jobs: Default::default(),
     })
 }
 

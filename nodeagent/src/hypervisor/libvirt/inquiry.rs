@@ -83,7 +83,8 @@ fn lacks_room(domain: &Domain) -> bool {
 
 /// Calls `virDomainGetDiskErrors`, which the `virt` crate does not have.
 fn failed_disks(domain: &Domain) -> Vec<String> {
-    let mut errors: [_; MOST_DISKS] = std::array::from_fn(|_| sys::virDomainDiskError { disk: ptr::null_mut(), error: 0 });
+    let mut errors: [_; MOST_DISKS] =
+        std::array::from_fn(|_| sys::virDomainDiskError { disk: ptr::null_mut(), error: 0 });
     // SAFETY: the domain and the array outlive the call, which fills at most as many entries as the array has.
     let count = unsafe { sys::virDomainGetDiskErrors(domain.as_ptr(), errors.as_mut_ptr(), MOST_DISKS as u32, 0) };
     let name = |error: &sys::virDomainDiskError| {

@@ -115,7 +115,8 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     };
     let socket = |path: &std::path::Path| path.to_string_lossy().replace('\0', "");
     let disks = domain.disks()?;
-    let files: Vec<_> = disks.iter().filter(|it| !it.is_in_ceph && !it.is_read_only).map(|it| it.target.clone()).collect();
+    let files: Vec<_> =
+        disks.iter().filter(|it| !it.is_in_ceph && !it.is_read_only).map(|it| it.target.clone()).collect();
     let flags = if files.is_empty() { FLAGS } else { FLAGS | sys::VIR_MIGRATE_NON_SHARED_INC };
     let parameters = MigrateParameters {
         dest_xml: Some(described(0)?),

@@ -17,7 +17,7 @@ use virt::domain::{
 };
 
 use super::{
-    super::{GuestPower, GuestSpec, Hypervisor, OffReason, Result, access::Started},
+    super::{GuestPower, GuestSpec, Hypervisor, OffReason, Result, access::Started, volumes::GuestVolumes},
     Libvirt,
     increment::Since,
     lock, pause,
@@ -208,6 +208,10 @@ pub fn press_button(h: &Libvirt, vm: VmId) -> Result<()> {
     // It has not begun to boot, so it has nothing to shut down.
     if h.dirs.is_held(vm)? {
         return h.power_off(vm);
+    }
+    // Presses that wait for one guest would use up libvirtd's workers while Ceph is away.
+    if h.dirs.uses_ceph(vm)? {
+        h.must_be_idle(vm)?;
     }
     if seen != Seen::Running {
         pause::resume(h, vm)?;

@@ -39,8 +39,10 @@ pub fn of_all(h: &Libvirt) -> Result<Vec<(VmId, GuestUsage)>> {
         let vm = mark.vm;
         let macs = h.dirs.read::<Record>(vm)?.map_or_else(Vec::new, |record| record.macs);
         let mut usage = of(&domain.domain, &h.dirs.paths(vm).disk, &macs);
-        usage.memory_used_bytes = if asked.contains(&vm) { h.inquiry.memory_used_bytes(vm) } else { memory(&domain.domain) };
-        usage.disk_used_bytes += h.dirs.volume_links(vm).unwrap_or_default().values().map(|link| allocated_bytes(link)).sum::<u64>();
+        usage.memory_used_bytes =
+            if asked.contains(&vm) { h.inquiry.memory_used_bytes(vm) } else { memory(&domain.domain) };
+        usage.disk_used_bytes +=
+            h.dirs.volume_links(vm).unwrap_or_default().values().map(|link| allocated_bytes(link)).sum::<u64>();
         all.push((vm, usage));
     }
     Ok(all)

@@ -88,7 +88,11 @@ fn push(
     let xml = copy_xml(targets, copies, None);
     let (begun, consistency, thawed) = fs_freeze::around(h, vm, domain, || {
         // The data disks of a running guest may be none yet: a change takes effect at its next start.
-        let begun = if copies.is_empty() { Ok(()) } else { domain.call("copying", |d| domain_job::begin_backup(d, &xml, None)) };
+        let begun = if copies.is_empty() {
+            Ok(())
+        } else {
+            domain.call("copying", |d| domain_job::begin_backup(d, &xml, None))
+        };
         begun.map(|()| moment())
     })?;
     begun?;

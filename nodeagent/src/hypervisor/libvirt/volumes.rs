@@ -213,6 +213,7 @@ fn set_secret(h: &Libvirt, volume: &GuestVolume) -> Result<()> {
 fn ask_back(domain: &Domain, alias: &str) -> std::result::Result<(), Error> {
     let alias = CString::new(alias)?;
     // SAFETY: the domain and the text outlive the call.
-    let status = unsafe { sys::virDomainDetachDeviceAlias(domain.as_ptr(), alias.as_ptr(), sys::VIR_DOMAIN_AFFECT_LIVE) };
+    let status =
+        unsafe { sys::virDomainDetachDeviceAlias(domain.as_ptr(), alias.as_ptr(), sys::VIR_DOMAIN_AFFECT_LIVE) };
     if status < 0 { Err(Error::last_error()) } else { Ok(()) }
 }

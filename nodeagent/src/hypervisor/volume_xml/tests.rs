@@ -58,12 +58,14 @@ fn only_the_running_domain_has_volumes_and_no_xml_has_the_key() {
     let data = tempfile::tempdir().unwrap();
     let volumes = volumes(data.path(), "192.0.2.1:6789");
     let listed = |xml: &str| {
-        let disks = disks(xml).into_iter().map(|it| (it.target, it.volume.map(|id| id.0), it.is_in_ceph, it.is_read_only));
+        let disks =
+            disks(xml).into_iter().map(|it| (it.target, it.volume.map(|id| id.0), it.is_in_ceph, it.is_read_only));
         disks.collect::<Vec<_>>()
     };
     let seed = ("vdb".to_owned(), None, false, true);
     assert_eq!(listed(&definition()), std::slice::from_ref(&seed));
-    let local = Local { disk_limit: DiskLimit { operations: 9, bytes: 0 }, volumes: volumes.clone(), ..Local::default() };
+    let local =
+        Local { disk_limit: DiskLimit { operations: 9, bytes: 0 }, volumes: volumes.clone(), ..Local::default() };
     let xml = local_xml(&with_volumes(&definition(), &volumes).unwrap(), &local).unwrap();
     assert_eq!(listed(&xml), [seed, ("vda".into(), Some(3), true, false), ("vdr".into(), Some(4), false, false)]);
     for wanted in [
@@ -99,7 +101,8 @@ fn the_destination_puts_in_its_own_ways_and_takes_only_the_volumes_that_it_expec
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (ours, theirs) = (volumes(here.path(), "192.0.2.1"), volumes(there.path(), "192.0.2.2"));
     let sent = portable_xml(&with_volumes(&definition(), &ours).unwrap()).unwrap();
-    let arrives = |xml: &str, volumes: &[GuestVolume]| local_xml(xml, &Local { volumes: volumes.into(), ..Local::default() });
+    let arrives =
+        |xml: &str, volumes: &[GuestVolume]| local_xml(xml, &Local { volumes: volumes.into(), ..Local::default() });
     let booted_there = arrives(&with_volumes(&definition(), &theirs).unwrap(), &theirs).unwrap();
     assert_eq!(arrives(&sent, &theirs).unwrap(), booted_there);
     assert!(!booted_there.contains(here.path().to_str().unwrap()) && !booted_there.contains("192.0.2.1"));

@@ -41,7 +41,9 @@ impl Volumes<'_> {
         moment: impl FnOnce() -> Outcome<T>,
     ) -> Outcome<(T, Consistency)> {
         match vm {
-            Some(vm) if self.is_open(vm, volume)? => once(moment, |moment| Ok(self.hypervisor.while_frozen(vm, moment)?)),
+            Some(vm) if self.is_open(vm, volume)? => {
+                once(moment, |moment| Ok(self.hypervisor.while_frozen(vm, moment)?))
+            }
             _ => Ok((moment()?, Consistency::Off)),
         }
     }
@@ -106,11 +108,17 @@ impl Volumes<'_> {
         let (pool, image) = (self.pool(root.pool)?, self.image(root.volume, root.pool, 0));
         let snapshot = Snapshot { image: &image, name: &name };
         let has_chain = extent == Extent::Disks && !has_data_disks && self.dirs().volumes(vm)?.root.is_some();
-        let since = self.dirs().volumes(vm)?.since.filter(|(_, digest)| has_chain && parent == Some(&Parent { digest: *digest }));
+        let since = self
+            .dirs()
+            .volumes(vm)?
+            .since
+            .filter(|(_, digest)| has_chain && parent == Some(&Parent { digest: *digest }));
         let made = self.in_scratch(&vm.to_string(), |file, folder| {
             let take = || Ok(pool.snapshot(snapshot)?);
             let ((), (consistency, disks)) = once(take, |moment| match power {
-                _ if has_data_disks && extent == Extent::Disks => Ok(self.hypervisor.copy_data_disks(vm, folder, moment, job)?),
+                _ if has_data_disks && extent == Extent::Disks => {
+                    Ok(self.hypervisor.copy_data_disks(vm, folder, moment, job)?)
+                }
                 Some(_) => Ok((self.hypervisor.while_frozen(vm, moment)?, Vec::new())),
                 None => {
                     moment();

@@ -53,11 +53,13 @@ impl Volumes<'_> {
             return Err(Fault { kind: FaultKind::NotNow, reason: format!("{vm} still has {volume}") });
         }
         let in_order = self.hypervisor.power(vm)?.is_some_and(|power| {
-            power.is_on() || matches!(power, GuestPower::Off(OffReason::ByGuest | OffReason::ByAgent | OffReason::Moved))
+            power.is_on()
+                || matches!(power, GuestPower::Off(OffReason::ByGuest | OffReason::ByAgent | OffReason::Moved))
         });
         let left = entry.client.filter(|client| in_order && self.has_left(&entry, *client));
         remove_file(&self.dirs().volume_link(vm, volume))?;
-        self.dirs().amend_volumes(vm, |record| record.change(volume, |entry| (entry.closed, entry.client) = (true, None)))?;
+        self.dirs()
+            .amend_volumes(vm, |record| record.change(volume, |entry| (entry.closed, entry.client) = (true, None)))?;
         Ok(left)
     }
 

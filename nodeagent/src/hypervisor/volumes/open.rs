@@ -39,7 +39,10 @@ impl Volumes<'_> {
         let vm = spec.vm;
         let is_new = spec.volumes.is_empty() && self.dirs().volumes(vm)? == Default::default();
         // The hypervisor leaves a guest alone that is not off, and refuses one without a folder.
-        if is_new || !self.dirs().dir(vm).exists() || !matches!(self.hypervisor.power(vm)?, None | Some(GuestPower::Off(_))) {
+        if is_new
+            || !self.dirs().dir(vm).exists()
+            || !matches!(self.hypervisor.power(vm)?, None | Some(GuestPower::Off(_)))
+        {
             return Ok(self.hypervisor.start(spec).map(|()| Done::Nothing)?);
         }
         self.dirs().unlink_volumes(vm)?;
@@ -163,7 +166,8 @@ impl Volumes<'_> {
             }
         };
         let name = desired.name.clone();
-        let entry = Entry { volume, pool, name, slot, bytes, file_epoch, before, client: None, awaited: false, closed: false };
+        let entry =
+            Entry { volume, pool, name, slot, bytes, file_epoch, before, client: None, awaited: false, closed: false };
         Ok(Some((entry, self.guest_volume(vm, desired)?)))
     }
 

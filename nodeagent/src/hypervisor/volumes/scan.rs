@@ -32,7 +32,8 @@ pub fn scan(hypervisor: &dyn Hypervisor) -> Result<(Vec<Guest>, ScannedStorage)>
                 found.held.insert(vm);
                 *power = GuestPower::Suspended;
             }
-            let is_own = !matches!(power, GuestPower::Arriving | GuestPower::Arrived | GuestPower::Off(OffReason::Moved));
+            let is_own =
+                !matches!(power, GuestPower::Arriving | GuestPower::Arrived | GuestPower::Off(OffReason::Moved));
             if is_own && variables::are_unsaved(dirs, vm, &record) {
                 found.unsaved_variables.insert(vm);
             }

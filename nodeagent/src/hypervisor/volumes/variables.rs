@@ -64,7 +64,8 @@ impl Volumes<'_> {
         }
         let Some(bytes) = self.variables(spec.vm, root)? else { return Ok(()) };
         let modified = durable::replace(&file, &bytes).and_then(|()| modified(&file));
-        let loaded = Variables { digest: Digest::of(&bytes), modified: modified.map_err(|e| failed("write", &file, e))? };
+        let loaded =
+            Variables { digest: Digest::of(&bytes), modified: modified.map_err(|e| failed("write", &file, e))? };
         Ok(self.dirs().amend_volumes(spec.vm, |record| record.variables = Some(loaded))?)
     }
 
