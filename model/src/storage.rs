@@ -137,7 +137,10 @@ impl State {
 
     /// Returns whether `vm move-disk` is under way: its backup is being made, or the new root volume.
     pub fn moves_disk(&self, vm: &Vm) -> bool {
-        let is_made = |root: &Volume| root.stage == Stage::Creating && vm.restored_from.is_some();
+        // `vm recover` makes a new root volume too, and records a loss.
+        let is_moved =
+            |root: &Volume| vm.restored_from.is_some() && vm.loss.is_none_or(|loss| loss.at != root.created_at);
+        let is_made = |root: &Volume| root.stage == Stage::Creating && is_moved(root);
         vm.backups.pending().and(vm.backups.moves_to).is_some() || self.root_volume(vm.id).is_some_and(is_made)
     }
 

@@ -9,8 +9,12 @@ use proptest::prelude::*;
 mod examples;
 #[path = "golden/level2.rs"]
 mod level2;
+#[path = "golden/names.rs"]
+mod names;
 #[path = "golden/routers.rs"]
 mod routers;
+#[path = "golden/volumes.rs"]
+mod volumes;
 
 use model::{table::RowChange, *};
 
@@ -52,8 +56,8 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-const COMMANDS: usize = 117;
-const TABLES: u8 = 29;
+const COMMANDS: usize = 133;
+const TABLES: u8 = 36;
 /// The tables of feature level 1.
 const FIRST_TABLES: u8 = 28;
 
@@ -139,7 +143,9 @@ fn rows_of_level_2_are_encoded_as_ever() {
     routers::add(&mut state);
     state.drain_changes();
     level2::add(&mut state);
-    let changes = state.drain_changes();
+    let mut changes = state.drain_changes();
+    volumes::add(&mut state);
+    changes.extend(state.drain_changes());
     assert!(
         (FIRST_TABLES..TABLES).all(|table| changes.iter().any(|change| change.table == table)),
         "every table has a row"

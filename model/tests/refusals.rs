@@ -49,6 +49,8 @@ mod security;
 mod tokens;
 #[path = "refusals/vnis.rs"]
 mod vnis;
+#[path = "refusals/volumes.rs"]
+mod volumes;
 
 struct Cloud {
     state: State,

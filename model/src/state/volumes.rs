@@ -160,7 +160,8 @@ impl State {
         for row in versions {
             nodes.extend(row.vm().and_then(|vm| self.vms.get(&vm)).into_iter().flat_map(Vm::hosts));
             let job = self.job_of(row.id).and_then(|job| job.placement);
-            let others = [job, row.claim.map(|claim| claim.placement), row.parcel.and(row.file)];
+            let import = row.base.and_then(|base| self.storage_jobs.get(&JobId::Base(base))?.placement);
+            let others = [job, import, row.claim.map(|claim| claim.placement), row.parcel.and(row.file)];
             nodes.extend(others.into_iter().flatten().map(|placement| placement.node));
             let original = self.source_snapshot(row).map(|snapshot| snapshot.volume);
             self.unsettled.extend(original.into_iter().chain([row.id]).map(JobId::Volume));

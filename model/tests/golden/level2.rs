@@ -28,6 +28,9 @@ pub fn commands() -> Vec<Command> {
         Command::Balancer(BalancerCommand::Keep { balancer: BalancerId(1), vms: vec![vm], now: false }),
         Command::Balancer(BalancerCommand::Prefer { balancer: BalancerId(1), director: vm }),
     ]
+    .into_iter()
+    .chain(crate::volumes::commands())
+    .collect()
 }
 
 fn survey() -> Survey {

@@ -27,6 +27,7 @@ const HEAD: &str = "\
 # alpha has the machines web (disposable) and db, the director lb-shop-1, and the first copies of the image and of db's backup.
 # beta has the director lb-shop-2, the server one, and the second copies. gamma has the server two.
 # The floating IP .10 leads to db, .11 to the load balancer shop, and .12 is the fixed address of the network blue.
+# The volume logs is a file on alpha, and the volume media is in the storage pool fast.
 # First comes what is said when all is well. Each condition then lists what differs from that, and all its alerts.
 ";
 
@@ -76,6 +77,11 @@ const CONDITIONS: &[Condition] = &[
     }),
     ("beta has lost its copies", |it| it.lose_copies(BETA)),
     ("all copies are lost", |it| [ALPHA, BETA].into_iter().for_each(|node| it.lose_copies(node))),
+    ("no host reaches Ceph", |it| {
+        [ALPHA, BETA].into_iter().for_each(|node| it.probe(node, Err("Ceph does not answer".into())))
+    }),
+    ("Ceph is nearly full", |it| it.probe(ALPHA, Ok(Fill::NearlyFull))),
+    ("Ceph is full", |it| it.probe(ALPHA, Ok(Fill::Full))),
     ("the network lan is full", |it| (0..4).for_each(|n| it.create(&format!("more-{n}"), NetworkId(1), None))),
     ("the quota is full", |it| it.limit(6, 1 << 40)),
     ("the quota refuses a server that autoscaling needs", |it| {
@@ -152,7 +158,7 @@ fn a_tenant_sees_the_health_of_its_own_things_only() {
     let all = scene.seen().len();
     let names = |tenant| scene.walk(&Telemetry::default(), Some(tenant)).into_keys().map(|it| it.1).collect::<Vec<_>>();
     assert_eq!(names(TenantId(2)), ["tenant bolt"]);
-    assert_eq!(names(TENANT).len(), all - 4, "all but three nodes and the other tenant");
+    assert_eq!(names(TENANT).len(), all - 5, "all but three nodes, the pool and the other tenant");
 }
 
 fn checks(servers_in: u16, servers_out: u16) -> Option<DirectorReport> {
@@ -195,7 +201,20 @@ impl Scene {
             it.done(Command::Image(ImageCommand::AddReplica { image: ImageId(image), node: BETA }));
             it.tell(BETA, Report::Image(ImageReport { digest: Digest([digest; 32]), good: true }));
         }
+        it.add_volumes();
         it
+    }
+
+    fn add_volumes(&mut self) {
+        self.done(volumes::pool());
+        [ALPHA, BETA].into_iter().for_each(|node| self.probe(node, Ok(Fill::Ample)));
+        self.done(volumes::volume("media", volumes::POOL, VolumeSource::Empty));
+        self.done(volumes::volume("logs", StoragePoolId::LOCAL, VolumeSource::Image(ImageId(1))));
+        self.cloud.do_jobs(ALPHA);
+    }
+
+    fn probe(&mut self, node: NodeId, found: Result<Fill, String>) {
+        self.tell(node, Report::Pool(command::PoolReport { pool: volumes::POOL, found }));
     }
 
     fn attach(&mut self, node: NodeId) {

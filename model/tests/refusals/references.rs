@@ -89,6 +89,9 @@ fn group(name: &str, rules: Vec<Rule>) -> Command {
 
 /// Makes the reference. Returns the command that deletes what it refers to, and the name of its user.
 fn make(reference: Reference, cloud: &mut Cloud) -> (Command, &'static str) {
+    if let Some(made) = volumes::make(reference, cloud) {
+        return made;
+    }
     let (second, app, alpine) = (ImageId(2), SecurityGroupId(1), import(1 << 30, NodeId(2)));
     let of_network = Command::Network(NetworkCommand::Delete { network: WIDE });
     let of_image = Command::Image(ImageCommand::Delete { image: second });
@@ -151,6 +154,7 @@ fn make(reference: Reference, cloud: &mut Cloud) -> (Command, &'static str) {
         Reference::OnlyCopy => (vec![alpine], of_node(NodeId(2)), "image 'alpine'"),
         Reference::Owner => (vec![network(BOLT, "lan")], of_tenant, "network 'lan'"),
         Reference::Sharing => (vec![alpine, share], of_tenant, "image 'alpine'"),
+        other => panic!("{other:?} needs an example"),
     };
     steps.into_iter().for_each(|step| cloud.done(step));
     (deletion, user)
@@ -159,6 +163,10 @@ fn make(reference: Reference, cloud: &mut Cloud) -> (Command, &'static str) {
 #[test]
 fn every_reference_is_guarded_as_the_list_says() {
     for (reference, level) in Reference::ALL.iter().flat_map(|reference| [(*reference, 1), (*reference, 2)]) {
+        // Volumes exist only from their level on.
+        if level < level::VOLUMES && volumes::make(reference, &mut cloud_at(level::VOLUMES)).is_some() {
+            continue;
+        }
         let mut cloud = cloud_at(level);
         let (deletion, user) = make(reference, &mut cloud);
         let users = cloud.state.referrers(reference, &deletion);

@@ -11,7 +11,10 @@ use crate::display;
 use names::{millis, request};
 
 mod creations;
+mod hosts;
 mod names;
+mod random;
+mod volumes;
 
 const GIB: u64 = 1 << 30;
 /// The start time of every scenario.
@@ -27,6 +30,7 @@ pub struct Story {
     /// Hosts whose guard sends heartbeats, but whose agent does not.
     without_agent: BTreeSet<String>,
     telemetry: Telemetry,
+    world: hosts::World,
 }
 
 impl Default for Story {
@@ -37,6 +41,7 @@ impl Default for Story {
             now: START,
             unheard: BTreeSet::new(),
             without_agent: BTreeSet::new(),
+            world: hosts::World::default(),
             telemetry: Telemetry { leader_since: BOOTED_AGO_NANOS, voters: vec![Some(0); 3], ..Telemetry::default() },
         }
     }
@@ -95,6 +100,9 @@ impl Story {
             let actor = Actor::User { name: user.into(), role: Role::Member(tenant) };
             let rest = text.split_once(user).ok_or("who asks for what?")?.1.trim();
             return self.owner(actor, rest, &Line::of(rest));
+        }
+        if let Some(told) = self.storage(&line)? {
+            return Ok(told);
         }
         match (line.word(0)?, line.words.get(1).copied()) {
             ("found", _) => self.found(&line),
@@ -413,6 +421,7 @@ impl Story {
                     range6: None,
                 })
             }
+            "pool" | "volume" | "disk" => self.storage_command(line)?,
             "image" => self.import(line)?,
             "create" => self.create(line)?,
             "run" => power(self, Wanted::Running)?,

@@ -55,8 +55,8 @@ impl Story {
             priority: line.number("priority", 0)? as u8,
             password_hash: String::new(),
             anti_affinity_group: String::new(),
-            count: None,
-            extras: Default::default(),
+            count: line.values.contains_key("count").then_some(line.number("count", 0)? as u32),
+            extras: Box::new(VmExtras { storage: self.vm_storage(line)?, ..VmExtras::default() }),
         }))
     }
 }

@@ -49,7 +49,36 @@ pub fn picture(state: &State) -> Picture {
     for vm in state.vms().values() {
         picture.insert(format!("vm {}", vm.id), machine(state, vm));
     }
+    for volume in state.volumes().values() {
+        picture.insert(format!("volume {}", volume.id), of_volume(state, volume));
+    }
+    for row in state.volume_snapshots().values() {
+        picture.insert(
+            format!("volume-snapshot {}", row.id),
+            format!("{} {} of {} is {}", row.id, row.name, row.volume, row.stage),
+        );
+    }
+    for base in state.bases().values() {
+        picture.insert(format!("base {}", base.id), format!("{} is {}", base.id, base.stage));
+    }
+    for ((node, client), _) in state.fences().iter() {
+        picture.insert(format!("fence {client}"), format!("{client} of {node} is fenced"));
+    }
     picture
+}
+
+fn of_volume(state: &State, volume: &Volume) -> String {
+    let size = amount::size_text(volume.bytes);
+    let mut line =
+        format!("{} {}, {size} in {}, is {}", volume.id, volume.name, state.pool_name(volume.pool), volume.status());
+    line.extend(volume.attachment.map(|it| format!(", slot {} of {}", it.slot, it.vm)));
+    line.extend(volume.file.map(|at| format!(", on {}", at.node)));
+    line.extend(volume.coming.map(|at| format!(", comes to {}", at.node)));
+    line.extend(
+        volume.clients.iter().map(|it| format!(", {} by {}", if it.stale { "stale" } else { "open" }, it.address)),
+    );
+    line.extend(Some(health::volume_reason(state, volume)).filter(|why| !why.is_empty()).map(|why| format!(": {why}")));
+    line
 }
 
 fn machine(state: &State, vm: &Vm) -> String {

@@ -9,8 +9,8 @@
 //! No deadline frees a volume. One that is taken from a guest without its host's word has its clients fenced, or keeps a claim.
 
 use crate::{
-    AttachState, Claim, Client, ClientAddress, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply, Stage,
-    State, Status, TenantId, Vm, VmId, Volume, VolumeAttachment, VolumeId,
+    AttachState, Claim, Client, ClientAddress, NodeId, NodeState, Noun, Placement, Rejection, Reply, Stage, State,
+    Status, TenantId, Vm, VmId, Volume, VolumeAttachment, VolumeId,
     apply::{Applied, EntryContext, check},
     command::{Plug, VolumeReport},
     setting,
@@ -157,7 +157,9 @@ impl State {
             return Err(Rejection::Stale(format!("no volume is detached now: {why}")));
         }
         let is_idle = !row.pool.is_local() && row.clients.is_empty() && attachment.unanswered.is_none();
-        row.reason.clear();
+        if row.stage != Stage::Failed {
+            row.reason.clear();
+        }
         match vm.placement {
             None => row.attachment = None,
             Some(at) if is_lost(at) && (force || is_idle) => {
@@ -227,15 +229,13 @@ impl State {
             row.claim.take_if(|claim| *claim == Claim { vm: report.vm, placement: at });
         }
         if let Some(attachment) = row.attachment.filter(|it| own && it.revision == report.revision) {
-            let runs = vm.is_some_and(|vm| vm.phase != Some(Phase::Stopped));
-            self.take_answer(&mut row, attachment, node, &report.plug, runs);
+            self.take_answer(&mut row, attachment, node, &report.plug);
         }
         self.put_volume(row);
     }
 
     /// Moves an attachment on by its host's answer to the last request.
-    fn take_answer(&self, row: &mut Volume, attachment: VolumeAttachment, node: NodeId, plug: &Plug, runs: bool) {
-        let is_ejected = matches!(plug, Plug::Ejected(_)) && runs && !row.is_root();
+    fn take_answer(&self, row: &mut Volume, attachment: VolumeAttachment, node: NodeId, plug: &Plug) {
         let is_here = !row.pool.is_local() || row.file.is_some_and(|file| file.node == node);
         if *plug == Plug::Missing && row.stage == Stage::Ready && is_here {
             self.note_missing(row, node);
@@ -244,11 +244,11 @@ impl State {
         row.attachment = match (attachment.state, plug) {
             (AttachState::Detaching, Plug::Open(_)) => Some(answered),
             (AttachState::Detaching, _) | (AttachState::Attaching, Plug::Missing) => None,
-            (AttachState::Attaching, Plug::Refused(why)) => {
+            (_, Plug::Refused(why)) if !row.is_root() => {
                 row.reason = format!("it was not attached: {}: {}", self.node_name(node), check::printable(why));
                 None
             }
-            (AttachState::Attached, _) if is_ejected => {
+            (_, Plug::Ejected(_)) if !row.is_root() => {
                 row.reason = "its machine's guest has ejected it".into();
                 None
             }

@@ -204,13 +204,17 @@ impl State {
             let is_kept = old.attachment.is_some_and(|it| !it.ends_with_vm);
             self.retire_root(old, &vm, is_kept);
         }
-        match root {
-            Some(root) => self.add_root(m, (vm.tenant, vm.id), root, backup),
-            // That is the default in Ceph, where it loses nothing. On a local disk it would give data up unasked (ADR 0038).
-            None if vm.recovery == Recovery::Available && !vm.disposable => vm.recovery = Recovery::default(),
-            None => {}
+        if let Some(root) = root {
+            self.add_root(m, (vm.tenant, vm.id), root, backup);
         }
+        // The default policy of one place becomes that of the other. On a local disk `available` would give data up (ADR 0038).
+        vm.recovery = match vm.recovery {
+            Recovery::Available if root.is_none() && !vm.disposable => Recovery::RestartInPlace,
+            Recovery::RestartInPlace if self.loses_nothing(&vm) => Recovery::Available,
+            chosen => chosen,
+        };
         (vm.restored_from, vm.existed, vm.disks.first_added) = (Some(backup), false, None);
+        vm.backups.reason.clear();
         self.begin_anew(m, vm, true);
         Ok(())
     }
