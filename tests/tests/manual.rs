@@ -14,6 +14,7 @@ use std::{
 use clap::{Arg, Command};
 use testkit::{
     cloud::{finish, until},
+    simulated_pool::SimulatedCeph,
     up::Up,
 };
 use tests::manual::{Manual, docs};
@@ -35,7 +36,8 @@ fn the_reference_has_every_setting() {
     let mut page = String::from(
         "`trefoil setting list` shows them, and `trefoil setting set NAME VALUE` changes one, at once and on all controllers.\n\
          A new bill weight counts from that moment, also for running machines.\n\
-         `cpu-model` and `machine-type` [take names](../operating/hardware.md).\n\n\
+         `cpu-model` and `machine-type` [take names](../operating/hardware.md).\n\
+         `storage-pool` takes the name of a pool.\n\n\
          | name | default | range | what it is |\n| --- | --- | --- | --- |\n",
     );
     for it in model::setting::SETTINGS {
@@ -72,6 +74,9 @@ fn the_reference_has_every_metric() {
 fn scrape() -> String {
     let up = Up::begin();
     up.typed("tenant create acme");
+    let ceph = SimulatedCeph::create(&up.dir.join("ceph")).unwrap();
+    ceph.install(&up.dir.join("h1/data"), "fast", "h1").unwrap();
+    up.typed(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 1TiB", SimulatedCeph::FSID));
     let console = up.typed("lab console");
     let address = console["link"].as_str().unwrap().split('/').nth(2).unwrap();
     let config: toml::Table = toml::from_str(&fs::read_to_string(up.dir.join("client.toml")).unwrap()).unwrap();
@@ -85,7 +90,8 @@ fn scrape() -> String {
         // This call gives the histogram of calls a value. The drift of clocks gets its first one last.
         get("/v1/tenants")?;
         let text = get("/metrics")?;
-        Ok(text.contains("trefoil_clock_drift_ppm{").then_some(text))
+        let latest = ["trefoil_clock_drift_ppm{", "trefoil_storage_pool_total_bytes{"];
+        Ok(latest.iter().all(|it| text.contains(it)).then_some(text))
     };
     until("every metric has a value", Duration::from_secs(180), complete).unwrap()
 }
