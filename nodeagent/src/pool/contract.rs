@@ -203,10 +203,11 @@ fn a_full_pool_answers_and_changes_nothing(rig: &dyn SharedRig) {
     pool.create("stays", MIB, &Content::Empty, 1, &job()).unwrap();
     let before = pool.images();
     rig.set_full(true);
-    refused!(pool.delete("stays", &job()), Full);
     until("a probe finds the pool full", || pool.probe().is_ok_and(|space| space.full));
     refused!(pool.create("more", MIB, &Content::Empty, 1, &job()), Full);
     assert_eq!(pool.images(), before);
+    let deleted = pool.delete("stays", &job());
+    assert!(matches!((&deleted, bytes_of(pool, "stays")), (Ok(()), None) | (Err(Full(_)), Some(MIB))), "{deleted:?}");
     rig.set_full(false);
     until("a probe finds room", || pool.probe().is_ok_and(|space| !space.full && space.total_bytes > space.used_bytes));
     pool.delete("stays", &job()).unwrap();

@@ -135,7 +135,8 @@ pub fn remove(s: &Session, image: &str) -> Result<()> {
         }
         snapshots.iter().try_for_each(|taken| delete_snapshot(s, Snapshot { image, name: &taken.name }))?;
     }
-    match unless(Errno::ENOENT, s.write(s.long("rbd", &["rm", "--no-progress", &s.name(image)], 0))) {
+    // A full Ceph allows this if an image was ever removed from the pool. Otherwise it answers that there is no such file.
+    match unless(Errno::ENOENT, s.try_write(s.long("rbd", &["rm", "--no-progress", &s.name(image)], 0))) {
         Err(failure) if failure.errno == Some(Errno::EBUSY) => Err(in_use()),
         other => Ok(other.map(drop)?),
     }

@@ -161,6 +161,11 @@ impl<'a> Session<'a> {
         if was_full && probe::is_full(self)? {
             return Err(PoolError::full().into());
         }
+        self.try_write(tool)
+    }
+
+    /// Works like `write`, and tries even if Ceph is known to be full.
+    pub fn try_write(&self, tool: Tool) -> Outcome<()> {
         match self.run(tool) {
             Err(failure) if failure.may_be_full && probe::is_full(self) == Ok(true) => Err(PoolError::full().into()),
             other => other.map(drop),

@@ -135,6 +135,7 @@ fn a_real_ceph_has_its_traps_and_the_pool_avoids_them() {
         let real = Real::start(false);
         a_host_learns_what_it_lacks(&real);
         a_short_entry_is_replaced(&real);
+        the_first_deletion_in_a_full_ceph_is_not_taken_for_done(&real);
         what_a_killed_attempt_left_is_removed(&real);
         an_increment_has_the_discarded_blocks_of_a_clone(&real);
     }
@@ -197,6 +198,14 @@ fn a_short_entry_is_replaced(real: &Real) {
     let before = year();
     real.pool.fence("any", client, &job()).unwrap();
     assert!(year() >= before + 9);
+}
+
+fn the_first_deletion_in_a_full_ceph_is_not_taken_for_done(real: &Real) {
+    real.rbd("create --size 1M trefoil/first");
+    real.set_full(true);
+    refused!(real.pool.delete("first", &job()), Full);
+    real.set_full(false);
+    real.pool.delete("first", &job()).unwrap();
 }
 
 fn what_a_killed_attempt_left_is_removed(real: &Real) {
