@@ -60,7 +60,8 @@ fn tell_consequences(before: &Vm, now: &Vm, context: &Context) {
         tell_left_behind(Some(before), now, context);
     }
     if before.recovery != now.recovery {
-        note(context, &format!("its recovery is now {}, because its disk is lost with its node", now.recovery));
+        let why = if now.loses_nothing { "all its disks are in Ceph" } else { "its disk is lost with its node" };
+        note(context, &format!("its recovery is now {}, because {why}", now.recovery));
     } else if now.loses_nothing && !["available", "exclusive"].contains(&now.recovery.as_str()) {
         note(context, &format!("it still waits for a lost node: 'trefoil vm recovery {name} available' changes that"));
     }
