@@ -162,6 +162,7 @@ fn move_disk(visit: &Visit, vm: &proto::Vm, it: &str, pools: &[proto::StoragePoo
                 p { "The disk is copied by way of a backup, which is billed, and cannot be deleted while the machine is made from it." }
                 @if vm.has_own_disks() { p { "Its present disks on the node are set aside, and count against the quota until you delete them." } }
                 @if vm.recovery == "available" && !vm.disposable { p { "In the pool local its recovery becomes restart-in-place." } }
+                @if vm.recovery == "restart-in-place" { p { "Its recovery becomes available if all its disks are then in Ceph." } }
             };
             (form.folded("Move the root disk", fields, "Move", &format!("MoveVmDisk?{it}")))
         } @else if !others.is_empty() {

@@ -177,7 +177,7 @@ pub(super) async fn show(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> 
     };
     let usage = |used: &proto::VmUsage| {
         let (memory, disk) = (size_text(used.memory_used_bytes), size_text(used.disk_used_bytes));
-        format!("{memory} of memory, {disk} of disk, {} of CPU time", duration_text(used.cpu_time_millis))
+        format!("{memory} of memory, {disk} of local disk, {} of CPU time", duration_text(used.cpu_time_millis))
     };
     let body = html! {
         p { (state(&vm)) }

@@ -115,7 +115,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             a href={ "/activity?tenant=" (volume.tenant) "&on=" (volume.id) } { "Its whole history" }
         }
         @if may_change {
-            @if is_whole { (form::button("Back up", &volume.name, &format!("BackUpVolume?name={}", volume.id))) }
+            @if is_whole { .row.aside { (form::button("Back up", &volume.name, &format!("BackUpVolume?name={}", volume.id))) } }
             (attachment(visit, &volume, is_on_lost_node))
             @if is_whole { (changes(visit, &volume)) }
             @if !is_attached && snapshots.iter().all(|row| row.status == "deleting") {
@@ -242,7 +242,7 @@ pub(super) fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
     html! {
         h2 { "Volumes" }
         (table("volumes", &["Name", "Status", ">Size", "Storage pool"], rows))
-        @if !vm.volumes.is_empty() { p.faint { "Each volume has its own line on the bill. Of them only a root disk is in the machine's backups." } }
+        @if !vm.volumes.is_empty() { p.faint { "Volumes are billed apart from the machine. Of them only a root disk is in its backups." } }
         @if visit.may_change() { (form.folded("Attach a volume", field, "Attach", &format!("AttachVolume?vm={}&tenant={}", vm.id, vm.tenant))) }
     }
 }
