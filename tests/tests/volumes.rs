@@ -194,19 +194,22 @@ async fn a_machine_on_a_pool_keeps_every_write_wherever_it_goes() {
     counts(&cloud, "db").await;
     assert_eq!(ceph.blocklist().unwrap().len(), 4, "a migration closes its clients");
 
-    // A simulated machine's backup has no data. `make test-long PART=volumes` looks at what a real one restores.
-    run(&cloud, "backup create web --wait; backup create web --wait");
-    let backup = cloud.typed("backup list --vm web")[1].take();
+    run(&cloud, "backup create web --wait");
+    let (_, before) = counts(&cloud, &root).await;
+    run(&cloud, "backup create web --wait");
+    let (backup, (_, after)) = (cloud.typed("backup list --vm web")[1].take(), counts(&cloud, &root).await);
     assert_eq!(backup["chain_length"], 2, "{backup}");
     let copy = cloud.typed(&format!("backup restore {} copy --flavor tiny --network blue --wait", text(&backup["id"])));
-    counts(&cloud, &text(&copy["volumes"][0]["name"])).await;
+    let found = counts(&cloud, &text(&copy["volumes"][0]["name"])).await.0 - 1;
+    assert!((before..=after).contains(&found), "the copy had {found}, not {before} to {after}");
 
     run(&cloud, "vm delete copy --wait; vm stop web --wait");
+    let (last, _) = writes(&cloud, &web["volumes"][0]["id"]).pop().expect("it has written");
     let local = cloud.typed("vm move-disk web local --wait");
     assert_eq!(json!([local["storage_pool"], local["loses_nothing"]]), json!(["local", false]));
     let root = text(&cloud.typed("vm move-disk web fast --wait")["volumes"][0]["name"]);
     run(&cloud, "vm start web --wait");
-    counts(&cloud, &root).await;
+    assert_eq!(counts(&cloud, &root).await.0, last + 1);
     counts(&cloud, "db").await;
 
     let kept = text(&cloud.typed(&format!("vm create kept {MACHINE} --keep-root --wait"))["volumes"][0]["name"]);
