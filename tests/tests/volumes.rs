@@ -312,7 +312,7 @@ async fn bad_input_gets_its_answer_and_changes_nothing() {
     let (fsid, pool) = ("7ef011ed-0000-4000-8000-00000000ffff", SimulatedCeph::POOL);
     cloud.cluster.pool("fast").install(cloud.cluster.agent_data(0), "wrong", "host-1").unwrap();
     run(&cloud, &format!("storage-pool create wrong --fsid {fsid} --ceph-pool {pool} --size 1TiB"));
-    for (host, why) in ["fsid", "pools/wrong"].into_iter().enumerate() {
+    for (host, why) in [fsid, "pools/wrong"].into_iter().enumerate() {
         let shown = comes_to(&cloud, "storage-pool show wrong", &format!("/access/{host}/state"), "lacking").await;
         assert!(text(&shown["access"][host]["reason"]).contains(why), "{shown}");
     }
