@@ -337,7 +337,7 @@ async fn bad_input_gets_its_answer_and_changes_nothing() {
         ("volume create new 65TiB", "invalid-argument", "64 TiB"),
         ("volume create new 1G --from-snapshot before", "invalid-argument", "2 GiB"),
         ("volume grow db 1G", "invalid-argument", "2 GiB"),
-        ("volume create a-name-of-21-letters- 1G", "invalid-argument", "20"),
+        ("volume create a-name-of-21-letters2 1G", "invalid-argument", "20"),
         ("volume create New_one 1G", "invalid-argument", ""),
         (&format!("volume delete {db} --tenant rival"), "not-found", ""),
         (&format!("volume attach theirs {vm} --tenant rival"), "not-found", ""),
@@ -361,7 +361,7 @@ async fn bad_input_gets_its_answer_and_changes_nothing() {
     ] {
         let output = cloud.trefoil(&line.split(' ').chain(["--output", "json"]).collect::<Vec<_>>());
         let said: Value = serde_json::from_slice(&output.stderr).unwrap_or_default();
-        if output.status.success() || said["code"] != code || !said["message"].to_string().contains(named) {
+        if output.status.success() || said["code"] != code || !said["error"].to_string().contains(named) {
             wrong.push(format!("{line}: not {code} with '{named}': {}", String::from_utf8_lossy(&output.stderr)));
         }
     }
