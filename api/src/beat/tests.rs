@@ -95,7 +95,7 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         };
         assert!(encode(&largest, &key(1)).unwrap().len() <= MAX_DATAGRAM_BYTES);
     }
-    let fixed = format::encode(&node).len() + (1 + 50 + 1 + 10 + 3);
+    let fixed = format::encode(&node).len() + (1 + 50 + 1 + 10 + 3 + 4);
     assert!(fixed <= FIXED_BODY_BYTES, "{fixed} bytes");
     assert_eq!(split_status(&node, &[]).len(), 1, "a host without machines still has a status");
 }

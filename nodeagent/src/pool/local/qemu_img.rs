@@ -27,7 +27,9 @@ pub fn make(draft: &Path, bytes: u64, source: Option<&Chain>, user: User, job: &
         run(Tool { files: vec![file], job: Some(job), ..create })?;
         let Some(chain) = source else { return Ok(()) };
         let from = format!("json:{}", chain.node());
-        let convert = tool(&["convert", "-p", "-n", "--target-is-zero", "-t", "writeback", &from, &alone(file)], user);
+        let to = alone(file);
+        let convert =
+            tool(&["convert", "-p", "-n", "--target-is-zero", "-t", "writeback", "-O", "qcow2", &from, &to], user);
         let files = chain.layers.iter().map(|(layer, _)| layer).chain([file]).collect();
         run(Tool { files, job: Some(job), total_bytes: chain.bytes, ..convert })
     })
