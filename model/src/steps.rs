@@ -33,7 +33,7 @@ use std::{
 };
 
 use crate::{
-    Assignment, DesiredImage, DesiredVm, Digest, NetworkId, Phase, Power, StoragePoolId, VmId,
+    Assignment, DesiredImage, DesiredVm, Digest, INDICES_PER_SECOND, NetworkId, Phase, Power, StoragePoolId, VmId,
     command::{Report, Topic, VmReport},
 };
 
@@ -95,6 +95,10 @@ pub enum Stale {
 fn accept(seen: &Seen, new: &Assignment) -> Result<(), Stale> {
     if new.generation < seen.generation {
         return Err(Stale::Generation { seen: seen.generation, new: new.generation });
+    }
+    // Only a rebuilt quorum skips so many generations. It may have forgotten a placement of which no guest was made.
+    if new.generation.saturating_sub(seen.generation) >= INDICES_PER_SECOND / 2 {
+        return Ok(());
     }
     for vm in &new.vms {
         match seen.epochs.get(&vm.vm) {

@@ -206,7 +206,12 @@ impl State {
         let makes_file = job.pool.is_local() && job.work == Work::Create;
         let volume = job.id.volume().filter(|_| makes_file).and_then(|id| self.volumes.get(&id));
         let has_it = |volume: &Volume| volume.file.is_some_and(|file| file.node == node.id);
+        let is_lost = |id| {
+            self.volumes.get(&id).and_then(|it| it.file).is_some_and(|it| self.index.lost_nodes.contains(&it.node))
+        };
         match volume {
+            // While the node of a volume's own file is lost, another file may be all that is left.
+            _ if matches!(job.id, JobId::File(id, _) if is_lost(id)) => Some("the volume's own file is on a lost node"),
             _ if job.only_on.is_some_and(|only| only != node.id) => Some("another node has to do it"),
             _ if node.state != NodeState::Up => Some("it is not up"),
             _ if !self.reaches(node.id, job.pool) => Some("it does not reach the storage pool"),

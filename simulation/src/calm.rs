@@ -78,7 +78,7 @@ pub fn settle(cloud: &mut Cloud) {
             None => {}
             Some(what) => {
                 well_since = None;
-                if now >= began + PATIENCE {
+                if now >= began + PATIENCE && now >= asked_at + SECOND {
                     cloud.around.broken(format!("it does not come to rest: {what}"));
                 }
             }
@@ -97,11 +97,13 @@ pub fn start_what_is_stopped(cloud: &mut Cloud) {
         (guest.epoch == placement.epoch).then_some(guest.written)
     };
     let stopped = run_all_that_is(cloud, Status::Stopped);
-    let before: Vec<(VmId, Option<u64>)> = stopped.into_iter().map(|vm| (vm, written(cloud, vm))).collect();
+    // A volume that has failed may cost its machine the root disk.
+    let root = |cloud: &Cloud, vm| cloud.around.quorum.state.root_volume(vm).map(|row| row.id);
+    let before: Vec<_> = stopped.into_iter().map(|vm| (vm, written(cloud, vm), root(cloud, vm))).collect();
     settle(cloud);
-    for (vm, before) in before {
+    for (vm, before, had_root) in before {
         let after = written(cloud, vm);
-        if before > after {
+        if before > after && had_root == root(cloud, vm) {
             cloud.around.broken(format!("{vm} had written {before:?} when it was started, and then has {after:?}"));
         }
     }

@@ -267,6 +267,7 @@ fn replace_host(cloud: &mut Cloud, id: NodeId) {
     let leads = cloud.around.quorum.leads(&cloud.around.wires, cloud.around.quorum.leader);
     if dead && known && leads && id > NodeId(2) {
         cloud.hosts.remove(&id);
+        cloud.around.storage.lose_host(&cloud.around.quorum.state, id);
         cloud.write(Command::Node(NodeCommand::Remove { node: id, force: true }));
         cloud.around.coverage.count(coverage::NODE_REMOVED);
         cloud.join_host();

@@ -50,6 +50,13 @@ struct Operation {
 }
 
 impl Operation {
+    /// Returns whether a guest waits for its destination to listen. Without that, few guests with volumes would ever arrive.
+    fn awaits_destination(&self, around: &Surroundings) -> bool {
+        let Step::Migrate { epoch, .. } = self.step else { return false };
+        let is_patient = around.storage.is_used && self.fault.is_none() && around.now < self.due + 5000 * MILLI;
+        is_patient && !around.listeners.values().any(|expected| *expected == epoch)
+    }
+
     /// Returns whether the agent itself does the work, so that it stands still and dies with the agent.
     fn needs_agent(&self) -> bool {
         use Step::{BackUp, Close, FindClients, Lift, RunJob, SaveVariables};
@@ -207,7 +214,9 @@ impl Host {
 
     fn operate(&mut self, around: &mut Surroundings) {
         let hangs = self.agent.is_some() && around.now < self.agent_hung_until;
-        let is_due = |operation: &Operation| operation.due <= around.now && !(hangs && operation.needs_agent());
+        let is_due = |operation: &Operation| {
+            operation.due <= around.now && !(hangs && operation.needs_agent()) && !operation.awaits_destination(around)
+        };
         let (due, later) = std::mem::take(&mut self.operations).into_iter().partition(is_due);
         self.operations = later;
         let due: Vec<Operation> = due;

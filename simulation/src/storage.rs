@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{CloudCommand, Command, Digest, NodeId, StoragePoolCommand, StoragePoolId, VolumeId, setting};
+use model::{CloudCommand, Command, Digest, NodeId, State, StoragePoolCommand, StoragePoolId, VolumeId, setting};
 
 pub use calm::{ask_again, clear, unsettled};
 pub use faults::{heal, strike};
@@ -50,10 +50,14 @@ pub struct Storage {
     flushed: BTreeMap<VolumeId, (u64, u32)>,
     /// Volumes whose data was deleted, on request or by a fault.
     destroyed: BTreeSet<VolumeId>,
+    /// Local volumes whose host was removed. The cloud keeps any other file of them, for it may be all that is left.
+    orphaned: BTreeSet<VolumeId>,
     roots: rules::Roots,
     /// Time that only the agents' ledgers see, so that the hour before a fence is lifted need not be simulated.
     pub skipped_millis: u64,
     next_fault: u64,
+    /// A host that is cut off from the controllers but not from Ceph, and until when.
+    isolated: Option<(NodeId, u64)>,
 }
 
 impl Storage {
@@ -67,6 +71,14 @@ impl Storage {
         self.ceph.clients.iter_mut().for_each(|client| client.was_logged = false);
     }
 
+    /// Records that a host is gone for good, with its files.
+    pub fn lose_host(&mut self, state: &State, node: NodeId) {
+        for row in state.volumes().values().filter(|row| row.file.is_some_and(|file| file.node == node)) {
+            self.destroy(row.id);
+            self.orphaned.insert(row.id);
+        }
+    }
+
     fn destroy(&mut self, volume: VolumeId) {
         self.destroyed.insert(volume);
         self.flushed.remove(&volume);
@@ -77,6 +89,8 @@ impl Storage {
 pub fn begin(cloud: &mut Cloud) {
     cloud.around.storage.is_used = true;
     cloud.write(Command::Cloud(CloudCommand::SetSetting { name: setting::BILL_DISK.into(), value: 30 }));
+    // A rebuilt quorum may ignore the failure of a migration, which then lasts until this deadline.
+    cloud.write(Command::Cloud(CloudCommand::SetSetting { name: setting::MIGRATE_DEADLINE.into(), value: 90_000 }));
     cloud.write(Command::StoragePool(StoragePoolCommand::Create {
         name: "fast".into(),
         fsid: "00000000-0000-4000-8000-000000000001".into(),

@@ -55,7 +55,8 @@ impl State {
             let attachment = volume.attachment?;
             let carried = vm.is_moving() && volume.coming == vm.migration.map(|migration| migration.other);
             let file = if own { volume.file } else { volume.coming.filter(|_| carried) };
-            let is_fenced = volume.clients.iter().all(|client| !client.stale);
+            // A rebuilt quorum does not know all clients before every host has reported.
+            let is_fenced = volume.clients.iter().all(|client| !client.stale) && self.rebuilding_is_open().is_none();
             let client = volume.clients.iter().find(|client| is_fenced && client.placement == at);
             Some(DesiredVolume {
                 volume: volume.id,

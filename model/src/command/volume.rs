@@ -112,7 +112,7 @@ pub struct VolumeReport {
     pub vm: VmId,
     /// Epoch of the machine's placement on the reporting host.
     pub epoch: u64,
-    /// The request to attach or detach that the report answers; 0 in the answer to a claim.
+    /// The request to attach or detach that the report answers; 0 for a claim, and for a volume that is not assigned.
     pub revision: u64,
     pub plug: Plug,
 }

@@ -2,7 +2,7 @@
 
 use super::{Observed, ObservedPower, Plugged, Step, Subject};
 use crate::{
-    Assignment, Digest, Report, VmId,
+    Assignment, Digest, JobId, Report, VmId,
     assignment::{DesiredJob, Task},
     command::{JobOutcome, JobReport},
 };
@@ -46,6 +46,8 @@ fn may_run(desired: &Assignment, job: &DesiredJob, observed: &Observed) -> bool 
     let mut is_free = || entries.all(|(vm, entry)| allows(desired, job, vm, entry, observed));
     let is_possible = match job.task {
         Task::Fence(_) => storage.reaches(job.pool),
+        // A guest here may have the volume's present file.
+        Task::Delete if matches!(job.id, JobId::File(..)) => true,
         // These may make room in a full pool.
         Task::Delete | Task::DeleteSnapshot(_) => storage.reaches(job.pool) && is_free(),
         Task::Create { .. } | Task::Import(_) | Task::Grow { .. } | Task::Snapshot(_) | Task::Export => {

@@ -78,7 +78,8 @@ pub(super) fn stop(desired: &DesiredVm, power: ObservedPower, observed: &Observe
 
 /// Returns the state of a VM that went down unasked and cannot come up for a volume. The quorum believes that it runs.
 pub(super) fn interruption(desired: &DesiredVm, observed: &Observed, record: VmRecord) -> Option<Next> {
-    let counts_as_on = record.existed && !record.stop_requested;
+    let is_known_off = observed.last_report_of(desired.vm).is_some_and(|told| told.phase == Phase::Stopped);
+    let counts_as_on = record.existed && !record.stop_requested && !is_known_off;
     let off_since = observed.storage_records.off_since_millis.get(&desired.vm);
     let is_overdue = off_since.is_some_and(|since| observed.now_millis.saturating_sub(*since) >= SILENT_WAIT_MILLIS);
     let needed = || desired.volumes.iter().filter(|volume| counts_as_on && volume.state != AttachState::Detaching);

@@ -6,12 +6,12 @@
 //!     └── reported closed ◄── close ◄── not open
 //! ```
 //!
-//! An entry is a volume in a guest's durable record. A volume that is open although the assignment does not list it is left alone,
-//! because a rebuilt quorum may not know of it. Only a fence or a claim ends such a guest.
+//! An entry is a volume in a guest's durable record. A volume that is open although the assignment does not list it is only
+//! reported, because a rebuilt quorum may not know of it. Only a fence or a claim ends such a guest.
 
-use super::{Observed, ObservedPower, Step, Subject, held, moving, pools, storage::PlugRecord};
+use super::{Observed, ObservedPower, Plugged, Step, Subject, held, moving, pools, storage::PlugRecord};
 use crate::{
-    AttachState, DesiredVm, DesiredVolume, Power, Report,
+    AttachState, DesiredVm, DesiredVolume, Power, Report, VolumeId,
     assignment::{DesiredClaim, DesiredStorage},
     command::{Plug, VolumeReport},
 };
@@ -38,13 +38,16 @@ pub(super) fn comes_first(storage: &DesiredStorage, desired: &DesiredVm, observe
         Power::Absent if power.is_on() => open.any(|(_, entry)| entry.client.is_some()).then_some(Step::PowerOff(vm)),
         Power::Absent => close(desired, observed),
         Power::Running | Power::Suspended | Power::Stopped => {
-            let is_taken = open.any(|(volume, entry)| {
-                storage.fences.iter().any(|fence| Some(fence.client) == entry.client)
-                    || storage.claims.contains(&DesiredClaim { volume, vm, epoch: desired.epoch })
-            });
+            let is_taken = open.any(|(volume, entry)| is_taken(storage, desired, volume, entry));
             is_taken.then(|| held::power_off(desired, power)).filter(|step| may_try(step, observed))
         }
     }
+}
+
+/// Returns whether the quorum has taken an open volume from the guest.
+fn is_taken(storage: &DesiredStorage, desired: &DesiredVm, volume: VolumeId, entry: Plugged) -> bool {
+    storage.fences.iter().any(|fence| Some(fence.client) == entry.client)
+        || storage.claims.contains(&DesiredClaim { volume, vm: desired.vm, epoch: desired.epoch })
 }
 
 /// Adds the reports and the steps for a VM's volumes. The VM's other steps are in `out` from `first` on, and have priority.
@@ -70,6 +73,16 @@ pub(super) fn of_machine(
         let (volume, epoch, revision) = (desired_volume.volume, desired.epoch, desired_volume.revision);
         let report = |plug| Report::Volume(VolumeReport { volume, vm, epoch, revision, plug });
         out.extend(state(desired, desired_volume, observed).and_then(|plug| observed.report_if_changed(report(plug))));
+    }
+    if scanned.held.contains(&vm) || matches!(desired.power, Power::Arriving | Power::Absent) {
+        return;
+    }
+    let is_listed = |id| is_claimed(id) || desired.volumes.iter().any(|volume| volume.volume == id);
+    for (volume, entry) in scanned.entries(vm).filter(|(id, entry)| entry.is_open && !is_listed(*id)) {
+        let report = VolumeReport { volume, vm, epoch: desired.epoch, revision: 0, plug: Plug::Open(entry.client) };
+        if !entry.lacks_client() && !is_taken(storage, desired, volume, entry) {
+            out.extend(observed.report_if_changed(Report::Volume(report)));
+        }
     }
 }
 

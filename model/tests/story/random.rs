@@ -1,6 +1,6 @@
 //! Random scenarios about volumes, against the hosts of `hosts.rs`. A failure prints the lines, which replay as a scenario file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use model::{table::RowChange, *};
 use proptest::prelude::*;
@@ -40,7 +40,6 @@ const LINES: &[&str] = &[
 struct Run {
     story: Story,
     told: Vec<String>,
-    has_lost_a_node: bool,
 }
 
 impl Run {
@@ -55,7 +54,6 @@ impl Run {
             };
             let after = &self.story.state;
             invariant::check(after)?;
-            self.has_lost_a_node |= after.nodes().values().any(|node| node.state == NodeState::Lost);
             if said.starts_with("refused") && rows(&before) != rows(after) {
                 return Err("a refusal has changed a row".into());
             }
@@ -118,8 +116,7 @@ impl Run {
             state.storage_jobs().len(),
             state.fences().len(),
         ];
-        // A copy is kept on purpose when the node of the volume's file is lost.
-        let files = if self.has_lost_a_node { &BTreeSet::new() } else { &world.files };
+        let files = &world.files;
         let usage = state.usage(TenantId(1)).size;
         if rows != [0; 5] || !world.images.is_empty() || !files.is_empty() || usage != Capacity::default() {
             return Err(format!("left: rows {rows:?}, images {:?}, files {files:?}, quota {usage:?}", world.images));
@@ -162,7 +159,7 @@ proptest! {
 
     #[test]
     fn volumes_have_one_writer_and_leave_nothing_behind(dice in prop::collection::vec(prop::array::uniform5(0..9973_usize), 0..140)) {
-        let mut run = Run { story: Story::default(), told: Vec::new(), has_lost_a_node: false };
+        let mut run = Run { story: Story::default(), told: Vec::new() };
         let ended = run.tell(OPENING).and_then(|()| dice.iter().try_for_each(|die| run.tell(&run.line(*die)))).and_then(|()| run.heal());
         prop_assert!(ended.is_ok(), "{}\n{}", run.told.join("\n"), ended.unwrap_err());
     }

@@ -25,6 +25,7 @@ impl Story {
             (node, Some("obeys")) => self.obey(self.host(node)?.id, line.has("unheard"))?.join("\n"),
             (node, Some("fails")) => self.fail_jobs(node, line)?,
             (node, Some("tells")) => self.tell_of_volume(node, line)?,
+            (node, Some("finds")) => self.find_open(node, line)?,
             (node, Some("takes-stock")) => self.take_stock(self.host(node)?.id),
             _ => return Ok(None),
         };
@@ -167,6 +168,15 @@ impl Story {
         self.world.writers.retain(|(_, writer)| plug != Plug::Ejected(Some(*writer)));
         let (vm, revision) = (attachment.vm, attachment.revision - late);
         Ok(self.send(node, vec![Report::Volume(VolumeReport { volume, vm, epoch, revision, plug })]))
+    }
+
+    /// `alpha finds acme/db in acme/web nonce=7`: a guest has a volume open that its assignment does not list.
+    fn find_open(&mut self, name: &str, line: &Line) -> Told {
+        let (node, nonce) = (self.host(name)?.id, line.number("nonce", 0)? as u32);
+        let (volume, vm) = (self.id_of::<Volume>(line.word(2)?)?, self.machine(line.word(4)?)?);
+        let epoch = self.state.vms().get(&vm).and_then(|vm| vm.placement).ok_or("it has no node")?.epoch;
+        let plug = Plug::Open((nonce > 0).then(|| super::hosts::client(node, nonce)));
+        Ok(self.send(node, vec![Report::Volume(VolumeReport { volume, vm, epoch, revision: 0, plug })]))
     }
 
     /// Lists everything whose health has a reason, with its alerts.

@@ -10,7 +10,7 @@ use crate::{cloud::Cloud, dice::SECOND};
 /// Time in which everything must be deleted and every fence lifted. It exceeds the longest pause after a failure several times.
 const PATIENCE: u64 = 600 * SECOND;
 
-/// Does what owners must do about volumes that have failed.
+/// Does what owners must do about volumes that have failed, or are not given back.
 pub fn ask_again(cloud: &mut Cloud) {
     delete_unknown_images(cloud);
     let failed = cloud.around.quorum.state.volumes().values().filter(|row| row.stage == Stage::Failed);
@@ -20,7 +20,13 @@ pub fn ask_again(cloud: &mut Cloud) {
             _ => Command::Volume(VolumeCommand::Detach { volume: row.id, force: false }),
         })
     };
-    for command in failed.filter_map(remedy).collect::<Vec<_>>() {
+    // A suspended guest gives no volume back.
+    let state = &cloud.around.quorum.state;
+    let leaving = state.volumes().values().filter_map(|row| row.attachment);
+    let leaving = leaving.filter(|it| it.state == AttachState::Detaching).map(|it| it.vm);
+    let asleep = leaving.filter(|vm| state.vms().get(vm).is_some_and(|vm| vm.wanted == Wanted::Suspended));
+    let stops = asleep.map(|vm| Command::Vm(VmCommand::SetPower { vm, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    for command in failed.filter_map(remedy).chain(stops).collect::<Vec<_>>() {
         // What is refused now is asked again later.
         let _ = cloud.try_write(command);
     }
@@ -84,13 +90,18 @@ fn left_over(cloud: &Cloud) -> Option<String> {
     }
     for (&node, host) in &cloud.hosts {
         let is_attached = |vm, volume| state.volumes().get(volume).is_some_and(|row| row.vm() == Some(vm));
-        if let Some((vm, volume)) = host.storage.entries.keys().find(|(vm, volume)| !is_attached(*vm, volume)) {
+        let mut entries = host.storage.entries.keys().filter(|(vm, _)| host.guests.contains_key(vm));
+        if let Some((vm, volume)) = entries.find(|(vm, volume)| !is_attached(*vm, volume)) {
             return Some(format!("{vm} on {node} still has {volume}"));
         }
         // A rebuilt quorum deletes no file while it is in doubt.
         let is_named =
             |volume, epoch| state.volumes().get(volume).is_some_and(|row| row.file == Some(Placement { node, epoch }));
-        let mut files = host.storage.files.keys().filter(|_| !quorum.is_rebuilt());
+        let mut files = host
+            .storage
+            .files
+            .keys()
+            .filter(|(volume, _)| !quorum.is_rebuilt() && !cloud.around.storage.orphaned.contains(volume));
         if let Some((volume, epoch)) = files.find(|(volume, epoch)| !is_named(volume, *epoch)) {
             return Some(format!("{node} still has the file of {volume} of epoch {epoch}"));
         }

@@ -1,13 +1,20 @@
 //! Things that go wrong with storage.
 
-use model::{Command, JobId, NodeId, NodeState, Stage, VolumeCommand};
+use model::{AutoRecovery, CloudCommand, Command, JobId, NodeId, NodeState, Stage, Status, VolumeCommand};
 
-use crate::{cloud::Cloud, coverage, dice::MILLI};
+use crate::{
+    cloud::Cloud,
+    coverage,
+    dice::{MILLI, SECOND},
+    quorum::CONTROLLERS,
+    wires::Place,
+};
 
 /// Mean time between two faults.
 const PAUSE_MILLIS: u64 = 7000;
 
 pub fn strike(cloud: &mut Cloud) {
+    isolate(cloud);
     let (now, dice, storage) = (cloud.around.now, &mut cloud.around.dice, &mut cloud.around.storage);
     if !storage.is_used || now < storage.next_fault {
         return;
@@ -41,6 +48,37 @@ pub fn heal(cloud: &mut Cloud) {
     let ceph = &mut cloud.around.storage.ceph;
     (ceph.away_until, ceph.full_until) = (0, 0);
     ceph.cut_off_until.clear();
+}
+
+/// Every half minute, cuts a host with a machine on Ceph off from the controllers, for long enough that the machine is recovered
+/// while its old guest lives.
+fn isolate(cloud: &mut Cloud) {
+    let now = cloud.around.now;
+    if !cloud.around.storage.is_used || !now.is_multiple_of(SECOND) {
+        return;
+    }
+    let quorum = &cloud.around.quorum;
+    if now.is_multiple_of(30 * SECOND) {
+        let state = &quorum.state;
+        let moves = state
+            .vms()
+            .values()
+            .filter(|vm| vm.status() == Status::Running && vm.recovery.moves() && state.loses_nothing(vm));
+        let hosts: Vec<NodeId> = moves.filter_map(|vm| Some(vm.placement?.node)).collect();
+        cloud.around.storage.isolated = cloud.around.dice.pick(&hosts).map(|host| (host, now + 25 * SECOND));
+    }
+    let Some((host, until)) = cloud.around.storage.isolated.filter(|(_, until)| now <= *until) else { return };
+    let resumes = quorum.state.cluster().auto_recovery != AutoRecovery::Active
+        && quorum.leads(&cloud.around.wires, quorum.leader);
+    for controller in (0..CONTROLLERS).map(Place::Controller) {
+        match now < until {
+            true => cloud.around.wires.cut(Place::Host(host), controller),
+            false => cloud.around.wires.mend(Place::Host(host), controller),
+        }
+    }
+    if resumes && now.is_multiple_of(5 * SECOND) {
+        cloud.write(Command::Cloud(CloudCommand::PauseRecovery { paused: false }));
+    }
 }
 
 /// Lets a guest give up a volume unasked.

@@ -19,7 +19,7 @@ pub fn choose(cloud: &mut Cloud) -> Option<Command> {
     };
     let is_ready = |row: &Volume| row.stage == Stage::Ready;
     let has_room = state.volumes().values().filter(|row| !row.is_root()).count() < MOST_VOLUMES;
-    let command = match dice.below(40) {
+    let command = match dice.below(46) {
         0..=7 if has_room => create(state, dice)?,
         0..=1 | 8..=9 => VolumeCommand::Delete { volume: volume(state, dice, |row| row.vm().is_none())? },
         2..=7 | 10..=15 => {
@@ -49,11 +49,7 @@ pub fn choose(cloud: &mut Cloud) -> Option<Command> {
             let pool = if state.root_volume(vm).is_some() { StoragePoolId::LOCAL } else { POOL };
             return Some(Command::Vm(VmCommand::MoveDisk { vm, pool }));
         }
-        _ => {
-            let vm = state.volumes().get(&volume(state, dice, |row| row.vm().is_some() && !row.is_root())?)?.vm()?;
-            let to = dice.pick(&state.nodes().values().map(|node| node.id).collect::<Vec<_>>())?;
-            return Some(Command::Vm(VmCommand::Migrate { vm, to }));
-        }
+        _ => return migrate(state, dice),
     };
     Some(Command::Volume(command))
 }
@@ -66,6 +62,20 @@ pub fn storage_of_new_machine(cloud: &mut Cloud) -> VmStorage {
     let pool = dice.permille(650).then_some(POOL);
     let volumes = volume(state, dice, |row| row.vm().is_none()).filter(|_| dice.permille(250)).into_iter().collect();
     VmStorage { pool, keep_root: pool.is_some() && dice.permille(150), volumes }
+}
+
+/// Moves a machine with volumes. One with a local volume goes first half of the time, because there are fewer.
+fn migrate(state: &State, dice: &mut Dice) -> Option<Command> {
+    let any_pool = dice.permille(500);
+    let vm = machine(state, dice, |vm| {
+        matches!(vm.status(), Status::Running | Status::Suspended | Status::Stopped)
+            && state.volumes_of(vm.id).any(|row| any_pool || row.pool.is_local())
+            && state.volumes_of(vm.id).all(|row| state.is_settled(row))
+    })?;
+    let here = state.vms().get(&vm)?.placement?.node;
+    let others = state.nodes().values().filter(|node| node.id != here && node.state == NodeState::Up);
+    let to = dice.pick(&others.map(|node| node.id).collect::<Vec<_>>())?;
+    Some(Command::Vm(VmCommand::Migrate { vm, to }))
 }
 
 fn create(state: &State, dice: &mut Dice) -> Option<VolumeCommand> {

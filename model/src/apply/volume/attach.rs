@@ -212,7 +212,17 @@ impl State {
         let at = Placement { node, epoch: report.epoch };
         let vm = self.vms.get(&report.vm).filter(|vm| row.vm() == Some(vm.id));
         let own = vm.is_some_and(|vm| vm.placement == Some(at));
+        let is_unlisted = vm.is_none() && self.vms.get(&report.vm).is_some_and(|vm| vm.placement == Some(at));
         match report.plug {
+            // The guest got the volume from a lost quorum, after its host had told this one what it holds.
+            Plug::Open(None) if is_unlisted && report.revision == 0 => {
+                row.claim.get_or_insert(Claim { vm: report.vm, placement: at });
+            }
+            Plug::Open(Some(address)) if is_unlisted && report.revision == 0 => {
+                if !self.fences.contains(&(node, address)) {
+                    row.note_open(Client { address, vm: report.vm, placement: at, stale: true });
+                }
+            }
             Plug::Open(_) if row.pool.is_local() => {}
             Plug::Open(Some(address)) => {
                 let is_other = vm.and_then(|vm| vm.migration).is_some_and(|migration| migration.other == at);
@@ -230,6 +240,10 @@ impl State {
         }
         if let Some(attachment) = row.attachment.filter(|it| own && it.revision == report.revision) {
             self.take_answer(&mut row, attachment, node, &report.plug);
+        }
+        if row.stage == Stage::Failed {
+            // Its machine may have been waiting for this host.
+            self.unsettled.insert(crate::JobId::Volume(row.id));
         }
         self.put_volume(row);
     }

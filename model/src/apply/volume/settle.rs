@@ -223,11 +223,8 @@ impl State {
         let carried = self.machine_of(row).filter(has_file).filter(moves_live).and_then(|vm| vm.migration);
         let made = self.job_of(row.id).filter(|job| job.work == Work::Create).and_then(|job| job.placement);
         let coming = carried.map(|migration| migration.other).or(made);
-        // While the file's own node is lost, a copy may be all that is left.
-        let is_dispensable = row.file.is_none_or(|file| !self.index.lost_nodes.contains(&file.node));
         if let Some(former) = std::mem::replace(&mut row.coming, coming)
             && ![coming, row.file].contains(&Some(former))
-            && is_dispensable
         {
             self.discard_file(row.id, former);
         }
@@ -253,9 +250,12 @@ impl State {
     fn fail_machine_of(&mut self, m: EntryContext, row: &Volume) {
         let is_needed =
             row.stage == Stage::Failed && row.attachment.is_some_and(|it| it.state == AttachState::Attached);
+        // A host that is back says nothing of a machine that it cannot start.
+        let is_back = |vm: &Vm| vm.placement.is_some_and(|at| !self.index.lost_nodes.contains(&at.node));
         let waits = |vm: &&Vm| {
             matches!(vm.wanted, Wanted::Running | Wanted::Suspended)
-                && matches!(vm.phase, None | Some(Phase::Stopped | Phase::Interrupted))
+                && (matches!(vm.phase, None | Some(Phase::Stopped | Phase::Interrupted))
+                    || (vm.phase == Some(Phase::Lost) && is_back(vm)))
         };
         if let Some(vm) = self.machine_of(row).filter(|_| is_needed).filter(waits).cloned() {
             let remedy = if row.is_root() { "'vm recover' makes a new one" } else { "detach it" };

@@ -2,8 +2,8 @@
 
 use super::check_size;
 use crate::{
-    Claim, Client, Held, HeldVolume, NodeId, Placement, Stage, State, StorageJob, Vm, VmId, Volume, VolumeAttachment,
-    VolumeId, VolumeStock, Work,
+    Claim, Client, Held, HeldVolume, JobId, NodeId, Placement, Stage, State, StorageJob, Vm, VmId, Volume,
+    VolumeAttachment, VolumeId, VolumeStock, Work,
     apply::{Applied, EntryContext, check},
 };
 
@@ -124,6 +124,8 @@ impl State {
             if row.file.take_if(|file| file.node == node).is_some() {
                 // A copy that a migration has brought to another node stays there as a file.
                 row.coming = None;
+                let files = self.storage_jobs.range(JobId::File(row.id, 0)..=JobId::File(row.id, u64::MAX));
+                files.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.put_job(id, None));
                 if row.stage == Stage::Ready {
                     (row.stage, row.reason) = (Stage::Failed, why.clone());
                 }

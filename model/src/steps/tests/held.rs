@@ -127,6 +127,22 @@ fn a_restart_that_waits_long_for_its_volume_is_reported() {
 }
 
 #[test]
+fn a_request_to_start_outlasts_a_pool_that_goes_away_during_the_start() {
+    let mut host = Host::running(vec![volume(1, FAST, Attached)]);
+    host.power(ObservedPower::OffByGuest);
+    host.scan.storage.plugged.clear();
+    host.expect(&["report vm-1 epoch 7 Stopped rebooted 0: the guest switched itself off", CLOSED]);
+    (host.vm().attempt, host.volume(0).may_open) = (1, true);
+    host.done(&["check disk vm-1"]);
+    host.expect(&["start vm-1"]);
+    host.end(Err(FaultKind::NotNow));
+    host.probe(Err("away"));
+    host.expect(&["report pool-1 is not reached: away"]);
+    host.probe(Ok(Fill::Ample));
+    host.expect(&["start vm-1", "report pool-1 is reached, ample"]);
+}
+
+#[test]
 fn a_pool_that_is_away_or_full_interrupts_its_guests_and_they_can_still_be_stopped() {
     let mut host = Host::running(vec![volume(1, FAST, Attached)]);
     host.scan.storage.pools.clear();
@@ -156,11 +172,11 @@ fn a_guest_that_ceph_has_refused_is_interrupted_and_not_resumed() {
 }
 
 #[test]
-fn a_volume_that_the_assignment_lacks_is_left_alone_until_a_fence_or_a_claim_names_it() {
+fn a_volume_that_the_assignment_lacks_is_only_reported_until_a_fence_or_a_claim_names_it() {
     let mut host = Host::running(vec![volume(1, FAST, Attached)]);
     host.vm().volumes.clear();
     host.desired.storage.fences.push(fence(9));
-    host.expect(&[]);
+    host.expect(&[OPEN]);
     host.desired.storage.fences.push(fence(1));
     host.expect(&["power off vm-1"]);
 

@@ -157,3 +157,10 @@ fn work_that_hangs_on_ceph_leaves_room_for_fences_and_for_local_work() {
     }
     assert_eq!(begun.iter().filter(|line| line.starts_with("run the job")).count(), 3 + 8 + 2);
 }
+
+#[test]
+fn a_former_file_is_deleted_while_a_guest_has_the_present_one() {
+    let mut host = Host::running(vec![volume(1, LOCAL, Attached)]);
+    host.desired.storage.jobs.push(DesiredJob { id: JobId::File(VolumeId(1), 4), ..job(1, LOCAL, Task::Delete) });
+    host.expect(&["run the job of vol-1.4 epoch 20"]);
+}

@@ -90,3 +90,11 @@ fn a_guest_that_was_sent_away_is_known_to_have_left_after_a_restart() {
     let begun = turn(&mut after, with(ready(), 7, ObservedPower::Moved), 1);
     assert_eq!(begun.iter().map(ToString::to_string).collect::<Vec<_>>(), ["report vm-1 has left for epoch 9"]);
 }
+
+#[test]
+fn only_a_rebuilt_quorum_may_go_back_to_an_earlier_placement() {
+    let mut ledger = obeying(vm(1, 7, Power::Stopped));
+    let earlier = |generation| Assignment { generation, ..desired(vec![vm(1, 6, Power::Stopped)]) }.into();
+    assert!(matches!(ledger.obey(&earlier(6)), Err(Stale::Epoch { .. })));
+    assert_eq!(ledger.obey(&earlier(INDICES_PER_SECOND)), Ok(vec![]));
+}
