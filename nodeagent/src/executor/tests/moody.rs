@@ -58,7 +58,16 @@ type Hyper<T> = crate::hypervisor::Result<T>;
 impl Moody {
     pub fn new(inner: Simulated) -> Self {
         let [starts, resets, rehearsals, hung, copy_checks] = [const { AtomicU32::new(0) }; 5];
-        Self { inner, mood: Mutex::new(Mood::Good), starts, resets, rehearsals, hung, resized: Mutex::default(), copy_checks }
+        Self {
+            inner,
+            mood: Mutex::new(Mood::Good),
+            starts,
+            resets,
+            rehearsals,
+            hung,
+            resized: Mutex::default(),
+            copy_checks,
+        }
     }
 
     pub fn set(&self, mood: Mood) {
