@@ -1,5 +1,7 @@
 //! The health of a storage pool and of a volume.
 
+use std::cmp::Reverse;
+
 use super::{Grade, Health};
 use crate::{
     AttachState, Fill, JobId, Node, NodeState, Stage, State, StorageJob, StoragePool, StoragePoolId, Volume, Work,
@@ -33,7 +35,9 @@ fn of_reach(state: &State, pool: &StoragePool) -> Health {
     let uses_it = |node: &&Node| {
         state.vms_on_node(node.id).any(|vm| state.volumes_of(vm.id).any(|volume| volume.pool == pool.id))
     };
-    let (grade, who, first) = match (is_reached(state, pool.id), lacking().next()) {
+    // The newest problem is quoted: a host that never had the pool's files would hide that Ceph is away.
+    let newest = lacking().min_by_key(|node| Reverse(state.pool_access(node.id, pool.id).map(|access| access.since)));
+    let (grade, who, first) = match (is_reached(state, pool.id), newest) {
         (false, None) => return Health::new(Grade::Unknown, "no node that is up has reported on it"),
         (false, Some(first)) => (Grade::Down, "no node reaches it".to_owned(), first),
         (true, _) => {

@@ -113,7 +113,8 @@ pub fn add(state: &mut State) {
     done(state, Command::Node(NodeCommand::Cordon { node, cordoned: false }));
     let mut create =
         examples::entries().into_iter().map(|it| it.command).rfind(|it| examples::name(it) == "vm.create").unwrap();
-    if let Command::Vm(VmCommand::Create { name, extras, .. }) = &mut create {
+    if let Command::Vm(VmCommand::Create { name, extras, anti_affinity_group, .. }) = &mut create {
+        anti_affinity_group.clear();
         (*name, extras.storage.pool) = ("pooled".into(), Some(POOL));
     }
     let Reply::Vm(vm) = done(state, create) else { panic!("it is a machine") };

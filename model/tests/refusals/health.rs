@@ -80,6 +80,10 @@ const CONDITIONS: &[Condition] = &[
     ("no host reaches Ceph", |it| {
         [ALPHA, BETA].into_iter().for_each(|node| it.probe(node, Err("Ceph does not answer".into())))
     }),
+    ("alpha never had the pool's files, and beta does not reach Ceph", |it| {
+        it.probe(ALPHA, Err("keyring is missing".into()));
+        it.probe(BETA, Err("Ceph does not answer".into()));
+    }),
     ("Ceph is nearly full", |it| it.probe(ALPHA, Ok(Fill::NearlyFull))),
     ("Ceph is full", |it| it.probe(ALPHA, Ok(Fill::Full))),
     ("the network lan is full", |it| (0..4).for_each(|n| it.create(&format!("more-{n}"), NetworkId(1), None))),

@@ -96,8 +96,9 @@ pub(super) fn move_disk(site: &mut Site) -> Measured {
         }
     }
     shows(&storage.cloud, &web.guest, "db", "64 kept")?;
-    // On a local disk the machine has lost its policy of recovery.
-    storage.run("volume detach db --wait; volume delete db --wait; vm recovery web available")?;
+    storage.run("volume detach db --wait; volume delete db --wait")?;
+    let policy = web.guest.show(&storage.cloud)?["recovery"].take();
+    ensure!(policy == "available", "back in Ceph its policy of recovery is {policy}");
     Ok((web.late_writes(&storage.cloud)? == 0, format!("it found {}", seen.join(", and "))))
 }
 
