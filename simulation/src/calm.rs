@@ -179,6 +179,8 @@ fn unsettled_machine(cloud: &Cloud, vm: &Vm) -> Option<String> {
     let runs = |power: ObservedPower| guest.is_some_and(|guest| guest.power == power && !guest.stopped);
     match status {
         Status::Running if runs(ObservedPower::Running) && vm.rebooted == vm.reboots => None,
+        // The lost quorum has fenced this guest. It waits for its owner, and says so.
+        Status::Interrupted if cloud.around.quorum.is_rebuilt() && runs(ObservedPower::Stalled) => None,
         Status::Suspended if runs(ObservedPower::Suspended) => None,
         Status::Stopped if !runs(ObservedPower::Running) && vm.phase == Some(Phase::Stopped) => None,
         _ => say("its host has something else"),

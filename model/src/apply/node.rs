@@ -112,6 +112,8 @@ impl State {
         });
         if was_lost {
             self.renumber_neighbours(id);
+            // Its guests may open their volumes again, so it takes over their jobs.
+            self.unsettle_volumes_of_guests_on(id);
         }
         if moved {
             // Other hosts use this address as the end of a tunnel or as a source of images.

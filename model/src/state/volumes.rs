@@ -234,6 +234,12 @@ impl State {
         self.unsettled.extend(self.index.storage.by_node.get(&node).into_iter().flatten().copied().map(JobId::Volume));
     }
 
+    pub(crate) fn unsettle_volumes_of_guests_on(&mut self, node: NodeId) {
+        for vm in self.vms_on_node(node).map(|vm| vm.id).collect::<Vec<_>>() {
+            self.unsettle_volumes_of(vm);
+        }
+    }
+
     pub(crate) fn unsettle_all_volumes(&mut self) {
         self.unsettled.extend(self.volumes.iter().map(|(id, _)| JobId::Volume(*id)));
     }

@@ -190,7 +190,7 @@ impl State {
             Work::Grow(_) | Work::Snapshot(_) | Work::DeleteSnapshot(_) | Work::BackUp | Work::Pack => {
                 let is_idle = row.clients.is_empty() && row.attachment.is_none_or(|it| it.unanswered.is_none());
                 let is_lost = self.machine_of(row).is_some_and(|vm| vm.phase == Some(Phase::Lost));
-                self.needed_on(row).filter(|_| !(is_lost && is_idle))
+                self.needed_on(row).filter(|host| !(is_lost && is_idle && self.index.lost_nodes.contains(host)))
             }
         }
     }
