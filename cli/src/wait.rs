@@ -162,7 +162,9 @@ fn judge(vm: Option<&Vm>, goal: Goal) -> Option<Result<(), ApiError>> {
 }
 
 fn rests(vm: &Vm) -> bool {
+    // A machine that is to stay stopped has that status while its new root volume is still being made.
     matches!(vm.status.as_str(), "running" | "suspended" | "stopped")
+        && vm.root_volume().is_none_or(|root| root.status != "creating")
 }
 
 /// Returns whether the goal, which is not reached, cannot be reached before somebody acts.
@@ -253,6 +255,8 @@ mod tests {
         assert_eq!(judge(None, Goal::Gone), Some(Ok(())));
         assert_eq!(judge(Some(&Vm { moves_disk_to: "fast".into(), ..vm("stopped", 0) }), Goal::DiskMoved), None);
         assert_eq!(judge(Some(&vm("stopped", 0)), Goal::DiskMoved), Some(Ok(())));
+        let root = api::proto::VmVolume { root: true, status: "creating".into(), ..Default::default() };
+        assert_eq!(judge(Some(&Vm { volumes: vec![root], ..vm("stopped", 0) }), Goal::AtRest), None);
         for going_on in [vm("creating", 0), vm("pending", 5), vm("failed", 5)] {
             assert_eq!(judge(Some(&going_on), running), None, "{}", going_on.status);
         }

@@ -92,7 +92,7 @@ references! {
     /// An image holds a snapshot of a local volume.
     SnapshotImage -> Image: refuses(level::VOLUMES, "it holds {}", "it holds {}");
     /// A machine has a volume.
-    Attachment -> Volume: refuses(level::VOLUMES, "{} has it; detach it first", "{} have it; detach it first");
+    Attachment -> Volume: refuses(level::VOLUMES, "{} has it; detach it first, or delete the machine if it is the root", "{} have it; detach it first");
     /// A snapshot, or a clone that is being made, is of a volume.
     Snapshot -> Volume: refuses(level::VOLUMES, "{} needs it", "{} need it");
     /// A backup is of a volume.

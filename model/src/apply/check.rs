@@ -117,9 +117,10 @@ pub(super) const ROOT_PREFIX: &str = "root-";
 
 /// Checks a volume's name, which the guest sees as the disk's serial number.
 pub(crate) fn volume_name(name: &str) -> Result<(), Rejection> {
-    label("name", name)?;
-    if name.len() > DataDisks::MOST_NAME_BYTES {
-        return Err(invalid("name", name, format!("a name of at most {} characters", DataDisks::MOST_NAME_BYTES)));
+    if label("name", name).is_err() || name.len() > DataDisks::MOST_NAME_BYTES {
+        let most = DataDisks::MOST_NAME_BYTES;
+        let allowed = format!("a name of at most {most} characters: a-z, 0-9, and hyphens between them");
+        return Err(invalid("name", name, allowed));
     }
     if name.strip_prefix(ROOT_PREFIX).is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit())) {
         return Err(invalid("name", name, "a name that does not look like that of a root volume"));

@@ -41,7 +41,14 @@ impl State {
             other.name == row.name || (&other.fsid, &other.ceph_pool) == (&row.fsid, &row.ceph_pool)
         };
         if let Some(other) = self.all_pools().find(is_same) {
-            return Err(check::exists(Noun::StoragePool, &other.name));
+            let noun = Noun::StoragePool;
+            return Err(match other.name == row.name {
+                true => check::exists(noun, &other.name),
+                false => check::exists(
+                    noun,
+                    &format!("{}' with this fsid and the Ceph pool '{}", other.name, other.ceph_pool),
+                ),
+            });
         }
         check::between("the number of storage pools", self.storage_pools.len() as u64 + 1, 1, MOST_POOLS)?;
         let id = self.cluster_mut(|cluster| {

@@ -79,6 +79,10 @@ fn on_lost_host(state: &State, vm: &Vm, host: &Node) -> Health {
         AutoRecovery::Paused | AutoRecovery::PausedByLosses { .. } => {
             format!("Wait until {name} is back, or an operator runs 'trefoil recovery resume'.")
         }
+        AutoRecovery::Active if state.tying_volume(vm).is_some() => {
+            "Wait, or detach its local volumes with 'trefoil volume detach --force', and run 'trefoil vm recover'."
+                .into()
+        }
         AutoRecovery::Active if state.loses_nothing(vm) => {
             "Wait, or start it elsewhere with 'trefoil vm recover'.".into()
         }

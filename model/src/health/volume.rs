@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use super::{Grade, Health};
 use crate::{
-    AttachState, Fill, JobId, Node, NodeState, Stage, State, StorageJob, StoragePool, StoragePoolId, Volume, Work,
+    AttachState, Fill, JobId, Node, NodeState, Phase, Stage, State, StorageJob, StoragePool, StoragePoolId, Volume,
+    VolumeStatus, Work,
 };
 
 /// Failures in a row from which a job needs a person.
@@ -89,6 +90,7 @@ pub fn volume_reason(state: &State, volume: &Volume) -> String {
     let now = of_volume(state, volume);
     if now.grade > Grade::Degraded
         || state.job_of(volume.id).is_some()
+        || (volume.status() == VolumeStatus::Detaching && !why_not_given_back(state, volume).is_empty())
         || (volume.reason.is_empty() && is_overdue(volume))
     {
         now.reason
@@ -163,6 +165,14 @@ fn is_overdue(volume: &Volume) -> bool {
     volume.attachment.is_some_and(|it| it.state == AttachState::Detaching && it.deadline.is_none())
 }
 
+fn why_not_given_back(state: &State, volume: &Volume) -> &'static str {
+    match volume.vm().and_then(|vm| state.vms().get(&vm)?.phase) {
+        Some(Phase::Suspended) => "its machine is suspended, and gives it back when it is resumed or stopped",
+        Some(Phase::Lost) => "its machine is lost; 'volume detach --force' does not wait for the node",
+        _ => "",
+    }
+}
+
 fn of_attachment(state: &State, volume: &Volume) -> Health {
     let stuck = |grade, why: String, remedy: &str| {
         let sentence = format!("Volume {} cannot be used elsewhere: {why}.", volume.name);
@@ -180,7 +190,8 @@ fn of_attachment(state: &State, volume: &Volume) -> Health {
             let why = "its machine has not given it back; 'vm stop' frees it".into();
             stuck(Grade::Degraded, why, "Stop its machine. If the machine's node is lost, detach it with --force.")
         }
-        (None, Some(AttachState::Attaching | AttachState::Detaching)) => Health::new(Grade::Changing, ""),
+        (None, Some(AttachState::Detaching)) => Health::new(Grade::Changing, why_not_given_back(state, volume)),
+        (None, Some(AttachState::Attaching)) => Health::new(Grade::Changing, ""),
         (None, Some(AttachState::Attached) | None) => Health::default(),
     }
 }

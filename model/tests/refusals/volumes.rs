@@ -93,3 +93,16 @@ pub fn make(reference: Reference, cloud: &mut Cloud) -> Option<(Command, &'stati
     begun.into_iter().for_each(|step| cloud.done(step));
     Some((deletion, user))
 }
+
+#[test]
+fn a_copy_counts_as_switched_off_only_without_a_machine_that_may_have_crashed() {
+    let mut cloud = references::cloud_at(level::VOLUMES);
+    let node = cloud.state.vms().get(&VM).unwrap().placement.map_or(NodeId(2), |at| at.node);
+    cloud.done(volume("db", StoragePoolId::LOCAL, VolumeSource::Empty));
+    for (name, expected) in [("detached", Consistency::Off), ("attached", Consistency::Crash)] {
+        cloud.done(Command::Volume(VolumeCommand::Snapshot { volume: VOLUME, name: name.into() }));
+        cloud.do_jobs(node);
+        assert_eq!(cloud.state.named::<VolumeSnapshot>(TenantId(1), name).unwrap().consistency, Some(expected));
+        cloud.done(Command::Volume(VolumeCommand::Attach { volume: VOLUME, vm: VM }));
+    }
+}

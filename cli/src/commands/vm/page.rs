@@ -30,6 +30,11 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
     let recovery = (!vm.recovery.is_empty()).then(|| format!("{}{disposable}, priority {}", vm.recovery, vm.priority));
     let loss = vm.loss.as_ref().map(|loss| {
         let image = vm.backups.as_ref().map_or("", |backups| &backups.restored_from);
+        if !loss.root_kept && vm.root_volume().is_some() {
+            let from = if image.is_empty() { "its image" } else { image };
+            let former = "a former root volume that held data was left detached";
+            return format!("{}: its disks were re-created from {from}; {former}", moment_text(loss.at_millis));
+        }
         let data = match loss.data_from_millis {
             0 if image.is_empty() => "re-created from its image, what it wrote is lost".into(),
             0 => format!("re-created from {image}"),

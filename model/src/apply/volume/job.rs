@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Base, BaseId, ClientAddress, Consistency, Fence, Image, ImageFormat, ImageId, JobId, NodeId, Noun, Parcel,
+    Base, BaseId, ClientAddress, Consistency, Fence, Image, ImageFormat, ImageId, JobId, NodeId, Noun, Parcel, Phase,
     Placement, Rejection, ReplicaState, Reply, Stage, State, StorageJob, Volume, VolumeCopy, VolumeSnapshot,
     VolumeSnapshotId, Work,
     apply::{Applied, EntryContext, check, image::MOST_BYTES},
@@ -91,11 +91,11 @@ impl State {
             }
             (Work::Grow(bytes), Done) => (row.bytes, row.wanted_bytes) = (*bytes, row.wanted_bytes.max(*bytes)),
             (Work::Snapshot(id), Snapshotted(consistency)) if !row.pool.is_local() => {
-                self.finish_snapshot(*id, &row, *consistency, None);
+                self.finish_snapshot(m, *id, &row, *consistency, None);
             }
             (Work::Snapshot(id), Exported(made)) if row.pool.is_local() => {
                 let image = self.keep_copy(m, &row, at.node, made, Some(*id))?;
-                self.finish_snapshot(*id, &row, made.consistency, Some(image));
+                self.finish_snapshot(m, *id, &row, made.consistency, Some(image));
             }
             (Work::BackUp, Exported(made)) => {
                 self.keep_copy(m, &row, at.node, made, None)?;
@@ -127,11 +127,25 @@ impl State {
         }
     }
 
-    fn finish_snapshot(&mut self, id: VolumeSnapshotId, of: &Volume, consistency: Consistency, image: Option<ImageId>) {
+    /// A snapshot may have waited long for its host or its pool, so it gets the time of this entry.
+    fn finish_snapshot(
+        &mut self,
+        m: EntryContext,
+        id: VolumeSnapshotId,
+        of: &Volume,
+        told: Consistency,
+        image: Option<ImageId>,
+    ) {
         if let Some(row) = self.volume_snapshots.get(&id).cloned() {
-            let (stage, bytes, consistency) = (Stage::Ready, of.bytes, Some(consistency));
-            self.put_snapshot(id, Some(VolumeSnapshot { stage, bytes, consistency, image, ..row }));
+            let (stage, bytes, consistency) = (Stage::Ready, of.bytes, Some(self.consistency_of(of, told)));
+            self.put_snapshot(id, Some(VolumeSnapshot { stage, bytes, consistency, image, created_at: m.now, ..row }));
         }
+    }
+
+    /// A host says `Off` when no guest there has the volume. The guest of a machine that is not stopped may have crashed.
+    fn consistency_of(&self, volume: &Volume, told: Consistency) -> Consistency {
+        let is_stopped = volume.vm().and_then(|vm| self.vms.get(&vm)).is_none_or(|vm| vm.phase == Some(Phase::Stopped));
+        if told == Consistency::Off && !is_stopped { Consistency::Crash } else { told }
     }
 
     /// Records a copy of a volume as an image. Its only replica is on this node; more follow as for any image.
@@ -176,7 +190,11 @@ impl State {
             needs: boots.map(|vm| self.needs_of(vm)).unwrap_or_default(),
             sharing: Default::default(),
             parts: Default::default(),
-            of_volume: Some(VolumeCopy { volume: of.id, consistency: made.consistency, snapshot }),
+            of_volume: Some(VolumeCopy {
+                volume: of.id,
+                consistency: self.consistency_of(of, made.consistency),
+                snapshot,
+            }),
         };
         if image.is_listed() {
             self.meter_image(m.now, &image);

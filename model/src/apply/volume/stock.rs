@@ -42,6 +42,10 @@ impl State {
             host.is_some_and(|host| host != file.node && row.file.is_some_and(|known| known.node == host))
         };
         let is_newer = |row: &&Volume| row.pool.is_local() && row.file.is_none_or(|known| known.epoch < file.epoch);
+        // A copy that was given up is newer, but has never been the volume.
+        if self.storage_jobs.contains(&JobId::File(id, file.epoch)) {
+            return;
+        }
         if let Some(row) = self.volumes.get(&id).filter(is_newer).filter(|row| !is_in_use(row)) {
             let stage = if row.stage == Stage::Creating { Stage::Ready } else { row.stage };
             self.put_volume(Volume { file: Some(file), stage, ..row.clone() });
