@@ -31,6 +31,9 @@ pub(super) async fn move_disk(args: MoveArgs, context: &Context) -> Result<(), A
     let body =
         MoveVmDiskRequest { tenant: context.tenant.clone(), vm: args.target.vm, storage_pool: args.pool.clone() };
     let asked = change!(context, move_vm_disk, body)?;
+    if args.pool == "local" && before.as_ref().and_then(Vm::root_volume).is_some_and(|root| !root.ends_with_vm) {
+        note(context, "--keep-root ends here: from now on its root disk is deleted with it, also after a move back");
+    }
     // A backup that equals the disks makes the machine change its pool at once.
     let is_switched = before.as_ref().is_some_and(|before| before.storage_pool != asked.storage_pool);
     let to = match asked.moves_disk_to.as_str() {

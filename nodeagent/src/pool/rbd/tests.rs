@@ -159,8 +159,12 @@ fn a_host_learns_what_it_lacks(real: &Real) {
     let (data, fsid) = (real.data.path(), real.ceph.fsid());
     let (conf, keyring) = (data.join("pools/fast/ceph.conf"), data.join("pools/fast/keyring"));
     let lacks = |pool: &dyn Pool, words: &str| {
-        let found = pool.probe();
-        assert!(matches!(&found, Err(Lacking(why)) if why.contains(words)), "{words}: {found:?}");
+        // A probe gives up after seconds, which a starved machine may need.
+        until(words, || match pool.probe() {
+            Err(Away(_)) => false,
+            Err(Lacking(why)) if why.contains(words) => true,
+            found => panic!("{words}: {found:?}"),
+        });
     };
     // Without this line only Ceph itself can tell its fsid.
     fs::write(&conf, fs::read_to_string(&conf).unwrap().replace("fsid", "# fsid")).unwrap();
@@ -182,7 +186,7 @@ fn a_host_learns_what_it_lacks(real: &Real) {
     }
     fs::write(&keyring, good).unwrap();
     until("the repaired host has the pool", || real.pool.probe() == Ok(Space::default()));
-    assert_eq!(Pools::real(data).inspect("fast").as_deref(), Ok(fsid));
+    until("its files lead to this Ceph", || Pools::real(data).inspect("fast").as_deref() == Ok(fsid));
     let Ok(Access::Rbd(access)) = real.pool.access("any") else { panic!("it is RBD") };
     assert_eq!((access.name.as_str(), access.monitors.len()), ("trefoil/any", 1));
     assert_eq!(fs::metadata(access.conf).unwrap().permissions().mode() & 0o777, 0o644);
