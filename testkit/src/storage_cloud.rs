@@ -20,7 +20,9 @@ pub const WEIGHT_MILLI: u64 = 50;
 pub const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 /// An unused address in the hosts' own network.
 const ADDRESS: [u8; 4] = [10, 77, 250, 1];
-/// Gives the switch that address. A bridge without a MAC address of its own takes that of a port, which goes with its host.
+/// The addresses of the controllers and hosts.
+const MEMBERS: &str = "10.77.0.0/24";
+/// Gives the switch Ceph's address. A bridge without a MAC address of its own takes that of a port, which goes with its host.
 const PLUG: &str = r#"
     ip -n "$0" link set under address 06:77:0a:4d:fa:01
     ip -n "$0" address add "$1/16" dev under
@@ -70,6 +72,12 @@ impl StorageCloud {
 
     pub fn guest(&self, name: &str) -> Result<Guest> {
         Guest::find(&self.cloud, &self.tenant, name)
+    }
+
+    /// Lets no answer of Ceph reach a host, or all again.
+    pub fn set_ceph_away(&self, away: bool) -> Result<()> {
+        let route = ["-n", &switch(&self.cloud)?, "route", if away { "add" } else { "delete" }, "blackhole", MEMBERS];
+        finish("the route from Ceph", &Command::new("ip").args(route).output()?).map(drop)
     }
 
     /// Waits until nothing of a machine's migration is left.

@@ -1,4 +1,4 @@
-//! Ceph stands still under a guest that writes.
+//! Ceph is cut off from the hosts under a guest that writes.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(2);
 pub(super) fn away(site: &mut Site) -> Measured {
     let Site { storage, web, .. } = site;
     let (cloud, found, before) = (&storage.cloud, web.has_booted(storage)?, hosts(storage)?);
-    storage.ceph.pause()?;
+    storage.set_ceph_away(true)?;
     let began = Instant::now();
     let reason = until("the machine says why it waits, and an alert is raised", CHANGE, || {
         let (vm, alerts) = (web.guest.show(cloud)?, cloud.run(&["alert", "list"])?);
@@ -38,7 +38,7 @@ pub(super) fn away(site: &mut Site) -> Measured {
     }
     ensure!(web.flushed(cloud)? == stood_at, "the guest wrote while Ceph was away");
     let away = began.elapsed();
-    storage.ceph.resume()?;
+    storage.set_ceph_away(false)?;
     web.counts(cloud)?;
     let back = began.elapsed() - away;
     storage.is_whole()?;
