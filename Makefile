@@ -19,11 +19,11 @@ PROGRAM := $(CARGO_TARGET_DIR)/release/trefoil
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
-	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|volumes ONLY=part of a line)'
+	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|volumes|everyday ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
-	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
+	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|everyday|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'

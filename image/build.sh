@@ -63,7 +63,7 @@ if [ $kind = director ] && [ -z "$(deb 'director/ipvsadm_*.deb')" ]; then
 fi
 
 # ---- nothing to do?
-sources=(.); [ $kind != director ] || sources+=(../director/src)
+sources=(build.sh director initramfs rootfs syslinux.cfg wake.c); [ $kind != director ] || sources+=(../director/src)
 key=$({ cd "$here" && find "${sources[@]}" -type f | sort | xargs sha256sum; sha256sum "$busybox"; basename -a "$kernel_deb" "$agent_deb"; } | sha256sum | cut -c1-16)
 made=$cache/$kind-$key.qcow2
 work=$(mktemp -d "$cache/work.XXXXXX"); trap 'rm -rf "$work"' EXIT

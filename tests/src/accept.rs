@@ -16,6 +16,7 @@ use testkit::skip::skipped;
 
 pub mod balancing;
 pub mod console;
+pub mod everyday;
 pub mod guests;
 mod hostile;
 pub mod hosts;
@@ -43,6 +44,8 @@ pub enum Part {
     Hosts,
     /// Volumes on a real Ceph: takeovers, killed jobs, an outage, and what a guest sees.
     Volumes,
+    /// A first afternoon: defaults, graphs, ISOs, machines from elsewhere, cards, and files from backups.
+    Everyday,
 }
 
 impl Part {
@@ -56,6 +59,7 @@ impl Part {
             Self::Surfaces => console::lines(),
             Self::Hosts => hosts::lines(),
             Self::Volumes => volumes::lines(),
+            Self::Everyday => everyday::lines(),
         }
     }
 }
@@ -89,6 +93,11 @@ impl Seen {
             Self::Skipped(why) => skipped(test, &why),
         }
     }
+}
+
+/// Returns what was seen, with the verdict.
+pub(crate) fn judged(reached: bool, seen: String) -> Seen {
+    if reached { Seen::Reached(seen) } else { Seen::Missed(seen) }
 }
 
 /// Number of lines by verdict.

@@ -12,6 +12,17 @@ pub fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
+/// Returns the name and the commands of each named block, in the order of the text.
+pub fn named_blocks(text: &str) -> Vec<(&str, String)> {
+    let (mut blocks, mut lines) = (Vec::new(), text.lines());
+    while let Some(line) = lines.next() {
+        let Some(name) = line.strip_prefix("```sh ") else { continue };
+        let commands: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
+        blocks.push((name, commands.join("\n") + "\n"));
+    }
+    blocks
+}
+
 pub struct Manual {
     blocks: BTreeMap<String, String>,
     unread: RefCell<Vec<String>>,
@@ -34,11 +45,8 @@ impl Manual {
 
     fn parse(text: &str) -> Self {
         let mut blocks = BTreeMap::new();
-        let mut lines = text.lines();
-        while let Some(line) = lines.next() {
-            let Some(name) = line.strip_prefix("```sh ") else { continue };
-            let commands: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-            let before = blocks.insert(name.to_owned(), commands.join("\n") + "\n");
+        for (name, commands) in named_blocks(text) {
+            let before = blocks.insert(name.to_owned(), commands);
             assert!(before.is_none(), "two blocks of the manual are called {name}");
         }
         let unread = RefCell::new(blocks.keys().cloned().collect());

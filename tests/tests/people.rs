@@ -228,7 +228,7 @@ async fn every_command_that_lists_or_shows_prints_json() {
     assert!(tried >= 30, "only {tried} commands were found");
 
     assert_eq!(ok(&cloud, "security-group show web")["rules"][0], "tcp/80");
-    cloud.refuses("network show red", "network 'red' does not exist [not-found]");
+    cloud.refuses("network show red", "network 'red' does not exist (there are: ");
     ok(&cloud, "tenant create bolt");
     let other = ok(&cloud, "network create blue --range 10.9.0.0/24 --tenant bolt");
     assert_eq!(ok(&cloud, "network show blue")["range"], "10.0.0.0/24");

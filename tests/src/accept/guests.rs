@@ -10,7 +10,7 @@ use std::{
 use futures::FutureExt;
 use testkit::test_cloud::{TestCloud, until};
 
-use super::{Line, Seen};
+use super::{Line, Seen, judged};
 
 pub mod booted;
 pub mod debian;
@@ -140,8 +140,4 @@ async fn until_placed(creations: impl IntoIterator<Item = String>) -> Duration {
     let took = began.elapsed();
     cloud.stop().await;
     took
-}
-
-fn judged(reached: bool, seen: String) -> Seen {
-    if reached { Seen::Reached(seen) } else { Seen::Missed(seen) }
 }

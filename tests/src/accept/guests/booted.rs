@@ -3,7 +3,10 @@
 use std::{path::Path, process::Command, time::Duration};
 
 use serde_json::Value;
-use testkit::cloud::{Cloud, finish, until};
+use testkit::{
+    cloud::{Cloud, finish, until},
+    guest::BOOT,
+};
 
 use crate::{
     accept::Seen,
@@ -134,7 +137,7 @@ pub fn by_uefi() -> Seen {
 pub(crate) struct Lab(pub Cloud);
 
 /// Starts a cloud, and imports the file `image`, which `script` builds from `$small`.
-pub(super) fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
+pub(crate) fn with_image(script: &str, attempt: impl FnOnce(&Lab) -> String) -> Seen {
     judged_with_image(script, |lab| Seen::Reached(attempt(lab)))
 }
 
@@ -178,24 +181,53 @@ impl Lab {
     }
 
     pub fn log(&self) -> String {
-        self.ask("vm console vm-1 --log --bytes 1M")["log"].as_str().expect("a text").into()
+        self.console("vm-1").log()
     }
 
-    /// Waits until the console has printed `text` more than `before` times.
     pub fn says(&self, text: &str, before: usize) {
-        let said = until(text, PATIENCE, || Ok(self.log().matches(text).nth(before).map(drop)));
-        said.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
+        self.console("vm-1").says(text, before);
     }
 
     pub fn types(&self, line: &str, answer: &str) {
-        let before = self.log().matches(answer).count();
-        self.sh(r#"printf '%s\n' "$1" | "$0" vm console vm-1"#, line);
-        self.says(answer, before);
+        self.console("vm-1").types(line, answer);
+    }
+
+    pub fn console<'a>(&'a self, vm: &'a str) -> Console<'a> {
+        Console { lab: self, vm }
     }
 
     fn logs_in(&self, login: &Value, answer: &str) {
         self.types("login root", "Password:");
         self.types(login["password"].as_str().expect("a password"), answer);
+    }
+}
+
+/// The serial console of a machine.
+pub(crate) struct Console<'a> {
+    lab: &'a Lab,
+    vm: &'a str,
+}
+
+impl Console<'_> {
+    pub fn log(&self) -> String {
+        self.lab.ask(&format!("vm console {} --log --bytes 1M", self.vm))["log"].as_str().expect("a text").into()
+    }
+
+    /// Waits until the console has printed `text` more than `before` times.
+    pub fn says(&self, text: &str, before: usize) {
+        let said = until(text, BOOT, || Ok(self.log().matches(text).nth(before).map(drop)));
+        said.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
+    }
+
+    pub fn types(&self, line: &str, answer: &str) {
+        let before = self.log().matches(answer).count();
+        self.lab.sh(&format!(r#"printf '%s\n' "$1" | "$0" vm console {}"#, self.vm), line);
+        self.says(answer, before);
+    }
+
+    /// Waits until a shell command succeeds in the guest.
+    pub fn finds(&self, condition: &str) {
+        self.types(&format!("until {condition}; do sleep 1; done; echo $((6 * 7))=found"), "42=found");
     }
 }
 
