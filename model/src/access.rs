@@ -91,6 +91,12 @@ impl Command {
                 | V::SetPower { .. }
                 | V::BackUp { .. }
                 | V::SetBackup { .. }
+                | V::SetSchedule { .. }
+                | V::Restore { .. }
+                | V::Clone { .. }
+                | V::SetSize { .. }
+                | V::SetCdrom { .. }
+                | V::SetBootOrder { .. }
                 | V::Reboot { .. }
                 | V::Delete { .. } => Right::Member,
                 V::Migrate { .. } | V::CancelMigration { .. } => Right::Operator,
@@ -135,6 +141,7 @@ impl Command {
                 | I::AbortUpload { .. }
                 | I::EndUpload { .. }
                 | I::Import { .. }
+                | I::Set { .. }
                 | I::Delete { .. }
                 | I::Rehearse { .. }
                 | I::EndRehearsal { .. } => Right::Member,
@@ -145,11 +152,16 @@ impl Command {
             },
             Self::Tenant(command) => match command {
                 T::Create { .. } | T::SetQuota { .. } | T::Delete { .. } => Right::Operator,
+                T::SetSchedule { .. } => Right::Member,
             },
             Self::User(command) => match command {
                 U::Create { .. } | U::Delete { .. } => Right::Admin,
                 U::CreateToken { .. } | U::DeleteToken { .. } | U::SignIn { .. } | U::RenewToken { .. } => Right::User,
-                U::OpenConsole { .. } | U::ExportImage { .. } => Right::Member,
+                U::OpenConsole { .. }
+                | U::ExportImage { .. }
+                | U::ReadBackupFiles { .. }
+                | U::AddSshKey { .. }
+                | U::DeleteSshKey { .. } => Right::Member,
                 U::SignOn { .. } => Right::Controller,
             },
             Self::Invoice(command) => match command {
@@ -185,6 +197,8 @@ impl Command {
             Self::Cloud(command) => match command {
                 C::SetSetting { .. }
                 | C::SetHardware { .. }
+                | C::SetDefaultFlavor { .. }
+                | C::SetDefaultImage { .. }
                 | C::SetPrice { .. }
                 | C::IssueJoinToken { .. }
                 | C::PauseRecovery { .. }

@@ -4,7 +4,7 @@
 use crate::{AutoRecovery, State};
 
 /// Every kind of alert. The controller adds the first four, which are about the quorum.
-pub const KINDS: [&str; 32] = [
+pub const KINDS: [&str; 33] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -17,6 +17,7 @@ pub const KINDS: [&str; 32] = [
     "agent-away",
     "uplink-down",
     "clock-drifts",
+    "node-saturated",
     "host-problem",
     "same-host-uuid",
     "storage-pool-unreachable",

@@ -13,6 +13,9 @@ mod backup;
 mod balancer;
 mod chain;
 pub(crate) mod check;
+mod clone;
+mod create;
+mod devices;
 mod disk;
 mod floating;
 mod gateway;
@@ -35,16 +38,18 @@ mod recovery;
 mod rehearsal;
 mod report;
 mod resize;
+mod schedule;
 mod security;
 mod set_aside;
 mod snapshot;
+mod ssh_key;
 mod upload;
 mod user;
 mod vm;
 mod volume;
 
 pub use check::{MAX_USER_DATA_BYTES, ssh_keys};
-pub(crate) use vm::MOST_AT_ONCE;
+pub(crate) use create::MOST_AT_ONCE;
 
 /// The result of an entry: a reply or a refusal.
 pub type Applied = Result<Reply, Rejection>;
@@ -144,7 +149,7 @@ impl State {
                 groups,
             } => {
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
-                let order = vm::Order {
+                let order = create::Order {
                     name,
                     image: *image,
                     flavor,
@@ -184,11 +189,9 @@ impl State {
             }
             C::ReplaceDisk { vm, from } => self.recover_on_request(m, *vm, *from),
             C::BackUp { vm, full } => self.back_up_vm(m, *vm, *full),
-            C::SetBackup { vm, every_millis, keep, full_every } => self.set_vm_backup(
-                m,
-                *vm,
-                backup::Schedule { every_millis: *every_millis, keep: *keep, full_every: *full_every },
-            ),
+            C::SetBackup { vm, every_millis, keep, full_every } => {
+                self.set_vm_backup(m, *vm, *every_millis, *keep, *full_every)
+            }
             C::Reboot { vm, stop_grace_millis } => self.reboot_vm(m, *vm, *stop_grace_millis),
             C::Delete { vm, force } => self.delete_vm(m, *vm, *force),
             C::Migrate { vm, to } => self.begin_migration(m, *vm, *to),
@@ -199,6 +202,14 @@ impl State {
             C::Expire { vm } => self.expire_vm(m, *vm),
             C::Recover { vm, epoch } => self.recover_vm(m, *vm, *epoch),
             C::BackUpDue { vm } => self.back_up_due_vm(m, *vm),
+            C::SetCdrom { vm, drive, image } => self.set_cdrom(m, *vm, *drive, *image),
+            C::SetBootOrder { vm, order } => self.set_boot_order(m, *vm, order),
+            C::SetSize { vm, vcpus, memory_bytes } => self.set_vm_size(m, *vm, *vcpus, *memory_bytes),
+            C::Clone { vm, name, flavor, nics, start } => {
+                self.clone_vm(m, *vm, (name, flavor.as_deref()), nics, *start)
+            }
+            C::SetSchedule { vm, schedule } => self.set_vm_schedule(m, *vm, schedule.clone()),
+            C::Restore { vm, backup, discard } => self.restore_vm(m, *vm, *backup, *discard),
         }
     }
 
@@ -255,6 +266,7 @@ impl State {
                 self.import_image(m, *tenant, name, file, replicas)
             }
             C::Delete { image } => self.delete_image(m, *image),
+            C::Set { image, change } => self.set_image(m, *image, change),
             C::PlaceRehearsal { image, node } => self.place_rehearsal(m, *image, *node),
             C::ExpireRehearsal { image } => self.expire_rehearsal(m, *image),
             C::AddReplica { image, node } => self.add_replica(m, *image, *node),
@@ -275,6 +287,7 @@ impl State {
             C::Create { name, quota } => self.create_tenant(m, name, *quota),
             C::SetQuota { tenant, quota } => self.set_quota(*tenant, *quota),
             C::Delete { tenant } => self.delete_tenant(*tenant),
+            C::SetSchedule { tenant, schedule } => self.set_tenant_schedule(m, *tenant, schedule.clone()),
         }
     }
 
@@ -309,6 +322,8 @@ impl State {
         match command {
             C::SetSetting { name, value } => self.set_setting(m, name, *value),
             C::SetHardware { choice } => self.set_cloud_hardware(choice),
+            C::SetDefaultFlavor { name } => self.set_default_flavor(name),
+            C::SetDefaultImage { image } => self.set_default_image(m, *image),
             C::SetPrice { nano_per_hour, from } => self.set_price(m, *nano_per_hour, *from),
             C::IssueJoinToken { token, role, valid_millis } => self.issue_join_token(m, *token, *role, *valid_millis),
             C::PauseRecovery { paused } => self.pause_recovery(*paused),

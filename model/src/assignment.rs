@@ -10,17 +10,19 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, NodeState, Outside, Range6,
-    Rates, Recovery, ReplicaState, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
+    Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6, Rates,
+    Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
 };
 
 pub use balancer::{DesiredDirector, DesiredVip};
+pub use devices::DesiredDevices;
 pub use image::{DesiredImage, DesiredParent};
 pub use services::{Services, View, Zone};
 pub use storage::{Contents, DesiredClaim, DesiredFence, DesiredJob, DesiredPool, DesiredStorage, DesiredVolume, Task};
 
 mod balancer;
 pub mod delta;
+mod devices;
 mod display;
 mod image;
 mod services;
@@ -127,6 +129,9 @@ pub struct DesiredVm {
     pub is_growing: bool,
     /// In order of slot. With a root volume, `size` has no disk.
     pub volumes: Vec<DesiredVolume>,
+    pub devices: DesiredDevices,
+    /// The images that data disks are made from, by the disks' numbers. Empty once the VM has run.
+    pub disk_images: Vec<(u64, DesiredImage)>,
 }
 
 /// A requested copy of the VM's disk.
@@ -155,6 +160,7 @@ pub struct DesiredRehearsal {
     /// proof.
     pub expect: String,
     pub base: DesiredImage,
+    pub kind: crate::HardwareKind,
 }
 
 /// The host that a VM goes to, or comes from.
@@ -172,6 +178,10 @@ pub struct MoveEnd {
 pub struct NicRef {
     pub network: NetworkId,
     pub mac: Mac,
+    /// As [`crate::Nic::slot`]. [`DesiredVm::cards`] reads it.
+    pub slot: u8,
+    /// True if the guest is to give the card back, and does not get it at a start.
+    pub leaving: bool,
 }
 
 /// A tenant network with a VM on this host, or one that the host routes for.
@@ -302,7 +312,7 @@ impl State {
     }
 
     fn desired_vm(&self, node: &Node, vm: &Vm) -> Option<DesiredVm> {
-        let image = self.images().get(&vm.base())?;
+        let image = self.desired_base(node, vm)?;
         let placement = vm.placement?;
         let own = placement.node == node.id;
         let end = |end: NodeId, epoch: u64| {
@@ -342,9 +352,11 @@ impl State {
             hardware: vm.hardware.clone(),
             disk_limit: self.disk_limit_of(vm),
             is_growing: own && vm.growing.is_some(),
-            image: DesiredImage { warm: image.needs.warm && volumes.is_empty(), ..self.desired_image(node, image) },
+            image: DesiredImage { warm: image.warm && volumes.is_empty(), ..image },
             volumes,
-            nics: vm.nics.iter().map(|nic| NicRef { network: nic.network, mac: nic.mac }).collect(),
+            nics: devices::nic_refs(vm),
+            devices: self.desired_devices(node, vm),
+            disk_images: if own { self.desired_disk_images(node, vm) } else { Vec::new() },
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
             password_hash: vm.password_hash.clone(),
@@ -364,32 +376,8 @@ impl State {
             limit_millis: rehearsal.limit_millis,
             expect: rehearsal.expect.clone(),
             base: self.desired_image(node, image),
+            kind: image.needs.hardware,
         })
-    }
-
-    fn desired_image(&self, node: &Node, image: &Image) -> DesiredImage {
-        let sources = |image: &Image| {
-            let holders = image.replicas.iter().filter(|(id, state)| **id != node.id && **state == ReplicaState::Good);
-            let mut holders: Vec<_> = holders.filter_map(|(id, _)| self.nodes().get(id)).collect();
-            holders.sort_by_key(|holder| holder.state != NodeState::Up);
-            holders.iter().map(|holder| holder.address.clone()).collect()
-        };
-        let parent = |image: &Image| DesiredParent {
-            digest: image.digest,
-            size_bytes: image.size_bytes,
-            sources: sources(image),
-        };
-        DesiredImage {
-            digest: image.digest,
-            format: image.format,
-            size_bytes: image.size_bytes,
-            virtual_bytes: image.virtual_bytes,
-            sources: sources(image),
-            parents: self.chain(image).skip(1).map(parent).collect(),
-            firmware: image.needs.firmware,
-            warm: image.needs.warm,
-            parts: image.parts.clone(),
-        }
     }
 
     /// Returns one entry for each digest, although several images may have the same bytes.

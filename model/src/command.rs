@@ -16,8 +16,8 @@ pub use network::{FloatingIpCommand, NetworkCommand, SecurityGroupCommand};
 pub use node::{HostCommand, NodeCommand};
 pub use noun::Noun;
 pub use report::{
-    BackupMade, BackupReport, FailedStart, ImageReport, MoveOutcome, MoveReport, RehearsalReport, Report, SizeReport,
-    Topic, VmReport,
+    BackupMade, BackupReport, DevicesReport, FailedStart, ImageReport, MoveOutcome, MoveReport, RehearsalReport,
+    Report, SizeReport, Topic, Unchanged, VmReport,
 };
 pub use tenant::{FlavorCommand, InvoiceCommand, ParameterCommand, TenantCommand, UserCommand};
 pub use vm::VmCommand;
@@ -107,6 +107,7 @@ impl Command {
     /// Returns the level that the command needs, by its variant and by the fields that are set.
     pub fn level(&self) -> u32 {
         match self {
+            _ if self.is_of_everyday_level() => level::EVERYDAY,
             Self::Vm(VmCommand::SetDiskLimit { .. } | VmCommand::SetHardware { .. })
             | Self::Cloud(CloudCommand::SetHardware { .. })
             | Self::Host(HostCommand::Describe { .. } | HostCommand::NoteFailedStarts { .. }) => level::HARDWARE,
@@ -146,6 +147,28 @@ impl Command {
         }
     }
 
+    /// Returns whether the command has something that [`level::EVERYDAY`] adds.
+    fn is_of_everyday_level(&self) -> bool {
+        use {CloudCommand as C, UserCommand as U, VmCommand as V};
+        match self {
+            Self::Vm(V::Create { image, extras: it, .. }) => {
+                let has_media = !(it.cdroms.is_empty() && it.boot_order.is_empty() && it.disk_images.is_empty());
+                *image == ImageId::NONE || it.peripherals || has_media || it.size != crate::Sizing::default()
+            }
+            Self::Image(ImageCommand::Import { format, needs, .. }) => {
+                *format == crate::ImageFormat::Iso || (needs.hardware, needs.boots) != Default::default()
+            }
+            Self::Vm(V::SetCdrom { .. } | V::SetBootOrder { .. } | V::SetSize { .. } | V::Clone { .. })
+            | Self::Vm(V::SetSchedule { .. } | V::Restore { .. })
+            | Self::Vm(V::CopyDisk { kind: crate::CopyKind::Clone(_), .. })
+            | Self::Image(ImageCommand::Set { .. })
+            | Self::Tenant(TenantCommand::SetSchedule { .. })
+            | Self::User(U::AddSshKey { .. } | U::DeleteSshKey { .. } | U::ReadBackupFiles { .. })
+            | Self::Cloud(C::SetDefaultFlavor { .. } | C::SetDefaultImage { .. }) => true,
+            _ => false,
+        }
+    }
+
     /// Refuses input that is invalid in any state, so that it does not enter the log. Covers commands that can be long, and reserved addresses.
     ///
     /// # Errors
@@ -163,7 +186,7 @@ impl Command {
                 ..
             }) => {
                 check::label("name", name)?;
-                check::label("flavor", flavor)?;
+                check::flavor(flavor, more.size)?;
                 check::anti_affinity_group(group)?;
                 check::nics(cards)?;
                 check::extras(more)?;
@@ -198,6 +221,17 @@ impl Command {
             Self::StoragePool(StoragePoolCommand::Create { name, fsid, ceph_pool, .. }) => {
                 check::pool(name, fsid, ceph_pool)
             }
+            Self::Vm(VmCommand::Clone { name, flavor, nics, .. }) => {
+                check::label("name", name)?;
+                flavor.iter().try_for_each(|flavor| check::label("flavor", flavor))?;
+                check::between("nics", nics.len() as u64, 0, crate::Nic::MOST as u64)
+            }
+            Self::Vm(VmCommand::SetBootOrder { order, .. }) => check::boot_order(order),
+            Self::Vm(VmCommand::SetSchedule { schedule, .. })
+            | Self::Tenant(TenantCommand::SetSchedule { schedule, .. }) => {
+                schedule.iter().try_for_each(crate::Schedule::check)
+            }
+            Self::User(UserCommand::AddSshKey { name, key }) => check::stored_key(name, key),
             Self::User(UserCommand::Delete { name }) => check::dotted("name", name),
             Self::User(UserCommand::DeleteToken { user, name }) => {
                 check::dotted("user", user).and(check::dotted("name", name))
@@ -306,6 +340,9 @@ pub enum Rejection {
          'trefoil floating-ip pool FIRST-LAST'"
     )]
     NoFloatingPool,
+    /// As `Exists`, for a thing that clashes by more than its name.
+    #[error("{noun} '{name}' exists already {how}")]
+    ExistsAs { noun: Noun, name: String, how: String },
 }
 
 impl Rejection {
@@ -313,7 +350,7 @@ impl Rejection {
     pub fn code(&self) -> &'static str {
         match self {
             Self::NotFound { .. } => "not-found",
-            Self::Exists { .. } => "already-exists",
+            Self::Exists { .. } | Self::ExistsAs { .. } => "already-exists",
             Self::Invalid { .. } => "invalid-argument",
             Self::InUse { .. } => "in-use",
             Self::Quota { .. } => "quota-exceeded",

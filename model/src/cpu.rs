@@ -30,6 +30,8 @@ const FIRST_OF_AMD: usize = 13;
 
 /// The beginning of the machine types that guests get.
 pub const TYPE_PREFIX: &str = "pc-i440fx-";
+/// The same for the hardware `windows`, because Secure Boot needs q35.
+pub const Q35_PREFIX: &str = "pc-q35-";
 
 /// Returns the family and the variant of a model; `None` for one that is never chosen automatically.
 ///
@@ -46,8 +48,8 @@ fn model_rank(name: &str) -> Option<(usize, u32)> {
     FAMILIES.iter().enumerate().find_map(|(family, begins)| Some((family, variant(name.strip_prefix(begins)?)?)))
 }
 
-fn type_rank(name: &str) -> Option<(u32, u32)> {
-    let (major, minor) = name.strip_prefix(TYPE_PREFIX)?.split_once('.')?;
+fn type_rank(prefix: &str, name: &str) -> Option<(u32, u32)> {
+    let (major, minor) = name.strip_prefix(prefix)?.split_once('.')?;
     major.parse().ok().zip(minor.parse().ok())
 }
 
@@ -69,6 +71,7 @@ pub(crate) enum Vendor {
 pub(crate) struct Ranked {
     pub cpu_models: Vec<String>,
     pub machine_types: Vec<String>,
+    pub q35_types: Vec<String>,
     /// `None` for a host without a ranked model.
     pub vendor: Option<Vendor>,
 }
@@ -78,7 +81,9 @@ impl Ranked {
         let cpu_models = newest_first(&offer.cpu_models, model_rank);
         let family = cpu_models.first().and_then(|name| model_rank(name)).map(|(family, _)| family);
         let vendor = family.map(|family| if family < FIRST_OF_AMD { Vendor::Intel } else { Vendor::Amd });
-        Self { cpu_models, machine_types: newest_first(&offer.machine_types, type_rank), vendor }
+        let machine_types = newest_first(&offer.machine_types, |name| type_rank(TYPE_PREFIX, name));
+        let q35_types = newest_first(&offer.machine_types, |name| type_rank(Q35_PREFIX, name));
+        Self { cpu_models, machine_types, q35_types, vendor }
     }
 
     /// Returns whether this host has the newest family of `other`. Variants are left out, because their names depend on libvirt's
@@ -95,7 +100,7 @@ mod tests {
 
     fn ranked(models: &str, types: &str) -> Ranked {
         let names = |text: &str| text.split_whitespace().map(Into::into).collect();
-        Ranked::of(&Offer { cpu_models: names(models), machine_types: names(types), uuid: String::new() })
+        Ranked::of(&Offer { cpu_models: names(models), machine_types: names(types), ..Offer::default() })
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::fmt;
 use crate::alert::Alert;
 
 pub use balancer::of_balancer;
+pub use capacity::of_loaded_node;
 pub use controller::of_controller;
 pub use image::{copies, of_image};
 pub use network::{answering, of_floating_ip, of_gateway, of_network};
@@ -19,6 +20,7 @@ pub use vm::{lost_host, next_try, of_vm, reason_of};
 pub use volume::{of_pool, of_volume, volume_reason};
 
 mod balancer;
+mod capacity;
 mod controller;
 mod image;
 mod network;

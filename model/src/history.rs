@@ -18,9 +18,9 @@ use crate::{
 pub const VMS: u8 = 9;
 
 /// Returns whether a table has a history. These have none: join tokens, parameters, meters and unbilled usage, cached replies,
-/// uploads, carriers of VNIs, and the archive with its counters.
+/// uploads, carriers of VNIs, stored SSH keys, and the archive with its counters.
 pub fn is_kept(table: u8) -> bool {
-    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | crate::archive::TABLE)
+    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | 36 | crate::archive::TABLE)
 }
 
 /// A point in the history.
@@ -133,6 +133,8 @@ fn without_counters(cluster: &Cluster) -> Cluster {
         floating_pool: cluster.floating_pool.clone(),
         director_image: cluster.director_image,
         hardware: cluster.hardware.clone(),
+        default_flavor: cluster.default_flavor.clone(),
+        default_image: cluster.default_image,
         ..Cluster::default()
     }
 }

@@ -87,6 +87,11 @@ id!(
     ControllerId, "controller"
 );
 
+impl ImageId {
+    /// Stands for the image of a machine whose disk began blank. No row has this id.
+    pub const NONE: Self = Self(0);
+}
+
 /// Identifies one request permanently. The client chooses it (a UUIDv7). A retry with the same id is the same request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u128);

@@ -19,6 +19,7 @@ pub mod archive;
 pub mod assignment;
 pub mod audit;
 pub mod bill;
+pub mod calendar;
 pub mod command;
 pub mod cpu;
 pub mod director;
@@ -53,10 +54,11 @@ pub mod value;
 pub use access::{CallRight, Right};
 pub use apply::Applied;
 pub use assignment::{
-    Assignment, DesiredBackup, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, DesiredVolume, Leaving, MoveEnd,
-    NicRef, Power, Why,
+    Assignment, DesiredBackup, DesiredDevices, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, DesiredVolume,
+    Leaving, MoveEnd, NicRef, Power, Why,
     delta::{AssignmentDelta, Known},
 };
+pub use calendar::{TimeOfDay, TimeZone};
 pub use command::{
     Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
     InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Report, Request,

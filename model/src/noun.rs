@@ -10,19 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp};
 
-pub use backup::{BackupOf, Consistency, CopyKind, Reverted};
+pub use backup::{BackupOf, Consistency, CopyKind, Reverted, SpecNic, VmSpec};
 pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
+pub use devices::{BootDevice, DeviceChange, Devices};
 pub use disk::{DataDisk, DataDisks, DiskChange, Extent, FormerDisk, ImageParts};
-pub use flavor::{DiskLimit, DiskLimits, Flavor};
+pub use flavor::{DiskLimit, DiskLimits, Flavor, Sizing};
 pub use floating::FloatingIp;
 pub use gateway::{GatewayCommand, Lingering, Uplink};
 pub use growing::Growing;
-pub use hardware::{Hardware, HardwareChoice, HostProblem, Offer, Survey};
+pub use hardware::{Hardware, HardwareChoice, HardwareKind, HostProblem, Offer, Survey};
+pub use image::{Image, ImageFormat, ReplicaState};
 pub use invoice::{Credit, Invoice, Seller};
 pub use job::{JobId, StorageJob, Work};
 pub use meter::{Line, Meter, Resource};
 pub use migration::{Migration, MigrationStage, MoveFailure};
-pub use needs::{Firmware, ImageNeeds};
+pub use needs::{Boots, Firmware, ImageNeeds, NeedsChange};
 pub use nic::{NewNic, Nic, Range6, Rates};
 pub use pool::{
     Base, BaseId, ClientAddress, Fence, Fill, PoolAccess, StoragePool, StoragePoolId, image_name, variables_name,
@@ -30,10 +32,11 @@ pub use pool::{
 pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
+pub use schedule::{Retention, Schedule};
 pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
 pub use sharing::Sharing;
 pub use upload::Upload;
-pub use user::{Role, Scope, Token, User};
+pub use user::{Role, Scope, SshKey, Token, User};
 pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, VmExtras, Wanted};
 pub use volume::{
     AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeCopy, VolumeId,
@@ -42,12 +45,14 @@ pub use volume::{
 
 mod backup;
 mod balancer;
+mod devices;
 mod disk;
 mod flavor;
 mod floating;
 mod gateway;
 mod growing;
 mod hardware;
+mod image;
 mod invoice;
 mod job;
 mod meter;
@@ -58,6 +63,7 @@ mod pool;
 mod provider;
 mod quorum;
 mod rehearsal;
+mod schedule;
 mod security;
 mod sharing;
 mod upload;
@@ -102,6 +108,10 @@ pub struct Cluster {
     pub hardware: HardwareChoice,
     /// The pool of new volumes and VMs whose owners choose none.
     pub storage_pool: StoragePoolId,
+    /// The flavor of new VMs whose owners choose none; empty: the service chooses one.
+    pub default_flavor: String,
+    /// The image of new VMs whose owners choose none.
+    pub default_image: Option<ImageId>,
 }
 
 /// A current or former member of the quorum.
@@ -301,6 +311,8 @@ pub struct Tenant {
     pub name: String,
     pub quota: Quota,
     pub created_at: Timestamp,
+    /// The backup schedule of the tenant's VMs that have none of their own.
+    pub backups: Option<Schedule>,
 }
 
 /// The most that a tenant may hold at once.
@@ -379,73 +391,6 @@ pub struct HostBridge {
     /// True if a DHCP server on the provider network assigns the addresses. The addresses of `pool` then only identify the cards,
     /// and no guest uses them.
     pub external_dhcp: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum ImageFormat {
-    Qcow2,
-    Raw,
-}
-
-/// An image: its bytes are on the nodes, under their digest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
-    pub id: ImageId,
-    pub tenant: TenantId,
-    pub name: String,
-    pub format: ImageFormat,
-    /// Length of the file.
-    pub size_bytes: u64,
-    /// Length of the disk that a guest sees.
-    pub virtual_bytes: u64,
-    pub digest: Digest,
-    pub wanted_replicas: u32,
-    pub replicas: BTreeMap<NodeId, ReplicaState>,
-    /// Set when the image is a backup of a VM's disk.
-    pub backup: Option<BackupOf>,
-    /// The rehearsal of this backup that is under way.
-    pub rehearsal: Option<Rehearsal>,
-    /// The result of this backup's last rehearsal.
-    pub rehearsed: Option<Rehearsed>,
-    pub created_at: Timestamp,
-    pub needs: ImageNeeds,
-    pub sharing: Sharing,
-    pub parts: ImageParts,
-    /// Set when the image is a backup of a volume, or holds a snapshot of a local one.
-    pub of_volume: Option<VolumeCopy>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplicaState {
-    /// The node was asked to fetch it.
-    Wanted,
-    /// The node has it, synced and verified.
-    Good,
-    /// The node lost the image, or could not fetch it, at this time. Other nodes are preferred for a new replica.
-    Lost(Timestamp),
-}
-
-impl Image {
-    /// Returns whether the image is a snapshot of a VM.
-    pub fn is_snapshot(&self) -> bool {
-        self.backup.is_some_and(|of| of.snapshot)
-    }
-
-    /// Returns false for an image that is only the storage of a volume's snapshot. Lists, quota and bill leave it out.
-    pub fn is_listed(&self) -> bool {
-        self.of_volume.is_none_or(|of| of.snapshot.is_none())
-    }
-
-    /// Returns the bytes that count against its tenant's quota of images.
-    pub(crate) fn counted_bytes(&self) -> u64 {
-        if self.is_listed() { self.size_bytes } else { 0 }
-    }
-
-    /// The nodes that have a copy, or are to have one.
-    pub fn keepers(&self) -> impl Iterator<Item = NodeId> {
-        let kept = |state: &ReplicaState| matches!(state, ReplicaState::Wanted | ReplicaState::Good);
-        self.replicas.iter().filter(move |(_, state)| kept(state)).map(|(node, _)| *node)
-    }
 }
 
 /// The reply that a retry of a request gets.

@@ -24,6 +24,10 @@ pub trait Owned: Indexed + Sized + 'static {
     fn id(&self) -> Self::Id;
     fn tenant(&self) -> TenantId;
     fn name(&self) -> String;
+    /// Returns the name by which it is indexed. One that is unique only within something else ends in a slash and that thing's id.
+    fn key(&self) -> String {
+        self.name()
+    }
     /// Returns the id of the thing that a command made or changed, if it is of this kind.
     fn replied(reply: &Reply) -> Option<Self::Id>;
     /// Returns false when the resource is deleted from its owner's view, so that its name is free again.
@@ -96,8 +100,35 @@ macro_rules! owned {
 pub(crate) use owned;
 
 owned!(Network, NetworkId, networks);
-owned!(Image, ImageId, images);
 owned!(Balancer, BalancerId, balancers);
+
+/// A snapshot's name is unique only among those of its VM.
+impl Owned for Image {
+    type Id = ImageId;
+    const NOUN: Noun = Noun::Image;
+
+    fn table(state: &State) -> &Table<ImageId, Self> {
+        state.images()
+    }
+    fn id(&self) -> ImageId {
+        self.id
+    }
+    fn tenant(&self) -> TenantId {
+        self.tenant
+    }
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+    fn key(&self) -> String {
+        self.backup.filter(|of| of.snapshot).map_or_else(|| self.name(), |of| format!("{}/{}", self.name, of.vm))
+    }
+    fn replied(reply: &Reply) -> Option<ImageId> {
+        if let Reply::Image(id) = reply { Some(*id) } else { None }
+    }
+    fn is_there(&self) -> bool {
+        !self.hidden
+    }
+}
 
 /// A floating IP's name is its address.
 impl Owned for FloatingIp {
@@ -122,10 +153,20 @@ impl Owned for FloatingIp {
 }
 
 impl State {
-    /// Finds the tenant's thing of this name.
+    /// Finds the tenant's thing of this name, if only one has it.
     pub fn named<T: Owned>(&self, tenant: TenantId, name: &str) -> Option<&T> {
-        let id = *self.index.names.get(&(T::NOUN, tenant, name.to_owned()))?;
+        let mut ids = self.ids_named(T::NOUN, tenant, name);
+        let id = ids.next().filter(|_| ids.next().is_none())?;
         T::table(self).get(&id.into())
+    }
+
+    /// Iterates over the numbers of the things whose key is this name, alone or before a slash.
+    pub(crate) fn ids_named(&self, noun: Noun, tenant: TenantId, name: &str) -> impl Iterator<Item = u64> + use<'_> {
+        let (names, key) = (&self.index.names, |end: &str| (noun, tenant, format!("{name}{end}")));
+        let exact = names.get(&key("")).filter(|_| !name.contains('/'));
+        // `0` is the character after the slash.
+        let within = exact.is_none().then(|| names.range(key("/")..key("0")));
+        exact.into_iter().chain(within.into_iter().flatten().map(|(_, id)| id)).copied()
     }
 
     /// Iterates over everything of this kind that the tenant has, by name.

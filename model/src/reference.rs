@@ -66,12 +66,28 @@ references! {
     /// A network goes out under a floating IP.
     GatewayNetwork -> Network: Guard::Yields("its floating IP stays, detached");
 
-    /// A machine's disk is made from an image, a backup or a snapshot.
+    /// A machine's disk is made from an image, a backup or a snapshot, except as in `BackupDisk`.
     Disk -> Image: refuses(
         1,
         "{} is made from it: trefoil vm list --image {id}",
         "{} are made from it: trefoil vm list --image {id}",
     );
+    /// A machine's disk is made from a backup or a snapshot of its own tenant, from feature level 2 on.
+    BackupDisk -> Image: Guard::Yields("its bytes stay, hidden, as long as the disk does");
+    /// A machine has an ISO in a CD drive.
+    Cdrom -> Image: refuses(
+        level::EVERYDAY,
+        "{} has it in a CD drive; 'vm cdrom eject' takes it out",
+        "{} have it in a CD drive; 'vm cdrom eject' takes it out",
+    );
+    /// A data disk of a machine that has not run yet is made from an image.
+    DataDiskImage -> Image: refuses(
+        level::EVERYDAY,
+        "{} makes a data disk from it at its first start",
+        "{} make data disks from it at their first start",
+    );
+    /// The cloud makes machines from an image unless another is chosen.
+    DefaultImage -> Image: Guard::Yields("the setting default-image is cleared");
     /// The cloud makes directors from an image.
     DirectorImage -> Image: refuses(1, "{} are made from it", "{} are made from it");
     /// A load balancer creates servers from an image of its tenant.
@@ -116,9 +132,17 @@ references! {
     TemplateFlavor -> Flavor: refuses(1, "{} creates servers with it", "{} create servers with it");
     /// A machine was given a flavor.
     MachineFlavor -> Flavor: Guard::Yields("the machine keeps its size and its price");
+    /// The cloud gives machines a flavor unless another is chosen.
+    DefaultFlavor -> Flavor: Guard::Yields("the setting default-flavor is cleared");
 
     /// A machine directs a load balancer.
     Director -> Vm: refuses(1, "it directs {}", "it directs {}");
+    /// A clone waits for the copy of a machine's disks.
+    CloneSource -> Vm: refuses(
+        level::EVERYDAY,
+        "{} is being cloned from it; wait, or delete the clone",
+        "{} are being cloned from it; wait, or delete the clones",
+    );
     /// A machine serves a load balancer.
     Server -> Vm: Guard::Yields("the load balancer goes on with its other servers");
     /// A floating IP leads to a machine.
@@ -233,7 +257,9 @@ impl State {
     fn taken_by(&self, command: &Command) -> Option<Thing<'_>> {
         match command {
             Command::Network(NetworkCommand::Delete { network }) => self.networks.get(network).map(Thing::Network),
-            Command::Image(ImageCommand::Delete { image }) => self.images.get(image).map(Thing::Image),
+            Command::Image(ImageCommand::Delete { image }) => {
+                self.images.get(image).filter(|it| !it.hidden).map(Thing::Image)
+            }
             Command::SecurityGroup(SecurityGroupCommand::Delete { group }) => {
                 self.security_groups.get(group).map(Thing::Group)
             }

@@ -76,15 +76,23 @@ pub const AUTOSCALE: &str = "autoscale";
 pub const AUTOSCALE_WINDOW: &str = "autoscale-window-millis";
 pub const AUTOSCALE_GRACE: &str = "autoscale-grace-millis";
 pub const DIRECTOR_SILENCE: &str = "director-silence-millis";
+pub const FREE_SIZES: &str = "free-sizes";
+pub const BILL_VCPU: &str = "bill-vcpu-milli";
+pub const BILL_MEMORY: &str = "bill-memory-milli-per-gib";
+pub const IMPORT_PRIVATE_URLS: &str = "import-private-urls";
 
 /// The two settings whose values are names. They are in [`crate::Cluster::hardware`].
 pub const CPU_MODEL: &str = "cpu-model";
 pub const MACHINE_TYPE: &str = "machine-type";
 /// The setting whose value is the name of a pool. It is [`crate::Cluster::storage_pool`].
 pub const STORAGE_POOL: &str = "storage-pool";
+/// The settings whose values are the names of [`crate::Cluster::default_flavor`] and [`crate::Cluster::default_image`].
+pub const DEFAULT_FLAVOR: &str = "default-flavor";
+pub const DEFAULT_IMAGE: &str = "default-image";
 
-/// Settings that a new cloud begins with. Their defaults differ, so that an upgrade changes no tenant's bill.
-pub const OF_A_NEW_CLOUD: &[(&str, u64)] = &[(BILL_DISK, 10)];
+/// Settings that a new cloud begins with. Their defaults differ, so that an upgrade changes no tenant's bill, and nothing that tenants
+/// may order.
+pub const OF_A_NEW_CLOUD: &[(&str, u64)] = &[(BILL_DISK, 10), (FREE_SIZES, 1)];
 
 /// Limits the length of a backup chain. A guest's QEMU keeps every file of the chain open, and searches all of them for a block
 /// that was never written.
@@ -122,6 +130,9 @@ pub const SETTINGS: &[Setting] = &[
     setting(BILL_IMAGE_TIER, 100, 1, 1_000_000, "GiB of an image from which on the lower weight counts"),
     setting(BILL_IMAGE_ABOVE, 500, 0, 1000, "weight above the tier, in thousandths of the weight below it"),
     setting(BILL_VOLUME_SNAPSHOT, 500, 0, 10_000, "weight of a volume's snapshot, in thousandths of the volume's"),
+    // With these two, and 10 for a GiB of disk, a free size costs no less than a new cloud's flavor of that size.
+    setting(BILL_VCPU, 500, 0, 1_000_000, "weight of each vCPU of a machine with a free size, in thousandths"),
+    setting(BILL_MEMORY, 400, 0, 1_000_000, "weight of the memory of a machine with a free size, in thousandths a GiB"),
     setting(INVOICE_MONTHLY, 1, 0, 1, "1: once a seller is set, each tenant gets an invoice when a month ends (UTC)"),
     setting(CREATE_DEADLINE, 10 * MINUTE, 1000, DAY, "how long a creation may take on its node"),
     setting(
@@ -286,6 +297,14 @@ pub const SETTINGS: &[Setting] = &[
         DAY,
         "how long a load balancer's director may be silent before it is rebooted; 0: it never is",
     ),
+    setting(
+        FREE_SIZES,
+        0,
+        0,
+        1,
+        "1: machines may have other vCPUs and memory than a flavor; a new cloud begins with 1",
+    ),
+    setting(IMPORT_PRIVATE_URLS, 0, 0, 1, "1: controllers import images from URLs with private addresses too"),
 ];
 
 /// The first and the last UDP port that a cloud's tunnels may use. IANA assigned the first to VXLAN. The range is small because
@@ -304,6 +323,8 @@ pub const BILLED_BY: &[&str] = &[
     BILL_IMAGE_TIER,
     BILL_IMAGE_ABOVE,
     BILL_VOLUME_SNAPSHOT,
+    BILL_VCPU,
+    BILL_MEMORY,
 ];
 
 /// Returns the feature level from which a setting exists.
@@ -315,6 +336,7 @@ pub fn level(name: &str) -> u32 {
         AUTOSCALE | AUTOSCALE_WINDOW | AUTOSCALE_GRACE | DIRECTOR_SILENCE => level::BALANCING,
         BILL_DISK => level::BILLING,
         BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
+        FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
         _ => 1,
     }
 }

@@ -19,6 +19,7 @@ mod tables;
 mod affinity;
 mod change;
 mod generation;
+mod images;
 mod index;
 mod owned;
 mod queue;
@@ -80,6 +81,8 @@ tables! {
     34 storage_jobs: crate::JobId, crate::StorageJob => storage_jobs;
     /// Fenced Ceph clients, by the host that had them.
     35 fences: (NodeId, crate::ClientAddress), crate::Fence => fences;
+    /// Stored SSH keys, by the digest that stands for their user, and by name.
+    36 ssh_keys: (Digest, String), crate::SshKey;
 }
 
 /// Read access to the state.
@@ -203,9 +206,6 @@ impl State {
     pub fn directed_by(&self, vm: VmId) -> Option<&Balancer> {
         self.balancers_of(vm).find(|row| row.is_directed_by(vm))
     }
-    pub fn vms_of_image(&self, image: ImageId) -> usize {
-        self.index.vms_by_image.get(&image).map_or(0, BTreeSet::len)
-    }
     pub fn addresses_used(&self, network: NetworkId) -> usize {
         self.index.addresses.get(&network).map_or(0, BTreeMap::len)
     }
@@ -253,7 +253,7 @@ fn desired(vm: &Vm) -> impl PartialEq {
         &vm.name,
         &vm.nics,
         &vm.hardware,
-        (vm.disk_limits, vm.growing.is_some()),
+        (vm.disk_limits, vm.growing.is_some(), &vm.devices, &vm.disk_images),
     )
 }
 
@@ -317,32 +317,6 @@ impl State {
             self.leave_vni(&row);
         }
     }
-    pub(crate) fn put_image(&mut self, row: Image) {
-        self.unindex_image(row.id);
-        self.index.add_image(&row);
-        self.images.put(row.id, row);
-    }
-    pub(crate) fn remove_image(&mut self, id: ImageId) {
-        self.unindex_image(id);
-        self.images.remove(&id, &mut self.hash);
-    }
-    fn unindex_image(&mut self, id: ImageId) {
-        let Some(row) = self.images.get(&id) else { return };
-        self.index.remove_rehearsal(row);
-        self.index.remove_name(row);
-        forget(&mut self.index.images_by_digest, row.digest, id);
-        for node in row.replicas.keys() {
-            forget(&mut self.index.images_by_node, *node, id);
-        }
-        self.index.thin_images.remove(&id);
-        if let Some(of) = row.backup {
-            forget(&mut self.index.backups_by_vm, of.vm, id);
-            of.parent.iter().for_each(|parent| forget(&mut self.index.increments, *parent, id));
-        }
-        self.index.note_volume_backup(row, false);
-        self.index.give_back_image_bytes(row.tenant, row.counted_bytes());
-        self.index.settle_usage(row.tenant);
-    }
 
     /// Stores the VM's row. The nodes whose assignment this changes get a new generation.
     pub(crate) fn put_vm(&mut self, vm: Vm) {
@@ -362,13 +336,15 @@ impl State {
         }
         let as_neighbours_know_it = |vm: &Vm| (!vm.ghost).then(|| (vm.name.clone(), vm.groups.clone()));
         let now = as_neighbours_know_it(&vm);
-        let before = self.vms.put(vm.id, vm).and_then(|old| as_neighbours_know_it(&old));
+        let old = self.vms.put(vm.id, vm);
+        let before = old.as_ref().and_then(as_neighbours_know_it);
         if !unchanged {
             self.renumber(&own, &shared, &tunnels);
         }
         if now != before {
             self.wake_members(&shared);
         }
+        old.iter().for_each(|old| self.release_images_and_clone_of(old));
     }
 
     pub(crate) fn remove_vm(&mut self, id: VmId) {
@@ -380,6 +356,7 @@ impl State {
         let before = self.members_of(&own, &shared);
         if let Some(old) = self.vms.remove(&id, &mut self.hash) {
             self.index.remove_vm(&old);
+            self.release_images_and_clone_of(&old);
         }
         let floating_ip = self.index.floating_by_vm.get(&id).and_then(|id| self.floating_ips.get(id)).cloned();
         floating_ip.into_iter().for_each(|row| self.put_floating_ip(FloatingIp { vm: None, ..row }));
@@ -451,6 +428,9 @@ impl State {
     }
     pub(crate) fn drop_join_token(&mut self, token: &Digest) {
         self.join_tokens.remove(token, &mut self.hash);
+    }
+    pub(crate) fn drop_ssh_key(&mut self, key: &(Digest, String)) {
+        self.ssh_keys.remove(key, &mut self.hash);
     }
     pub(crate) fn drop_flavor(&mut self, name: &str) {
         self.flavors.remove(&name.to_owned(), &mut self.hash);

@@ -23,6 +23,7 @@
 //!   switched off and set aside. A guest that the assignment does not mention is left as it is, and the agent asks the quorum
 //!   about it (`strays`).
 //! - A guest with a volume in Ceph starts paused, and runs only once its Ceph clients are in the log (`held`).
+//! - Cards and CDs change in a running guest. A change that fails is reported, and does not fail its VM (`devices`).
 //!
 //! An executor calls all this through its [`Ledger`]. Deliberately not here: the contents of an assignment, and running the
 //! steps.
@@ -37,6 +38,7 @@ use crate::{
     command::{Report, Topic, VmReport},
 };
 
+pub use devices::{DeviceRecord, LET_GO_MILLIS};
 pub use ledger::{Done, Fault, FaultKind, Ledger, Scan, Turn};
 pub use observed::{Failure, Observed, ObservedGuest, ObservedPower, VmRecord};
 pub use pools::LIFT_AFTER_MILLIS;
@@ -48,6 +50,7 @@ pub use unconfirmed::Unconfirmed;
 mod backup;
 mod caps;
 mod conflicts;
+mod devices;
 mod held;
 mod images;
 mod jobs;
@@ -127,6 +130,7 @@ pub fn steps(desired: &Assignment, observed: &Observed) -> Vec<Step> {
             machine(desired, vm, observed, &mut out);
             out.extend(power::limit_disks(desired.generation, vm, observed));
             out.extend(power::report_size(vm, observed));
+            devices::of_machine(vm, observed, first, &mut out);
             moving::departure(desired.generation, vm, observed, &mut out);
             backup::backup(desired.generation, vm, observed, &mut out);
         }
@@ -214,9 +218,9 @@ impl Observed {
         image.digests().all(|digest| self.images.contains_key(&digest))
     }
 
-    /// Returns whether the host has what the VM needs of its image.
+    /// Returns whether the host has the images that the VM needs for a start.
     fn holds_image_of(&self, desired: &DesiredVm) -> bool {
-        !desired.needs_image() || self.holds(&desired.image)
+        desired.images().all(|image| self.holds(image))
     }
 
     fn first_missing(&self, image: &DesiredImage) -> Option<DesiredImage> {
@@ -244,14 +248,14 @@ impl Observed {
 
     /// Returns the failure that keeps a VM from its desired state, if it is worth reporting. It may be the VM's own failure or that
     /// of a dependency.
-    fn failure(&self, desired: &DesiredVm) -> Option<&Failure> {
+    fn failure<'a>(&'a self, desired: &'a DesiredVm) -> Option<&'a Failure> {
         self.failures_of(desired).find(|failure| failure.is_news())
     }
 
-    fn failures_of<'a>(&'a self, desired: &DesiredVm) -> impl Iterator<Item = &'a Failure> {
+    fn failures_of<'a>(&'a self, desired: &'a DesiredVm) -> impl Iterator<Item = &'a Failure> {
         let up = self.guest(desired).is_some_and(|guest| guest.power.is_on());
         let starts = !up && matches!(desired.power, Power::Running | Power::Suspended | Power::Arriving);
-        let missing = self.first_missing(&desired.image).filter(|_| starts && desired.needs_image());
+        let missing = desired.images().filter(move |_| starts).filter_map(|image| self.first_missing(image));
         let image = missing.map(|image| Subject::Image(image.digest));
         let networks = desired.nics.iter().filter(move |nic| starts && self.networks.get(&nic.network) != Some(&true));
         iter::once(Subject::Vm(desired.vm))

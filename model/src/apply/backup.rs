@@ -1,30 +1,17 @@
-//! Backups: requests by owners, reports by hosts, and removal of old ones. Chains of increments are in `chain.rs`.
-//!
-//! The schedule backs a stopped VM up once, and not again before it has run. Old backups are removed only while the VM runs:
-//! an owner who stops a compromised VM keeps the good backups from before.
+//! Backups: requests by owners, and reports by hosts. Chains of increments are in `chain.rs`, schedules and the
+//! removal of old backups in `schedule.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{Applied, EntryContext, check, image::MOST_BYTES};
 use crate::{
-    Backups, Consistency, CopyKind, Extent, Image, ImageFormat, ImageId, NodeId, NodeState, Phase, Rejection,
-    ReplicaState, Reply, Resource, State, Timestamp, Vm, VmId, Wanted,
+    Consistency, CopyKind, Extent, Image, ImageFormat, ImageId, Network, NodeId, NodeState, Owned, Phase, Rejection,
+    ReplicaState, Reply, SpecNic, State, Timestamp, Vm, VmId, VmSpec, Wanted,
     command::{BackupMade, BackupReport, Noun},
+    level,
     noun::BackupOf,
     setting,
 };
-
-/// Shortest backup interval. More frequent backups would only wait for each other.
-const LEAST_EVERY_MILLIS: u64 = 60_000;
-const MOST_EVERY_MILLIS: u64 = 366 * 24 * 3_600_000;
-/// Limits the backups kept of one VM. Backups are not meant as an archive.
-const MOST_KEPT: u64 = 1_000;
-
-pub(super) struct Schedule {
-    pub every_millis: u64,
-    pub keep: u32,
-    pub full_every: u32,
-}
 
 impl State {
     pub(super) fn back_up_vm(&mut self, m: EntryContext, id: VmId, full: bool) -> Applied {
@@ -33,44 +20,6 @@ impl State {
         vm.request = m.request;
         self.put_vm(vm);
         Ok(Reply::Vm(id))
-    }
-
-    pub(super) fn set_vm_backup(&mut self, m: EntryContext, id: VmId, schedule: Schedule) -> Applied {
-        let Schedule { every_millis, keep, full_every } = schedule;
-        if every_millis != 0 {
-            check::lasts("every", every_millis, LEAST_EVERY_MILLIS, MOST_EVERY_MILLIS)?;
-        }
-        check::between("keep", keep.into(), 0, MOST_KEPT)?;
-        check::between("full_every", full_every.into(), 0, setting::MOST_FULL_EVERY)?;
-        let mut vm = self.owned_vm(m, id)?.clone();
-        // A change that leaves the interval as it is does not put off the next backup.
-        let stays = every_millis == vm.backups.every_millis && self.quorum().level >= crate::level::HARDWARE;
-        let due_at =
-            if stays { vm.backups.due_at } else { (every_millis > 0).then(|| m.now.plus_millis(every_millis)) };
-        vm.backups = Backups { every_millis, keep, full_every, due_at, ..vm.backups };
-        self.put_vm(vm);
-        self.drop_superfluous_backups(m, id);
-        Ok(Reply::Vm(id))
-    }
-
-    /// Requests the backup that is due by the VM's schedule. A refused backup is skipped, and the schedule stays unchanged.
-    pub(super) fn back_up_due_vm(&mut self, m: EntryContext, id: VmId) -> Applied {
-        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
-        if vm.backups.due_at.is_none_or(|at| at > m.now) {
-            return Err(Rejection::Stale(format!("no backup of {id} is due")));
-        }
-        let mut vm = vm.clone();
-        vm.backups.due_at = Some(m.now.plus_millis(vm.backups.every_millis));
-        if vm.backups.pending_kind() == Some(CopyKind::Image) {
-            vm.backups.due_at = Some(m.now.plus_millis(LEAST_EVERY_MILLIS));
-        } else if self.is_backed_up(&vm) && !self.backups_of(id).next_back().is_some_and(Image::is_snapshot) {
-            // A snapshot does not replace the backup, because no recovery uses a snapshot.
-            vm.backups.reason.clear();
-        } else if let Err(refusal) = self.request_backup(&mut vm, false, None) {
-            vm.backups.reason = refusal.to_string();
-        }
-        self.put_vm(vm);
-        Ok(Reply::Done)
     }
 
     /// Returns whether nothing was written to the disk since the newest backup.
@@ -95,18 +44,24 @@ impl State {
             let partial = kind == Some(CopyKind::Image) && !vm.disks.list.is_empty();
             *last = if partial { made.size_bytes.max(*last) } else { made.size_bytes };
         }
-        vm.backups.reason = match &report.outcome {
-            Ok(made) => match self.keep_backup(m, &vm, node, made, room) {
-                Ok(()) if kind == Some(CopyKind::Image) => String::new(),
-                Ok(()) => {
-                    vm.backups.current = vm.backups.off_since && made.consistency == Consistency::Off;
-                    String::new()
-                }
-                Err(refusal) => refusal.to_string(),
-            },
-            Err(reason) => reason.clone(),
-        };
+        let made = report.outcome.as_ref().map_err(String::clone);
+        let kept = made
+            .and_then(|made| self.keep_backup(m, &vm, node, made, room).map(|()| made).map_err(|why| why.to_string()));
+        match (kind, kept) {
+            // What becomes of a clone says nothing about its source's backups.
+            (Some(CopyKind::Clone(clone)), kept) => kept.err().iter().for_each(|why| self.fail_clone(clone, &vm, why)),
+            (_, Err(why)) => vm.backups.reason = why,
+            (Some(CopyKind::Image), Ok(_)) => vm.backups.reason.clear(),
+            (_, Ok(made)) => {
+                vm.backups.current = vm.backups.off_since && made.consistency == Consistency::Off;
+                vm.backups.reason.clear();
+            }
+        }
         self.put_vm(vm);
+        if self.nodes.len() == 1 {
+            // No second copy will come to prompt this.
+            self.drop_superfluous_backups(m, report.vm);
+        }
         if let Some(pool) = moves_to {
             self.finish_move(m, report.vm, pool);
         }
@@ -134,6 +89,9 @@ impl State {
                 vm.name
             )));
         }
+        if vm.copies_for().is_some() {
+            return Err(Rejection::Stale(format!("{} is being cloned; it can be backed up afterwards", vm.name)));
+        }
         if vm.backups.pending().is_none() || (full && !vm.backups.full) {
             let room = vm.backups.room();
             let mut asked = vm.clone();
@@ -149,8 +107,10 @@ impl State {
                 Extent::RootDisk => disks.min(self.root_bytes(vm)),
                 Extent::DisksAndMemory => disks.saturating_add(vm.size.memory_bytes),
             };
-            self.has_room_for_backup(vm, bytes, room)?;
-            asked.backups.room_bytes = bytes;
+            // The copy for a clone counts as the clone's disk.
+            let bytes = Some(bytes).filter(|_| asked.copies_for().is_none());
+            bytes.map_or(Ok(()), |bytes| self.has_room_for_backup(vm, bytes, room))?;
+            asked.backups.room_bytes = bytes.unwrap_or(0);
             *vm = asked;
         }
         Ok(())
@@ -163,7 +123,7 @@ impl State {
         if used.saturating_add(asked.max(1)) <= limit {
             return Ok(());
         }
-        let what = match vm.backups.keep {
+        let what = match self.schedule_of(vm).most_kept() {
             0 => "bytes of images".into(),
             keep => format!("bytes of images (to keep {keep} backups needs room for {})", keep + 1),
         };
@@ -182,10 +142,12 @@ impl State {
         check::between("size_bytes", made.size_bytes, 1, MOST_BYTES)?;
         check::between("virtual_bytes", made.virtual_bytes, 1, MOST_BYTES)?;
         check::data_disks(&made.parts.disks)?;
-        self.has_room_for_backup(vm, made.size_bytes, room)?;
+        let (kind, name) = vm.backups.named.clone().unzip();
+        if !matches!(kind, Some(CopyKind::Clone(_))) {
+            self.has_room_for_backup(vm, made.size_bytes, room)?;
+        }
         let parent = made.parent.map(|digest| self.parent_of(vm, digest, made.virtual_bytes)).transpose()?;
         let parent = parent.map(|image| image.id);
-        let (kind, name) = vm.backups.named.clone().unzip();
         if kind.is_some() && parent.is_some() {
             return Err(Rejection::Stale("its host made an increment instead of a full copy".into()));
         }
@@ -197,6 +159,7 @@ impl State {
         let taken_at = Timestamp(m.now.0.saturating_sub(made.age_millis));
         let (consistency, disks_revision) = (made.consistency, vm.disks.revision);
         let of = BackupOf { vm: vm.id, taken_at, consistency, parent, snapshot, disks_revision };
+        let backup = (kind.is_none() || snapshot).then_some(of);
         let image = Image {
             id,
             tenant: vm.tenant,
@@ -208,7 +171,7 @@ impl State {
             digest: made.digest,
             wanted_replicas: u32::try_from(self.setting(setting::IMAGE_REPLICAS)).unwrap_or(1),
             replicas: BTreeMap::from([(node, ReplicaState::Good)]),
-            backup: (kind != Some(CopyKind::Image)).then_some(of),
+            backup,
             rehearsal: None,
             rehearsed: None,
             created_at: m.now,
@@ -216,38 +179,39 @@ impl State {
             sharing: Default::default(),
             parts: made.parts.clone(),
             of_volume: None,
+            spec: (backup.is_some() && self.knows(level::EVERYDAY)).then(|| Box::new(self.spec_of(vm))),
+            hidden: false,
         };
-        if self.named::<Image>(vm.tenant, &image.name).is_some() {
-            return Err(check::exists(Noun::Image, &image.name));
+        if let Some(CopyKind::Clone(clone)) = kind {
+            self.finish_clone(m, clone, vm, image)?;
+        } else {
+            self.may_name_copy(vm, snapshot, &image.name)?;
+            self.meter_image(m.now, &image);
+            self.put_image(image);
         }
-        self.meter_image(m.now, &image);
-        self.put_image(image);
         self.renumber_node(node);
         Ok(())
     }
 
-    /// Removes the backups beyond the number that the VM keeps.
-    pub(super) fn drop_superfluous_backups(&mut self, m: EntryContext, vm: VmId) {
-        for image in self.superfluous_backups(vm) {
-            let nodes: Vec<_> = self.images.get(&image).into_iter().flat_map(Image::keepers).collect();
-            self.stop_meter(m.now, Resource::Image(image));
-            self.remove_image(image);
-            nodes.into_iter().for_each(|node| self.renumber_node(node));
+    /// Describes the VM as a backup remembers it.
+    fn spec_of(&self, vm: &Vm) -> VmSpec {
+        let nic = |nic: &crate::Nic| {
+            Some(SpecNic { network: self.networks.get(&nic.network).map(Network::name)?, ip: nic.ip, rates: nic.rates })
+        };
+        VmSpec {
+            name: vm.name.clone(),
+            flavor: vm.flavor.clone(),
+            size: crate::Capacity { disk_bytes: self.root_bytes(vm), ..vm.size },
+            nics: vm.nics.iter().filter_map(nic).collect(),
+            groups: vm.groups.iter().filter_map(|id| Some(self.security_groups.get(id)?.name.clone())).collect(),
+            node_label: vm.node_label.clone(),
+            recovery: vm.recovery,
         }
     }
 
-    /// Returns the oldest safe backups beyond the number that the VM keeps. Skips backups in use: as the base of a VM, in a
-    /// rehearsal, or as the parent of a backup that stays. The result is empty unless the VM runs or is suspended.
-    fn superfluous_backups(&self, id: VmId) -> BTreeSet<ImageId> {
-        let runs = |vm: &&Vm| matches!(vm.phase, Some(Phase::Running | Phase::Suspended));
-        let Some(vm) = self.vms.get(&id).filter(|vm| vm.backups.keep > 0).filter(runs) else { return BTreeSet::new() };
-        let safe: Vec<ImageId> = self
-            .backups_of(id)
-            .filter(|image| !image.is_snapshot() && self.is_safe(image, vm))
-            .map(|image| image.id)
-            .collect();
-        let beyond = safe.len().saturating_sub(vm.backups.keep as usize);
-        self.dispensable(&safe[..beyond])
+    /// Returns what the VM of a backup was like. A backup from below feature level 2 gives the VM as it is now, if it exists.
+    pub fn spec_for(&self, image: &Image) -> Option<VmSpec> {
+        image.spec.as_deref().cloned().or_else(|| Some(self.spec_of(self.vms.get(&image.backup?.vm)?)))
     }
 
     /// Iterates over the VM's backups, oldest first.
@@ -262,11 +226,14 @@ impl State {
             Some(reverted) if image.id <= reverted.last_image => image.id == reverted.snapshot,
             _ => !image.is_snapshot(),
         };
-        self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm))
+        // That one counts even if it was deleted, as long as the disk stands on it.
+        let hidden = self.images.get(&vm.base()).filter(|it| it.hidden && it.backup.is_some_and(|of| of.vm == vm.id));
+        let newest = self.backups_of(vm.id).rev().find(|image| counts(image) && self.is_safe(image, vm));
+        newest.into_iter().chain(hidden.filter(|image| counts(image) && self.is_safe(image, vm))).max_by_key(|it| it.id)
     }
 
     /// Returns whether a good copy of the backup, and of each parent, is on a host that is neither lost nor the VM's own.
-    fn is_safe(&self, image: &Image, vm: &Vm) -> bool {
+    pub(super) fn is_safe(&self, image: &Image, vm: &Vm) -> bool {
         let own = vm.placement.map(|placement| placement.node);
         let there = |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Lost);
         let elsewhere = |(node, replica): (&NodeId, &ReplicaState)| {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Applied, EntryContext, check, vm};
+use super::{Applied, EntryContext, check, create, vm};
 use crate::{
     Balancer, BalancerCommand, BalancerId, Check, FloatingIp, Forwarding, ImageId, Listener, NetworkId, Noun, Recovery,
     Rejection, Reply, Scaling, Server, State, Status, TenantId, Timestamp, Vm, VmId, setting,
@@ -108,7 +108,7 @@ impl State {
         let after_loss =
             vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: Balancer::PRIORITY };
         let (vm_name, groups) = (format!("lb-{name}"), &[]);
-        let made = vm::Order {
+        let made = create::Order {
             name: &vm_name,
             image,
             flavor,
@@ -171,6 +171,12 @@ impl State {
             let vm = self.owned_vm(m, *vm)?;
             if self.nic_at(&row, vm.id).is_none() {
                 return Err(check::invalid("vm", &vm.name, format!("in the network of load balancer '{}'", row.name)));
+            }
+            if self.nic_at(&row, vm.id).is_some_and(|nic| vm.devices.changes_card(nic.mac)) {
+                return Err(Rejection::Stale(format!(
+                    "{} is getting or losing that card; ask again afterwards",
+                    vm.name
+                )));
             }
             if let Some(other) = self.directed_by(vm.id) {
                 let allowed = format!("a machine that is not the director of load balancer '{}'", other.name);
@@ -243,9 +249,10 @@ impl State {
     }
 
     fn set_director_image(&mut self, image: ImageId) -> Applied {
-        if !self.images.contains(&image) {
+        if self.images.get(&image).is_none_or(|image| image.hidden) {
             return Err(check::missing(Noun::Image, image));
         }
+        self.images.get(&image).map_or(Ok(()), crate::Image::must_be_a_disk)?;
         self.cluster_mut(|cluster| cluster.director_image = Some(image));
         Ok(Reply::Image(image))
     }

@@ -26,7 +26,7 @@ impl State {
     pub(crate) fn next_parent(&self, vm: &Vm) -> Option<&Image> {
         let newest = self.backups_of(vm.id).next_back().filter(|newest| !vm.backups.full && !newest.is_snapshot())?;
         let host = vm.placement?.node;
-        let full_every = match vm.backups.full_every {
+        let full_every = match self.schedule_of(vm).full_every {
             0 => self.setting(setting::BACKUP_FULL_EVERY),
             every => every.into(),
         };
@@ -56,7 +56,7 @@ impl State {
 
     /// Returns why the image may not be deleted, if it is the parent of an increment.
     pub(super) fn stood_upon(&self, image: ImageId) -> Option<String> {
-        self.increments_of(image).next().map(|child| format!("backup {} stands on it", child.name))
+        self.increments_of(image).find(|child| !child.hidden).map(|child| format!("backup {} stands on it", child.name))
     }
 
     /// Selects from `beyond` (oldest first) the backups that nothing else needs. A parent is selected only if all its increments
@@ -67,6 +67,7 @@ impl State {
         for id in beyond.iter().rev() {
             let used = self.vms_of_image(*id) > 0
                 || self.index.storage.from_image.contains_key(id)
+                || self.index.vms_by_medium.contains_key(id)
                 || self.index.rehearsing.contains(id);
             if !used && self.increments_of(*id).all(|child| gone.contains(&child.id)) {
                 gone.insert(*id);

@@ -1,7 +1,8 @@
 //! Validates user input. Each rejection names the field, the value and what is allowed.
 
 use crate::{
-    Capacity, DataDisk, DataDisks, DiskLimit, Hardware, HardwareChoice, Noun, Rejection, VmExtras, cpu::TYPE_PREFIX,
+    BootDevice, Capacity, DataDisk, DataDisks, Devices, DiskLimit, Hardware, HardwareChoice, HardwareKind, Noun,
+    Rejection, Sizing, VmExtras, cpu::TYPE_PREFIX,
 };
 
 /// Limits user data to what cloud-init reads in one go; larger things belong in an image.
@@ -14,6 +15,10 @@ const MOST_EXPECT_CHARS: usize = 200;
 const MOST_REASON_CHARS: usize = 600;
 /// Longest value that an error message repeats.
 const SHOWN: usize = 80;
+/// Limits the keys of a VM, and those that a user stores.
+pub(super) const MOST_SSH_KEYS: u64 = 16;
+const OF_A_KEY: &str =
+    "a public key on one line, as in authorized_keys or a file that ends in .pub: type, key, comment";
 
 /// Checks a parameter's key and value; an empty value is valid.
 pub(crate) fn parameter(key: &str, value: &str) -> Result<(), Rejection> {
@@ -67,7 +72,32 @@ pub(crate) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
     hardware(&extras.hardware)?;
     disk_limit(extras.disk_limit)?;
     between("the number of volumes", extras.storage.volumes.len() as u64, 0, 1000)?;
+    between("the number of CDs", extras.cdroms.len() as u64, 0, Devices::DRIVES as u64)?;
+    between("the number of data disks from images", extras.disk_images.len() as u64, 0, DataDisks::MOST as u64)?;
+    boot_order(&extras.boot_order)?;
     data_disks(&extras.disks)
+}
+
+/// Checks a flavor's name. A whole free size needs none.
+pub(crate) fn flavor(name: &str, sizing: Sizing) -> Result<(), Rejection> {
+    if name.is_empty() && sizing.vcpus.is_some() && sizing.memory_bytes.is_some() {
+        Ok(())
+    } else {
+        label("flavor", name)
+    }
+}
+
+pub(crate) fn boot_order(order: &[BootDevice]) -> Result<(), Rejection> {
+    match (1..order.len()).find(|at| order[..*at].contains(&order[*at])) {
+        Some(at) => Err(invalid("boot_order", format!("{} twice", order[at]), "disk and cdrom, each at most once")),
+        None => Ok(()),
+    }
+}
+
+/// Checks a key that a user stores, and its name.
+pub(crate) fn stored_key(name: &str, key: &str) -> Result<(), Rejection> {
+    dotted("name", name)?;
+    if is_public_key(key) { Ok(()) } else { Err(invalid_secret("key", OF_A_KEY)) }
 }
 
 /// Returns whether libvirt could have this name for a CPU model or a machine type.
@@ -75,11 +105,12 @@ pub(crate) fn is_hardware_name(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
 }
 
-pub(crate) fn hardware(HardwareChoice { cpu_model, machine_type }: &HardwareChoice) -> Result<(), Rejection> {
+pub(crate) fn hardware(HardwareChoice { cpu_model, machine_type, .. }: &HardwareChoice) -> Result<(), Rejection> {
     if !cpu_model.is_empty() && !is_hardware_name(cpu_model) {
         return Err(invalid("cpu_model", cpu_model, "auto, host-passthrough, host-model, or a model such as Westmere"));
     }
-    let is_versioned = is_hardware_name(machine_type) && machine_type.starts_with(TYPE_PREFIX);
+    let is_versioned = is_hardware_name(machine_type)
+        && HardwareKind::ALL.iter().any(|kind| machine_type.starts_with(kind.type_prefix()));
     if !is_versioned && !["", Hardware::AUTO].contains(&machine_type.as_str()) {
         return Err(invalid("machine_type", machine_type, format!("auto, or a type such as {TYPE_PREFIX}7.2")));
     }
@@ -147,7 +178,7 @@ pub(crate) fn pool(name: &str, fsid: &str, ceph_pool: &str) -> Result<(), Reject
 }
 
 /// Returns a host's sentence as it is stored: short, and without control characters.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     text.chars().take(MOST_REASON_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
@@ -228,13 +259,10 @@ pub(super) fn size(size: Capacity, least_memory: u64) -> Result<(), Rejection> {
 /// # Errors
 /// Names the position of the invalid key without repeating it: people give the private key by mistake.
 pub fn ssh_keys(keys: &[String]) -> Result<(), Rejection> {
-    between("ssh_keys", keys.len() as u64, 0, 16)?;
+    between("ssh_keys", keys.len() as u64, 0, MOST_SSH_KEYS)?;
     match keys.iter().position(|key| !is_public_key(key)) {
         None => Ok(()),
-        Some(at) => Err(invalid_secret(
-            format!("ssh_key {} of {}", at + 1, keys.len()),
-            "a public key on one line, as in authorized_keys or a file that ends in .pub: type, key, comment",
-        )),
+        Some(at) => Err(invalid_secret(format!("ssh_key {} of {}", at + 1, keys.len()), OF_A_KEY)),
     }
 }
 

@@ -46,6 +46,7 @@ impl State {
                 vm.must_not_be_protected()?;
                 vm.disks.removed.insert(0, vm.disks.list.remove(at).0);
                 vm.disks.removed.truncate(2 * DataDisks::MOST);
+                vm.disk_images.retain(|(number, _)| *number != old.disks.list[at].0);
                 // The last backups no longer tell how large the next will be.
                 (vm.backups.full_bytes, vm.backups.increment_bytes) = (0, 0);
             }

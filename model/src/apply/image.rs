@@ -1,11 +1,12 @@
-//! Images: records an image whose bytes are already stored on nodes.
+//! Images: records one whose bytes are already stored on nodes, and changes, shares and deletes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Capacity, Digest, Image, ImageFormat, ImageId, ImageNeeds, NodeId, Noun, Rejection, ReplicaState, Reply, RequestId,
-    Resource, Sharing, State, TenantId, Vm, amount::size_text, setting,
+    Boots, Capacity, Digest, Firmware, HardwareKind, Image, ImageFormat, ImageId, ImageNeeds, NeedsChange, NodeId,
+    Noun, Rejection, ReplicaState, Reply, RequestId, Resource, Sharing, State, TenantId, Vm, amount::size_text, level,
+    setting,
 };
 
 pub(super) struct File {
@@ -41,20 +42,99 @@ impl ImageNeeds {
 }
 
 impl Image {
-    /// Refuses a flavor that gives a machine less than the image needs.
+    /// Refuses a flavor that gives a machine less than the image needs. Without a flavor the size itself is refused.
     pub(super) fn must_fit(&self, flavor: &str, size: Capacity) -> Result<(), Rejection> {
         let sizes =
             [("memory", self.needs.memory_bytes, size.memory_bytes), ("disk", self.needs.disk_bytes, size.disk_bytes)];
-        let Some((what, least, _)) = sizes.into_iter().find(|(_, least, has)| has < least) else { return Ok(()) };
-        let allowed = format!("one with at least {} of {what}, which image '{}' needs", size_text(least), self.name);
-        Err(check::invalid("flavor", flavor, allowed))
+        let Some((what, least, has)) = sizes.into_iter().find(|(_, least, has)| has < least) else { return Ok(()) };
+        let (least, name) = (size_text(least), &self.name);
+        Err(match flavor {
+            "" => check::invalid(what, size_text(has), format!("at least {least}, which image '{name}' needs")),
+            _ => check::invalid(
+                "flavor",
+                flavor,
+                format!("one with at least {least} of {what}, which image '{name}' needs"),
+            ),
+        })
+    }
+
+    /// Refuses a disk that is smaller than the image's.
+    pub(super) fn must_go_into(&self, field: &str, bytes: u64) -> Result<(), Rejection> {
+        if self.virtual_bytes <= bytes {
+            return Ok(());
+        }
+        let allowed = format!("at least {}, the disk of image '{}'", size_text(self.virtual_bytes), self.name);
+        Err(check::invalid(field, size_text(bytes), allowed))
+    }
+
+    pub(super) fn must_be_a_disk(&self) -> Result<(), Rejection> {
+        if !self.is_iso() {
+            return Ok(());
+        }
+        let allowed = format!("a disk, not an ISO; 'vm create NAME --cdrom {} --disk 20G' installs from it", self.name);
+        Err(check::invalid("image", &self.name, allowed))
     }
 }
 
 impl State {
     /// Returns the requirements that an image made from the VM's disk has.
     pub fn needs_of(&self, vm: &Vm) -> ImageNeeds {
-        self.images.get(&vm.base()).map(|image| ImageNeeds { warm: false, ..image.needs.clone() }).unwrap_or_default()
+        let of_base = self.images.get(&vm.base()).map(|image| image.needs.clone()).unwrap_or_default();
+        let (firmware, hardware) = (self.firmware_of(vm), vm.hardware.kind);
+        ImageNeeds { warm: false, firmware, hardware, boots: Boots::default(), ..of_base }
+    }
+
+    /// Finds an image that a disk of this tenant may be made from.
+    pub(super) fn disk_image(&self, m: EntryContext, tenant: TenantId, id: ImageId) -> Result<&Image, Rejection> {
+        let image = self.usable_image(m, tenant, id)?;
+        image.must_be_a_disk().map(|()| image)
+    }
+
+    /// Finds an image that may go into a CD drive of this tenant.
+    pub(super) fn iso(&self, m: EntryContext, tenant: TenantId, id: ImageId) -> Result<&Image, Rejection> {
+        let image = self.usable_image(m, tenant, id)?;
+        if image.is_iso() {
+            Ok(image)
+        } else {
+            Err(check::invalid("cdrom", &image.name, "an ISO, not the image of a disk"))
+        }
+    }
+
+    fn usable_image(&self, m: EntryContext, tenant: TenantId, id: ImageId) -> Result<&Image, Rejection> {
+        let is_usable = |image: &&Image| image.is_listed() && (image.is_usable_by(tenant) || m.may_see(image.tenant));
+        self.images.get(&id).filter(is_usable).ok_or_else(|| check::missing(Noun::Image, id))
+    }
+
+    /// Changes what new machines of the image need and get.
+    pub(super) fn set_image(&mut self, m: EntryContext, id: ImageId, change: &NeedsChange) -> Applied {
+        let mut image = self.visible::<Image>(m, id)?.clone();
+        let (former, needs) = (image.needs.firmware(), &mut image.needs);
+        needs.memory_bytes = change.memory_bytes.unwrap_or(needs.memory_bytes);
+        needs.disk_bytes = change.disk_bytes.unwrap_or(needs.disk_bytes);
+        needs.hardware = change.hardware.unwrap_or(needs.hardware);
+        needs.firmware = change.firmware.unwrap_or(needs.firmware());
+        needs.login = change.login.clone().unwrap_or(needs.login.clone());
+        needs.check()?;
+        if (needs.hardware, needs.firmware) == (HardwareKind::Windows, Firmware::Bios) {
+            return Err(check::invalid(
+                "firmware",
+                Firmware::Bios,
+                "uefi for the hardware windows; 'compatible' has both",
+            ));
+        }
+        if needs.firmware != former {
+            // Its machines have had the image's firmware so far, and may not boot with the other.
+            let made = self.index.vms_by_image.get(&id).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
+            for mut vm in made.filter(|vm| vm.base() == id).cloned().collect::<Vec<_>>() {
+                vm.hardware.firmware.get_or_insert(former);
+                self.put_vm(vm);
+            }
+        }
+        let nodes: Vec<NodeId> = image.keepers().collect();
+        self.put_image(image);
+        self.renumber_fetchers(id);
+        nodes.into_iter().for_each(|node| self.renumber_node(node));
+        Ok(Reply::Image(id))
     }
 
     pub(super) fn import_image(
@@ -97,10 +177,12 @@ impl State {
             rehearsal: None,
             rehearsed: None,
             created_at: m.now,
-            needs,
+            needs: ImageNeeds { firmware: needs.firmware(), ..needs },
             sharing: Sharing::default(),
             parts,
             of_volume: None,
+            spec: None,
+            hidden: false,
         };
         self.meter_image(m.now, &image);
         self.put_image(image);
@@ -123,7 +205,7 @@ impl State {
         check::not_an_id::<ImageId>("name", name)?;
         check::between("size_bytes", size_bytes, 1, MOST_BYTES)?;
         let owner = self.visible_tenant(m, tenant)?;
-        if self.named::<Image>(tenant, name).is_some() {
+        if self.images_named(tenant, name).next().is_some() {
             return Err(check::exists(Noun::Image, name));
         }
         let limit = Self::limit(owner.quota.image_bytes);
@@ -165,10 +247,9 @@ impl State {
     }
 
     pub(super) fn delete_image(&mut self, m: EntryContext, id: ImageId) -> Applied {
-        let image = self.images.get(&id).filter(|image| m.may_see(image.tenant));
-        let image = image.ok_or_else(|| check::missing(Noun::Image, id))?;
+        let image = self.visible::<Image>(m, id)?;
         let machines = self.vms_of_image(id);
-        if machines > 0 {
+        if machines > 0 && !self.may_be_hidden(image) {
             let who = if machines == 1 { "a machine is".into() } else { format!("{machines} machines are") };
             let by = format!("{who} made from it: trefoil vm list --image {id}");
             return Err(check::in_use(Noun::Image, &image.name, by));
@@ -197,9 +278,20 @@ impl State {
             self.vms.update(&of.vm, |vm| vm.backups.current = false);
         }
         self.stop_meter(m.now, Resource::Image(id));
-        self.remove_image(id);
+        if self.cluster().default_image == Some(id) {
+            self.cluster_mut(|cluster| cluster.default_image = None);
+        }
+        match self.images.get(&id).filter(|_| self.is_stood_upon(id)) {
+            Some(image) => self.put_image(Image { hidden: true, ..image.clone() }),
+            None => self.remove_image(id),
+        }
         nodes.into_iter().for_each(|node| self.renumber_node(node));
         Ok(Reply::Done)
+    }
+
+    /// Returns whether the image can be deleted although disks of its tenant stand on it (ADR 0101).
+    pub(crate) fn may_be_hidden(&self, image: &Image) -> bool {
+        image.backup.is_some() && self.knows(level::EVERYDAY)
     }
 
     /// Sends the new sources of an image, after its replicas changed, to the hosts that still have to fetch it or one of its
@@ -223,7 +315,13 @@ impl State {
         let rehearsing = rehearsal.map(|placement| placement.node);
         let jobs =
             self.storage_jobs.values().filter(|job| job.placement.is_some() && self.image_of_job(job) == Some(id));
-        keepers.chain(makers).chain(rehearsing).chain(jobs.filter_map(|job| Some(job.placement?.node))).collect()
+        let readers = self.vms_of_medium(id).flat_map(Vm::hosts);
+        keepers
+            .chain(makers)
+            .chain(readers)
+            .chain(rehearsing)
+            .chain(jobs.filter_map(|job| Some(job.placement?.node)))
+            .collect()
     }
 
     pub(super) fn add_replica(&mut self, m: EntryContext, id: ImageId, node: NodeId) -> Applied {

@@ -82,6 +82,7 @@ impl State {
     /// Returns the disk that a flavor includes for a VM of this image; `None` below the feature level that records it.
     pub(super) fn disk_included_in(&self, flavor: &str, image: ImageId) -> Option<u64> {
         match self.flavors.get(flavor).filter(|_| self.quorum().level >= level::BILLING)?.size.disk_bytes {
+            0 if image == ImageId::NONE => Some(MOST_INCLUDED_BY_IMAGE),
             0 => self.images.get(&image).map(|image| image.virtual_bytes.min(MOST_INCLUDED_BY_IMAGE)),
             bytes => Some(bytes),
         }

@@ -74,6 +74,9 @@ impl State {
         if vm.backups.pending().is_some() {
             return refuse(format!("a backup of {} is under way", vm.name));
         }
+        if !vm.devices.pending.is_empty() {
+            return refuse(format!("a change of the cards or CDs of {} is under way", vm.name));
+        }
         match self.nodes.get(&placement.node) {
             Some(node) if node.state == NodeState::Up => Ok(placement),
             _ => refuse(format!("{} is not up", self.node_name(placement.node))),

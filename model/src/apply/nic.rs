@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, TenantId, Vm, VmId,
-    placement::Need,
+    DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, TenantId, Vm,
+    VmId, level, placement::Need,
 };
 
 impl State {
@@ -42,11 +42,11 @@ impl State {
             cluster.last_mac += 1;
             minted_mac(cluster.last_mac)
         });
-        Nic { network: nic.network, mac, ip, rates: nic.rates }
+        Nic { network: nic.network, mac, ip, rates: nic.rates, slot: 0 }
     }
 
     pub(super) fn add_nic(&mut self, m: EntryContext, id: VmId, nic: &NewNic) -> Applied {
-        let mut vm = self.stopped_vm(m, id, "cards")?.clone();
+        let mut vm = self.pluggable_vm(m, id, "cards")?;
         let network = self.visible::<Network>(m, nic.network)?;
         if vm.nics.iter().any(|old| old.network == nic.network) {
             return Err(check::invalid(
@@ -66,12 +66,17 @@ impl State {
                 return Err(Rejection::NoRoom { node: node.name.clone(), reason: failed.reason });
             }
         }
-        vm.nics.push(self.make_nic(nic, ip));
-        self.put_rewired(m, vm, nic.network)
+        let is_free = |slot: &u8| vm.nics.iter().enumerate().all(|(at, nic)| Nic::slot_of(nic.slot, at) != *slot);
+        let slot = (1..Nic::MOST as u8).find(is_free).filter(|slot| usize::from(*slot) != vm.nics.len());
+        let nic = Nic { slot: slot.unwrap_or(0), ..self.make_nic(nic, ip) };
+        vm.nics.push(nic);
+        self.change_devices(m, vm, DeviceChange::AddCard(nic.mac));
+        self.renumber_members(nic.network);
+        Ok(Reply::Vm(id))
     }
 
     pub(super) fn remove_nic(&mut self, m: EntryContext, id: VmId, network: NetworkId) -> Applied {
-        let mut vm = self.stopped_vm(m, id, "cards")?.clone();
+        let mut vm = self.pluggable_vm(m, id, "cards")?;
         let name = &self.visible::<Network>(m, network)?.name;
         // The first card has the default route and the floating IP, and the guest knows it by its MAC address.
         let Some(at @ 1..) = vm.nics.iter().position(|nic| nic.network == network) else {
@@ -84,8 +89,20 @@ impl State {
         if let Some(balancer) = self.balancers_of(id).find(|balancer| balancer.network == network) {
             return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' uses that card", balancer.name)));
         }
-        vm.nics.remove(at);
-        self.put_rewired(m, vm, network)
+        let mac = vm.nics[at].mac;
+        vm.devices.pending.retain(|change| *change != DeviceChange::AddCard(mac));
+        self.change_devices(m, vm, DeviceChange::RemoveCard(mac));
+        Ok(Reply::Vm(id))
+    }
+
+    /// Takes a card out of a VM's row, which frees its address. Returns its network.
+    pub(super) fn drop_card(&self, vm: &mut Vm, mac: Mac) -> Option<NetworkId> {
+        let at = vm.nics.iter().position(|nic| nic.mac == mac)?;
+        // Later cards keep their places on the bus, or the guest would take them for other ones.
+        for (at, nic) in vm.nics.iter_mut().enumerate().skip(at).filter(|_| self.knows(level::EVERYDAY)) {
+            nic.slot = Nic::slot_of(nic.slot, at);
+        }
+        Some(vm.nics.remove(at).network)
     }
 
     /// Returns the VM if it is stopped, so that its devices may change. `devices` names them for the refusal.
@@ -97,15 +114,6 @@ impl State {
             return Err(Rejection::Stale(format!("{name} is {status}; {devices} can be changed while it is stopped")));
         }
         Ok(vm)
-    }
-
-    /// Stores a VM that joined or left the network. The network's other hosts get updated names, tunnels and security group
-    /// members.
-    fn put_rewired(&mut self, m: EntryContext, vm: Vm, network: NetworkId) -> Applied {
-        let id = vm.id;
-        self.put_vm(Vm { request: m.request, ..vm });
-        self.renumber_members(network);
-        Ok(Reply::Vm(id))
     }
 
     pub(super) fn set_rates(

@@ -2,12 +2,12 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Capacity, Digest, DiskLimit, Flavor, JoinRole, JoinToken, Noun, Quota, Rejection, Reply, State, Tenant, TenantId,
-    Timestamp, setting,
+    Capacity, Digest, DiskLimit, Flavor, Image, ImageId, JoinRole, JoinToken, Noun, Quota, Rejection, Reply, State,
+    Tenant, TenantId, Timestamp, setting,
 };
 
-/// Smallest memory size of a flavor. No guest boots with less.
-const LEAST_MEMORY_BYTES: u64 = 16 << 20;
+/// Smallest memory size of a machine. No guest boots with less.
+pub(super) const LEAST_MEMORY_BYTES: u64 = 16 << 20;
 const MOST_TOKEN_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// Highest price: 10^15 nano-units, which is a million units an hour.
 const MOST_PRICE_NANO: u64 = 1_000_000_000_000_000;
@@ -25,7 +25,7 @@ impl State {
             cluster.last_tenant += 1;
             TenantId(cluster.last_tenant)
         });
-        self.put_tenant(Tenant { id, name: name.into(), quota, created_at: m.now });
+        self.put_tenant(Tenant { id, name: name.into(), quota, created_at: m.now, backups: None });
         Ok(Reply::Tenant(id))
     }
 
@@ -85,6 +85,32 @@ impl State {
             return Err(check::in_use(Noun::Flavor, name, balancer));
         }
         self.drop_flavor(name);
+        if self.cluster().default_flavor == name {
+            self.cluster_mut(|cluster| cluster.default_flavor.clear());
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn set_default_flavor(&mut self, name: &str) -> Applied {
+        if !name.is_empty() && self.flavors.get(name).is_none() {
+            return Err(check::missing(Noun::Flavor, name));
+        }
+        self.cluster_mut(|cluster| cluster.default_flavor = name.into());
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn set_default_image(&mut self, m: EntryContext, id: Option<ImageId>) -> Applied {
+        if let Some(image) = id.map(|id| self.visible::<Image>(m, id)).transpose()? {
+            image.must_be_a_disk()?;
+            if image.backup.is_some() || image.of_volume.is_some() {
+                return Err(check::invalid(
+                    "image",
+                    &image.name,
+                    "no backup or snapshot; 'image create' makes an image",
+                ));
+            }
+        }
+        self.cluster_mut(|cluster| cluster.default_image = id);
         Ok(Reply::Done)
     }
 
@@ -108,6 +134,9 @@ impl State {
         }
         if name == setting::BILL_DISK {
             self.record_included_disks();
+        }
+        if [setting::BILL_VCPU, setting::BILL_MEMORY].contains(&name) {
+            self.price_free_sizes();
         }
         if setting::BILLED_BY.contains(&setting.name) {
             self.weigh_anew(m.now);

@@ -28,6 +28,9 @@ impl State {
 
     /// Finds a row. Rows of a tenant that the sender may not see are reported as missing.
     pub(super) fn visible<T: Owned>(&self, m: EntryContext, id: T::Id) -> Result<&T, Rejection> {
-        T::table(self).get(&id).filter(|row| m.may_see(row.tenant())).ok_or_else(|| check::missing(T::NOUN, id))
+        T::table(self)
+            .get(&id)
+            .filter(|row| m.may_see(row.tenant()) && row.is_there())
+            .ok_or_else(|| check::missing(T::NOUN, id))
     }
 }

@@ -44,10 +44,10 @@ impl State {
             let noun = Noun::StoragePool;
             return Err(match other.name == row.name {
                 true => check::exists(noun, &other.name),
-                false => check::exists(
-                    noun,
-                    &format!("{}' with this fsid and the Ceph pool '{}", other.name, other.ceph_pool),
-                ),
+                false => {
+                    let how = format!("with this fsid and the Ceph pool '{}'", other.ceph_pool);
+                    Rejection::ExistsAs { noun, name: other.name, how }
+                }
             });
         }
         check::between("the number of storage pools", self.storage_pools.len() as u64 + 1, 1, MOST_POOLS)?;

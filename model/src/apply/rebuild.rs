@@ -194,7 +194,7 @@ impl State {
         vm.placement = Some(crate::Placement { node, epoch: held.epoch });
         vm.phase = Some(held.phase);
         self.settle_hardware(&mut vm.hardware, node);
-        vm.started_on = None;
+        (vm.started_on, vm.copy_of) = (None, None);
         // Any move that was under way ended on this host.
         vm.migration = None;
         (vm.existed, vm.rebooted) = (true, vm.reboots);

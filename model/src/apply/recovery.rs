@@ -222,6 +222,9 @@ impl State {
                 super::disk::must_have_disks_of(&vm, image)?;
             }
             super::disk::must_hold_disks_of(image, &vm)?;
+        } else if let Some(disk) = vm.disks.iter().next().filter(|_| !vm.lacks_disk()) {
+            let why = format!("a blank disk lacks its data disk '{}'; 'vm remove-disk' gives it up", disk.name);
+            return Err(check::in_use(Noun::Vm, &vm.name, why));
         }
         vm.set_aside = self.set_aside_after_replacing(m, &vm);
         give_disk_up(m, &mut vm, next);
@@ -242,9 +245,8 @@ impl State {
         self.restart_transition(m.now, vm);
     }
 
-    fn fitting_image(&self, m: EntryContext, vm: &Vm, id: ImageId) -> Result<&Image, Rejection> {
-        let image = self.images.get(&id).filter(|image| image.is_usable_by(vm.tenant) || m.may_see(image.tenant));
-        let image = image.filter(|it| it.is_listed()).ok_or_else(|| check::missing(Noun::Image, id))?;
+    pub(super) fn fitting_image(&self, m: EntryContext, vm: &Vm, id: ImageId) -> Result<&Image, Rejection> {
+        let image = self.disk_image(m, vm.tenant, id)?;
         let size = crate::Capacity { disk_bytes: self.root_bytes(vm), ..vm.size };
         image.must_fit(&vm.flavor, size)?;
         if image.virtual_bytes > size.disk_bytes {
@@ -280,5 +282,6 @@ fn give_disk_up(m: EntryContext, vm: &mut Vm, next: Option<&Image>) {
     }
     (vm.restored_from, vm.existed) = (next.map(|image| image.id), false);
     vm.disks.first_added = None;
+    vm.disk_images.retain(|_| next.is_none());
     vm.backups.outdate();
 }

@@ -16,14 +16,14 @@ const LEAST_LIMIT_MILLIS: u64 = 10_000;
 const MOST_LIMIT_MILLIS: u64 = 3_600_000;
 /// Limits a tenant's rehearsals at once, because they are not charged. They count against its quota, as VMs do.
 const MOST_AT_ONCE: u64 = 4;
-/// Size of the guest when the VM of the backup no longer exists.
+/// Size of the guest when the VM of the backup no longer exists, and the backup does not remember it.
 const SIZE_OF_THE_FORGOTTEN: Capacity = Capacity { vcpus: 1, memory_bytes: 1 << 30, disk_bytes: 0 };
 
 impl State {
     pub(super) fn rehearse_backup(&mut self, m: EntryContext, id: ImageId, limit_millis: u64, expect: &str) -> Applied {
         check::lasts("limit", limit_millis, LEAST_LIMIT_MILLIS, MOST_LIMIT_MILLIS)?;
         check::expected(expect)?;
-        let image = self.visible_image(m, id)?;
+        let image = self.visible::<Image>(m, id)?;
         let Some(of) = image.backup else {
             return Err(check::invalid("backup", &image.name, "a backup of a machine"));
         };
@@ -36,10 +36,12 @@ impl State {
             let what = "rehearsals at once".into();
             return Err(Rejection::Quota { tenant: owner.name.clone(), what, limit: MOST_AT_ONCE, used, asked: 1 });
         }
-        let size = self.vms.get(&of.vm).map_or(SIZE_OF_THE_FORGOTTEN, |vm| vm.size);
+        let size = self.vms.get(&of.vm).map(|vm| vm.size).or(image.spec.as_ref().map(|spec| spec.size));
+        let size = size.unwrap_or(SIZE_OF_THE_FORGOTTEN);
         let disk_bytes = image.virtual_bytes + image.parts.disks.iter().map(|disk| disk.bytes).sum::<u64>();
         let size = Capacity { disk_bytes, ..size };
         self.within_quota(owner, 1, size)?;
+        self.kind_must_be_offered(image.needs.hardware)?;
         let rehearsal = Rehearsal {
             size,
             limit_millis,
@@ -55,7 +57,7 @@ impl State {
 
     /// Cancels a rehearsal; its host ends it as soon as it hears of that. The result of an earlier rehearsal stays.
     pub(super) fn end_rehearsal(&mut self, m: EntryContext, id: ImageId) -> Applied {
-        let image = self.visible_image(m, id)?;
+        let image = self.visible::<Image>(m, id)?;
         if image.rehearsal.is_none() {
             return Err(Rejection::Stale(format!("no rehearsal of {} is under way", image.name)));
         }
@@ -68,7 +70,7 @@ impl State {
         let rehearsal = image.rehearsal.as_ref().filter(|rehearsal| self.wants_place(rehearsal));
         let rehearsal = rehearsal.ok_or_else(|| Rejection::Stale(format!("no rehearsal of {id} waits for a node")))?;
         let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
-        self.may_hold(host, Need::room(rehearsal.size), &Planned::default())?;
+        self.may_hold(host, Need::rehearsal(image, rehearsal), &Planned::default())?;
         let before = rehearsal.placement.map(|placement| placement.node);
         let limit = self.setting(setting::CREATE_DEADLINE) + rehearsal.limit_millis;
         let placement = Some(Placement { node, epoch: m.index });
@@ -135,9 +137,5 @@ impl State {
     pub(crate) fn wants_place(&self, rehearsal: &Rehearsal) -> bool {
         let host = rehearsal.placement.and_then(|placement| self.nodes.get(&placement.node));
         host.is_none_or(|host: &Node| host.state == NodeState::Lost)
-    }
-
-    fn visible_image(&self, m: EntryContext, id: ImageId) -> Result<&Image, Rejection> {
-        self.images.get(&id).filter(|image| m.may_see(image.tenant)).ok_or_else(|| check::missing(Noun::Image, id))
     }
 }

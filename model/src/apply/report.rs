@@ -32,6 +32,7 @@ impl State {
                 Report::Job(report) => self.report_job(m, node, report),
                 Report::Volume(report) => self.report_volume(node, report),
                 Report::Lifted(report) => self.remove_fence(node, report.client),
+                Report::Devices(report) => self.report_devices(node, report),
             }
         }
         Ok(Reply::Done)
@@ -102,6 +103,7 @@ impl State {
         }
         if report.phase != Phase::Stopped {
             vm.backups.outdate();
+            vm.disk_images.clear();
         }
         if report.phase == Phase::Stopped {
             // The next start gives the guest its whole size.

@@ -1,22 +1,115 @@
-//! Gives a VM another size. A running one is billed for the new size as far as its host says that the guest has it.
+//! Prices sizes, and gives a VM another size. A running one is billed for the new size as far as its host says that the guest has it.
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Capacity, DiskLimits, Growing, NodeId, Noun, Placement, Rejection, Reply, State, Status, Vm, VmId,
-    amount::size_text, command::SizeReport, level,
+    Capacity, DiskLimit, DiskLimits, Flavor, Growing, ImageId, NodeId, Noun, Placement, Rejection, Reply, Sizing,
+    State, Status, Vm, VmId, amount::size_text, command::SizeReport, level, setting,
 };
 
+/// A size with its price: a flavor's, or a free one.
+pub(super) struct Priced {
+    /// Empty for a free size.
+    pub flavor: String,
+    pub size: Capacity,
+    pub weight_milli: u64,
+    pub included_disk_bytes: Option<u64>,
+    pub disk_limit: DiskLimit,
+}
+
 impl State {
+    /// Returns the price of a flavor for a VM of this image. With other vCPUs or memory it is that of a free size.
+    pub(super) fn priced(&self, name: &str, sizing: Sizing, image: ImageId) -> Result<Priced, Rejection> {
+        let flavor = self.flavors.get(name);
+        let vcpus = sizing.vcpus.or(flavor.map(|it| it.size.vcpus));
+        let memory_bytes = sizing.memory_bytes.or(flavor.map(|it| it.size.memory_bytes));
+        let shape = vcpus.zip(memory_bytes).filter(|_| flavor.is_some() || name.is_empty());
+        let (vcpus, memory_bytes) = shape.ok_or_else(|| check::missing(Noun::Flavor, name))?;
+        let size = Capacity { vcpus, memory_bytes, disk_bytes: flavor.map_or(0, |it| it.size.disk_bytes) };
+        let Some(flavor) = flavor.filter(|it| it.size == size) else {
+            // A free size must not be a way around the flavors' limits.
+            let limiting = flavor.or_else(|| self.flavors.get(&self.cluster().default_flavor));
+            return self.free_size(size, limiting.map(|it| it.disk_limit).unwrap_or_default());
+        };
+        let (weight_milli, disk_limit) = (flavor.weight_milli, flavor.disk_limit);
+        let included_disk_bytes = self.disk_included_in(name, image);
+        Ok(Priced { flavor: name.into(), size, weight_milli, included_disk_bytes, disk_limit })
+    }
+
+    fn free_size(&self, size: Capacity, disk_limit: DiskLimit) -> Result<Priced, Rejection> {
+        if self.setting(setting::FREE_SIZES) == 0 {
+            let value = format!("{} vCPUs with {}", size.vcpus, size_text(size.memory_bytes));
+            let allowed = format!("that of a flavor, until an operator sets {} to 1", setting::FREE_SIZES);
+            return Err(check::invalid("the size", value, allowed));
+        }
+        self.must_be_runnable(size)?;
+        check::size(size, super::operator::LEAST_MEMORY_BYTES)?;
+        let size = Capacity { memory_bytes: size.memory_bytes.next_multiple_of(1 << 20), ..size };
+        let weight_milli = self.free_weight(size);
+        Ok(Priced { flavor: String::new(), size, weight_milli, included_disk_bytes: Some(0), disk_limit })
+    }
+
+    /// Returns the weight of a free size's vCPUs and memory, in thousandths. All its disks are billed beside that.
+    pub fn free_weight(&self, size: Capacity) -> u64 {
+        let memory = (size.memory_bytes >> 20).saturating_mul(self.setting(setting::BILL_MEMORY)).div_ceil(1024);
+        size.vcpus.saturating_mul(self.setting(setting::BILL_VCPU)).saturating_add(memory)
+    }
+
+    /// Returns the flavor and the sizing that give a new VM the size of an earlier one, on today's terms.
+    pub fn sized_like(&self, flavor: &str, size: Capacity) -> (String, Sizing) {
+        let is_alike = |it: &&Flavor| Capacity { disk_bytes: size.disk_bytes, ..it.size } == size;
+        let others = self.flavors.values().filter(|_| self.setting(setting::FREE_SIZES) == 0);
+        let found = self
+            .flavors
+            .get(flavor)
+            .filter(is_alike)
+            .or_else(|| others.filter(is_alike).min_by_key(|it| it.weight_milli));
+        let disk = Sizing { disk_bytes: Some(size.disk_bytes), ..Sizing::default() };
+        match found {
+            Some(flavor) => (flavor.name.clone(), disk),
+            None => (String::new(), Sizing { vcpus: Some(size.vcpus), memory_bytes: Some(size.memory_bytes), ..disk }),
+        }
+    }
+
+    /// Gives VMs with a free size the weight that the settings name now. It looks at every VM, which is acceptable because that
+    /// is rare.
+    pub(super) fn price_free_sizes(&mut self) {
+        let free = self.vms.values().filter(|vm| vm.flavor.is_empty());
+        for (id, weight_milli) in free.map(|vm| (vm.id, self.free_weight(vm.size))).collect::<Vec<_>>() {
+            self.vms.update(&id, |vm| vm.weight_milli = weight_milli);
+        }
+    }
+
     pub(super) fn resize_vm(&mut self, m: EntryContext, id: VmId, flavor: &str) -> Applied {
+        let priced = self.priced(flavor, Sizing::default(), self.owned_vm(m, id)?.image)?;
+        self.resize_to(m, id, priced)
+    }
+
+    pub(super) fn set_vm_size(
+        &mut self,
+        m: EntryContext,
+        id: VmId,
+        vcpus: Option<u64>,
+        memory: Option<u64>,
+    ) -> Applied {
         let vm = self.owned_vm(m, id)?;
-        let flavor = self.flavors.get(&flavor.to_owned()).ok_or_else(|| check::missing(Noun::Flavor, flavor))?;
-        let size = Capacity { disk_bytes: vm.size.disk_bytes, ..flavor.size };
+        let (vcpus, memory_bytes) = (vcpus.unwrap_or(vm.size.vcpus), memory.unwrap_or(vm.size.memory_bytes));
+        let size = Capacity { vcpus, memory_bytes, ..vm.size };
+        if size == vm.size {
+            return Ok(Reply::Vm(id));
+        }
+        let priced = self.free_size(size, vm.disk_limits.flavor)?;
+        self.resize_to(m, id, priced)
+    }
+
+    fn resize_to(&mut self, m: EntryContext, id: VmId, priced: Priced) -> Applied {
+        let vm = self.owned_vm(m, id)?;
+        let Priced { flavor, size, weight_milli, included_disk_bytes, disk_limit } = priced;
+        let size = Capacity { disk_bytes: vm.size.disk_bytes, ..size };
         let whole = Capacity { disk_bytes: self.root_bytes(vm) + vm.disks.bytes(), ..size };
-        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor.name, whole))?;
+        self.images.get(&vm.base()).map_or(Ok(()), |image| image.must_fit(&flavor, whole))?;
         self.must_be_runnable(size)?;
         self.may_resize(m, vm, size)?;
-        let disk_limits = DiskLimits { flavor: flavor.disk_limit, ..vm.disk_limits };
-        let included_disk_bytes = self.disk_included_in(&flavor.name, vm.image);
+        let disk_limits = DiskLimits { flavor: disk_limit, ..vm.disk_limits };
         let before = (vm.status() == Status::Running && self.quorum().level >= level::BILLING).then(|| {
             let has = Capacity { disk_bytes: 0, ..vm.size };
             vm.growing.unwrap_or(Growing {
@@ -25,7 +118,6 @@ impl State {
                 included_disk_bytes: self.included_disk(vm),
             })
         });
-        let (flavor, weight_milli) = (flavor.name.clone(), flavor.weight_milli);
         let mut vm =
             Vm { flavor, size, weight_milli, included_disk_bytes, disk_limits, request: m.request, ..vm.clone() };
         vm.growing = before.and_then(|before| before.at(&vm, before.has));

@@ -1,9 +1,10 @@
-//! Makes named copies of a VM's disk, and reverts a VM to a snapshot. Hosts make the copies as full backups (ADR 0068).
+//! Makes named copies of a VM's disk, and takes a VM back to a snapshot or a backup. Hosts make the copies as full backups
+//! (ADR 0068, 0101).
 
 use super::{Applied, EntryContext, check};
 use crate::{
     CopyKind, DiskSource, Image, ImageId, NodeState, Noun, Rejection, ReplicaState, Reply, Reverted, State, Status, Vm,
-    VmId,
+    VmId, level,
 };
 
 impl State {
@@ -11,9 +12,10 @@ impl State {
         check::dotted("name", name)?;
         check::not_an_id::<ImageId>("name", name)?;
         let mut vm = self.owned_vm(m, id)?.clone();
-        if self.named::<Image>(vm.tenant, name).is_some() {
-            return Err(check::exists(Noun::Image, name));
+        if let CopyKind::Clone(_) = kind {
+            return Err(check::invalid("kind", "clone", "a snapshot or an image"));
         }
+        self.may_name_copy(&vm, kind != CopyKind::Image, name)?;
         if kind == CopyKind::MemorySnapshot && !matches!(vm.status(), Status::Running | Status::Suspended) {
             return Err(Rejection::Stale(format!(
                 "{} is {}; only a running or suspended machine has memory to keep",
@@ -35,10 +37,20 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
+    /// Refuses a name that another image of the tenant has. Snapshots of different VMs may share one.
+    pub(super) fn may_name_copy(&self, vm: &Vm, is_snapshot: bool, name: &str) -> Result<(), Rejection> {
+        let may_share = is_snapshot && self.knows(level::EVERYDAY);
+        let clashes = |other: &Image| !(may_share && other.backup.is_some_and(|of| of.snapshot && of.vm != vm.id));
+        if self.images_named(vm.tenant, name).any(clashes) { Err(check::exists(Noun::Image, name)) } else { Ok(()) }
+    }
+
     pub(super) fn revert_vm(&mut self, m: EntryContext, id: VmId, snapshot: ImageId, discard: bool) -> Applied {
         let (vm, image) = (self.owned_vm(m, id)?, self.visible::<Image>(m, snapshot)?);
-        if !image.backup.is_some_and(|of| of.snapshot && of.vm == id) {
-            return Err(check::invalid("snapshot", &image.name, format!("a snapshot of machine '{}'", vm.name)));
+        let of_it = image.backup.filter(|of| of.vm == id);
+        if !of_it.is_some_and(|of| of.snapshot) {
+            let is_backup = of_it.is_some() && self.knows(level::EVERYDAY);
+            let hint = if is_backup { "; 'backup restore --in-place' goes back to a backup" } else { "" };
+            return Err(check::invalid("snapshot", &image.name, format!("a snapshot of machine '{}'{hint}", vm.name)));
         }
         if self.root_volume(id).is_some() {
             return Err(Rejection::Stale(format!(
@@ -46,31 +58,82 @@ impl State {
                 vm.name
             )));
         }
-        if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
-            return Err(Rejection::Stale(format!("{} is {}; stop it before it is reverted", vm.name, vm.status())));
+        self.go_back(m, id, snapshot, discard)
+    }
+
+    pub(super) fn restore_vm(&mut self, m: EntryContext, id: VmId, backup: ImageId, discard: bool) -> Applied {
+        let (vm, image) = (self.owned_vm(m, id)?, self.visible::<Image>(m, backup)?);
+        if image.backup.is_none_or(|of| of.vm != id) {
+            return Err(check::invalid(
+                "backup",
+                &image.name,
+                format!("a backup or a snapshot of machine '{}'", vm.name),
+            ));
         }
-        if vm.status() != Status::Lost {
-            must_not_be_copied(vm)?;
+        self.go_back(m, id, backup, discard)
+    }
+
+    /// Replaces the VM's disks by those of one of its copies.
+    fn go_back(&mut self, m: EntryContext, id: VmId, copy: ImageId, discard: bool) -> Applied {
+        let (vm, image) = (self.owned_vm(m, id)?, self.visible::<Image>(m, copy)?);
+        let mut obstacles = self.obstacles(vm, image, discard);
+        if self.knows(level::EVERYDAY) {
+            let fits = [
+                self.fitting_image(m, vm, copy).map(drop),
+                super::disk::must_have_disks_of(vm, image),
+                super::disk::must_hold_disks_of(image, vm),
+                self.has_room_to_set_aside(m, vm),
+                self.has_room_for_root_like(m, vm),
+            ];
+            obstacles.extend(fits.into_iter().filter_map(Result::err));
+        } else {
+            obstacles.truncate(1);
         }
-        let is_up = |node| self.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
-        if !image.replicas.iter().any(|(node, replica)| *replica == ReplicaState::Good && is_up(node)) {
-            return Err(Rejection::Stale(format!("no node that is up has a copy of {}", image.name)));
-        }
-        if !discard && !self.is_backed_up(vm) {
-            let why = "no snapshot has its present disk; 'snapshot create' keeps it, --discard-changes gives it up";
-            return Err(check::in_use(Noun::Vm, &vm.name, why.into()));
-        }
-        if let Err(full) = self.has_room_to_set_aside(m, vm) {
-            // More quota would not help if the disks do not fit the snapshot.
-            super::disk::must_have_disks_of(vm, image)?;
-            super::disk::must_hold_disks_of(image, vm)?;
-            return Err(full);
-        }
-        self.replace_disk(m, id, DiskSource::Image(snapshot))?;
-        let reverted = Reverted { snapshot, last_image: ImageId(self.cluster().last_image) };
+        all_at_once(obstacles).map_or(Ok(()), Err)?;
+        self.replace_disk(m, id, DiskSource::Image(copy))?;
+        let reverted = Reverted { snapshot: copy, last_image: ImageId(self.cluster().last_image) };
         self.vms.update(&id, |vm| vm.backups.reverted = Some(reverted));
         Ok(Reply::Vm(id))
     }
+
+    /// Lists what the state of the VM and of the copy have against going back.
+    fn obstacles(&self, vm: &Vm, image: &Image, discard: bool) -> Vec<Rejection> {
+        let (noun, done) = if image.is_snapshot() { ("snapshot", "reverted") } else { ("backup", "restored") };
+        let mut all = Vec::new();
+        if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
+            all.push(Rejection::Stale(format!("{} is {}; stop it before it is {done}", vm.name, vm.status())));
+        }
+        all.extend(must_not_be_copied(vm).err().filter(|_| vm.status() != Status::Lost));
+        let is_up = |node: &crate::NodeId| self.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
+        let is_away = |it: &&Image| !it.replicas.iter().any(|(node, copy)| *copy == ReplicaState::Good && is_up(node));
+        let away = self.chain(image).find(is_away);
+        all.extend(away.map(|link| Rejection::Stale(format!("no node that is up has a copy of {}", link.name))));
+        // A former root volume stays, and a disk that is gone has nothing to lose.
+        let loses_nothing = self.knows(level::EVERYDAY) && (self.has_only_volumes(vm) || vm.lacks_disk());
+        if !discard && !loses_nothing && !self.is_backed_up(vm) {
+            let why =
+                format!("no {noun} has its present disk; '{noun} create' keeps it, --discard-changes gives it up");
+            all.push(check::in_use(Noun::Vm, &vm.name, why));
+        }
+        all
+    }
+}
+
+/// Joins refusals into one that numbers them. It has the code of the first where that is `in-use`, and else `stale`.
+fn all_at_once(mut all: Vec<Rejection>) -> Option<Rejection> {
+    if all.len() < 2 {
+        return all.pop();
+    }
+    let clause = |(number, refusal): (u32, &Rejection)| match refusal {
+        Rejection::InUse { by, .. } => format!("({number}) {by}"),
+        other => format!("({number}) {other}"),
+    };
+    let clauses: Vec<String> = (1..).zip(&all).map(clause).collect();
+    let sentence = format!("{} things are in the way: {}", all.len(), clauses.join("; "));
+    Some(match all.swap_remove(0) {
+        Rejection::InUse { noun, name, .. } => Rejection::InUse { noun, name, by: sentence },
+        _ => Rejection::Stale(sentence),
+    })
 }
 
 pub(super) fn must_not_be_copied(vm: &Vm) -> Result<(), Rejection> {

@@ -36,7 +36,9 @@ impl State {
             C::SignIn { by, token } => self.sign_in(m, by, *token),
             C::RenewToken { name, token } => self.renew_token(m, name, *token),
             C::SignOn { identity, name, role, token } => self.sign_on(m, *identity, name, *role, *token),
-            C::OpenConsole { .. } | C::ExportImage { .. } => Ok(Reply::Done),
+            C::AddSshKey { name, key } => self.add_ssh_key(m, name, key),
+            C::DeleteSshKey { name } => self.delete_ssh_key(m, name),
+            C::OpenConsole { .. } | C::ExportImage { .. } | C::ReadBackupFiles { .. } => Ok(Reply::Done),
         }
     }
 
@@ -71,6 +73,7 @@ impl State {
             return Err(check::in_use(Noun::User, name, "it is the one that asks".into()));
         }
         self.leaves_a_way_in(&User { tokens: Vec::new(), ..user.clone() })?;
+        self.forget_ssh_keys(name);
         self.remove_user(name);
         Ok(Reply::Done)
     }
@@ -203,7 +206,7 @@ impl State {
     }
 
     /// Returns the requesting user. Refuses a read-only token, because it must not create a token that can write.
-    fn asking_with_all_rights(&self, m: EntryContext) -> Result<User, Rejection> {
+    pub(super) fn asking_with_all_rights(&self, m: EntryContext) -> Result<User, Rejection> {
         let unnarrowed = |user: &&User| matches!(m.actor, Actor::User { role, .. } if *role == user.role);
         self.asking(m).filter(unnarrowed).cloned().ok_or_else(|| m.actor.forbidden())
     }
@@ -251,7 +254,7 @@ fn manages(m: EntryContext, other: Role) -> bool {
     }
 }
 
-fn has_room(owner: &str, what: &str, limit: usize, used: usize) -> Result<(), Rejection> {
+pub(super) fn has_room(owner: &str, what: &str, limit: usize, used: usize) -> Result<(), Rejection> {
     if used < limit {
         return Ok(());
     }

@@ -1,42 +1,10 @@
-//! Owners' commands for VMs: create, power, reboot, delete.
+//! Owners' commands for VMs: settings, power, reboot, delete.
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Backups, Balancer, Capacity, DiskLimits, ImageId, NewNic, Nic, NodeState, Noun, Phase, Recovery, Rejection, Reply,
-    SecurityGroupId, State, Status, Tenant, TenantId, Timestamp, Vm, VmExtras, VmId, Wanted, amount::size_text,
-    setting,
+    Balancer, Capacity, NodeState, Noun, Phase, Recovery, Rejection, Reply, State, Status, Tenant, TenantId, Timestamp,
+    Vm, VmId, Wanted, amount::size_text, setting,
 };
-
-pub(super) struct Order<'a> {
-    pub name: &'a str,
-    pub image: ImageId,
-    pub flavor: &'a str,
-    pub nics: &'a [NewNic],
-    pub ssh_keys: &'a [String],
-    pub user_data: &'a str,
-    pub after_loss: AfterLoss,
-    pub groups: &'a [SecurityGroupId],
-    pub password_hash: &'a str,
-    pub anti_affinity_group: &'a str,
-    pub extras: &'a VmExtras,
-}
-
-impl Order<'_> {
-    fn names(&self, count: Option<u32>) -> Result<Vec<String>, Rejection> {
-        let Some(count) = count else { return Ok(vec![self.name.into()]) };
-        let bytes = self.user_data.len() + self.ssh_keys.iter().map(String::len).sum::<usize>();
-        check::between("count", count.into(), 1, MOST_AT_ONCE)?;
-        let most = MOST_BYTES_AT_ONCE / bytes.max(1);
-        if count as usize > most {
-            return Err(check::invalid(
-                "count",
-                count,
-                format!("at most {most} with {bytes} bytes of keys and user data"),
-            ));
-        }
-        Ok((1..=count).map(|number| format!("{}-{number}", self.name)).collect())
-    }
-}
 
 /// The policy for a VM whose host is lost.
 #[derive(Clone, Copy)]
@@ -47,7 +15,7 @@ pub(super) struct AfterLoss {
 }
 
 impl AfterLoss {
-    fn check(self) -> Result<(), Rejection> {
+    pub(super) fn check(self) -> Result<(), Rejection> {
         if self.disposable && !self.recovery.moves() {
             let allowed = "exclusive or available: a disposable machine waits for no host";
             return Err(check::invalid("recovery", self.recovery, allowed));
@@ -58,9 +26,6 @@ impl AfterLoss {
 
 /// Longest time that a guest may be given to shut down.
 const MOST_GRACE_MILLIS: u64 = 60 * 60 * 1000;
-/// Limit the VMs that one entry creates, and the total bytes of their keys and user data. No other entry is applied meanwhile.
-pub(crate) const MOST_AT_ONCE: u64 = 1000;
-const MOST_BYTES_AT_ONCE: usize = 8 << 20;
 
 impl Vm {
     pub(super) fn must_not_be_protected(&self) -> Result<(), Rejection> {
@@ -73,74 +38,6 @@ impl Vm {
 }
 
 impl State {
-    /// Creates VMs of a load balancer. They hold no data, so their disks are local whatever the default pool is.
-    pub(super) fn create_local_vms(
-        &mut self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: Order,
-        count: Option<u32>,
-    ) -> Applied {
-        let mut extras = order.extras.clone();
-        extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
-        self.create_vms(m, tenant, Order { extras: &extras, ..order }, count)
-    }
-
-    /// Creates the VMs, after all checks have passed for all of them. Replies with the first VM.
-    pub(super) fn create_vms(
-        &mut self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: Order,
-        count: Option<u32>,
-    ) -> Applied {
-        let names = order.names(count)?;
-        check::seed(order.ssh_keys, order.user_data)?;
-        check::anti_affinity_group(order.anti_affinity_group)?;
-        order.after_loss.check()?;
-        let owner = self.visible_tenant(m, tenant)?;
-        for name in &names {
-            self.may_name_vm(tenant, name)?;
-        }
-        let (size, weight_milli, extras) = self.check_template(m, tenant, &order)?;
-        let extras = &extras;
-        self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
-        let (root, size) = self.check_storage(m, (tenant, order.name), extras, size, names.len() as u64)?;
-        let addresses = self.addresses_for(tenant, order.nics, names.len())?;
-        let first = VmId(self.cluster().last_vm + 1);
-        for (number, name) in names.iter().enumerate() {
-            let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
-            self.add_vm(m, tenant, Order { name, extras, ..order }, size, weight_milli, nics);
-            self.give_storage(m, VmId(first.0 + number as u64), root, extras);
-        }
-        Ok(Reply::Vm(first))
-    }
-
-    /// Checks that image, flavor, groups and extras go together. Returns a VM's size, weight and extras.
-    pub(super) fn check_template(
-        &self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: &Order,
-    ) -> Result<(Capacity, u64, VmExtras), Rejection> {
-        let image = self.images.get(&order.image).filter(|image| {
-            image.is_usable_by(tenant) || m.may_see(image.tenant) || self.cluster().director_image == Some(image.id)
-        });
-        let image = image.filter(|it| it.is_listed()).ok_or_else(|| check::missing(Noun::Image, order.image))?;
-        let flavor = self.flavors.get(&order.flavor.to_owned());
-        let flavor = flavor.ok_or_else(|| check::missing(Noun::Flavor, order.flavor))?;
-        self.check_groups(tenant, order.groups)?;
-        let size = Capacity { disk_bytes: flavor.size.disk_bytes.max(image.virtual_bytes), ..flavor.size };
-        image.must_fit(&flavor.name, size)?;
-        let extras = VmExtras { disks: [&image.parts.disks[..], &order.extras.disks].concat(), ..order.extras.clone() };
-        check::extras(&extras)?;
-        self.must_be_runnable(size)?;
-        self.must_be_offered(&extras.hardware)?;
-        let size =
-            Capacity { disk_bytes: size.disk_bytes + extras.disks.iter().map(|disk| disk.bytes).sum::<u64>(), ..size };
-        Ok((size, flavor.weight_milli, extras))
-    }
-
     pub(super) fn may_name_vm(&self, tenant: TenantId, name: &str) -> Result<(), Rejection> {
         check::label("name", name)?;
         check::not_an_id::<VmId>("name", name)?;
@@ -148,73 +45,6 @@ impl State {
             self.is_no_balancer(tenant, name)?;
         }
         self.named::<Vm>(tenant, name).map_or(Ok(()), |_| Err(check::exists(Noun::Vm, name)))
-    }
-
-    fn add_vm(
-        &mut self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: Order,
-        size: Capacity,
-        weight_milli: u64,
-        nics: Vec<Nic>,
-    ) {
-        let id = self.cluster_mut(|cluster| {
-            cluster.last_vm += 1;
-            VmId(cluster.last_vm)
-        });
-        let flavor = self.flavors.get(order.flavor).map(|flavor| flavor.disk_limit).unwrap_or_default();
-        self.put_vm(Vm {
-            id,
-            tenant,
-            name: order.name.into(),
-            flavor: order.flavor.into(),
-            image: order.image,
-            size,
-            weight_milli,
-            nics,
-            ssh_keys: order.ssh_keys.to_vec(),
-            user_data: order.user_data.into(),
-            wanted: Wanted::Running,
-            recovery: order.after_loss.recovery,
-            disposable: order.after_loss.disposable,
-            priority: order.after_loss.priority,
-            loss: None,
-            backups: Backups::default(),
-            restored_from: None,
-            stop_grace_millis: 0,
-            reboots: 0,
-            placement: None,
-            migration: None,
-            move_failure: None,
-            phase: None,
-            existed: false,
-            rebooted: 0,
-            reason: "waiting for a node".into(),
-            attempts: 0,
-            tries: 0,
-            retry_at: None,
-            deadline: None,
-            request: m.request,
-            ghost: false,
-            created_at: m.now,
-            changed_at: m.now,
-            groups: order.groups.to_vec(),
-            password_hash: order.password_hash.into(),
-            protected: false,
-            anti_affinity_group: order.anti_affinity_group.into(),
-            disks: order.extras.disks.iter().cloned().collect(),
-            affinity_group: order.extras.affinity_group.clone(),
-            node_label: order.extras.node_label.clone(),
-            seed_revision: 0,
-            hardware: self.new_hardware(&order.extras.hardware, size.vcpus),
-            disk_limits: DiskLimits { flavor, own: order.extras.disk_limit, ..DiskLimits::default() },
-            started_on: None,
-            included_disk_bytes: self.disk_included_in(order.flavor, order.image),
-            growing: None,
-            set_aside: Vec::new(),
-            never_ran: false,
-        });
     }
 
     pub(super) fn set_vm(
@@ -329,6 +159,7 @@ impl State {
             self.may_be_exclusive(&vm)?;
         }
         (vm.recovery, vm.disposable, vm.priority, vm.request) = (recovery, disposable, priority, m.request);
+        self.keep_scheduled(m.now, &mut vm);
         self.put_vm(vm);
         Ok(Reply::Vm(id))
     }
@@ -419,7 +250,7 @@ impl State {
             // A higher number tells the host that this is a new request, made after the guest had stopped or gone to sleep.
             vm.tries += 1;
         }
-        if vm.phase != Some(Phase::Interrupted) {
+        if vm.phase != Some(Phase::Interrupted) && vm.copy_of.is_none() {
             vm.reason.clear();
         }
         vm.retry_at = None;
@@ -440,6 +271,7 @@ impl State {
             return self.put_vm(vm);
         }
         vm.deadline = match vm.status() {
+            Status::Creating if vm.copy_of.is_some() => None,
             Status::Creating => Some(self.setting(setting::CREATE_DEADLINE)),
             // The first start after a revert makes the disks.
             Status::Starting if vm.restored_from.is_some() => Some(self.setting(setting::CREATE_DEADLINE)),

@@ -78,9 +78,7 @@ impl State {
         match source {
             VolumeSource::Empty => Ok((0, None)),
             VolumeSource::Image(id) => {
-                let is_usable =
-                    |image: &&Image| image.is_listed() && (image.is_usable_by(tenant) || m.may_see(image.tenant));
-                let image = self.images.get(&id).filter(is_usable).ok_or_else(|| check::missing(Noun::Image, id))?;
+                let image = self.disk_image(m, tenant, id)?;
                 Ok((image.virtual_bytes.next_multiple_of(MIB), None))
             }
             VolumeSource::Snapshot(id) => {

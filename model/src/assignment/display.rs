@@ -55,7 +55,13 @@ impl fmt::Display for DesiredVm {
         more.iter().filter(|it| !it.is_empty()).try_for_each(|it| write!(f, ", {it}"))?;
         write!(f, ", reboots {}, grace {} ms, from {}", self.reboots, self.stop_grace_millis, self.image)?;
         self.volumes.iter().try_for_each(|volume| write!(f, ", {volume}"))?;
-        self.nics.iter().try_for_each(|nic| write!(f, ", {} in {}", nic.mac, nic.network))
+        if self.hardware.kind != crate::HardwareKind::default() {
+            write!(f, ", hardware {}", self.hardware.kind)?;
+        }
+        self.disk_images.iter().try_for_each(|(disk, image)| write!(f, ", disk {disk} from {image}"))?;
+        self.devices.cdroms.iter().flatten().try_for_each(|image| write!(f, ", CD {image}"))?;
+        let leaves = |nic: &NicRef| if nic.leaving { " (leaving)" } else { "" };
+        self.nics.iter().try_for_each(|nic| write!(f, ", {} in {}{}", nic.mac, nic.network, leaves(nic)))
     }
 }
 
@@ -87,6 +93,9 @@ impl fmt::Display for DesiredRehearsal {
 
 impl fmt::Display for DesiredImage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_blank() {
+            return f.write_str("a blank disk");
+        }
         write!(f, "image {:.8}", self.digest.to_string())?;
         self.parents.iter().try_for_each(|parent| write!(f, " on {:.8}", parent.digest.to_string()))?;
         self.sources.iter().try_for_each(|source| write!(f, " source {source}"))

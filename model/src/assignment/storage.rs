@@ -68,7 +68,8 @@ impl DesiredVm {
 
     /// Returns whether the host needs the bytes of the machine's image. With a root volume it does so only for data disks.
     pub fn needs_image(&self) -> bool {
-        self.root_volume().is_none() || self.disks.filled_from(&self.image.parts).any(|(_, _, filled)| filled)
+        let fills_a_disk = || self.disks.filled_from(&self.image.parts).any(|(_, _, filled)| filled);
+        !self.image.is_blank() && (self.root_volume().is_none() || fills_a_disk())
     }
 }
 

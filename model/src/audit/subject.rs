@@ -1,20 +1,19 @@
-//! The resource that a user's command is about, and which of its fields the audit trail may show.
-//!
-//! The fields are listed explicitly, so that a new field cannot leak a secret into the trail.
+//! The resource that a user's command is about, and the command as people type it.
 
+use super::facts::{
+    Facts, name_of, of_address, of_balancer, of_group, of_image, of_needs, of_network, of_sharing, of_size,
+    of_snapshot, of_vm, of_volume, set,
+};
 use crate::{
-    AttachState, Balancer, BalancerCommand, Capacity, CloudCommand, Command, CopyKind, DiskChange, Flavor,
-    FlavorCommand, FloatingIp, FloatingIpCommand, GatewayCommand, Image, ImageCommand, InvoiceCommand, Network,
-    NetworkCommand, NodeCommand, NodeId, Owned, Reply, SecurityGroup, SecurityGroupCommand, Stage, State, StoragePool,
-    StoragePoolCommand, TenantCommand, TenantId, UserCommand, Vm, VmCommand, Volume, VolumeCommand, VolumeSnapshot,
-    Wanted,
+    BalancerCommand, CloudCommand, Command, CopyKind, DiskChange, Flavor, FlavorCommand, FloatingIpCommand,
+    GatewayCommand, Image, ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, NodeId, Owned, Reply,
+    SecurityGroupCommand, State, StoragePool, StoragePoolCommand, TenantCommand, TenantId, UserCommand, Vm, VmCommand,
+    VolumeCommand, Wanted,
+    apply::check::printable,
     moment::moment_text,
-    quantity::{duration_text, milli_text, nano_text, size_text},
+    quantity::{milli_text, nano_text, size_text},
     setting,
 };
-
-/// Fields and their values. A list has one pair for each item.
-type Facts = Vec<(&'static str, String)>;
 
 #[derive(Default)]
 pub(crate) struct Subject {
@@ -49,7 +48,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::SetPassword { vm }) => ("vm set-password", see.row(vm, of_vm)),
         Of::Vm(V::NotePassword { vm, .. }) => ("vm set-password outcome", see.row(vm, of_vm)),
         Of::Vm(V::ForgetSetAside { vm, .. }) => ("vm delete-set-aside", see.row(vm, of_vm)),
-        Of::Vm(V::Resize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
+        Of::Vm(V::Resize { vm, .. } | V::SetSize { vm, .. }) => ("vm resize", see.row(vm, of_vm)),
         Of::Vm(V::SetRates { vm, .. }) => ("vm rate", see.row(vm, of_vm)),
         Of::Vm(V::SetDiskLimit { vm, .. }) => ("vm disk-limit", see.row(vm, of_vm)),
         Of::Vm(V::SetHardware { vm, .. }) => ("vm hardware", see.row(vm, of_vm)),
@@ -69,12 +68,19 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::SetPower { vm, wanted: Wanted::Suspended, .. }) => ("vm suspend", see.row(vm, of_vm)),
         Of::Vm(V::SetPower { vm, .. }) => ("vm stop", see.row(vm, of_vm)),
         Of::Vm(V::BackUp { vm, .. }) => ("backup create", see.row(vm, of_vm)),
-        Of::Vm(V::SetBackup { vm, .. }) => ("backup schedule", see.row(vm, of_vm)),
+        Of::Vm(V::SetBackup { vm, .. } | V::SetSchedule { vm, .. }) => ("backup schedule", see.row(vm, of_vm)),
         Of::Vm(V::Reboot { vm, .. }) => ("vm reboot", see.row(vm, of_vm)),
         Of::Vm(V::Delete { vm, .. }) => ("vm delete", see.row(vm, of_vm)),
         Of::Vm(V::Migrate { vm, .. }) => ("vm migrate", see.row(vm, of_vm)),
         Of::Vm(V::CancelMigration { vm }) => ("vm migrate --cancel", see.row(vm, of_vm)),
         Of::Vm(V::MoveDisk { vm, .. }) => ("vm move-disk", see.row(vm, of_vm)),
+        Of::Vm(V::SetCdrom { vm, image: Some(_), .. }) => ("vm cdrom insert", see.row(vm, of_vm)),
+        Of::Vm(V::SetCdrom { vm, image: None, .. }) => ("vm cdrom eject", see.row(vm, of_vm)),
+        Of::Vm(V::SetBootOrder { vm, .. }) => ("vm boot-order", see.row(vm, of_vm)),
+        Of::Vm(V::Restore { vm, .. }) => ("backup restore --in-place", see.row(vm, of_vm)),
+        Of::Vm(V::Clone { vm, name, .. }) => {
+            ("vm clone", state.vms().get(vm).map_or_else(|| named(name, None), |it| see.made(it.tenant, name, of_vm)))
+        }
         Of::Volume(M::Create { tenant, name, .. }) => ("volume create", see.made(*tenant, name, of_volume)),
         Of::Volume(M::Attach { volume, .. }) => ("volume attach", see.row(volume, of_volume)),
         Of::Volume(M::Detach { volume, force: false }) => ("volume detach", see.row(volume, of_volume)),
@@ -120,6 +126,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Balancer(B::SetImage { .. }) => ("lb image", see.cloud()),
         Of::Image(I::Import { tenant, name, .. }) => ("image import", see.made(*tenant, name, of_image)),
         Of::Image(I::Delete { image }) => ("image delete", see.row(image, of_image)),
+        Of::Image(I::Set { image, .. }) => ("image set", see.row(image, of_needs)),
         Of::Image(I::Share { image, .. }) => ("image share", see.row(image, of_sharing)),
         Of::Image(I::AbortUpload { tenant, name }) => ("image abort", see.made(*tenant, name, of_image)),
         Of::Image(I::Rehearse { image, .. }) => ("backup rehearse", see.row(image, of_image)),
@@ -128,6 +135,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
             ("tenant create", state.tenant_named(name).map_or_else(|| named(name, None), |row| see.tenant(row.id)))
         }
         Of::Tenant(T::SetQuota { tenant, .. }) => ("tenant set-quota", see.tenant(*tenant)),
+        Of::Tenant(T::SetSchedule { tenant, .. }) => ("backup schedule --all", see.tenant(*tenant)),
         Of::Tenant(T::Delete { tenant }) => ("tenant delete", see.tenant(*tenant)),
         Of::Invoice(O::Close { tenant, .. }) => ("invoice close", see.tenant(*tenant)),
         Of::Invoice(O::Credit { tenant, .. }) => ("invoice credit", see.tenant(*tenant)),
@@ -141,6 +149,13 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::User(U::OpenConsole { vm, graphical: false }) => ("vm console", see.row(vm, of_vm)),
         Of::User(U::OpenConsole { vm, graphical: true }) => ("vm screen", see.row(vm, of_vm)),
         Of::User(U::ExportImage { image }) => ("image export", see.row(image, of_image)),
+        Of::User(U::ReadBackupFiles { image, path }) => {
+            let mut backup = see.row(image, of_image);
+            backup.facts.extend(reply.map(|_| ("path", printable(path))));
+            ("backup files", backup)
+        }
+        Of::User(U::AddSshKey { .. }) => ("ssh-key add", see.user(user)),
+        Of::User(U::DeleteSshKey { .. }) => ("ssh-key delete", see.user(user)),
         Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
         Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
         Of::Node(N::Label { node, .. }) => ("node label", see.node(*node)),
@@ -153,7 +168,9 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
             let known = setting::find_at(name, state.quorum().level);
             ("setting set", named(name, known.map(|_| vec![("value", state.setting(name).to_string())])))
         }
-        Of::Cloud(C::SetHardware { .. }) => ("setting set", see.cloud()),
+        Of::Cloud(C::SetHardware { .. } | C::SetDefaultFlavor { .. } | C::SetDefaultImage { .. }) => {
+            ("setting set", see.cloud())
+        }
         Of::Cloud(C::SetPrice { .. }) => ("price set", see.cloud()),
         Of::Cloud(C::IssueJoinToken { role, .. }) => ("quorum token", named(&role.to_string(), None)),
         Of::Cloud(C::PauseRecovery { paused: true }) => ("recovery pause", see.cloud()),
@@ -192,7 +209,9 @@ struct Sight<'a> {
 
 impl Sight<'_> {
     fn row<T: Owned>(&self, id: &T::Id, facts: fn(&State, &T) -> Facts) -> Subject {
-        let Some(row) = T::table(self.state).get(id) else { return Subject::default() };
+        let Some(row) = T::table(self.state).get(id).filter(|it| it.is_there() || T::NOUN != crate::Noun::Image) else {
+            return Subject::default();
+        };
         Subject { tenant: Some(row.tenant()), id: id.to_string(), ..named(&row.name(), Some(facts(self.state, row))) }
     }
 
@@ -211,6 +230,8 @@ impl Sight<'_> {
             let no_limit = [u64::MAX.to_string(), size_text(u64::MAX)];
             facts.iter_mut().filter(|fact| no_limit.contains(&fact.1)).for_each(|fact| fact.1 = "unlimited".into());
         }
+        let schedule = self.state.tenants().get(&id).and_then(|row| row.backups.as_ref());
+        facts.extend(schedule.map(|schedule| ("backups", schedule.to_string())));
         facts.extend(self.state.invoices_of(id).map(|invoice| ("invoices", invoice.id.to_string())));
         let credits = self.state.credits_of(id).fold(0_u64, |sum, credit| sum.saturating_add(credit.nano));
         facts.extend((credits > 0).then(|| ("credit", nano_text(credits))));
@@ -223,6 +244,7 @@ impl Sight<'_> {
         let mut facts = vec![("role", user.role.to_string())];
         facts.extend(user.expires_at.map(|end| ("expires", moment_text(end.0))));
         facts.extend(user.tokens.iter().map(|token| ("tokens", format!("{} ({})", token.name, token.scope))));
+        facts.extend(self.state.ssh_keys_of(name).map(|key| ("SSH keys", key.name.clone())));
         Subject { tenant: user.role.tenant(), ..named(name, Some(facts)) }
     }
 
@@ -250,6 +272,8 @@ impl Sight<'_> {
         facts.extend(cluster.seller.iter().map(|seller| ("seller", format!("{} ({})", seller.name, seller.currency))));
         let hardware = cluster.hardware.clone();
         facts.extend(set([(setting::CPU_MODEL, hardware.cpu_model), (setting::MACHINE_TYPE, hardware.machine_type)]));
+        facts.extend(set([(setting::DEFAULT_FLAVOR, cluster.default_flavor.clone())]));
+        facts.extend(cluster.default_image.map(|image| (setting::DEFAULT_IMAGE, name_of::<Image>(self.state, &image))));
         let prices = self.state.prices().iter();
         facts.extend(
             prices.map(|(from, nano)| ("prices", format!("{} from {}", nano_text(*nano), moment_text(from.0)))),
@@ -260,143 +284,6 @@ impl Sight<'_> {
 
 fn named(name: &str, facts: Option<Facts>) -> Subject {
     Subject { name: name.into(), facts: facts.unwrap_or_default(), ..Subject::default() }
-}
-
-/// Keeps the facts that have a value.
-fn set<const N: usize>(facts: [(&'static str, String); N]) -> Facts {
-    facts.into_iter().filter(|(_, value)| !value.is_empty()).collect()
-}
-
-fn name_of<T: Owned>(state: &State, id: &T::Id) -> String {
-    T::table(state).get(id).map_or_else(|| id.to_string(), T::name)
-}
-
-fn of_size(size: Capacity) -> Facts {
-    vec![
-        ("vCPUs", size.vcpus.to_string()),
-        ("memory", size_text(size.memory_bytes)),
-        ("disk", size_text(size.disk_bytes)),
-    ]
-}
-
-fn of_vm(state: &State, vm: &Vm) -> Facts {
-    let desired = match vm.wanted {
-        Wanted::Running => "running",
-        Wanted::Suspended => "suspended",
-        Wanted::Stopped => "stopped",
-        Wanted::Deleted => return Facts::new(),
-    };
-    let mut facts = vec![
-        ("desired state", desired.into()),
-        ("flavor", vm.flavor.clone()),
-        ("image", name_of::<Image>(state, &vm.image)),
-        ("recovery", vm.recovery.to_string()),
-        ("name", vm.name.clone()),
-        ("disk", size_text(state.root_bytes(vm))),
-    ];
-    let pool = vm.backups.pending().and(vm.backups.moves_to).unwrap_or(state.root_pool(vm));
-    facts.extend((!pool.is_local()).then(|| ("storage pool", state.pool_name(pool))));
-    facts.extend(state.volumes_of(vm.id).map(|volume| ("volumes", volume.name.clone())));
-    facts.extend(vm.disks.iter().map(|disk| ("data disks", format!("{} {}", disk.name, size_text(disk.bytes)))));
-    facts.extend(vm.nics.iter().map(|nic| ("address", nic.ip.to_string())));
-    let rates = vm.nics.iter().flat_map(|nic| [("rate in", nic.rates.in_mbit), ("rate out", nic.rates.out_mbit)]);
-    facts.extend(rates.filter(|(_, mbit)| *mbit > 0).map(|(way, mbit)| (way, format!("{mbit} Mbit/s"))));
-    facts.extend(vm.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
-    let moves_to = vm.migration.filter(|_| vm.is_moving()).and_then(|to| state.nodes().get(&to.other.node));
-    facts.extend(moves_to.map(|node| ("moves to", node.name.clone())));
-    facts.extend(vm.restored_from.map(|id| ("restored from", name_of::<Image>(state, &id))));
-    facts.extend(
-        vm.set_aside
-            .iter()
-            .map(|it| ("set aside", format!("{} since {}", size_text(it.bytes), moment_text(it.since.0)))),
-    );
-    facts.extend(vm.protected.then(|| ("protected", true.to_string())));
-    facts.extend(vm.disposable.then(|| ("disposable", true.to_string())));
-    facts.extend((vm.priority > 0).then(|| ("priority", vm.priority.to_string())));
-    facts.extend((vm.backups.every_millis > 0).then(|| ("backup every", duration_text(vm.backups.every_millis))));
-    facts.extend((vm.backups.keep > 0).then(|| ("backups kept", vm.backups.keep.to_string())));
-    facts.extend(set([
-        ("CPU model", vm.hardware.cpu_model.clone()),
-        ("machine type", vm.hardware.machine_type.clone()),
-        ("disk limit", vm.disk_limits.own.to_string()),
-        ("enforced disk limit", vm.disk_limits.enforced.to_string()),
-    ]));
-    facts
-}
-
-fn of_network(state: &State, network: &Network) -> Facts {
-    let address = state.egress_of(network.id).map(|row| ("address", row.ip.to_string()));
-    [("range", network.range.to_string())].into_iter().chain(address).collect()
-}
-
-fn of_address(state: &State, row: &FloatingIp) -> Facts {
-    vec![("machine", row.vm.map(|id| name_of::<Vm>(state, &id)).unwrap_or_default())]
-}
-
-fn of_group(state: &State, group: &SecurityGroup) -> Facts {
-    let rules = group.rules.iter().map(|rule| ("rules", state.rule_text(rule)));
-    rules.chain([("name", group.name.clone())]).collect()
-}
-
-fn of_balancer(state: &State, row: &Balancer) -> Facts {
-    let it = &row.listener;
-    let mut facts = vec![
-        ("forwarding", it.forwarding.word().into()),
-        ("check", it.check.to_string()),
-        ("check interval", duration_text(it.check_interval_millis)),
-        ("check timeout", duration_text(it.check_timeout_millis)),
-        ("rise", it.rise.to_string()),
-        ("fall", it.fall.to_string()),
-        ("min healthy", it.min_healthy.to_string()),
-        ("drain", duration_text(it.drain_millis)),
-    ];
-    facts.extend(it.check_port.map(|port| ("check port", port.to_string())));
-    facts.extend(it.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
-    let staying = row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
-    facts.extend(
-        staying.map(|(id, server)| ("servers", format!("{} (weight {})", name_of::<Vm>(state, id), server.weight))),
-    );
-    facts.extend(row.scaling.iter().map(|by| ("scaling", format!("{} to {} at {}", by.min, by.max, by.target))));
-    if let Some(by) = row.scaling.as_ref().filter(|_| state.quorum().level >= crate::level::BALANCING) {
-        facts.extend([("image", name_of::<Image>(state, &by.image)), ("flavor", by.flavor.clone())]);
-        facts.extend(by.groups.iter().map(|id| ("security groups", name_of::<SecurityGroup>(state, id))));
-    }
-    facts
-}
-
-fn of_image(_: &State, image: &Image) -> Facts {
-    vec![("size", size_text(image.size_bytes)), ("digest", image.digest.to_string())]
-}
-
-/// Returns the image's facts plus the tenants that it is shared with. Only the owner may see these, and an export is recorded in
-/// the exporting tenant's trail.
-fn of_sharing(state: &State, image: &Image) -> Facts {
-    let mut facts = of_image(state, image);
-    facts.extend(image.sharing.tenants.iter().filter_map(|id| Some(("shared with", state.customer(*id)?.clone()))));
-    facts.extend(image.sharing.all.then(|| ("shared with", "all tenants".into())));
-    facts
-}
-
-fn of_volume(state: &State, volume: &Volume) -> Facts {
-    if volume.stage == Stage::Deleting {
-        return vec![("status", volume.stage.to_string())];
-    }
-    let mut facts = vec![("size", size_text(volume.wanted_bytes)), ("storage pool", state.pool_name(volume.pool))];
-    let attachment = volume.attachment.filter(|it| it.state != AttachState::Detaching);
-    facts.extend(attachment.map(|it| ("machine", name_of::<Vm>(state, &it.vm))));
-    facts.extend(volume.claim.map(|claim| ("claimed by", claim.vm.to_string())));
-    let snapshots = state.snapshots_of(volume.id).filter(|it| it.clone.is_none() && it.stage != Stage::Deleting);
-    facts.extend(snapshots.map(|it| ("snapshots", it.name.clone())));
-    facts
-}
-
-fn of_snapshot(state: &State, snapshot: &VolumeSnapshot) -> Facts {
-    let volume = ("volume", name_of::<Volume>(state, &snapshot.volume));
-    if snapshot.stage == Stage::Deleting {
-        vec![("status", snapshot.stage.to_string())]
-    } else {
-        vec![volume, ("size", size_text(snapshot.bytes))]
-    }
 }
 
 fn of_pool(pool: StoragePool) -> Subject {

@@ -77,4 +77,12 @@ pub enum CloudCommand {
     SetHardware {
         choice: crate::HardwareChoice,
     },
+    /// Choose the flavor of new VMs whose owners choose none. An empty name ends that.
+    SetDefaultFlavor {
+        name: String,
+    },
+    /// Choose the image of new VMs whose owners choose none.
+    SetDefaultImage {
+        image: Option<crate::ImageId>,
+    },
 }

@@ -34,7 +34,8 @@ pub enum ImageCommand {
         /// The image's contents besides the root disk. Must be empty for an upload, because hosts trust this field.
         parts: crate::ImageParts,
     },
-    /// Delete an image. Refused while a VM, a rehearsal or an increment needs it.
+    /// Delete an image. Refused while a VM, a rehearsal or an increment needs it. From feature level 2 on, a backup or a snapshot
+    /// that only disks need is hidden until they are gone.
     Delete { image: ImageId },
     /// Boot a backup in isolation, to test it. `expect` is the console text that proves the boot. If it is empty, a reply from the
     /// guest agent or a login prompt counts as proof.
@@ -51,4 +52,6 @@ pub enum ImageCommand {
     Share { image: ImageId, add: Vec<TenantId>, remove: Vec<TenantId>, all: Option<bool> },
     /// Give up the resumable uploads of this name.
     AbortUpload { tenant: TenantId, name: String },
+    /// Change what new machines of the image need and get.
+    Set { image: ImageId, change: crate::NeedsChange },
 }

@@ -48,6 +48,7 @@ nouns! {
     Volume = "volume",
     VolumeSnapshot = "volume-snapshot",
     StoragePool = "storage-pool",
+    SshKey = "ssh-key",
 }
 
 impl Noun {
@@ -59,7 +60,10 @@ impl Noun {
     /// Returns whether users choose the names of this kind, so that a missing name may exist later. The other kinds have ids that
     /// the state allocates, and a missing id stays missing.
     pub(crate) const fn may_come_to_exist(self) -> bool {
-        matches!(self, Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token)
+        matches!(
+            self,
+            Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token | Self::SshKey
+        )
     }
 }
 

@@ -22,6 +22,7 @@ pub enum Report {
     Job(JobReport),
     Volume(VolumeReport),
     Lifted(LiftReport),
+    Devices(DevicesReport),
 }
 
 /// The topic of a report. A newer report replaces an older one of the same topic.
@@ -37,6 +38,7 @@ pub enum Topic {
     Job(JobId),
     Volume(VolumeId, VmId),
     Lifted(ClientAddress),
+    Devices(VmId),
 }
 
 impl Report {
@@ -53,6 +55,7 @@ impl Report {
             Self::Job(report) => Topic::Job(report.job),
             Self::Volume(report) => Topic::Volume(report.volume, report.vm),
             Self::Lifted(report) => Topic::Lifted(report.client),
+            Self::Devices(report) => Topic::Devices(report.vm),
         }
     }
 
@@ -62,6 +65,7 @@ impl Report {
             Self::Vm(_) | Self::Image(_) | Self::Backup(_) | Self::Rehearsal(_) | Self::Move(_) => 1,
             Self::Size(_) => crate::level::BILLING,
             Self::Pool(_) | Self::Job(_) | Self::Volume(_) | Self::Lifted(_) => crate::level::VOLUMES,
+            Self::Devices(_) => crate::level::EVERYDAY,
         }
     }
 
@@ -102,6 +106,12 @@ impl fmt::Display for Report {
             Self::Job(report) => report.fmt(f),
             Self::Volume(report) => report.fmt(f),
             Self::Lifted(report) => write!(f, "the fence of {} is lifted", report.client),
+            Self::Devices(DevicesReport { vm, revision, unchanged: None, .. }) => {
+                write!(f, "{vm} has the devices of {revision}")
+            }
+            Self::Devices(DevicesReport { vm, revision, unchanged: Some(it), .. }) => {
+                write!(f, "{vm} lacks the devices of {revision}: {}", it.reason)
+            }
             Self::Image(report) if report.good => write!(f, "image {} good", report.digest),
             Self::Image(report) => write!(f, "image {} lost", report.digest),
         }
@@ -132,6 +142,26 @@ pub struct SizeReport {
     pub vm: VmId,
     pub epoch: u64,
     pub has: crate::Capacity,
+}
+
+/// The answer to the changes of a guest's cards and CDs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DevicesReport {
+    pub vm: VmId,
+    pub epoch: u64,
+    /// The request that the report answers.
+    pub revision: u64,
+    /// `None` if the guest has the devices that were asked for, or is off and gets them at its next start.
+    pub unchanged: Option<Unchanged>,
+}
+
+/// The devices that a host has given up changing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unchanged {
+    /// Cards that were not plugged in, or not given back.
+    pub cards: Vec<crate::Mac>,
+    pub drives: Vec<u8>,
+    pub reason: String,
 }
 
 /// The cause of a failed start that the host tries again. It changes only the reason that the VM shows.

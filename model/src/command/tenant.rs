@@ -19,6 +19,11 @@ pub enum TenantCommand {
     Delete {
         tenant: TenantId,
     },
+    /// Set or remove the backup schedule of the tenant's VMs that have none of their own.
+    SetSchedule {
+        tenant: TenantId,
+        schedule: Option<crate::Schedule>,
+    },
 }
 
 /// Commands that change users.
@@ -72,6 +77,20 @@ pub enum UserCommand {
     /// Note in the audit trail that the user downloads an image.
     ExportImage {
         image: ImageId,
+    },
+    /// Store a public key of the user who asks.
+    AddSshKey {
+        name: String,
+        key: String,
+    },
+    /// Forget a key of the user who asks. Machines keep it.
+    DeleteSshKey {
+        name: String,
+    },
+    /// Note in the audit trail that the user fetches this file from a backup, or lists files if `path` is empty.
+    ReadBackupFiles {
+        image: ImageId,
+        path: String,
     },
 }
 

@@ -11,7 +11,9 @@ pub enum VmCommand {
     Create {
         tenant: TenantId,
         name: String,
+        /// [`ImageId::NONE`] makes a blank disk.
         image: ImageId,
+        /// May be empty if `extras` gives both vCPUs and memory.
         flavor: String,
         /// One to eight cards, each in another network.
         nics: Vec<NewNic>,
@@ -77,9 +79,9 @@ pub enum VmCommand {
     CopyDisk { vm: VmId, kind: crate::CopyKind, name: String },
     /// Revert the disk of a stopped VM to a snapshot. `discard` allows that even when the current disk has no backup.
     Revert { vm: VmId, snapshot: ImageId, discard: bool },
-    /// Give a stopped VM another network card.
+    /// Give the VM another network card. Below feature level 2 it must be stopped, as for `RemoveNic`.
     AddNic { vm: VmId, nic: NewNic },
-    /// Take the card in this network from a stopped VM.
+    /// Take the card in this network from the VM. A guest that is on has to give it back first.
     RemoveNic { vm: VmId, network: NetworkId },
     /// Add, grow or remove a data disk of a stopped VM.
     ChangeDisk { vm: VmId, name: String, change: crate::DiskChange },
@@ -95,4 +97,16 @@ pub enum VmCommand {
     ForgetSetAside { vm: VmId, epochs: Vec<u64> },
     /// Take the root disk of a stopped VM to another pool, by way of a full backup.
     MoveDisk { vm: VmId, pool: crate::StoragePoolId },
+    /// Put an ISO into the CD drive 0 or 1, or eject it.
+    SetCdrom { vm: VmId, drive: u8, image: Option<ImageId> },
+    /// Set the devices that the firmware tries first, from the next start on.
+    SetBootOrder { vm: VmId, order: Vec<crate::BootDevice> },
+    /// Give the VM a free size, as `Resize` gives it a flavor. `None` leaves a value as it is.
+    SetSize { vm: VmId, vcpus: Option<u64>, memory_bytes: Option<u64> },
+    /// Create a VM with a copy of this one's disks. Without `flavor` it has the same size, and without `nics` the same networks.
+    Clone { vm: VmId, name: String, flavor: Option<String>, nics: Vec<NewNic>, start: bool },
+    /// Give the VM a backup schedule of its own. With `None` it follows its tenant's.
+    SetSchedule { vm: VmId, schedule: Option<crate::Schedule> },
+    /// Take the disks of a stopped VM back to one of its backups or snapshots. `discard` is as in `Revert`.
+    Restore { vm: VmId, backup: ImageId, discard: bool },
 }

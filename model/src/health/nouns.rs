@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use super::{Health, of_balancer, of_floating_ip, of_gateway, of_image, of_network};
-use super::{of_node, of_pool, of_tenant, of_vm, of_volume};
+use super::{of_loaded_node, of_pool, of_tenant, of_vm, of_volume};
 use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StoragePoolId, Telemetry, TenantId, Volume};
 
 /// One thing with its health.
@@ -99,7 +99,7 @@ impl Walk<'_> {
 fn nodes(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let (most, mut last) = (if walk.tenant.is_some() { 0 } else { walk.most }, None);
     for (id, node) in walk.state.nodes().range(walk.rest::<NodeId>()).take(most) {
-        visit(Seen { name: node.name.clone(), health: of_node(walk.state, node) });
+        visit(Seen { name: node.name.clone(), health: of_loaded_node(walk.state, walk.telemetry, node) });
         last = Some(id.0);
     }
     last

@@ -1,10 +1,10 @@
 //! Copies of a VM's disk: backups, snapshots, and new images.
 
-use std::fmt;
+use std::{fmt, net::Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageId, Timestamp, VmId};
+use crate::{Capacity, ImageId, Rates, Recovery, Timestamp, VmId};
 
 /// The VM that a backup is of, and the time at which it was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,12 +49,38 @@ pub enum CopyKind {
     Image,
     /// A snapshot that includes memory, so that the guest resumes without a boot.
     MemorySnapshot,
+    /// The first disks of this other VM. The copy is a hidden image.
+    Clone(VmId),
 }
 
-/// The record that a VM was reverted to a snapshot.
+/// The record that a VM was reverted to a snapshot, or restored in place from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reverted {
     pub snapshot: ImageId,
     /// Id of the cloud's newest image at the time of the revert.
     pub last_image: ImageId,
+}
+
+/// What a backup remembers of its VM, so that a restore need not ask. Hardware and firmware are in the image's needs.
+///
+/// Networks and groups go by name, because they may have been deleted and made again. No key and no user data is kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmSpec {
+    pub name: String,
+    /// Empty for a free size.
+    pub flavor: String,
+    /// The disk is the root disk alone.
+    pub size: Capacity,
+    pub nics: Vec<SpecNic>,
+    pub groups: Vec<String>,
+    pub node_label: String,
+    pub recovery: Recovery,
+}
+
+/// A network card in a [`VmSpec`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpecNic {
+    pub network: String,
+    pub ip: Ipv4Addr,
+    pub rates: Rates,
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Capacity, amount::size_text};
+use crate::{Capacity, Vm, amount::size_text};
 
 /// A VM size on offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,22 @@ pub struct Flavor {
     /// Price weight in thousandths.
     pub weight_milli: u64,
     pub disk_limit: DiskLimit,
+}
+
+/// The parts of a VM's size that its owner chooses instead of the flavor's. Other vCPUs or memory make it a free size (ADR 0100).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sizing {
+    pub vcpus: Option<u64>,
+    pub memory_bytes: Option<u64>,
+    /// The size of the root disk.
+    pub disk_bytes: Option<u64>,
+}
+
+impl Vm {
+    /// Returns the name of the VM's flavor, or `custom` for a free size.
+    pub fn flavor_text(&self) -> &str {
+        if self.flavor.is_empty() { "custom" } else { &self.flavor }
+    }
 }
 
 /// What all disks of a machine together may do in a second. 0 is no limit.

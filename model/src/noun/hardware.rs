@@ -1,10 +1,54 @@
 //! Virtual hardware: what a host can run, what a machine has, and what is wrong with a host.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{HypervisorKind, apply::check::is_hardware_name};
+use crate::{
+    Firmware, HypervisorKind,
+    apply::check::is_hardware_name,
+    cpu::{Q35_PREFIX, TYPE_PREFIX},
+};
+
+/// The devices that a guest sees (ADR 0099).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum HardwareKind {
+    #[default]
+    Virtio,
+    /// SATA disks and e1000e cards, for a guest without virtio drivers.
+    Compatible,
+    /// As `Compatible`, on q35 with UEFI, Secure Boot, a TPM 2.0, Hyper-V's enlightenments and a clock in local time.
+    Windows,
+}
+
+impl HardwareKind {
+    pub const ALL: [Self; 3] = [Self::Virtio, Self::Compatible, Self::Windows];
+
+    /// Returns the beginning of the machine types that have this hardware.
+    pub fn type_prefix(self) -> &'static str {
+        if self == Self::Windows { Q35_PREFIX } else { TYPE_PREFIX }
+    }
+}
+
+/// Prints the word that people type.
+impl fmt::Display for HardwareKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Virtio => "virtio",
+            Self::Compatible => "compatible",
+            Self::Windows => "windows",
+        })
+    }
+}
+
+impl FromStr for HardwareKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|it| it.to_string().eq_ignore_ascii_case(text.trim()));
+        found.ok_or_else(|| format!("hardware is '{text}', but must be virtio, compatible or windows"))
+    }
+}
 
 /// What a host's hypervisor can run. Empty for a host whose agent does not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,9 +59,27 @@ pub struct Offer {
     pub machine_types: Vec<String>,
     /// libvirt's UUID of the host. libvirt refuses a migration between hosts that share one.
     pub uuid: String,
+    /// Whether guests can have a TPM 2.0.
+    pub tpm: bool,
+    /// Whether the host has UEFI firmware with Secure Boot and Microsoft's keys.
+    pub secure_boot: bool,
 }
 
 impl Offer {
+    /// Names a part that the host lacks for guests of this kind.
+    pub fn lacks_for(&self, kind: HardwareKind) -> Option<&'static str> {
+        let parts = [
+            (self.has_q35(), "the machine type q35"),
+            (self.secure_boot, "firmware with Secure Boot (package ovmf)"),
+            (self.tpm, "a TPM emulator (package swtpm, and libvirt 9.0 or later)"),
+        ];
+        parts.into_iter().find(|(has, _)| kind == HardwareKind::Windows && !has).map(|(_, part)| part)
+    }
+
+    pub(crate) fn has_q35(&self) -> bool {
+        self.machine_types.iter().any(|own| own.starts_with(Q35_PREFIX))
+    }
+
     pub(crate) fn has_cpu(&self, name: &str) -> bool {
         self.cpu_models.iter().any(|own| own == name)
     }
@@ -27,7 +89,7 @@ impl Offer {
     }
 }
 
-/// A machine's virtual hardware, fixed for its life. The default is the hardware of feature level 1.
+/// A machine's virtual hardware. It changes only while the machine is stopped. The default is the hardware of feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hardware {
     /// A named model, `host-passthrough` or `host-model`. Empty leaves the choice to the host at each start.
@@ -38,6 +100,11 @@ pub struct Hardware {
     pub io_thread: bool,
     /// The queues of each network card. 0 is one.
     pub queues: u32,
+    pub kind: HardwareKind,
+    /// `None`: that of the image which the disk is made from.
+    pub firmware: Option<Firmware>,
+    /// Whether the guest has a tablet and two CD drives.
+    pub peripherals: bool,
 }
 
 impl Hardware {
@@ -56,7 +123,8 @@ impl Hardware {
     /// Returns the hardware for a machine of this size. One vCPU gains nothing from more threads or queues.
     pub(crate) fn new(cpu_model: &str, machine_type: &str, vcpus: u64) -> Self {
         let queues = if vcpus > 1 { vcpus.min(Self::MOST_QUEUES) as u32 } else { 0 };
-        Self { cpu_model: cpu_model.into(), machine_type: machine_type.into(), io_thread: vcpus > 1, queues }
+        let (cpu_model, machine_type) = (cpu_model.into(), machine_type.into());
+        Self { cpu_model, machine_type, io_thread: vcpus > 1, queues, ..Self::default() }
     }
 
     /// Returns the CPU model if it is a named one, which a host must offer.
@@ -76,6 +144,8 @@ impl Hardware {
 pub struct HardwareChoice {
     pub cpu_model: String,
     pub machine_type: String,
+    pub kind: Option<HardwareKind>,
+    pub firmware: Option<Firmware>,
 }
 
 /// Something on a host that needs its operator. It becomes an alert.
@@ -113,11 +183,11 @@ impl Survey {
             |text: &str| text.chars().take(Self::MOST_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
         let problem =
             |it: &HostProblem| HostProblem { check: text(&it.check), what: text(&it.what), remedy: text(&it.remedy) };
-        let Offer { cpu_models, machine_types, uuid } = &self.offer;
+        let Offer { cpu_models, machine_types, uuid, .. } = &self.offer;
         let uuid = if is_hardware_name(uuid) { uuid.clone() } else { String::new() };
         Self {
             hypervisor: self.hypervisor,
-            offer: Offer { cpu_models: names(cpu_models), machine_types: names(machine_types), uuid },
+            offer: Offer { cpu_models: names(cpu_models), machine_types: names(machine_types), uuid, ..self.offer },
             problems: self.problems.iter().take(Self::MOST_PROBLEMS).map(problem).collect(),
         }
     }

@@ -17,11 +17,18 @@ pub struct Nic {
     pub mac: Mac,
     pub ip: Ipv4Addr,
     pub rates: Rates,
+    /// The card's place on the guest's bus. 0 means its place in the VM's list of cards.
+    pub slot: u8,
 }
 
 impl Nic {
     /// Limits the cards of one VM.
     pub const MOST: usize = 8;
+
+    /// Returns the place on the bus of a card with this stored `slot`, at this place in its list.
+    pub(crate) fn slot_of(slot: u8, at: usize) -> u8 {
+        if slot == 0 { at as u8 } else { slot }
+    }
 }
 
 /// A network card that a new VM should get.

@@ -89,6 +89,15 @@ impl User {
     }
 }
 
+/// A public key that a user has stored. New machines of that user get it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SshKey {
+    pub name: String,
+    /// A line of `authorized_keys`.
+    pub key: String,
+    pub created_at: Timestamp,
+}
+
 /// A secret by which a user is known. The state keeps only its digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {

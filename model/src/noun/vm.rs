@@ -10,8 +10,9 @@ use crate::{
 };
 
 /// The state that a VM's owner wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Wanted {
+    #[default]
     Running,
     Suspended,
     Stopped,
@@ -64,12 +65,14 @@ pub enum DiskSource {
 }
 
 /// A virtual machine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vm {
     pub id: VmId,
     pub tenant: TenantId,
     pub name: String,
+    /// Empty for a free size.
     pub flavor: String,
+    /// [`ImageId::NONE`] if the disk began blank.
     pub image: ImageId,
     /// Copied from the flavor at creation: a later change of the flavor does not change the machine. The data disks count
     /// too, and volumes do not: with a root volume, the disk is that of the data disks alone.
@@ -147,6 +150,13 @@ pub struct Vm {
     pub set_aside: Vec<crate::FormerDisk>,
     /// True if the VM has been stopped ever since its disk was chosen. Its host makes that disk only at the first start.
     pub never_ran: bool,
+    pub devices: crate::Devices,
+    /// The images that data disks are made from, by the disks' numbers, until the VM has run.
+    pub disk_images: Vec<(u64, ImageId)>,
+    /// The VM whose disks are being copied for this clone. It gets no host meanwhile.
+    pub copy_of: Option<VmId>,
+    /// A root volume is to outlive the VM. Set only while the root disk is local, after a move from a pool.
+    pub keeps_root: bool,
 }
 
 /// The rarer options of a new VM, as in [`Vm`].
@@ -159,6 +169,14 @@ pub struct VmExtras {
     pub hardware: crate::HardwareChoice,
     pub disk_limit: crate::DiskLimit,
     pub storage: crate::VmStorage,
+    /// Gives the VM a tablet and two CD drives. `cdroms` implies it.
+    pub peripherals: bool,
+    /// The ISOs in the first and the second CD drive.
+    pub cdroms: Vec<ImageId>,
+    pub boot_order: Vec<crate::BootDevice>,
+    pub size: crate::Sizing,
+    /// Disks of `disks`, by name, that begin as a copy of an image.
+    pub disk_images: Vec<(String, ImageId)>,
 }
 
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.
@@ -239,6 +257,11 @@ pub struct Backups {
     pub reverted: Option<crate::Reverted>,
     /// The pool that the root disk goes to when the backup under way is made (ADR 0096).
     pub moves_to: Option<crate::StoragePoolId>,
+    /// The time of day of scheduled backups, instead of an interval.
+    pub at: Option<Box<crate::TimeOfDay>>,
+    pub retention: crate::Retention,
+    /// The tenant's schedule does not apply, even while the VM has none of its own.
+    pub exempt: bool,
 }
 
 impl Backups {
@@ -257,7 +280,7 @@ impl Backups {
         match self.pending_kind() {
             Some(crate::CopyKind::Image) => crate::Extent::RootDisk,
             Some(crate::CopyKind::MemorySnapshot) => crate::Extent::DisksAndMemory,
-            Some(crate::CopyKind::Snapshot) | None => crate::Extent::Disks,
+            Some(crate::CopyKind::Snapshot | crate::CopyKind::Clone(_)) | None => crate::Extent::Disks,
         }
     }
 
@@ -345,6 +368,7 @@ impl Vm {
             (Wanted::Deleted, _) => Status::Deleting,
             (_, Some(Phase::Failed)) => Status::Failed,
             (_, Some(Phase::Lost)) => Status::Lost,
+            _ if self.copy_of.is_some() => Status::Creating,
             (Wanted::Stopped, _) if self.placement.is_none() => Status::Stopped,
             _ if self.placement.is_none() => Status::Pending,
             _ if self.is_moving() => Status::Migrating,
@@ -370,6 +394,7 @@ impl Vm {
             && matches!(self.wanted, Wanted::Running | Wanted::Suspended)
             && self.phase != Some(Phase::Failed)
             && self.retry_at.is_none()
+            && self.copy_of.is_none()
     }
 
     pub fn is_moving(&self) -> bool {
@@ -390,6 +415,19 @@ impl Vm {
     /// Returns the image that the VM's disk is made from.
     pub fn base(&self) -> ImageId {
         self.restored_from.unwrap_or(self.image)
+    }
+
+    /// Returns the clone that the VM's disks are being copied for.
+    pub fn copies_for(&self) -> Option<VmId> {
+        match self.backups.pending_kind() {
+            Some(crate::CopyKind::Clone(clone)) if self.wanted != Wanted::Deleted => Some(clone),
+            _ => None,
+        }
+    }
+
+    /// Iterates over the images that the VM's host reads beside the base: ISOs, and those that data disks are made from.
+    pub(crate) fn media(&self) -> impl Iterator<Item = ImageId> {
+        self.devices.cdroms.into_iter().flatten().chain(self.disk_images.iter().map(|(_, image)| *image))
     }
 
     /// Iterates over the times at which a planner should look at the VM again.

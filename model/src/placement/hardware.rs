@@ -1,7 +1,9 @@
 //! The checks of virtual hardware, and of what else makes a migration fail whatever room the destination has (ADR 0081).
 
-use super::{Check, Failed, Need, Planned};
-use crate::{Hardware, Node, NodeId, Offer, Phase, State, Timestamp, Vm, cpu::Ranked, setting};
+use super::{Check, Failed, Need, Planned, Question};
+use crate::{
+    Hardware, HardwareKind, Image, Node, NodeId, Offer, Phase, Rehearsal, State, Timestamp, Vm, cpu::Ranked, setting,
+};
 
 /// What a host must offer to a VM.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,6 +12,14 @@ pub(crate) struct Wants<'a> {
     machine_type: Option<&'a str>,
     /// The UUID of the host that the VM would leave live.
     source_uuid: Option<&'a str>,
+    kind: HardwareKind,
+}
+
+impl Need<'_> {
+    /// Returns the requirements of a test boot of this backup.
+    pub(crate) fn rehearsal(image: &Image, rehearsal: &Rehearsal) -> Self {
+        Self { hardware: Wants { kind: image.needs.hardware, ..Wants::default() }, ..Self::room(rehearsal.size) }
+    }
 }
 
 /// Signs that a migration would fail. They prove nothing, so an operator who names the destination is not held up by them.
@@ -36,6 +46,24 @@ pub(super) struct Host<'a> {
 const MOVE_IT_OFFLINE: &str = "stop the machine, so that it moves offline";
 
 pub(super) const CHECKS: &[Check] = &[
+    Check {
+        name: "q35",
+        passes: |it| has_for_windows(it, Offer::has_q35),
+        reason: |_| "it does not offer the machine type q35".into(),
+        remedy: |_| "install a QEMU that has it, and restart its agent".into(),
+    },
+    Check {
+        name: "secure-boot",
+        passes: |it| has_for_windows(it, |offer| offer.secure_boot),
+        reason: |_| "it has no firmware with Secure Boot".into(),
+        remedy: |_| "install the package ovmf on it, and restart its agent".into(),
+    },
+    Check {
+        name: "tpm",
+        passes: |it| has_for_windows(it, |offer| offer.tpm),
+        reason: |_| "it has no TPM emulator".into(),
+        remedy: |_| "install the package swtpm and libvirt 9.0 or later on it, and restart its agent".into(),
+    },
     Check {
         name: "cpu-model",
         passes: |it| it.need.hardware.cpu_model.is_none_or(|name| it.host.offer.is_some_and(|has| has.has_cpu(name))),
@@ -85,6 +113,11 @@ pub(super) const CHECKS: &[Check] = &[
     },
 ];
 
+/// Returns whether the host has a part that only the hardware `windows` needs, or the VM has other hardware.
+fn has_for_windows(question: &Question, has: fn(&Offer) -> bool) -> bool {
+    question.need.hardware.kind != HardwareKind::Windows || question.host.offer.is_some_and(has)
+}
+
 /// Returns the offers of a running guest's origin and of the host, if both are known.
 fn compared<'a>(need: Need<'a>, host: Host<'a>) -> Option<(Doubts<'a>, (&'a Ranked, &'a Ranked))> {
     need.doubts.zip(need.doubts?.origin.zip(host.ranked))
@@ -103,7 +136,12 @@ impl State {
     pub(super) fn wants<'a>(&'a self, vm: &'a Vm) -> Wants<'a> {
         let source = live_source(vm).and_then(|node| self.offer_of(node));
         let source_uuid = source.map(|offer| offer.uuid.as_str()).filter(|uuid| !uuid.is_empty());
-        Wants { cpu_model: vm.hardware.named_cpu(), machine_type: vm.hardware.named_type(), source_uuid }
+        Wants {
+            cpu_model: vm.hardware.named_cpu(),
+            machine_type: vm.hardware.named_type(),
+            source_uuid,
+            kind: vm.hardware.kind,
+        }
     }
 
     /// Returns `None` for a VM without a host, which does not move.

@@ -35,7 +35,7 @@ fn place(state: &State, telemetry: &Telemetry, image: &Image, rehearsal: &Rehear
         let own = of.is_some_and(|placement| placement.node == node.id);
         let cpu = telemetry.nodes.get(&node.id).map_or(1000, |heard| heard.status.cpu_permille);
         let rank = (holds, !own, Reverse(cpu), Reverse(state.vm_count_on_node(node.id)), Reverse(node.id));
-        state.may_hold(node, Need::room(rehearsal.size), &Planned::default()).ok().map(|()| rank)
+        state.may_hold(node, Need::rehearsal(image, rehearsal), &Planned::default()).ok().map(|()| rank)
     };
     state.nodes().values().filter_map(rank).max().map(|(.., Reverse(node))| node)
 }

@@ -3,13 +3,13 @@
 //! | what is shared | by |
 //! | --- | --- |
 //! | `NAME.NETWORK.internal`, and the target of a floating IP | machines and load balancers |
-//! | the name of an image | images, copies of disks that are being made, and uploads |
+//! | the name of an image | images, copies of disks that are being made, and uploads; but snapshots of different machines do not clash |
 //! | an outside address | floating IPs and provider networks |
 
 use super::sees;
 use crate::{
-    Actor, Balancer, BalancerCommand, Command, HostBridge, ImageCommand, NetworkCommand, Noun, Outside, Rejection,
-    State, TenantId, Vm, VmCommand, VmId, apply::MOST_AT_ONCE,
+    Actor, Balancer, BalancerCommand, Command, CopyKind, HostBridge, ImageCommand, NetworkCommand, Noun, Outside,
+    Rejection, State, TenantId, Vm, VmCommand, VmId, apply::MOST_AT_ONCE, level,
 };
 
 impl State {
@@ -34,15 +34,17 @@ impl State {
             Command::Balancer(BalancerCommand::Create { tenant, name, pair, .. }) if sees(actor, *tenant) => {
                 self.may_name_balancer(*tenant, name, *pair)
             }
-            Command::Vm(VmCommand::CopyDisk { vm, name, .. }) => seen(vm).map_or(Ok(()), |vm| {
-                self.is_not_being_copied(vm.tenant, name, Some(vm.id))?;
+            Command::Vm(VmCommand::CopyDisk { vm, name, kind }) => seen(vm).map_or(Ok(()), |vm| {
+                let may_share =
+                    |other: CopyKind| ![*kind, other].contains(&CopyKind::Image) && self.knows(level::EVERYDAY);
+                self.is_not_being_copied(vm.tenant, name, |of, other| of != vm.id && !may_share(other))?;
                 self.is_not_being_uploaded(vm.tenant, name)
             }),
             // Only a new upload is checked: one that is under way renews its reservation.
             Command::Image(ImageCommand::ReserveUpload { tenant, name, request, .. })
                 if sees(actor, *tenant) && !self.uploads.contains(request) =>
             {
-                self.is_not_being_copied(*tenant, name, None)
+                self.is_not_being_copied(*tenant, name, |_, _| true)
             }
             Command::Network(NetworkCommand::Create { outside: Outside::Bridge(bridge), .. }) => {
                 self.holds_no_floating_ip(bridge)
@@ -73,10 +75,15 @@ impl State {
     }
 
     /// Refuses the name of a copy that is being made. Of two with one name, the slower would fail at its very end.
-    fn is_not_being_copied(&self, tenant: TenantId, name: &str, but_of: Option<VmId>) -> Result<(), Rejection> {
+    fn is_not_being_copied(
+        &self,
+        tenant: TenantId,
+        name: &str,
+        clashes: impl Fn(VmId, CopyKind) -> bool,
+    ) -> Result<(), Rejection> {
         let makes_it = |vm: &&Vm| {
             let named = vm.backups.pending().and(vm.backups.named.as_ref());
-            Some(vm.id) != but_of && named.is_some_and(|(_, pending)| pending == name)
+            vm.copies_for().is_none() && named.is_some_and(|(kind, pending)| pending == name && clashes(vm.id, *kind))
         };
         let by = self.vms_of_tenant(tenant).find(makes_it);
         by.map_or(Ok(()), |vm| is_coming(name, format!("it is being made of machine '{}'", vm.name)))

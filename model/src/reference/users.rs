@@ -21,10 +21,20 @@ impl State {
                 told(actor, held.filter_map(|(_, vm)| self.vms.get(vm)))
             }
             (R::GatewayNetwork, T::Network(it)) => told(actor, self.egress_of(it.id)),
-            (R::Disk, T::Image(it)) => {
-                let made = self.index.vms_by_image.get(&it.id).into_iter().flatten();
-                told(actor, made.filter_map(|vm| self.vms.get(vm)))
+            (R::Disk | R::BackupDisk, T::Image(it)) => {
+                let made = self.index.vms_by_image.get(&it.id).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
+                let yields = move |vm: &Vm| self.may_be_hidden(it) && vm.tenant == it.tenant;
+                told(actor, made.filter(move |vm| yields(vm) == (reference == R::BackupDisk)))
             }
+            (R::Cdrom, T::Image(it)) if it.is_iso() => told(actor, self.vms_of_medium(it.id)),
+            (R::DataDiskImage, T::Image(it)) if !it.is_iso() => told(actor, self.vms_of_medium(it.id)),
+            (R::DefaultImage, T::Image(it)) => {
+                only(self.cluster().default_image == Some(it.id), "the setting default-image")
+            }
+            (R::DefaultFlavor, T::Flavor(it)) => {
+                only(self.cluster().default_flavor == it.name, "the setting default-flavor")
+            }
+            (R::CloneSource, T::Vm(it)) => told(actor, it.copies_for().and_then(|clone| self.clone_of(it.id, clone))),
             (R::DirectorImage, T::Image(it)) => only(self.cluster().director_image == Some(it.id), "load balancers"),
             (R::TemplateImage, T::Image(it)) => {
                 templates(actor, self.owned::<Balancer>(it.tenant), move |template| template.image == it.id)
@@ -35,7 +45,7 @@ impl State {
             }
             (R::Rehearsal, T::Image(it)) => only(it.rehearsal.is_some(), "a rehearsal"),
             (R::Increment, T::Image(it)) => {
-                Box::new(self.increments_of(it.id).map(|row| format!("backup {}", row.name)))
+                Box::new(self.increments_of(it.id).filter(|row| !row.hidden).map(|row| format!("backup {}", row.name)))
             }
             (R::MachineGroup, T::Group(it)) => {
                 let has_it = move |vm: &&Vm| self.groups_of(vm).any(|group| group.id == it.id);
@@ -106,7 +116,8 @@ impl State {
         let id = tenant.id;
         let named = Noun::ALL.into_iter().rev().flat_map(move |noun| {
             let from = self.index.names.range((noun, id, String::new())..).map(|(key, _)| key);
-            from.take_while(move |key| (key.0, key.1) == (noun, id)).map(move |key| called(noun, &key.2))
+            from.take_while(move |key| (key.0, key.1) == (noun, id))
+                .map(move |key| called(noun, key.2.split('/').next().unwrap_or_default()))
         });
         let parameters = self.parameters.range((id, String::new())..).map(|(key, _)| key);
         let parameters = parameters.take_while(move |key| key.0 == id).map(|key| called(Noun::Parameter, &key.1));

@@ -19,7 +19,7 @@ pub struct Index {
     pub(crate) tenant_by_name: BTreeMap<String, TenantId>,
     pub(crate) user_by_token: BTreeMap<Digest, String>,
     pub(crate) node_by_name: BTreeMap<String, NodeId>,
-    /// Names of everything that tenants own, each with the number of its id.
+    /// Names of everything that tenants own, as [`Owned::key`] gives them, each with the number of its id.
     pub(crate) names: BTreeMap<(Noun, TenantId, String), u64>,
     pub(crate) floating_ips: BTreeMap<Ipv4Addr, FloatingIpId>,
     pub(crate) floating_by_vm: BTreeMap<VmId, FloatingIpId>,
@@ -43,6 +43,9 @@ pub struct Index {
     /// VMs by the second host of their move.
     pub(crate) others_by_node: BTreeMap<NodeId, BTreeSet<VmId>>,
     pub(crate) vms_by_image: BTreeMap<ImageId, BTreeSet<VmId>>,
+    /// VMs by the images of [`Vm::media`].
+    pub(crate) vms_by_medium: BTreeMap<ImageId, BTreeSet<VmId>>,
+    pub(crate) shared_images: BTreeSet<ImageId>,
     pub(crate) backups_by_vm: BTreeMap<VmId, BTreeSet<ImageId>>,
     /// Increments by their parent backup.
     pub(crate) increments: BTreeMap<ImageId, BTreeSet<ImageId>>,
@@ -135,12 +138,12 @@ impl Index {
 
     pub(super) fn add_name<T: Owned>(&mut self, row: &T) {
         if row.is_there() {
-            self.names.insert((T::NOUN, row.tenant(), row.name()), row.id().into());
+            self.names.insert((T::NOUN, row.tenant(), row.key()), row.id().into());
         }
     }
     pub(super) fn remove_name<T: Owned>(&mut self, row: &T) {
         if row.is_there() {
-            self.names.remove(&(T::NOUN, row.tenant(), row.name()));
+            self.names.remove(&(T::NOUN, row.tenant(), row.key()));
         }
     }
     pub(super) fn add_tenant(&mut self, row: &Tenant) {
@@ -228,7 +231,9 @@ impl Index {
         self.add_name(row);
         self.images_by_digest.entry(row.digest).or_default().insert(row.id);
         if let Some(of) = row.backup {
-            self.backups_by_vm.entry(of.vm).or_default().insert(row.id);
+            if !row.hidden {
+                self.backups_by_vm.entry(of.vm).or_default().insert(row.id);
+            }
             if let Some(parent) = of.parent {
                 self.increments.entry(parent).or_default().insert(row.id);
             }
@@ -238,6 +243,9 @@ impl Index {
         }
         if row.keepers().count() < row.wanted_replicas as usize {
             self.thin_images.insert(row.id);
+        }
+        if row.sharing != Default::default() {
+            self.shared_images.insert(row.id);
         }
         self.note_volume_backup(row, true);
         self.take_image_bytes(row.tenant, row.counted_bytes());
@@ -283,6 +291,9 @@ impl Index {
         for image in iter::once(vm.image).chain(vm.restored_from) {
             self.vms_by_image.entry(image).or_default().insert(vm.id);
         }
+        for image in vm.media() {
+            self.vms_by_medium.entry(image).or_default().insert(vm.id);
+        }
         for nic in &vm.nics {
             self.addresses.entry(nic.network).or_default().insert(nic.ip.into(), vm.id);
         }
@@ -314,6 +325,7 @@ impl Index {
         for image in iter::once(vm.image).chain(vm.restored_from) {
             forget(&mut self.vms_by_image, image, vm.id);
         }
+        vm.media().for_each(|image| forget(&mut self.vms_by_medium, image, vm.id));
         for nic in &vm.nics {
             if let Some(addresses) = self.addresses.get_mut(&nic.network) {
                 addresses.remove(&nic.ip.into());

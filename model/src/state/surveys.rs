@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{State, forget};
-use crate::{Hardware, HardwareChoice, HypervisorKind, NodeId, Offer, Survey, cpu::Ranked};
+use crate::{Hardware, HardwareChoice, HardwareKind, HypervisorKind, NodeId, Offer, Survey, cpu::Ranked};
 
 /// A kind of host. A cloud has few, so a choice of hardware does not look at every host.
 type Class = (Option<HypervisorKind>, Ranked);
@@ -68,6 +68,10 @@ impl State {
     /// Peers are the hosts with the same hypervisor and CPU vendor, because a running guest moves only among those. A lost or
     /// cordoned host counts until it is removed.
     pub fn common_hardware(&self, node: NodeId) -> HardwareChoice {
+        self.common_hardware_of(HardwareKind::default(), node)
+    }
+
+    fn common_hardware_of(&self, kind: HardwareKind, node: NodeId) -> HardwareChoice {
         let Some(class) = self.index.offers.class_of.get(&node) else { return HardwareChoice::default() };
         let (hypervisor, own) = &**class;
         let peers =
@@ -76,12 +80,16 @@ impl State {
             let is_common = |name: &&String| peers.clone().all(|peer| names(&peer.1).contains(name));
             names(own).iter().find(is_common).cloned().unwrap_or_default()
         };
-        HardwareChoice { cpu_model: newest(|it| &it.cpu_models), machine_type: newest(|it| &it.machine_types) }
+        let machine_type = match kind {
+            HardwareKind::Virtio | HardwareKind::Compatible => newest(|it| &it.machine_types),
+            HardwareKind::Windows => newest(|it| &it.q35_types),
+        };
+        HardwareChoice { cpu_model: newest(|it| &it.cpu_models), machine_type, ..HardwareChoice::default() }
     }
 
     /// Makes the choices that a VM has left to its host.
     pub(crate) fn settle_hardware(&self, hardware: &mut Hardware, node: NodeId) {
-        let common = self.common_hardware(node);
+        let common = self.common_hardware_of(hardware.kind, node);
         let fields = [(&mut hardware.cpu_model, common.cpu_model), (&mut hardware.machine_type, common.machine_type)];
         fields.into_iter().filter(|(own, _)| *own == Hardware::AUTO).for_each(|(own, common)| *own = common);
     }

@@ -166,6 +166,9 @@ impl State {
             let original = self.source_snapshot(row).map(|snapshot| snapshot.volume);
             self.unsettled.extend(original.into_iter().chain([row.id]).map(JobId::Volume));
             self.unsettled.extend(row.base.map(JobId::Base));
+            if let VolumeSource::Image(image) = row.source {
+                self.release_image(image);
+            }
         }
         nodes.into_iter().for_each(|node| self.renumber_node(node));
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem::discriminant};
 
 use super::{Step, Subject, images};
 use crate::{
-    Assignment, DesiredImage, StoragePoolId,
+    Assignment, DesiredImage, DesiredVm, StoragePoolId,
     assignment::{Contents, Task},
 };
 
@@ -70,10 +70,8 @@ pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: 
         Step::FetchImage(image) if !is_waited_for(image, assignment) => MOST_COPIES,
         Step::FetchImage(_) => MOST_FETCHES,
         Step::BackUp { .. } => MOST_BACKUPS,
-        // This step copies data disks out of a backup, so it has the same limit as backups.
-        Step::MakeDisk(vm) if assignment.vms.iter().any(|it| it.vm == *vm && !it.image.parts.disks.is_empty()) => {
-            MOST_BACKUPS
-        }
+        // This step copies data disks out of a backup or an image, so it has the same limit as backups.
+        Step::MakeDisk(vm) if assignment.vms.iter().any(|it| it.vm == *vm && copies_disks(it)) => MOST_BACKUPS,
         Step::Rehearse { .. } => MOST_REHEARSALS,
         _ => MOST_BUSY,
     };
@@ -81,6 +79,10 @@ pub(super) fn has_room(busy: &BTreeMap<Subject, Step>, step: &Step, assignment: 
     let all = busy.values().filter(|other| Lane::of(other).is_none()).count();
     let on_ceph = || busy.values().filter(|other| may_wait_for_ceph(other, assignment)).count();
     all < MOST_BUSY && alike < most && !(may_wait_for_ceph(step, assignment) && on_ceph() >= MOST_ON_CEPH)
+}
+
+fn copies_disks(desired: &DesiredVm) -> bool {
+    !desired.image.parts.disks.is_empty() || !desired.disk_images.is_empty()
 }
 
 fn may_wait_for_ceph(step: &Step, assignment: &Assignment) -> bool {

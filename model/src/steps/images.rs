@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 
 use super::{Failure, Observed, Step, Subject, jobs};
 use crate::{
-    Assignment, DesiredImage, Digest, Power,
+    Assignment, DesiredImage, DesiredVm, Digest, Power,
     assignment::DesiredJob,
     command::{ImageReport, Report, Topic},
 };
 
 /// Iterates over the images that the host's VMs, rehearsals and jobs read.
 pub(super) fn needed(desired: &Assignment) -> impl Iterator<Item = &DesiredImage> {
-    let bases = desired.vms.iter().filter(|vm| vm.needs_image()).map(|vm| &vm.image);
+    let bases = desired.vms.iter().flat_map(DesiredVm::images);
     let rehearsed = desired.rehearsals.iter().map(|rehearsal| &rehearsal.base);
     bases.chain(rehearsed).chain(desired.storage.jobs.iter().filter_map(DesiredJob::image))
 }
 
 pub(super) fn fetches(desired: &Assignment, observed: &Observed, out: &mut Vec<Step>) {
-    let bases = desired.vms.iter().filter(|vm| vm.needs_image()).filter(|vm| match vm.power {
+    let bases = desired.vms.iter().filter(|vm| match vm.power {
         Power::Running | Power::Suspended | Power::Arriving => true,
         Power::Stopped => observed.guest(vm).is_some(),
         Power::Absent => false,
@@ -26,7 +26,8 @@ pub(super) fn fetches(desired: &Assignment, observed: &Observed, out: &mut Vec<S
     let mut asked = BTreeSet::new();
     let rehearsed = desired.rehearsals.iter().map(|rehearsal| &rehearsal.base);
     let sources = jobs::unfinished(desired, observed).filter_map(DesiredJob::image);
-    let bases = bases.map(|vm| &vm.image).chain(rehearsed).chain(sources).map(|image| observed.first_missing(image));
+    let bases =
+        bases.flat_map(DesiredVm::images).chain(rehearsed).chain(sources).map(|image| observed.first_missing(image));
     let replicas = desired.images.iter().map(|image| image.first_missing(|digest| observed.has_replica(digest)));
     // Fetch first what a VM waits for.
     for missing in bases.chain(replicas) {

@@ -28,6 +28,7 @@ use crate::{
 
 pub use finish::{Done, Fault, FaultKind};
 
+mod devices;
 mod finish;
 mod storage;
 
@@ -62,6 +63,8 @@ pub struct Scan {
     pub has: BTreeMap<VmId, Capacity>,
     pub disk_limits: BTreeMap<VmId, crate::DiskLimit>,
     pub storage: super::ScannedStorage,
+    pub cards: BTreeMap<VmId, BTreeSet<crate::Mac>>,
+    pub cdroms: BTreeMap<VmId, Vec<Option<Digest>>>,
 }
 
 /// The work that an executor must do after an observation of the host.
@@ -133,6 +136,7 @@ impl Ledger {
         }
         let assigned = AssignmentIndex::of(new);
         self.obey_storage(old.as_ref().map(|old| &old.storage), &assigned);
+        self.obey_devices(&assigned);
         let Observed { last_reports, failures, .. } = &mut self.observed;
         for image in new.images.iter().filter(|image| !last_reports.contains_key(&Topic::Image(image.digest))) {
             image.digests().for_each(|digest| drop(failures.remove(&Subject::Image(digest))));
@@ -150,7 +154,8 @@ impl Ledger {
     /// Forgets earlier failures of a VM that is asked for anew.
     fn forgive(&mut self, desired: &DesiredVm) {
         let networks = desired.nics.iter().map(|nic| Subject::Network(nic.network));
-        for subject in desired.image.digests().map(Subject::Image).chain(networks).chain([Subject::Vm(desired.vm)]) {
+        let images = desired.images().chain([&desired.image]).flat_map(crate::DesiredImage::digests);
+        for subject in images.map(Subject::Image).chain(networks).chain([Subject::Vm(desired.vm)]) {
             self.observed.failures.remove(&subject);
         }
     }
@@ -179,11 +184,13 @@ impl Ledger {
         (observed.now_millis, observed.guests, observed.expected) = (now_millis, scan.guests, scan.expected);
         (observed.images, observed.pinned_images, observed.sizes) = (scan.images, scan.pinned_images, scan.sizes);
         (observed.has, observed.disk_limits, observed.storage) = (scan.has, scan.disk_limits, scan.storage);
+        (observed.cards, observed.cdroms) = (scan.cards, scan.cdroms);
         observed.set_going = self.busy.values().filter_map(Step::sets_going).collect();
         let Some(assignment) = self.assignment.clone() else { return Vec::new() };
         let assigned = AssignmentIndex::of(&assignment);
         self.tidy(&assigned);
         self.see_storage(&assignment);
+        self.see_devices();
         for desired in &assignment.vms {
             // A VM that is off on request does not count as having switched itself off.
             if desired.power == Power::Stopped {
@@ -254,12 +261,14 @@ impl Ledger {
             || observed.failures.values().any(|failure| observed.now_millis < failure.not_before_millis)
             || observed.records.values().any(|record| record.pressed_first_millis.is_some())
             || observed.storage_records.plugs.values().any(|record| record.unplugged_millis.is_some())
+            || observed.device_records.values().any(|record| record.waits(observed.now_millis))
     }
 
     /// Records a report as sent, and returns it in the form to send. A backup report gets the current age of the copy.
     fn note_report(&mut self, assigned: &AssignmentIndex, mut report: Report) -> Report {
         self.observed.last_reports.insert(report.topic(), report.clone());
         self.note_storage_report(assigned, &report);
+        self.note_devices_report(&report);
         if let Report::Vm(report) = &report
             && let Some(desired) = assigned.vms.get(&report.vm)
         {
@@ -345,6 +354,7 @@ impl<'a> AssignmentIndex<'a> {
             Report::Job(report) => self.has_job(report.job, report.epoch),
             Report::Volume(report) => self.volume(report.vm, report.volume).is_some() || self.has_claim(report),
             Report::Lifted(report) => self.storage.fences.iter().any(|fence| fence.client == report.client),
+            Report::Devices(report) => self.vms.get(&report.vm).is_some_and(|desired| desired.devices.is_asked),
         }
     }
 }

@@ -49,6 +49,11 @@ pub struct Observed {
     pub disk_limits: BTreeMap<VmId, DiskLimit>,
     pub storage: ScannedStorage,
     pub storage_records: StorageRecords,
+    /// The cards of each guest that is on. Nothing is known of a guest that is left out.
+    pub cards: BTreeMap<VmId, BTreeSet<crate::Mac>>,
+    /// The ISO in each CD drive of these guests.
+    pub cdroms: BTreeMap<VmId, Vec<Option<Digest>>>,
+    pub device_records: BTreeMap<VmId, super::DeviceRecord>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

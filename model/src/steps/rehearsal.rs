@@ -50,6 +50,7 @@ mod tests {
             limit_millis: 1000,
             expect: String::new(),
             base: base.clone(),
+            kind: Default::default(),
         };
         let desired = Assignment {
             cluster: "demo".into(),

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use crate::{
-    BaseId, Capacity, ClientAddress, DesiredImage, DesiredNetwork, Digest, ImageId, JobId, NetworkId, Report, VmId,
-    VolumeId,
+    BaseId, Capacity, ClientAddress, DesiredImage, DesiredNetwork, Digest, ImageId, JobId, Mac, NetworkId, Report,
+    VmId, VolumeId,
     assignment::{DesiredFence, DesiredJob},
 };
 
@@ -114,6 +114,21 @@ pub enum Step {
     SaveVariables(VmId),
     /// Take a client of this host off Ceph's blocklist.
     Lift(DesiredFence),
+    /// Give a running guest a network card.
+    PlugCard {
+        vm: VmId,
+        mac: Mac,
+    },
+    /// Ask a running guest to give a card back. It may do so late, or never.
+    UnplugCard {
+        vm: VmId,
+        mac: Mac,
+    },
+    /// Put the assignment's ISO into a drive of a running guest, or empty the drive.
+    ChangeCdrom {
+        vm: VmId,
+        drive: u8,
+    },
 }
 
 impl Step {
@@ -142,6 +157,9 @@ impl Step {
             | Self::CancelMigration(vm)
             | Self::Plug { vm, .. }
             | Self::Unplug { vm, .. }
+            | Self::PlugCard { vm, .. }
+            | Self::UnplugCard { vm, .. }
+            | Self::ChangeCdrom { vm, .. }
             | Self::FindClients(vm)
             | Self::Release(vm)
             | Self::Close { vm, .. }
@@ -155,11 +173,14 @@ impl Step {
         }
     }
 
-    /// Returns the subject that a failure of the step counts against. A volume that cannot be plugged does not fail its VM.
+    /// Returns the subject that a failure of the step counts against. A device that cannot be plugged does not fail its VM.
     pub(super) fn fails_as(&self) -> Option<Subject> {
         match *self {
             Self::Plug { vm, volume } | Self::Unplug { vm, volume } => Some(Subject::Plug(vm, volume)),
             Self::FindClients(vm) | Self::Release(vm) | Self::Close { vm, .. } => Some(Subject::Clients(vm)),
+            Self::PlugCard { vm, .. } | Self::UnplugCard { vm, .. } | Self::ChangeCdrom { vm, .. } => {
+                Some(Subject::Devices(vm))
+            }
             _ => self.subject(),
         }
     }
@@ -177,6 +198,9 @@ impl Step {
             | Self::LimitDisks { vm, .. }
             | Self::Plug { vm, .. }
             | Self::Unplug { vm, .. }
+            | Self::PlugCard { vm, .. }
+            | Self::UnplugCard { vm, .. }
+            | Self::ChangeCdrom { vm, .. }
             | Self::SaveVariables(vm)
             | Self::BackUp { vm, .. } => Some(*vm),
             Self::RunJob(job) => job.vm,
@@ -234,6 +258,9 @@ impl fmt::Display for Step {
             Self::Close { vm, volume } => write!(f, "close {volume} of {vm}"),
             Self::SaveVariables(vm) => write!(f, "save the variables of {vm}"),
             Self::Lift(fence) => write!(f, "lift the fence of {}", fence.client),
+            Self::PlugCard { vm, mac } => write!(f, "plug card {mac} into {vm}"),
+            Self::UnplugCard { vm, mac } => write!(f, "unplug card {mac} from {vm}"),
+            Self::ChangeCdrom { vm, drive } => write!(f, "change the CD in drive {drive} of {vm}"),
             Self::Report(report) => write!(f, "report {report}"),
         }
     }
@@ -253,9 +280,10 @@ pub enum Subject {
     Base(BaseId),
     Variables(VmId),
     Fence(ClientAddress),
-    /// Counts failures only; the steps' subject is the VM. The same holds for `Clients`.
+    /// Counts failures only; the steps' subject is the VM. The same holds for `Clients` and `Devices`.
     Plug(VmId, VolumeId),
     Clients(VmId),
+    Devices(VmId),
 }
 
 impl Subject {

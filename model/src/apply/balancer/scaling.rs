@@ -6,12 +6,12 @@ use super::MOST_SERVERS;
 use crate::{
     Actor, Balancer, BalancerId, Load, NewNic, Noun, Recovery, Rejection, Reply, Role, Scaling, Server, State, Vm,
     VmExtras, VmId,
-    apply::{Applied, EntryContext, check, vm},
+    apply::{Applied, EntryContext, check, create, vm},
 };
 
 impl Scaling {
-    fn order<'a>(&'a self, name: &'a str, nics: &'a [NewNic], extras: &'a VmExtras) -> vm::Order<'a> {
-        vm::Order {
+    fn order<'a>(&'a self, name: &'a str, nics: &'a [NewNic], extras: &'a VmExtras) -> create::Order<'a> {
+        create::Order {
             name,
             image: self.image,
             flavor: &self.flavor,
@@ -62,7 +62,7 @@ impl State {
         let m = EntryContext { index: 0, now: self.now(), actor: &actor, request: Default::default() };
         let (name, nics, extras) = (self.server_name(row), [row.network.into()], VmExtras::default());
         self.may_name_vm(row.tenant, &name)?;
-        let (size, ..) = self.check_template(m, row.tenant, &scaling.order(&name, &nics, &extras))?;
+        let size = self.check_template(m, row.tenant, &scaling.order(&name, &nics, &extras))?.size;
         if needs_room {
             self.within_quota(self.visible_tenant(m, row.tenant)?, 1, size)?;
             self.addresses_for(row.tenant, &nics, 1)?;
@@ -92,9 +92,10 @@ impl State {
                 Load::Connections(count) => check::between("connections", count.into(), 1, 1_000_000)?,
             }
             // The tenant itself must be able to use the image. Otherwise the lookup would depend on who asks for more servers.
-            if self.images.get(&scaling.image).is_none_or(|image| !image.is_usable_by(row.tenant)) {
+            if self.images.get(&scaling.image).is_none_or(|image| image.hidden || !image.is_usable_by(row.tenant)) {
                 return Err(check::missing(Noun::Image, scaling.image));
             }
+            self.images.get(&scaling.image).map_or(Ok(()), crate::Image::must_be_a_disk)?;
             check::ssh_keys(&scaling.ssh_keys)?;
             check::ssh_keys_together(&scaling.ssh_keys)?;
             check::user_data(&scaling.user_data)?;
@@ -139,7 +140,9 @@ impl State {
         }
         // A disposable machine would lose its disk with its host.
         for vm in kept {
-            self.put_vm(Vm { recovery: Recovery::default(), disposable: false, request: m.request, ..vm });
+            let mut vm = Vm { recovery: Recovery::default(), disposable: false, request: m.request, ..vm };
+            self.keep_scheduled(m.now, &mut vm);
+            self.put_vm(vm);
         }
         self.put_balancer(row);
         self.leave_balancer(m, id, &vms, now, false)

@@ -278,7 +278,7 @@ impl State {
 }
 
 pub(in crate::apply) fn disk_exists(name: &str, vm: &str) -> Rejection {
-    check::exists(Noun::Volume, &format!("{name}' as a disk of machine '{vm}"))
+    Rejection::ExistsAs { noun: Noun::Volume, name: name.into(), how: format!("as a disk of machine '{vm}'") }
 }
 
 pub(super) fn too_many(vm: &str) -> Rejection {

@@ -190,6 +190,8 @@ impl State {
             needs: boots.map(|vm| self.needs_of(vm)).unwrap_or_default(),
             sharing: Default::default(),
             parts: Default::default(),
+            spec: None,
+            hidden: false,
             of_volume: Some(VolumeCopy {
                 volume: of.id,
                 consistency: self.consistency_of(of, made.consistency),

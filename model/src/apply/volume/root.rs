@@ -51,6 +51,11 @@ impl State {
         Ok((Some(root), Capacity { disk_bytes, ..size }))
     }
 
+    /// Checks that the tenant could have a second root volume like this VM's. Passes for a local root disk.
+    pub(in crate::apply) fn has_room_for_root_like(&self, m: EntryContext, vm: &Vm) -> Result<(), Rejection> {
+        self.root_volume(vm.id).map_or(Ok(()), |old| self.has_room_for_roots(m, vm.tenant, like(old, old.pool), 1))
+    }
+
     fn has_room_for_roots(
         &self,
         m: EntryContext,
@@ -92,8 +97,27 @@ impl State {
         }
     }
 
+    /// Makes a root volume of a clone's root disk, whose size has been counted as the clone's own so far.
+    pub(in crate::apply) fn move_root_of_clone(
+        &mut self,
+        m: EntryContext,
+        clone: Vm,
+        pool: StoragePoolId,
+    ) -> Result<(), Rejection> {
+        let root = NewRoot { pool, bytes: clone.root_size().disk_bytes.next_multiple_of(MIB), ends_with_vm: true };
+        // Free that size first, or the quota would have to hold it twice.
+        self.put_vm(Vm { size: Capacity { disk_bytes: clone.disks.bytes(), ..clone.size }, ..clone.clone() });
+        let room = self.has_room_for_roots(EntryContext { actor: &Actor::System, ..m }, clone.tenant, root, 1);
+        match room {
+            Ok(()) => self.add_root(m, (clone.tenant, clone.id), root, clone.image),
+            Err(_) => self.put_vm(clone),
+        }
+        room
+    }
+
     fn add_root(&mut self, m: EntryContext, (tenant, vm): (TenantId, VmId), root: NewRoot, image: ImageId) {
-        let row = self.new_volume(m, tenant, root.pool, root.bytes, VolumeSource::Image(image));
+        let source = if image == ImageId::NONE { VolumeSource::Empty } else { VolumeSource::Image(image) };
+        let row = self.new_volume(m, tenant, root.pool, root.bytes, source);
         let settled = VolumeAttachment::settled(m, vm, VolumeAttachment::ROOT);
         let attachment = Some(VolumeAttachment { ends_with_vm: root.ends_with_vm, ..settled });
         self.put_volume(Volume { name: format!("{}{}", check::ROOT_PREFIX, row.id.0), attachment, ..row });
@@ -182,7 +206,7 @@ impl State {
             return self.has_room_on(host.node, bytes).map(|()| None);
         }
         self.must_reach(host.node, pool)?;
-        let fresh = NewRoot { pool, bytes: bytes.next_multiple_of(MIB), ends_with_vm: true };
+        let fresh = NewRoot { pool, bytes: bytes.next_multiple_of(MIB), ends_with_vm: !vm.keeps_root };
         let root = old.map_or(fresh, |old| like(old, pool));
         self.has_room_for_roots(m, vm.tenant, root, 1).map(|()| Some(root))
     }
@@ -200,8 +224,10 @@ impl State {
         let backup = backup.ok_or_else(|| Rejection::Stale(format!("{} was started or changed meanwhile", vm.name)))?;
         vm.set_aside = self.set_aside_after_replacing(m, &vm);
         vm.size.disk_bytes = vm.disks.bytes() + if root.is_some() { 0 } else { self.root_bytes(&vm) };
+        vm.keeps_root = false;
         if let Some(old) = self.root_volume(vm.id).cloned() {
             let is_kept = old.attachment.is_some_and(|it| !it.ends_with_vm);
+            vm.keeps_root = is_kept && root.is_none();
             self.retire_root(old, &vm, is_kept);
         }
         if let Some(root) = root {

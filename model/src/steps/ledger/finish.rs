@@ -119,6 +119,7 @@ impl Ledger {
             }
             Step::RemoveNetwork(id) => drop(self.observed.networks.remove(id)),
             Step::Start { vm, .. } => drop(self.observed.failures.remove(&Subject::Clients(*vm))),
+            Step::UnplugCard { vm, mac } => self.note_unplugging(*vm, *mac, now),
             // A guest that is switched off because its clients were not found has failed to start.
             Step::PowerOff(vm) => {
                 let unfound = self.observed.failures.remove(&Subject::Clients(*vm)).filter(Failure::is_news);

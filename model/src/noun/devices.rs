@@ -1,0 +1,93 @@
+//! A VM's CD drives and boot order, and the changes of CDs and cards that its host has yet to make (ADR 0099).
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ImageId, Mac};
+
+/// The devices of a VM that can change while its guest runs. The cards themselves are in `Vm::nics`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Devices {
+    /// The ISO in each drive.
+    pub cdroms: [Option<ImageId>; Self::DRIVES],
+    /// The devices that the firmware tries first, from the next start on.
+    pub boot_order: Vec<BootDevice>,
+    /// Log index of the last change that the VM's host was asked to make in the guest; 0 before the first.
+    pub revision: u64,
+    /// The changes that the host has not answered yet.
+    pub pending: Vec<DeviceChange>,
+    /// Why the last changes were not made; empty when they were.
+    pub problem: String,
+}
+
+impl Devices {
+    /// One drive for an installer, and one for its drivers.
+    pub const DRIVES: usize = 2;
+
+    /// Returns every device in the order in which the firmware tries them.
+    pub fn boots_from(&self) -> [BootDevice; 2] {
+        BootDevice::completed(&self.boot_order)
+    }
+
+    /// Returns whether the guest is asked to give this card back.
+    pub fn is_leaving(&self, mac: Mac) -> bool {
+        self.pending.contains(&DeviceChange::RemoveCard(mac))
+    }
+
+    /// Returns whether the host has yet to say if the guest has this card.
+    pub fn changes_card(&self, mac: Mac) -> bool {
+        self.is_leaving(mac) || self.pending.contains(&DeviceChange::AddCard(mac))
+    }
+}
+
+/// A change of a guest that is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeviceChange {
+    AddCard(Mac),
+    /// The card keeps its address until it is gone.
+    RemoveCard(Mac),
+    /// The drive gets `former` back if the change fails.
+    Cdrom {
+        drive: u8,
+        former: Option<ImageId>,
+    },
+}
+
+/// A device that the firmware may boot from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum BootDevice {
+    Disk,
+    /// The first CD drive, then the second.
+    Cdrom,
+}
+
+impl BootDevice {
+    /// Completes an order. The disk comes first by default: a blank one falls through to an installer, and then boots what that
+    /// has written.
+    pub fn completed(order: &[Self]) -> [Self; 2] {
+        if order.first() == Some(&Self::Cdrom) { [Self::Cdrom, Self::Disk] } else { [Self::Disk, Self::Cdrom] }
+    }
+}
+
+/// Prints the word that people type.
+impl fmt::Display for BootDevice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Disk => "disk",
+            Self::Cdrom => "cdrom",
+        })
+    }
+}
+
+impl FromStr for BootDevice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "disk" | "hd" => Ok(Self::Disk),
+            "cdrom" | "cd-rom" | "cd" | "dvd" | "iso" => Ok(Self::Cdrom),
+            _ => Err(format!("the boot order has '{text}', but may have only disk and cdrom")),
+        }
+    }
+}

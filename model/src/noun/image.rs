@@ -1,0 +1,87 @@
+//! Images: imported disks and ISOs, and the copies that hosts make of disks.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    BackupOf, Digest, ImageId, ImageNeeds, ImageParts, NodeId, Rehearsal, Rehearsed, Sharing, TenantId, Timestamp,
+    VmSpec, VolumeCopy,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ImageFormat {
+    Qcow2,
+    Raw,
+    /// The bytes of a CD or a DVD. Such an image goes into a CD drive, and is never a disk.
+    Iso,
+}
+
+/// An image: its bytes are on the nodes, under their digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    pub id: ImageId,
+    pub tenant: TenantId,
+    pub name: String,
+    pub format: ImageFormat,
+    /// Length of the file.
+    pub size_bytes: u64,
+    /// Length of the disk that a guest sees.
+    pub virtual_bytes: u64,
+    pub digest: Digest,
+    pub wanted_replicas: u32,
+    pub replicas: BTreeMap<NodeId, ReplicaState>,
+    /// Set when the image is a backup of a VM's disk.
+    pub backup: Option<BackupOf>,
+    /// The rehearsal of this backup that is under way.
+    pub rehearsal: Option<Rehearsal>,
+    /// The result of this backup's last rehearsal.
+    pub rehearsed: Option<Rehearsed>,
+    pub created_at: Timestamp,
+    pub needs: ImageNeeds,
+    pub sharing: Sharing,
+    pub parts: ImageParts,
+    /// Set when the image is a backup of a volume, or holds a snapshot of a local one.
+    pub of_volume: Option<VolumeCopy>,
+    /// What the VM of a backup or a snapshot was like.
+    pub spec: Option<Box<VmSpec>>,
+    /// The image is gone for its owner, and kept while a disk stands on it: a deleted backup, or the copy made for a clone.
+    pub hidden: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// The node was asked to fetch it.
+    Wanted,
+    /// The node has it, synced and verified.
+    Good,
+    /// The node lost the image, or could not fetch it, at this time. Other nodes are preferred for a new replica.
+    Lost(Timestamp),
+}
+
+impl Image {
+    /// Returns whether the image is a snapshot of a VM.
+    pub fn is_snapshot(&self) -> bool {
+        self.backup.is_some_and(|of| of.snapshot)
+    }
+
+    pub fn is_iso(&self) -> bool {
+        self.format == ImageFormat::Iso
+    }
+
+    /// Returns false for an image that is only the storage of a disk or of a volume's snapshot. Lists, quota and bill leave it out.
+    pub fn is_listed(&self) -> bool {
+        !self.hidden && self.of_volume.is_none_or(|of| of.snapshot.is_none())
+    }
+
+    /// Returns the bytes that count against its tenant's quota of images.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        if self.is_listed() { self.size_bytes } else { 0 }
+    }
+
+    /// The nodes that have a copy, or are to have one.
+    pub fn keepers(&self) -> impl Iterator<Item = NodeId> {
+        let kept = |state: &ReplicaState| matches!(state, ReplicaState::Wanted | ReplicaState::Good);
+        self.replicas.iter().filter(move |(_, state)| kept(state)).map(|(node, _)| *node)
+    }
+}

@@ -1,0 +1,99 @@
+//! Stores images, finds them by name, and removes a hidden one when the last disk that stands on it is gone.
+
+use std::collections::BTreeSet;
+
+use super::{State, forget};
+use crate::{Image, ImageId, NodeId, Noun, TenantId, Vm, VmId};
+
+impl State {
+    pub fn vms_of_image(&self, image: ImageId) -> usize {
+        self.index.vms_by_image.get(&image).map_or(0, BTreeSet::len)
+    }
+
+    /// Iterates over the VMs that have the image in a CD drive, or make a data disk from it.
+    pub fn vms_of_medium(&self, image: ImageId) -> impl Iterator<Item = &Vm> {
+        self.index.vms_by_medium.get(&image).into_iter().flatten().filter_map(|id| self.vms.get(id))
+    }
+
+    /// Iterates over the tenant's images of this name. Only snapshots of different VMs can share one.
+    pub fn images_named(&self, tenant: TenantId, name: &str) -> impl Iterator<Item = &Image> {
+        self.ids_named(Noun::Image, tenant, name).filter_map(|id| self.images.get(&id.into()))
+    }
+
+    pub fn snapshot_named(&self, vm: VmId, name: &str) -> Option<&Image> {
+        self.backups_of(vm).find(|image| image.is_snapshot() && image.name == name)
+    }
+
+    /// Iterates over the disk images and ISOs that the tenant has or may use, its own first. Leaves out backups, snapshots and
+    /// the directors' image.
+    pub fn images_for(&self, tenant: TenantId) -> impl Iterator<Item = &Image> {
+        let shared = self.index.shared_images.iter().filter_map(|id| self.images.get(id));
+        let all =
+            self.owned::<Image>(tenant).chain(shared.filter(move |it| it.tenant != tenant && it.is_usable_by(tenant)));
+        all.filter(|it| it.backup.is_none() && it.of_volume.is_none() && self.cluster().director_image != Some(it.id))
+    }
+
+    pub(crate) fn put_image(&mut self, row: Image) {
+        self.unindex_image(row.id);
+        self.index.add_image(&row);
+        self.images.put(row.id, row);
+    }
+    pub(crate) fn remove_image(&mut self, id: ImageId) {
+        self.unindex_image(id);
+        self.images.remove(&id, &mut self.hash);
+    }
+    fn unindex_image(&mut self, id: ImageId) {
+        let Some(row) = self.images.get(&id) else { return };
+        self.index.remove_rehearsal(row);
+        self.index.remove_name(row);
+        forget(&mut self.index.images_by_digest, row.digest, id);
+        for node in row.replicas.keys() {
+            forget(&mut self.index.images_by_node, *node, id);
+        }
+        self.index.thin_images.remove(&id);
+        self.index.shared_images.remove(&id);
+        if let Some(of) = row.backup {
+            forget(&mut self.index.backups_by_vm, of.vm, id);
+            of.parent.iter().for_each(|parent| forget(&mut self.index.increments, *parent, id));
+        }
+        self.index.note_volume_backup(row, false);
+        self.index.give_back_image_bytes(row.tenant, row.counted_bytes());
+        self.index.settle_usage(row.tenant);
+    }
+
+    /// Returns whether a disk, a volume that is being made, or an increment stands on the image.
+    pub(crate) fn is_stood_upon(&self, id: ImageId) -> bool {
+        let index = &self.index;
+        index.vms_by_image.contains_key(&id)
+            || index.storage.from_image.contains_key(&id)
+            || index.increments.contains_key(&id)
+    }
+
+    /// Removes the image if it is hidden and nothing stands on it, and then its parents likewise.
+    pub(crate) fn release_image(&mut self, id: ImageId) {
+        let mut next = Some(id);
+        while let Some(image) =
+            next.and_then(|id| self.images.get(&id)).filter(|it| it.hidden && !self.is_stood_upon(it.id))
+        {
+            let (id, nodes) = (image.id, image.keepers().collect::<Vec<NodeId>>());
+            next = image.backup.and_then(|of| of.parent);
+            self.remove_image(id);
+            nodes.into_iter().for_each(|node| self.renumber_node(node));
+        }
+    }
+
+    /// Ends what only the former version of a VM's row kept going: hidden images, and the wait of its clone.
+    pub(super) fn release_images_and_clone_of(&mut self, old: &Vm) {
+        let now = self.vms.get(&old.id);
+        let (is_based_alike, copies_for) = (
+            now.is_some_and(|vm| (vm.image, vm.restored_from) == (old.image, old.restored_from)),
+            now.and_then(Vm::copies_for),
+        );
+        if !is_based_alike {
+            [old.image].into_iter().chain(old.restored_from).for_each(|image| self.release_image(image));
+        }
+        if let Some(clone) = old.copies_for().filter(|clone| copies_for != Some(*clone)) {
+            self.fail_clone(clone, old, "that machine, or its disk, was lost or deleted meanwhile");
+        }
+    }
+}
