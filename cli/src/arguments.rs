@@ -40,11 +40,28 @@ pub struct Global {
     pub stale: bool,
     /// Show or list the state at an earlier point: a time (UTC), an age such as 2h or '7d ago', or a log index (a bare number)
     #[arg(long, global = true, value_name = "TIME", value_parser = at)]
-    pub at: Option<At>,
+    pub at: Option<When>,
 }
 
-fn at(text: &str) -> Result<At, String> {
-    api::parse_at(text, now_millis())
+/// The value of `--at`. `backup schedule` gives the flag a meaning of its own, and clap wants one type for both.
+#[derive(Clone, Debug)]
+pub enum When {
+    Past(At),
+    OfDay(String),
+}
+
+impl Global {
+    /// Returns the earlier point whose state is to be read.
+    pub fn past(&self) -> Option<At> {
+        match self.at {
+            Some(When::Past(at)) => Some(at),
+            _ => None,
+        }
+    }
+}
+
+fn at(text: &str) -> Result<When, String> {
+    api::parse_at(text, now_millis()).map(When::Past)
 }
 
 fn request_id(text: &str) -> Result<RequestId, &'static str> {

@@ -31,7 +31,10 @@ pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
 pub mod setup;
 pub mod snapshot;
+pub mod ssh_key;
+pub mod stats;
 pub mod storage_pool;
+pub mod task;
 pub mod tenant;
 pub mod token;
 pub mod user;
@@ -61,9 +64,15 @@ pub enum Command {
     /// Named copies of a machine's disk, to which the machine can be reverted
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Disk images
+    /// Disk images and ISOs
     #[command(subcommand)]
     Image(image::ImageCommand),
+    /// Your public SSH keys, which your new machines get
+    #[command(subcommand)]
+    SshKey(ssh_key::SshKeyCommand),
+    /// Work that is under way
+    #[command(subcommand)]
+    Task(task::TaskCommand),
     /// Tenant networks
     #[command(subcommand)]
     Network(network::NetworkCommand),
@@ -188,6 +197,10 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Vm(command) => vm::run(command, &context()?).await,
         Command::Volume(command) => volume::run(command, &context()?).await,
         Command::StoragePool(command) => storage_pool::run(command, &context()?).await,
+        // The catalogue is a file of the client, so it needs no cloud.
+        Command::Image(image::ImageCommand::Catalogue(args)) => image::catalogue::list(&args, format),
+        Command::SshKey(command) => ssh_key::run(command, &context()?).await,
+        Command::Task(command) => task::run(command, &context()?).await,
         Command::Image(command) => image::run(command, &context()?).await,
         Command::Network(command) => network::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,

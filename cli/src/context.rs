@@ -30,6 +30,8 @@ pub struct Context {
     pub is_past: bool,
     /// Id of the one change that a command makes.
     pub request: RequestId,
+    /// The person gave that id, so the change may have been made already.
+    pub may_repeat: bool,
     /// Addresses of the controllers.
     pub endpoints: Vec<String>,
     pub ca_pem: String,
@@ -47,12 +49,13 @@ impl Context {
         tracing::debug!(%request, endpoints = ?config.endpoints, "client");
         let Config { endpoints, ca_pem, tenant, .. } = config;
         Ok(Self {
-            client: client.at(global.at),
+            client: client.at(global.past()),
             tenant,
             format,
             stale: global.stale,
-            is_past: global.at.is_some(),
+            is_past: global.past().is_some(),
             request,
+            may_repeat: global.request_id.is_some(),
             endpoints,
             ca_pem,
         })
@@ -70,6 +73,7 @@ impl Context {
             stale: false,
             is_past: false,
             request: new_request_id(),
+            may_repeat: false,
             endpoints: config.endpoints.clone(),
             ca_pem: config.ca_pem.clone(),
         })

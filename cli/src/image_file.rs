@@ -1,5 +1,6 @@
 //! Inspects an image file before its upload: its format, whether it is complete, the size of its disk, its digest, and whether
-//! the vendor's digest matches. `prepare` first downloads, unpacks and converts other formats.
+//! the vendor's digest matches. `prepare` first downloads, unpacks and converts other formats. `Appliance` does that for
+//! each disk of an exported machine.
 
 use std::{
     fs::File,
@@ -11,17 +12,23 @@ use std::{
 use api::{Digest, error::ApiError};
 use clap::ValueEnum;
 
+pub use appliance::Appliance;
 pub use prepare::{Prepared, prepare};
+pub use source::Source;
 pub use vendor::VendorDigest;
 
+mod appliance;
 mod declared;
+mod download;
 mod foreign;
+mod iso;
 mod ova;
-pub(crate) mod ovf;
+pub mod ovf;
 pub(crate) mod partitions;
 mod prepare;
 mod qcow2;
 mod qemu_img;
+mod source;
 mod tool;
 mod vendor;
 
@@ -29,6 +36,9 @@ mod vendor;
 pub enum ImageFormat {
     Qcow2,
     Raw,
+    /// A CD or DVD. It is always recognized by its contents.
+    #[value(skip)]
+    Iso,
 }
 
 impl ImageFormat {
@@ -36,6 +46,7 @@ impl ImageFormat {
         match self {
             Self::Qcow2 => "qcow2",
             Self::Raw => "raw",
+            Self::Iso => "iso",
         }
     }
 }
@@ -46,6 +57,21 @@ pub struct ImageFile {
     pub size_bytes: u64,
     /// Size of the disk that a guest sees.
     pub virtual_bytes: u64,
+}
+
+/// How far the work on a file is.
+#[derive(Clone, Copy, Debug)]
+pub struct Step {
+    /// A word such as "downloading".
+    pub what: &'static str,
+    pub done_bytes: u64,
+    pub total_bytes: Option<u64>,
+}
+
+impl From<&'static str> for Step {
+    fn from(what: &'static str) -> Self {
+        Self { what, done_bytes: 0, total_bytes: None }
+    }
 }
 
 /// Bytes read from the beginning, enough to tell the formats apart: an ISO 9660 volume begins after 32 KiB.
@@ -125,6 +151,7 @@ fn judge(
     }
     match asked {
         Some(ImageFormat::Qcow2) => Err("is not a qcow2 image".into()),
+        Some(ImageFormat::Iso) => Err("is not an ISO image".into()),
         None if !partitions::has_boot_sector(head) => {
             Err("is of no known format and has no boot sector; if it is a raw disk, say --format raw".into())
         }

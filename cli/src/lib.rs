@@ -16,4 +16,6 @@ pub mod image_file;
 pub mod moment;
 pub mod output;
 pub use api::quantity;
+#[cfg(feature = "agent")]
+pub use nodeagent::data::read_backup;
 mod wait;

@@ -67,6 +67,10 @@ pub enum Goal {
     AtRest,
     /// The move of the root disk has ended, in either pool.
     DiskMoved,
+    /// The guest has got its new cards and CDs and let go of the removed ones, or that was given up.
+    Devices,
+    /// The clone has its disks, and is at rest.
+    Cloned,
 }
 
 /// Returns the machine as it was last seen; `None` when it is gone.
@@ -113,13 +117,8 @@ pub async fn until_deadline(
             }
             if Instant::now() >= give_up {
                 bar.finish_and_clear();
-                return Err(ApiError::timeout(format!(
-                    "after {} {} is still {}{}",
-                    duration_text(u64::try_from(args.wait_timeout.as_millis()).unwrap_or(u64::MAX)),
-                    vm.id,
-                    vm.status,
-                    because(vm)
-                )));
+                let time = duration_text(u64::try_from(args.wait_timeout.as_millis()).unwrap_or(u64::MAX));
+                return Err(ApiError::timeout(format!("after {time} {} is still {}", vm.id, unfinished(vm, goal))));
             }
         }
         sleep(LOOK_EVERY).await;
@@ -133,10 +132,15 @@ fn judge(vm: Option<&Vm>, goal: Goal) -> Option<Result<(), ApiError>> {
         Goal::Status(wanted) => wanted == vm.status,
         Goal::AtRest => rests(vm),
         Goal::DiskMoved => vm.moves_disk_to.is_empty() && rests(vm),
+        Goal::Devices => !vm.devices_pending && vm.devices_problem.is_empty(),
+        Goal::Cloned => vm.cloned_from.is_empty() && rests(vm),
         Goal::Gone | Goal::BackedUp(_) | Goal::Moved(_) => false,
     };
     if reached {
         return Some(Ok(()));
+    }
+    if goal == Goal::Devices && !vm.devices_pending {
+        return Some(Err(ApiError::new("failed", format!("{} '{}': {}", vm.id, vm.name, vm.devices_problem))));
     }
     if let (Goal::BackedUp(number), Some(backups)) = (goal, &vm.backups)
         && backups.answered >= number
@@ -180,6 +184,11 @@ fn is_out_of_reach(vm: &Vm, goal: Goal) -> bool {
 fn doubt(vm: &Vm) -> Option<String> {
     let health = vm.health.as_ref().filter(|health| health.state == "unknown")?;
     Some(format!("{}: {}. {}", vm.name, health.reason, health.remedy).trim_end().into())
+}
+
+/// Says what a machine is still doing.
+fn unfinished(vm: &Vm, goal: Goal) -> String {
+    if goal == Goal::Devices { "changing its cards or CDs".into() } else { format!("{}{}", vm.status, because(vm)) }
 }
 
 /// Tells a person something beside the result. When the output is JSON, standard error is kept for one JSON error.
@@ -246,6 +255,15 @@ mod tests {
         assert_eq!(said(&lost("changing"), Goal::Status("running")), None);
         assert_eq!(said(&vm("deleting", 0), Goal::Gone), None);
         assert!(said(&vm("stopped", 0), Goal::Status("running")).unwrap().contains("is stopped"));
+    }
+
+    #[test]
+    fn a_card_that_the_guest_keeps_is_waited_for_and_named() {
+        let asked = Vm { devices_pending: true, devices_problem: "it keeps the card".into(), ..vm("running", 0) };
+        assert_eq!(judge(Some(&asked), Goal::Devices), None);
+        let kept = judge(Some(&Vm { devices_pending: false, ..asked }), Goal::Devices).unwrap().unwrap_err();
+        assert_eq!(kept.message, "vm-1 'web': it keeps the card");
+        assert_eq!(judge(Some(&vm("running", 0)), Goal::Devices), Some(Ok(())));
     }
 
     #[test]

@@ -80,10 +80,16 @@ pub async fn up(args: UpArgs) -> Result<Cloud> {
 pub fn how_to_use(cloud: &Cloud, link: &str) -> String {
     let config = cloud.client_config();
     let dir = cloud.dir.display();
+    let pretended = if cloud.hypervisor == LabHypervisor::Simulated { " (simulated: no guest will boot)" } else { "" };
     format!(
-        "\nexport TREFOIL_CONFIG={} TREFOIL_DIR={dir}\n\ntrefoil quorum status        the controllers\n\
-         trefoil node list            the hosts\ntrefoil lab status           its processes, and what can be broken\n\
-         trefoil down                 ends and removes it\n\n\
+        "\nexport TREFOIL_CONFIG={} TREFOIL_DIR={dir}\n\n\
+         Your first machine{pretended}:\n\
+         trefoil image import debian-13   or a file; `trefoil image catalogue` lists others\n\
+         trefoil vm create web            says how to log in\n\n\
+         trefoil quorum status            the controllers\n\
+         trefoil node list                the hosts\n\
+         trefoil lab status               its processes, and what can be broken\n\
+         trefoil down                     ends and removes it\n\n\
          The web console, by a link that works once (`trefoil lab console` makes another):\n{link}\n",
         config.display()
     )

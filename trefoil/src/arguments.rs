@@ -7,15 +7,29 @@ use crate::completion;
 
 const EXAMPLES: &str = "\
 Examples:
-  trefoil image import disk.qcow2 --name debian
-  trefoil network create blue --range 10.0.0.0/24
-  trefoil vm create web --image debian --flavor normal --network blue
+  trefoil image import debian-13
+  trefoil vm create web
+  trefoil vm stats web
   trefoil vm list --output json
 
 Exit status:
   0 done   1 refused or failed   2 usage   3 not found   4 conflict, in use, other version
   5 unavailable or no quorum   6 outcome unknown (asking again with the same --request-id is safe)
   7 unauthenticated or forbidden";
+
+/// Verbs that people type from habit, each with the verbs that it stands for. A noun gives it to the first that it has.
+const HABITS: [(&str, &[&str]); 3] = [("ls", &["list"]), ("rm", &["delete", "remove"]), ("restart", &["reboot"])];
+
+/// Adds [`HABITS`] to a command and to all below it.
+pub fn with_habits(command: clap::Command) -> clap::Command {
+    let has = |verb: &str| command.find_subcommand(verb).is_some();
+    let free = HABITS.iter().filter(|(habit, _)| !has(habit));
+    let aliases: Vec<_> = free.filter_map(|(habit, verbs)| Some((*habit, *verbs.iter().find(|it| has(it))?))).collect();
+    command.mut_subcommands(|verb| {
+        let habit = aliases.iter().find(|(_, name)| *name == verb.get_name()).map(|(habit, _)| *habit);
+        with_habits(verb.visible_aliases(habit))
+    })
+}
 
 /// Runs and manages a Trefoil cloud
 #[derive(Debug, Parser)]

@@ -1,11 +1,9 @@
 //! `trefoil completion`: lets a shell complete nouns, verbs and options.
 
 use api::error::ApiError;
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 use cli::output;
-
-use crate::arguments::Cli;
 
 pub const EXAMPLE: &str = "Example:\n  trefoil completion bash > /etc/bash_completion.d/trefoil";
 
@@ -18,7 +16,7 @@ pub struct CompletionArgs {
 
 pub fn run(args: &CompletionArgs) -> Result<(), ApiError> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut without_hidden_nouns(&Cli::command()), "trefoil", &mut script);
+    clap_complete::generate(args.shell, &mut without_hidden_nouns(&crate::command()), "trefoil", &mut script);
     output::write(&script)
 }
 

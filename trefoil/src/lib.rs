@@ -29,7 +29,12 @@ const LAST_THREADS: Duration = Duration::from_secs(5);
 /// (`api::error::ErrorKind::exit_status`).
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let parsed = Cli::command().try_get_matches_from(&arguments).and_then(|found| Cli::from_arg_matches(&found));
+    // This process confines itself by a filter that holds only for later threads, so nothing may start one before.
+    #[cfg(feature = "agent")]
+    if arguments.iter().skip(1).eq(["agent", "read-backup"]) {
+        return cli::read_backup();
+    }
+    let parsed = command().try_get_matches_from(&arguments).and_then(|found| Cli::from_arg_matches(&found));
     let cli = match parsed {
         Ok(cli) => cli,
         Err(refused) if refused.use_stderr() && asks_for_json(&arguments) => {
@@ -52,7 +57,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Returns the definition of the whole command line, with its hidden parts.
 pub fn command() -> clap::Command {
-    Cli::command()
+    arguments::with_habits(Cli::command())
 }
 
 fn run(cli: Cli, format: Format) -> Result<(), ApiError> {

@@ -8,7 +8,7 @@ use cli::commands::Command as Noun;
 use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
-    let found = Cli::command().try_get_matches_from(line.split_whitespace())?;
+    let found = command().try_get_matches_from(line.split_whitespace())?;
     Cli::from_arg_matches(&found)
 }
 
@@ -30,7 +30,7 @@ fn leaves(command: &Clap, path: &str, found: &mut Vec<(String, Clap)>) {
 
 #[test]
 fn the_arguments_are_consistent() {
-    Cli::command().debug_assert();
+    command().debug_assert();
 }
 
 #[test]
@@ -74,11 +74,31 @@ fn options_of_every_command_may_stand_anywhere() {
 }
 
 #[test]
+fn the_verbs_of_other_tools_are_understood() {
+    for (typed, meant) in [
+        ("vm ls", "vm list"),
+        ("vm rm web", "vm delete web"),
+        ("vm restart web", "vm reboot web"),
+        ("lb rm shop", "lb delete shop"),
+        ("node rm h1", "node remove h1"),
+        ("node restart h1", "node reboot h1"),
+        ("volume snapshot ls", "volume snapshot list"),
+    ] {
+        let [typed, meant] = [typed, meant].map(|line| format!("{:?}", noun(&format!("trefoil {line}"))));
+        assert_eq!(typed, meant);
+    }
+}
+
+#[test]
 fn what_cannot_be_meant_is_refused() {
     for line in [
         "trefoil",
         "trefoil vm",
-        "trefoil vm create web",
+        "trefoil vm create",
+        "trefoil vm create web --flavor tiny --cpus 2",
+        "trefoil vm create web --memory 0",
+        "trefoil vm resize web",
+        "trefoil vm boot-order web floppy",
         "trefoil vm delete web --wait --no-wait",
         "trefoil vm show",
         "trefoil vm show web --unknown",

@@ -2,12 +2,12 @@
 
 use api::{
     error::ApiError,
-    proto::{Bill, BillLine, Credit, GetBillRequest},
+    proto::{Bill, BillLine, Credit, GetBillRequest, ListBillsReply},
 };
 use clap::Subcommand;
 
 use crate::{
-    context::{Context, read},
+    context::{Context, all_pages, read},
     moment::{moment, moment_text},
     output::{self, Rows},
     quantity::{duration_text, milli_text, nano_text},
@@ -25,15 +25,34 @@ pub enum BillCommand {
         #[arg(long, value_name = "TIME", value_parser = moment, default_value = "0", hide_default_value = true)]
         to: u64,
     },
+    /// Lists what each tenant has used since its last invoice (operators)
+    #[command(after_help = "Example:\n  trefoil bill list")]
+    List,
 }
 
 pub async fn run(command: BillCommand, context: &Context) -> Result<(), ApiError> {
-    let BillCommand::Show { from, to } = command;
+    let BillCommand::Show { from, to } = command else { return list(context).await };
     let tenant = context.tenant.clone();
     let body = GetBillRequest { tenant, from_millis: from, to_millis: to, stale: context.stale };
     let bill = read!(context, get_bill, body)?;
     output::label(context.format, bill.read_at.as_ref());
     context.print(&bill, || describe(&bill))
+}
+
+async fn list(context: &Context) -> Result<(), ApiError> {
+    let bills = all_pages(async |after| {
+        let page = read!(context, list_bills, context.page(after))?;
+        Ok((page.bills, page.next))
+    });
+    let reply = ListBillsReply { bills: bills.await?, next: String::new() };
+    let row = |bill: &Bill| {
+        let since =
+            if bill.closed_until_millis == 0 { "the start".into() } else { moment_text(bill.closed_until_millis) };
+        let credits = bill.credits.iter().fold(0, |sum: u64, credit| sum.saturating_add(credit.nano));
+        vec![bill.tenant.clone(), since, nano_text(bill.total_nano), nano_text(credits), bill.currency.clone()]
+    };
+    let header = &["TENANT", "SINCE", ">TOTAL", ">CREDITS", "CURRENCY"];
+    context.print(&reply, || Rows::new(header, reply.bills.iter().map(row)).render(None))
 }
 
 fn describe(bill: &Bill) -> String {

@@ -8,32 +8,43 @@ use std::{
 use api::{
     Firmware,
     error::ApiError,
-    proto::{Image, ImageNeeds, ImportImageHeader, ShareImageRequest},
+    proto::{Image, SetImageRequest, ShareImageRequest},
 };
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::snapshot::{self, CopyArgs};
+use super::{
+    snapshot::{self, CopyArgs},
+    vm::Hardware,
+};
 use crate::{
     context::{Context, change, delete, list, read},
-    image_file::{self, ImageFormat, VendorDigest},
     moment::moment_text,
     output::{Rows, details, health, health_and_remedy},
     quantity::{size, size_text},
 };
 
+pub(super) mod catalogue;
+pub(super) mod import;
 pub(super) mod packaged;
+pub(super) mod progress;
 
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Uploads an image; returns when several nodes have it
+    /// Uploads a disk or an ISO, from the catalogue, a file or a URL; returns when several nodes have it
     ///
     /// After a break, the same command continues the upload within an hour.
-    #[command(
-        after_help = "Example:\n  trefoil image import debian-12.qcow2 --name debian \\\n    --digest sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
-    )]
-    Import(ImportArgs),
+    #[command(after_help = "Examples:\n  trefoil image import debian-13\n  trefoil image import netinst.iso\n  \
+        trefoil image import debian-12.qcow2 --name debian \\\n    \
+        --digest sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855")]
+    Import(Box<import::ImportArgs>),
+    /// Lists the vendors' images that 'image import' knows by name
+    #[command(alias = "catalog", after_help = "Example:\n  trefoil image catalogue")]
+    Catalogue(catalogue::ListArgs),
+    /// Changes what new machines of an image get and need
+    #[command(after_help = "Example:\n  trefoil image set centos6 --hardware compatible")]
+    Set(SetArgs),
     /// Aborts an interrupted upload, and frees its quota
     #[command(after_help = "Example:\n  trefoil image abort debian")]
     Abort {
@@ -75,33 +86,25 @@ pub enum ImageCommand {
 }
 
 #[derive(Debug, Args)]
-pub struct ImportArgs {
-    /// File or URL: qcow2, raw, VMDK, OVA, VDI, VHD or VHDX, also packed with gzip, xz, zstd or bzip2
-    file: PathBuf,
-    /// Name in the cloud
-    #[arg(long)]
-    name: String,
-    /// Format of the disk; needed only for a raw disk without a boot sector
-    #[arg(long, value_enum)]
-    format: Option<ImageFormat>,
-    /// Digest that the vendor published, sha256:... or sha512:...; a file with another digest is refused
-    #[arg(long, value_name = "DIGEST")]
-    digest: Option<VendorDigest>,
-    /// Minimum memory of machines made from the image [default: the value in an OVA, else none]
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    min_memory: Option<u64>,
-    /// Minimum disk size of machines made from the image
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    min_disk: Option<u64>,
-    /// Firmware that boots it, bios or uefi [default: detected from its partition table]
+#[command(group(ArgGroup::new("what").args(["hardware", "firmware", "login", "min_memory", "min_disk"]).required(true).multiple(true)))]
+pub struct SetArgs {
+    /// Name or id
+    image: String,
+    /// Virtual hardware of its new machines
+    #[arg(long, value_enum, ignore_case = true)]
+    hardware: Option<Hardware>,
+    /// Firmware that boots it, bios or uefi
     #[arg(long)]
     firmware: Option<Firmware>,
-    /// Start its machines from a saved, already booted guest instead of booting them; the image must have a wake program
-    #[arg(long)]
-    warm: bool,
-    /// User that gets the SSH keys; 'image show' and 'vm show' name it
+    /// User that gets the SSH keys
     #[arg(long, value_name = "USER")]
     login: Option<String>,
+    /// Minimum memory of machines made from the image; 0: none
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    min_memory: Option<u64>,
+    /// Minimum disk size of machines made from the image; 0: none
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    min_disk: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -118,7 +121,9 @@ pub struct ShareArgs {
 
 pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        ImageCommand::Import(args) => import(args, context).await,
+        ImageCommand::Import(args) => import::run(*args, context).await,
+        ImageCommand::Catalogue(args) => catalogue::list(&args, context.format),
+        ImageCommand::Set(args) => set(args, context).await,
         ImageCommand::Abort { name } => {
             change!(context, abort_upload, context.named(name.clone()))?;
             context.print(&json!({ "aborted": name }), || format!("aborted the upload of {name}"))
@@ -136,58 +141,18 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
     }
 }
 
-async fn import(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
-    let spinner = ProgressBar::new_spinner();
-    spinner.enable_steady_tick(crate::wait::LOOK_EVERY);
-    let prepared =
-        image_file::prepare(&args.file, args.format, args.digest.as_ref(), &|step| spinner.set_message(step));
-    spinner.finish_and_clear();
-    let prepared = prepared?;
-    for warning in &prepared.warnings {
-        eprintln!("warning: {} {warning}", args.file.display());
-    }
-    let (found, path) = (prepared.found, prepared.path());
-    let firmware = args.firmware.or(prepared.firmware).unwrap_or_else(|| {
-        eprintln!(
-            "warning: without qemu-img the partition table is not read; an image that needs UEFI needs --firmware uefi"
-        );
-        Firmware::Bios
-    });
-    let needs = ImageNeeds {
-        memory_bytes: args.min_memory.unwrap_or(prepared.memory_bytes),
-        disk_bytes: args.min_disk.unwrap_or(0),
-        firmware: firmware.to_string(),
-        warm: args.warm,
-        login: args.login.unwrap_or_default(),
-    };
-    let bar = progress_bar(found.size_bytes);
-    bar.set_message("checking");
-    let digest = image_file::digest(&path, |done| bar.set_position(done))?;
-    let header = ImportImageHeader {
+async fn set(args: SetArgs, context: &Context) -> Result<(), ApiError> {
+    let body = SetImageRequest {
         tenant: context.tenant.clone(),
-        name: args.name,
-        format: found.format.name().into(),
-        size_bytes: found.size_bytes,
-        virtual_bytes: found.virtual_bytes,
-        digest: digest.to_string(),
-        needs: Some(needs),
-        offset: None,
+        name: args.image,
+        hardware: args.hardware.map(|hardware| hardware.name().into()),
+        firmware: args.firmware.map(|firmware| firmware.to_string()),
+        login: args.login,
+        memory_bytes: args.min_memory,
+        disk_bytes: args.min_disk,
     };
-    bar.reset();
-    bar.set_message("uploading");
-    let sent = |done: u64| {
-        bar.set_position(done);
-        if done == found.size_bytes {
-            bar.set_message("replicating");
-        }
-    };
-    let imported = context.client.import_image(context.request, header, &path, sent).await;
-    bar.finish_and_clear();
-    let image = imported?;
-    context.print(&image, || {
-        let nodes = if image.replicas.is_empty() { "no node yet".into() } else { image.replicas.join(", ") };
-        format!("{} '{}' {} on {nodes}", image.id, image.name, size_text(image.size_bytes))
-    })
+    let image = change!(context, set_image, body)?;
+    context.print(&image, || describe(&image))
 }
 
 async fn share(args: ShareArgs, shared: bool, context: &Context) -> Result<(), ApiError> {
@@ -208,6 +173,9 @@ async fn export(name: String, file: &Path, context: &Context) -> Result<(), ApiE
         return Err(ApiError::new("already-exists", format!("{} exists already", file.display())));
     }
     let image = read!(context, get_image, context.named(name.clone()))?;
+    if !image.parent.is_empty() {
+        return super::backup::export(image.id, file, String::new(), context).await;
+    }
     let bar = progress_bar(image.size_bytes);
     bar.set_message("downloading");
     let written = context.client.export_image(context.named(name), file, |done| bar.set_position(done)).await;
@@ -249,6 +217,11 @@ fn table(images: &[Image]) -> Rows {
 
 fn describe(image: &Image) -> String {
     let needs = image.needs.clone().unwrap_or_default();
+    let firmware = match image.format.as_str() {
+        "iso" if needs.boots.is_empty() => "none: it does not boot".into(),
+        "iso" => needs.boots.join(" or "),
+        _ => needs.firmware,
+    };
     let least = |bytes| if bytes == 0 { String::new() } else { size_text(bytes) };
     details(
         &[
@@ -262,7 +235,8 @@ fn describe(image: &Image) -> String {
             ("disk", size_text(image.virtual_bytes)),
             ("data disks", api::proto::DataDisk::list_text(&image.data_disks)),
             ("login", needs.login),
-            ("firmware", needs.firmware),
+            ("firmware", firmware),
+            ("hardware", needs.hardware),
             ("warm", if needs.warm { "yes" } else { "" }.into()),
             ("min memory", least(needs.memory_bytes)),
             ("min disk", least(needs.disk_bytes)),

@@ -57,6 +57,9 @@ pub enum LbCommand {
     /// Shows one load balancer, with the state and the connections of each server
     #[command(after_help = "Example:\n  trefoil lb show shop")]
     Show(Named),
+    /// Shows a load balancer's connections and use over time
+    #[command(after_help = "Example:\n  trefoil lb stats shop")]
+    Stats(super::stats::StatsArgs),
     /// Adds machines as servers, or changes their weight; nothing changes inside them
     #[command(after_help = "Example:\n  trefoil lb add shop web-1 web-2")]
     Add {
@@ -199,6 +202,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
             print(context, &change!(context, set_balancer, options.request(tenant, lb.lb))?)
         }
         LbCommand::List => list(context).await,
+        LbCommand::Stats(args) => super::stats::of_balancer(args, context).await,
         LbCommand::Show(lb) => {
             let body = NamedRef { tenant, name: lb.lb, stale: context.stale };
             let shown = read!(context, get_balancer, body)?;
@@ -313,6 +317,7 @@ fn page(lb: &Balancer) -> String {
         ),
         ("health", output::health_and_remedy(&lb.health)),
         ("address", format!("{} in network '{}'", lb.address, lb.network)),
+        ("floating ip", lb.floating_ip.clone()),
         ("ports", lb.ports.join(", ")),
         ("forwarding", lb.forwarding.clone()),
         ("in each server", if lb.forwarding == "direct" { prepare } else { String::new() }),

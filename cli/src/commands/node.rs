@@ -29,6 +29,9 @@ pub enum NodeCommand {
         /// Name or id
         node: String,
     },
+    /// Shows a node's use over time
+    #[command(after_help = "Example:\n  trefoil node stats node-2 --period day")]
+    Stats(super::stats::StatsArgs),
     /// Sets the labels of a node; a machine asks for a label with 'vm create --node-label'
     #[command(after_help = "Example:\n  trefoil node label node-2 ssd rack-4")]
     Label {
@@ -97,6 +100,7 @@ pub enum NodeCommand {
 pub async fn run(command: NodeCommand, context: &Context) -> Result<(), ApiError> {
     match command {
         NodeCommand::List => list(context).await,
+        NodeCommand::Stats(args) => super::stats::of_node(args, context).await,
         NodeCommand::Show { node } => {
             let node = read!(context, get_node, context.named(node))?;
             context.print(&node, || describe(&node))
@@ -196,6 +200,7 @@ fn describe(node: &Node) -> String {
             ("probed", probes(node)),
             ("clock", clock(node)),
             ("watchdog", watchdog(node)),
+            ("kinds of hardware", node.hardware.join(" ")),
             ("common hardware", format!("{} {}", node.default_cpu_model, node.default_machine_type).trim().into()),
             ("CPU models", in_lines(&node.cpu_models)),
             ("machine types", in_lines(&node.machine_types)),

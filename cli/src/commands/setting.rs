@@ -12,6 +12,8 @@ use crate::{
     output::Rows,
 };
 
+const TEXT_SETTINGS: [&str; 5] = [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL, "default-flavor", "default-image"];
+
 #[derive(Debug, Subcommand)]
 pub enum SettingCommand {
     /// Changes a setting (operators)
@@ -19,7 +21,7 @@ pub enum SettingCommand {
     Set {
         /// Name, as the list shows it
         name: String,
-        /// New value: a number, or a name for cpu-model, machine-type and storage-pool
+        /// New value: a number, or a name for cpu-model, machine-type, storage-pool, default-flavor and default-image
         value: String,
     },
     /// Lists settings with their ranges and what they are for
@@ -29,7 +31,7 @@ pub enum SettingCommand {
 
 pub async fn run(command: SettingCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        SettingCommand::Set { name, value } if [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL].contains(&name.as_str()) => {
+        SettingCommand::Set { name, value } if TEXT_SETTINGS.contains(&name.as_str()) => {
             let setting = change!(context, set_text_setting, TextSetting { name, value, ..TextSetting::default() })?;
             context.print(&setting, || format!("{} {}", setting.name, setting.value))
         }

@@ -19,13 +19,15 @@ use crate::{
 };
 
 pub(super) use cloud_init::user_data;
-pub(super) use create::{CreateArgs, create};
-pub(super) use hardware::LimitFlags;
+pub(super) use create::{CreateArgs, MachineArgs, create};
+pub(super) use hardware::{Hardware, LimitFlags};
 use page::describe;
 pub(super) use root::tell_left_behind;
 pub(super) use set_aside::SetAsideArgs;
-pub(super) use ssh_key::ssh_keys;
+pub(super) use ssh_key::{own_key_files, ssh_keys};
 
+mod access;
+mod cdrom;
 mod cloud_init;
 mod console;
 mod create;
@@ -34,6 +36,7 @@ mod disk;
 mod explain;
 mod guest;
 mod hardware;
+mod import;
 mod list;
 mod nic;
 mod page;
@@ -53,22 +56,40 @@ Otherwise they wait as well without a backup on another node, unless the machine
 #[derive(Debug, Subcommand)]
 pub enum VmCommand {
     /// Creates and starts a machine
-    #[command(
-        after_help = "Example:\n  trefoil vm create web --image debian --flavor normal --network blue \\\n    --ssh-key ~/.ssh/id_ed25519.pub"
-    )]
+    ///
+    /// Only its name is needed. It ends by saying what was chosen, how to log in, and what is open.
+    #[command(after_help = "Examples:\n  trefoil vm create web\n  \
+        trefoil vm create db --image debian-13 --cpus 4 --memory 8G --disk 100G --network blue\n  \
+        trefoil vm create fresh --cdrom netinst --disk 20G")]
     Create {
-        /// Image that its disk is created from
+        /// Image that its disk is created from [default: the only image, or the setting default-image; with --cdrom a blank disk]
         #[arg(long)]
-        image: String,
+        image: Option<String>,
         #[command(flatten)]
         args: Box<CreateArgs>,
     },
+    /// Makes a machine like a running or stopped one, with copies of its disks, and addresses of its own
+    #[command(after_help = "Example:\n  trefoil vm clone web web-test")]
+    Clone(create::CloneArgs),
+    /// Creates a machine from an export of VMware or VirtualBox, with its CPUs, memory, firmware, disks and cards
+    ///
+    /// Its disks are uploaded as images first. Options replace what the export says. After a break, the same command goes on.
+    #[command(
+        after_help = "Examples:\n  trefoil vm import shop.ova\n  trefoil vm import export/db.ovf --name db --network blue"
+    )]
+    Import(Box<import::ImportArgs>),
     /// Lists machines
     #[command(after_help = "Example:\n  trefoil vm list --status failed")]
     List(list::ListArgs),
     /// Shows one machine, and what its guest agent says
     #[command(after_help = "Example:\n  trefoil vm show web --output json")]
     Show(Target),
+    /// Shows a machine's use over time, and names its bottleneck
+    #[command(after_help = "Examples:\n  trefoil vm stats web\n  trefoil vm stats web --period day")]
+    Stats(super::stats::StatsArgs),
+    /// Lists the running machines that use most
+    #[command(after_help = "Examples:\n  trefoil vm top\n  trefoil vm top --sort disk --limit 5")]
+    Top(super::stats::TopArgs),
     /// Shows for each node whether the machine could go there, and why not (operators)
     #[command(after_help = "Example:\n  trefoil vm explain web")]
     Explain(Target),
@@ -156,16 +177,11 @@ pub enum VmCommand {
     /// the quota until 'vm delete-set-aside'.
     #[command(after_help = "Example:\n  trefoil vm move-disk web fast")]
     MoveDisk(root::MoveArgs),
-    /// Gives a machine the vCPUs and the memory of another flavor; a running one can only grow
+    /// Gives a machine the vCPUs and the memory of another flavor, or a free size; a running one can only grow
     ///
     /// What a running machine cannot take comes at its next start, and is billed from then on.
-    #[command(after_help = "Example:\n  trefoil vm resize web normal")]
-    Resize {
-        #[command(flatten)]
-        target: Target,
-        /// Flavor
-        flavor: String,
-    },
+    #[command(after_help = "Examples:\n  trefoil vm resize web normal\n  trefoil vm resize web --memory 6G")]
+    Resize(guest::ResizeArgs),
     /// Limits the bandwidth of a machine's network card, in and out; takes effect at once
     #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
     Rate(nic::RateArgs),
@@ -174,15 +190,25 @@ pub enum VmCommand {
     /// A limit that is left out stays. A stricter one of the flavor, of the cloud's settings or of an operator stays in force.
     #[command(after_help = "Example:\n  trefoil vm disk-limit web --disk-iops 200 --disk-bandwidth none")]
     DiskLimit(hardware::LimitArgs),
-    /// Gives a stopped machine another CPU model or machine type
+    /// Gives a stopped machine another kind of hardware, firmware, CPU model or machine type
     ///
     /// It also gets the I/O thread and the card queues of its present size.
-    #[command(after_help = "Example:\n  trefoil vm hardware web --cpu-model auto --machine-type auto")]
+    #[command(
+        after_help = "Examples:\n  trefoil vm hardware web --hardware compatible\n  trefoil vm hardware web --cpu-model auto --machine-type auto"
+    )]
     Hardware(hardware::HardwareArgs),
-    /// Gives a stopped machine another network card
+    /// Puts an ISO into a CD drive of a machine, or takes it out; also while the machine runs
+    #[command(subcommand)]
+    Cdrom(cdrom::CdromCommand),
+    /// Sets whether a machine tries its disk or its CD first, from its next start on
+    #[command(after_help = "Example:\n  trefoil vm boot-order web cdrom,disk")]
+    BootOrder(cdrom::BootOrderArgs),
+    /// Gives a machine another network card, also while it runs
     #[command(after_help = "Example:\n  trefoil vm add-nic web data,ip=10.1.0.9")]
     AddNic(nic::AddArgs),
-    /// Takes a network card from a stopped machine, and frees its address; the first card stays
+    /// Takes a network card from a machine, also while it runs; the first card stays
+    ///
+    /// Its address is free when the guest has let go of the card. A guest that does not within a minute keeps it.
     #[command(after_help = "Example:\n  trefoil vm remove-nic web data")]
     RemoveNic(nic::RemoveArgs),
     #[command(flatten)]
@@ -278,7 +304,13 @@ pub struct MigrateArgs {
 
 pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> {
     match command {
-        VmCommand::Create { image, args } => create(image, *args, context).await,
+        VmCommand::Create { image, args } => create::new(image.unwrap_or_default(), *args, context).await,
+        VmCommand::Clone(args) => create::clone(args, context).await,
+        VmCommand::Import(args) => import::run(*args, context).await,
+        VmCommand::Stats(args) => super::stats::of_vm(args, context).await,
+        VmCommand::Top(args) => super::stats::top(args, context).await,
+        VmCommand::Cdrom(command) => cdrom::run(command, context).await,
+        VmCommand::BootOrder(args) => cdrom::boot_order(args, context).await,
         VmCommand::Disk(command) => disk::run(command, context).await,
         VmCommand::CloudInit(args) => cloud_init::run(args, context).await,
         VmCommand::List(args) => list::run(args, context).await,
@@ -306,7 +338,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             context.print(&vm, || describe(&vm))
         }
         VmCommand::MoveDisk(args) => root::move_disk(args, context).await,
-        VmCommand::Resize { target, flavor } => guest::resize(target.vm, flavor, context).await,
+        VmCommand::Resize(args) => guest::resize(args, context).await,
         VmCommand::SecurityGroups { target, groups, default: _ } => {
             let (tenant, vm) = (context.tenant.clone(), target.vm);
             let body = SetVmSecurityGroupsRequest { tenant, vm, security_groups: groups };
@@ -314,15 +346,7 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
             context.print(&vm, || describe(&vm))
         }
         VmCommand::Recover { target, from_image, set_aside, wait } => {
-            let before = set_aside.announce_for(&target.vm, context).await?;
-            let (tenant, vm) = (context.tenant.clone(), target.vm);
-            let with_flag = |error: ApiError| match error.detail.as_str() {
-                "no-backup" => ApiError { message: format!("{error}: --from-image does that"), ..error },
-                _ => error,
-            };
-            let vm = change!(context, recover_vm, RecoverVmRequest { tenant, vm, from_image }).map_err(with_flag)?;
-            tell_left_behind(before.as_ref(), &vm, context);
-            follow(vm, Goal::AtRest, &wait, context).await
+            recover(target.vm, from_image, &set_aside, &wait, context).await
         }
         VmCommand::Rate(args) => nic::rate(args, context).await,
         VmCommand::DiskLimit(args) => hardware::limit(args, context).await,
@@ -347,6 +371,24 @@ async fn power(args: Change, wanted: &'static str, grace: Duration, context: &Co
     };
     let vm = change!(context, set_vm_power, body)?;
     follow(vm, Goal::Status(wanted), &args.wait, context).await
+}
+
+async fn recover(
+    vm: String,
+    from_image: Option<String>,
+    set_aside: &SetAsideArgs,
+    wait: &WaitArgs,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let before = set_aside.announce_for(&vm, context).await?;
+    let with_flag = |error: ApiError| match error.detail.as_str() {
+        "no-backup" => ApiError { message: format!("{error}: --from-image does that"), ..error },
+        _ => error,
+    };
+    let body = RecoverVmRequest { tenant: context.tenant.clone(), vm, from_image };
+    let vm = change!(context, recover_vm, body).map_err(with_flag)?;
+    tell_left_behind(before.as_ref(), &vm, context);
+    follow(vm, Goal::AtRest, wait, context).await
 }
 
 async fn reboot(args: Change, grace: Duration, context: &Context) -> Result<(), ApiError> {

@@ -8,6 +8,10 @@ pub enum Kind {
     Packed(&'static str),
     /// A tar archive, as an OVA is.
     Archive,
+    /// The XML that describes an exported machine.
+    Descriptor,
+    /// An ISO 9660 image of a CD or a DVD.
+    Iso,
     /// A file that cannot be imported. The text says what the file is and what to do.
     Refused(&'static str),
 }
@@ -15,8 +19,6 @@ pub enum Kind {
 pub const NOT_ALONE: &str = "needs other files; join them first with 'qemu-img convert -O qcow2 IN OUT'";
 /// The beginning of a VHD's footer. A VHD that grows has a copy of it at its start.
 pub const VHD: &[u8] = b"conectix";
-const DESCRIPTOR: &str = "is the descriptor of an export, not its disk; give the disk beside it, such as the .vmdk, or pack both with \
-    'tar -cf vm.ova FOLDER'";
 
 /// File signatures: an offset, magic bytes that no raw disk has there, and the kind of file that they identify.
 const MARKS: &[(usize, &[u8], Kind)] = &[
@@ -35,7 +37,7 @@ const MARKS: &[(usize, &[u8], Kind)] = &[
     (0, b"PK\x03\x04", Kind::Refused("is a zip archive; unpack it first with 'unzip'")),
     (0, b"7z\xbc\xaf\x27\x1c", Kind::Refused("is a 7z archive; unpack it first with '7z x'")),
     (257, b"ustar", Kind::Archive),
-    (32769, b"CD001", Kind::Refused("is an ISO 9660 image, which is a medium to install from and no disk that boots")),
+    (32769, b"CD001", Kind::Iso),
 ];
 
 /// Detects the format of a file from its first and last bytes. Returns `None` for a qcow2 image, a raw disk, and anything unknown.
@@ -54,7 +56,7 @@ pub fn kind(head: &[u8], tail: &[u8]) -> Option<Kind> {
         Some(Kind::Disk("vdi")) if has(76, &[4, 0, 0, 0]) => Some(Kind::Refused(
             "is a snapshot of VirtualBox; merge it with its parent first with 'VBoxManage clonemedium'",
         )),
-        None if is_descriptor(head) => Some(Kind::Refused(DESCRIPTOR)),
+        None if is_descriptor(head) => Some(Kind::Descriptor),
         // A VHD of fixed size is a raw disk with a footer.
         None if tail.starts_with(VHD) => Some(Kind::Disk("vpc")),
         kind => kind,

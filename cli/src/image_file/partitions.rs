@@ -32,6 +32,10 @@ pub fn firmware(head: &[u8]) -> Firmware {
     if !bios && all.iter().any(|partition| partition.for_uefi) { Firmware::Uefi } else { Firmware::Bios }
 }
 
+pub fn has_efi_system(head: &[u8]) -> bool {
+    partitions(head).iter().any(|partition| partition.for_uefi)
+}
+
 /// Returns the end of the last partition in bytes; 0 without any.
 pub fn end_bytes(head: &[u8]) -> u64 {
     partitions(head).iter().map(|partition| partition.end.saturating_mul(SECTOR)).max().unwrap_or(0)

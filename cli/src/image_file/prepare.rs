@@ -4,21 +4,20 @@
 //! file or URL ─► vendor's digest ─► unpack, as often as needed ─► convert to qcow2 ─► check, and read the partition table
 //! ```
 
-use std::{
-    fs::File,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::{fs::File, path::PathBuf, process::Command};
 
-use api::{Firmware, error::ApiError};
+use api::{Firmware, error::ApiError, size_text};
 
 use super::{
-    ImageFile, ImageFormat, VendorDigest, ends,
+    ImageFile, ImageFormat, Source, Step, ends,
     foreign::{self, Kind},
-    judge, open, ova, ovf, partitions,
+    iso::Disc,
+    judge,
+    ova::Export,
+    ovf, partitions,
     qemu_img::{self, Disk},
     read_up_to,
-    tool::{HOLE, output_of, path_of, reopen, unreadable},
+    tool::{HOLE, append_output, path_of, reopen, scratch, unreadable},
 };
 
 /// Limits how often a file is unpacked or converted. A compressed OVA with a compressed VMDK in it takes four steps.
@@ -28,14 +27,18 @@ const ZEROS_WORTH_SAVING: usize = 1 << 20;
 
 const HAS_PARTS: &str = "is a backup with more than a root disk, but an image has only that; 'qemu-img convert -O qcow2' takes \
     the root disk out, and 'unzip' the rest";
+const DESCRIPTOR: &str = "is the descriptor of an export, not its disk; 'trefoil vm import' makes a machine of it and the disks \
+    beside it";
 
 /// An image that is ready for its upload.
 #[derive(Debug)]
 pub struct Prepared {
     file: File,
     pub found: ImageFile,
-    /// `None`: the partition table could not be read, because `qemu-img` is not installed.
+    /// `None`: an ISO that does not boot, or a disk whose partition table was not read, because `qemu-img` is not installed.
     pub firmware: Option<Firmware>,
+    /// A firmware that certainly cannot boot it.
+    pub unfit_firmware: Option<Firmware>,
     /// Memory that an OVA asks for; else 0.
     pub memory_bytes: u64,
     /// What an OVA declares and the image does not have. Each continues a sentence that begins with the source's name.
@@ -49,19 +52,12 @@ impl Prepared {
     }
 }
 
-/// Fetches, unpacks and converts `source`, a path or a URL. `vendor` is the digest of the unprocessed source. `step` is called with
-/// a description of each step.
+/// Fetches, unpacks and converts `source`.
 ///
 /// # Errors
 /// Names the source, what is wrong with it, and what helps.
-pub fn prepare(
-    source: &Path,
-    asked: Option<ImageFormat>,
-    vendor: Option<&VendorDigest>,
-    step: &dyn Fn(&'static str),
-) -> Result<Prepared, ApiError> {
-    let prepared = fetch(source, vendor, step).and_then(|file| convert(file, asked, step));
-    prepared.map_err(|reason| ApiError::invalid(format!("{} {reason}", source.display())))
+pub fn prepare(source: &Source, asked: Option<ImageFormat>, progress: &dyn Fn(Step)) -> Result<Prepared, ApiError> {
+    source.fetch(progress).and_then(|file| convert(file, asked, progress)).map_err(|reason| source.refusal(&reason))
 }
 
 /// Returns whether a qcow2 file ends with the end record of a ZIP archive (ADR 0075).
@@ -69,43 +65,27 @@ fn has_parts(head: &[u8], tail: &[u8]) -> bool {
     head.starts_with(b"QFI\xfb") && tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06"))
 }
 
-fn fetch(source: &Path, vendor: Option<&VendorDigest>, step: &dyn Fn(&'static str)) -> Result<File, String> {
-    let file = match source.to_str().and_then(|text| text.split_once("://")) {
-        None => open(source).map_err(unreadable)?,
-        Some(("http", _)) if vendor.is_none() => {
-            return Err("can be changed on its way; give --digest, or use https".into());
-        }
-        Some(("http" | "https", _)) => {
-            step("downloading");
-            let protocols = if vendor.is_some() { "=http,https" } else { "=https" };
-            let mut curl = Command::new("curl");
-            curl.args(["--fail", "--silent", "--show-error", "--location", "--globoff", "--proto", protocols]);
-            curl.args(["--connect-timeout", "30", "--speed-time", "120", "--url"]).arg(source);
-            output_of(curl.stdin(Stdio::null()), "downloaded")?
-        }
-        Some(_) => return Err("must be a file, or a URL with http or https".into()),
-    };
-    if let Some(vendor) = vendor {
-        step("checking");
-        vendor.check(reopen(&file)?)?;
-    }
-    Ok(file)
-}
-
-fn convert(mut file: File, mut asked: Option<ImageFormat>, step: &dyn Fn(&'static str)) -> Result<Prepared, String> {
+pub(super) fn convert(
+    mut file: File,
+    mut asked: Option<ImageFormat>,
+    progress: &dyn Fn(Step),
+) -> Result<Prepared, String> {
     let mut descriptor = ovf::Descriptor::default();
     for _ in 0..=MOST_STEPS {
         let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
         let format = match foreign::kind(&head, &tail) {
             Some(Kind::Refused(why)) => return Err(why.into()),
+            Some(Kind::Descriptor) => return Err(DESCRIPTOR.into()),
+            Some(Kind::Iso) if asked.is_some() => return Err("is an ISO 9660 image; import it without --format".into()),
+            Some(Kind::Iso) => return disc(file, size_bytes),
             Some(Kind::Packed(program)) => {
-                step("unpacking");
-                file = output_of(Command::new(program).arg("-dc").stdin(reopen(&file)?), "unpacked")?;
+                file = unpack(program, &file, progress)?;
                 continue;
             }
             Some(Kind::Archive) => {
-                step("unpacking");
-                (file, descriptor) = ova::disk(&file)?;
+                progress("unpacking".into());
+                let export = Export::of_archive(file)?;
+                (file, descriptor) = (export.only_disk()?, export.descriptor);
                 continue;
             }
             Some(Kind::Disk(format)) => format,
@@ -113,26 +93,53 @@ fn convert(mut file: File, mut asked: Option<ImageFormat>, step: &dyn Fn(&'stati
             None => {
                 let found = judge(&head, &tail, &file, size_bytes, asked)?;
                 if found.format == ImageFormat::Qcow2 || !has_many_zeros(&file)? {
-                    let (memory_bytes, warnings) = (descriptor.memory_bytes, warnings(descriptor, found));
+                    let head = head_of_disk(&file, found, head)?;
                     return Ok(Prepared {
-                        firmware: firmware(&file, found, head)?,
+                        firmware: descriptor.firmware.or(head.as_deref().map(partitions::firmware)),
+                        unfit_firmware: head.filter(|head| !partitions::has_efi_system(head)).map(|_| Firmware::Uefi),
                         file,
                         found,
-                        memory_bytes,
-                        warnings,
+                        memory_bytes: descriptor.memory_bytes,
+                        warnings: warnings(&descriptor, found),
                     });
                 }
                 "raw"
             }
         };
-        step("converting");
+        progress("converting".into());
         (file, asked) = (Disk::new(&file, format)?.to_qcow2()?, None);
     }
     Err(format!("is packed more than {MOST_STEPS} times; unpack it first"))
 }
 
+pub(super) fn unpack(program: &str, file: &File, progress: &dyn Fn(Step)) -> Result<File, String> {
+    let unpacked = scratch()?;
+    let grown = |done_bytes| progress(Step { done_bytes, .."unpacking".into() });
+    append_output(&unpacked, Command::new(program).arg("-dc").stdin(reopen(file)?), "unpacked", &grown)?;
+    Ok(unpacked)
+}
+
+fn disc(file: File, size_bytes: u64) -> Result<Prepared, String> {
+    let disc = Disc::read(&file, size_bytes)?;
+    Ok(Prepared {
+        file,
+        found: ImageFile { format: ImageFormat::Iso, size_bytes, virtual_bytes: size_bytes },
+        firmware: disc.firmware(),
+        unfit_firmware: disc.firmware().and([Firmware::Bios, Firmware::Uefi].into_iter().find(|it| !disc.boots(*it))),
+        memory_bytes: 0,
+        warnings: Vec::new(),
+    })
+}
+
 /// A size that differs is no refusal here: the disk was compared with its own header, and descriptors are often written by hand.
-fn warnings(descriptor: ovf::Descriptor, found: ImageFile) -> Vec<String> {
+fn warnings(descriptor: &ovf::Descriptor, found: ImageFile) -> Vec<String> {
+    let empty = descriptor.empty_disks.iter().map(|bytes| {
+        let size = bytes.map_or_else(|| "SIZE".into(), |bytes| size_text(bytes).replace(' ', ""));
+        format!("also has an empty disk, which an image cannot keep; create its machines with --data-disk NAME={size}")
+    });
+    let memory = descriptor.unknown_memory.iter();
+    let memory =
+        memory.map(|said| format!("asks for {said:?} of memory, which is no known size; give it with --min-memory"));
     let size = found.virtual_bytes;
     let declared = descriptor.disks.first().and_then(|disk| disk.capacity_bytes).filter(|declared| *declared != size);
     let differs = declared.map(|declared| {
@@ -140,7 +147,7 @@ fn warnings(descriptor: ovf::Descriptor, found: ImageFile) -> Vec<String> {
             "has a disk of {size} bytes, but its descriptor says {declared}; --min-disk gives machines a larger one"
         )
     });
-    descriptor.warnings.into_iter().chain(differs).collect()
+    empty.chain(memory).chain(differs).collect()
 }
 
 fn has_many_zeros(file: &File) -> Result<bool, String> {
@@ -151,10 +158,10 @@ fn has_many_zeros(file: &File) -> Result<bool, String> {
     Ok(zeros > ZEROS_WORTH_SAVING)
 }
 
-/// Reads the partition table, and refuses a disk that ends before its partitions do.
-fn firmware(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Option<Firmware>, String> {
+/// Returns the start of the disk, with its partition table. Refuses a disk that ends before its partitions do.
+fn head_of_disk(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
     let head = match found.format {
-        ImageFormat::Raw => head_of_file,
+        ImageFormat::Raw | ImageFormat::Iso => head_of_file,
         ImageFormat::Qcow2 if qemu_img::is_installed() => Disk::new(file, "qcow2")?.head()?,
         ImageFormat::Qcow2 => return Ok(None),
     };
@@ -164,7 +171,7 @@ fn firmware(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Opti
             "is cut off: its disk has {size} bytes, and its partitions end at {end}; download it again"
         ));
     }
-    Ok(Some(partitions::firmware(&head)))
+    Ok(Some(head))
 }
 
 #[cfg(test)]

@@ -33,23 +33,24 @@ pub fn reopen(file: &File) -> Result<File, String> {
 /// Runs a program, and returns its output. `done` is a word for what the program does to the image, such as "unpacked".
 pub fn output_of(command: &mut Command, done: &str) -> Result<File, String> {
     let file = scratch()?;
-    append_output(&file, command, done).map(|()| file)
+    append_output(&file, command, done, &|_| ()).map(|_| file)
 }
 
-/// Works like [`output_of`], and adds the output to a scratch file.
-pub fn append_output(file: &File, command: &mut Command, done: &str) -> Result<(), String> {
+/// Works like [`output_of`], and adds the output to a scratch file. `progress` is told the file's length as it grows. Returns
+/// what the program wrote to its error stream.
+pub fn append_output(file: &File, command: &mut Command, done: &str, progress: &dyn Fn(u64)) -> Result<String, String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let failed = |e: io::Error| format!("cannot be {done} without the program '{program}': {e}");
     let errors = scratch()?;
     command.stdout(Stdio::piped()).stderr(errors.try_clone().map_err(unreadable)?);
     let mut child = command.spawn().map_err(failed)?;
     // After an error the pipe is closed, which ends the program.
-    let output = append(file, child.stdout.take().expect("it was asked for"));
+    let output = append(file, child.stdout.take().expect("it was asked for"), progress);
     let status = child.wait().map_err(failed)?;
     if output.is_ok() && !status.success() {
         return Err(format!("cannot be {done}: {} ({status})", text_of(&errors)?.trim()));
     }
-    output
+    output.and_then(|()| text_of(&errors))
 }
 
 /// Reads a whole file of at most `most` bytes. `what` names it in the error.
@@ -62,7 +63,7 @@ pub fn bytes_of(file: &File, most: u64, what: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Reads the first mebibyte of a file as text.
-fn text_of(file: &File) -> Result<String, String> {
+pub fn text_of(file: &File) -> Result<String, String> {
     let mut bytes = Vec::new();
     reopen(file)?.take(1 << 20).read_to_end(&mut bytes).map_err(unreadable)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -71,10 +72,11 @@ fn text_of(file: &File) -> Result<String, String> {
 /// Copies bytes into a scratch file, and leaves holes for zeros.
 pub fn sparse_copy(from: impl Read) -> Result<File, String> {
     let file = scratch()?;
-    append(&file, from).map(|()| file)
+    append(&file, from, &|_| ()).map(|()| file)
 }
 
-fn append(file: &File, mut from: impl Read) -> Result<(), String> {
+/// Adds bytes to a scratch file, and leaves holes for zeros.
+pub fn append(file: &File, mut from: impl Read, progress: &dyn Fn(u64)) -> Result<(), String> {
     let (mut buffer, mut length) = (HOLE.to_vec(), file.metadata().map_err(unreadable)?.len());
     while length <= MAX_VIRTUAL_BYTES {
         let filled = read_up_to(&mut from, &mut buffer).map_err(unreadable)?;
@@ -85,6 +87,7 @@ fn append(file: &File, mut from: impl Read) -> Result<(), String> {
             file.write_all_at(&buffer[..filled], length).map_err(no_room)?;
         }
         length += filled as u64;
+        progress(length);
     }
     Err(format!("has more than {MAX_VIRTUAL_BYTES} bytes"))
 }

@@ -36,6 +36,25 @@ impl Kind {
 }
 
 impl VendorDigest {
+    /// Finds the digest of `file` in a vendor's list, and prefers SHA-512. A line is `HEX  FILE` or `HEX *FILE`, as `sha256sum`
+    /// writes it, or `SHA256 (FILE) = HEX`. Other lines, such as those of a signature, are skipped. A list may be a digest alone.
+    pub fn listed(list: &str, file: &str) -> Option<Self> {
+        let of_line = |line: &str| {
+            let (kind, name, hex) = match line.trim().split_once('(').zip(line.rsplit_once('=')) {
+                Some(((kind, rest), (_, hex))) => (Some(kind.trim()), rest.rsplit_once(')')?.0, hex),
+                None => line.trim().split_once(char::is_whitespace).map(|(hex, name)| (None, name, hex))?,
+            };
+            let is_named = name.trim().trim_start_matches('*').trim_start_matches("./") == file;
+            let found = Self::of_hex(hex.trim()).filter(|_| is_named)?;
+            kind.is_none_or(|kind| kind.eq_ignore_ascii_case(found.kind.name())).then_some(found)
+        };
+        Self::of_hex(list.trim()).or_else(|| list.lines().filter_map(of_line).max_by_key(|found| found.hex.len()))
+    }
+
+    fn of_hex(hex: &str) -> Option<Self> {
+        [Kind::Sha256, Kind::Sha512].into_iter().find_map(|kind| format!("{}:{hex}", kind.name()).parse().ok())
+    }
+
     /// Reads `bytes` to the end, and checks them against the digest.
     ///
     /// # Errors
@@ -76,6 +95,24 @@ impl FromStr for VendorDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_vendors_list_gives_the_digest_of_the_one_file() {
+        let [ours, other, long] = ["ab".repeat(32), "cd".repeat(32), "ef".repeat(64)];
+        for list in [
+            format!("{other}  a.qcow2.json\n{ours}  a.qcow2\n{other}  old-a.qcow2\n"),
+            format!("{other} *b.img\r\n{ours} *a.qcow2\r\n"),
+            format!("# a.qcow2: 5 bytes\nSHA256 (a.qcow2) = {ours}\nSHA3-256 (a.qcow2) = {other}\n"),
+            format!("-----BEGIN PGP SIGNED MESSAGE-----\nHash: SHA256\n\nSHA256(a.qcow2)= {ours}\n\n=AbCd\n"),
+            format!("{}\n", ours.to_uppercase()),
+        ] {
+            assert_eq!(VendorDigest::listed(&list, "a.qcow2").unwrap().hex, ours, "{list}");
+        }
+        assert_eq!(VendorDigest::listed(&format!("{long}  a\n{ours}  a"), "a").unwrap().hex, long);
+        for list in ["", "<html>(a) = b</html>", &format!("{ours}  b"), &format!("{}  a", &ours[..32])] {
+            assert_eq!(VendorDigest::listed(list, "a"), None, "{list}");
+        }
+    }
 
     #[test]
     fn a_digest_says_of_which_kind_it_is() {

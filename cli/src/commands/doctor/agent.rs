@@ -60,7 +60,7 @@ pub(super) fn watchdog_device(device: &Path) -> Finding {
 #[cfg(feature = "libvirt")]
 pub(super) fn of_libvirt(data: &Path, earlier: &[(&'static str, Finding)]) -> Vec<(&'static str, Finding)> {
     use super::{GOOD, advice};
-    use nodeagent::hypervisor::{libvirt::problems, local_xml::find_firmware};
+    use nodeagent::hypervisor::{libvirt::problems, local_xml::find_firmware, tpm};
     let is_known = |check: &str| {
         let own = match check {
             "guest-user" | "guest-files" => "libvirt-settings",
@@ -74,7 +74,11 @@ pub(super) fn of_libvirt(data: &Path, earlier: &[(&'static str, Finding)]) -> Ve
         Ok(found) if found.is_empty() => vec![good("libvirt can give each guest a user of its own")],
         Ok(found) => found.into_iter().filter(|it| !is_known(&it.check)).map(|it| advice(it.what, it.remedy)).collect(),
     };
-    let firmware = match find_firmware() {
+    let firmware = match find_firmware(false) {
+        Some(_) if find_firmware(true).is_none() || !tpm::is_installed() => advice(
+            "guests with UEFI can run, but not those with the hardware 'windows': Secure Boot or a TPM is missing",
+            "apt-get install ovmf swtpm",
+        ),
         Some((code, _)) => good(format!("guests with UEFI get {code}")),
         None => advice("there is no firmware for guests with UEFI", "apt-get install ovmf"),
     };

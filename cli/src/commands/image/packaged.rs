@@ -6,9 +6,13 @@ use api::{
     Firmware,
     client::new_request_id,
     error::ApiError,
-    proto::{CreateTenantRequest, Image, ImageNeeds, ImportImageHeader},
+    proto::{CreateTenantRequest, Image, ImageNeeds},
 };
 
+use super::{
+    import::{header, upload},
+    progress::Progress,
+};
 use crate::{
     context::{Context, read, step, unless},
     image_file,
@@ -57,18 +61,8 @@ pub async fn import(path: &Path, name: &str, context: &Context) -> Result<Image,
         return Ok(image);
     }
     let found = image_file::inspect(path, None)?;
-    let header = ImportImageHeader {
-        tenant: context.tenant.clone(),
-        name: name.into(),
-        format: found.format.name().into(),
-        size_bytes: found.size_bytes,
-        virtual_bytes: found.virtual_bytes,
-        digest: image_file::digest(path, |_| ())?.to_string(),
-        needs: Some(ImageNeeds { firmware: Firmware::Bios.to_string(), ..ImageNeeds::default() }),
-        offset: None,
-    };
-    let bar = super::progress_bar(found.size_bytes).with_message("uploading");
-    let imported = context.client.import_image(new_request_id(), header, path, |done| bar.set_position(done)).await;
-    bar.finish_and_clear();
-    imported
+    let needs = ImageNeeds { firmware: Firmware::Bios.to_string(), ..ImageNeeds::default() };
+    let progress = Progress::bar();
+    let header = header(path, found, name.into(), needs, &progress, context)?;
+    upload(path, header, new_request_id(), &progress, context).await
 }

@@ -9,7 +9,6 @@ use api::{
     error::ApiError,
     proto::{CreateTokenRequest, Done, QuorumStatusRequest},
 };
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::Serialize;
 
 use crate::{
@@ -18,7 +17,6 @@ use crate::{
     context::{Context, change, read},
 };
 
-const PREFIX: &str = "trefoil-setup-";
 /// The limit of join tokens holds for invitations too.
 const LONGEST: Duration = Duration::from_secs(7 * 86_400);
 
@@ -62,13 +60,14 @@ pub async fn issue(valid: Duration, context: &Context) -> Result<Issued, ApiErro
 }
 
 fn encode(access: &Config) -> String {
-    let json = serde_json::json!([access.endpoints, access.ca_pem, access.token]);
-    format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(json.to_string()))
+    api::invitation::encode(&access.endpoints, &access.ca_pem, &access.token)
 }
 
 /// Reads an invitation. The text may be the whole command line, as a file holds it.
 #[cfg(any(test, all(feature = "controller", feature = "agent")))]
 pub fn decode(text: &str) -> Result<Config, ApiError> {
+    use api::invitation::PREFIX;
+    use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
     let refused =
         |why: &str| ApiError::new("bad-join-token", format!("{why}; 'trefoil quorum join-command' prints a new one"));
     let encoded = text.split_whitespace().find_map(|word| word.strip_prefix(PREFIX));

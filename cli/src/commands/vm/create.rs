@@ -1,33 +1,89 @@
-//! `trefoil vm create`.
+//! `trefoil vm create` and `vm clone`.
 
 use std::path::PathBuf;
 
 use api::{
     error::ApiError,
-    proto::{CreateVmRequest, CreateVmsRequest, DataDisk, NewNic, Vm},
+    proto::{CloneVmRequest, CreateVmRequest, CreateVmsRequest, DataDisk, Done, NewNic, Vm},
 };
 use clap::{Args, ValueEnum};
 
-use super::{POLICIES, guest, hardware, sentence, ssh_keys, table, user_data};
+use super::{
+    Hardware, POLICIES, Target, access, cdrom, guest, hardware, own_key_files, sentence, ssh_key::given_or_stored,
+    ssh_keys, table, user_data,
+};
 use crate::{
-    context::{Context, change},
+    context::{Context, change, read},
     output::Format,
-    wait::{Goal, WaitArgs, until_deadline},
+    quantity::size,
+    wait::{Goal, WaitArgs, note, until, until_deadline},
 };
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// Name, and host name of the guest: letters, digits and dashes
+    pub name: String,
+    #[command(flatten)]
+    pub machine: MachineArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct CloneArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Name of the new machine
     name: String,
-    /// Flavor of the machine
+    /// Flavor of the new machine [default: the size of the original]
+    #[arg(long)]
+    flavor: Option<String>,
+    /// Network of a card; may be given several times [default: the networks of the original]
+    #[arg(long = "network", value_name = "NETWORK")]
+    networks: Vec<String>,
+    /// Do not start it
+    #[arg(long)]
+    stopped: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct SizeFlags {
+    /// Number of vCPUs, for a free size instead of a flavor
+    #[arg(long, alias = "vcpus", value_name = "N", conflicts_with = "flavor", value_parser = clap::value_parser!(u64).range(1..))]
+    pub cpus: Option<u64>,
+    /// Memory, for a free size instead of a flavor
+    #[arg(long, value_name = "SIZE", conflicts_with = "flavor", value_parser = some_size)]
+    pub memory: Option<u64>,
+}
+
+/// The options of a new machine.
+#[derive(Debug, Args)]
+pub struct MachineArgs {
+    /// Flavor of the machine [default: the setting default-flavor, or a larger one that fits the image]
     #[arg(long, alias = "template")]
-    flavor: String,
-    /// Network of a card: blue, or data,ip=10.1.0.9,rate-in=1G,rate-out=100M. Up to 8; the first has the default route
-    #[arg(long = "network", value_name = "NETWORK", required = true, value_parser = super::nic::parse)]
+    flavor: Option<String>,
+    #[command(flatten)]
+    size: SizeFlags,
+    /// Size of its root disk [default: that of the flavor, or of the image if that is larger]
+    #[arg(long, value_name = "SIZE", value_parser = some_size)]
+    disk: Option<u64>,
+    /// Network of a card: blue, or data,ip=10.1.0.9,rate-in=1G,rate-out=100M. Up to 8; the first has the default route [default: the
+    /// tenant's only network, or 'default']
+    #[arg(long = "network", value_name = "NETWORK", value_parser = super::nic::parse)]
     nics: Vec<NewNic>,
-    /// Public SSH key for the guest, or a file of keys; may be given several times
+    /// Public SSH key for the guest, a file of keys, or the name of a stored key; may be given several times [default: your stored
+    /// keys; without any, on a terminal, ~/.ssh/id_*.pub]
     #[arg(long = "ssh-key", value_name = "KEY")]
     ssh_keys: Vec<String>,
+    /// Give it no SSH key
+    #[arg(long, conflicts_with = "ssh_keys")]
+    no_ssh_key: bool,
+    /// ISO image for a CD drive; may be given twice
+    #[arg(long = "cdrom", value_name = "IMAGE")]
+    cdroms: Vec<String>,
+    /// What it boots from, in this order [default: disk,cdrom: a blank disk boots the CD, and an installed one itself]
+    #[arg(long, value_enum, value_name = "DEVICE", value_delimiter = ',', ignore_case = true)]
+    boot_order: Vec<cdrom::Device>,
     /// File with cloud-init user data: cloud-config, a script or multi-part, plain or compressed by gzip
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
@@ -77,7 +133,7 @@ pub struct CreateArgs {
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with = "no_wait")]
     wait_for: Option<WaitFor>,
     #[command(flatten)]
-    wait: WaitArgs,
+    pub wait: WaitArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -90,53 +146,111 @@ enum WaitFor {
     Boot,
 }
 
+/// Creates a machine of an image. A person who names no key and has stored none gets those of `~/.ssh`; a script does not.
+pub(super) async fn new(image: String, mut args: CreateArgs, context: &Context) -> Result<(), ApiError> {
+    let machine = &mut args.machine;
+    let is_blank = image.is_empty() && !machine.cdroms.is_empty();
+    if machine.ssh_keys.is_empty() && !machine.no_ssh_key && !is_blank && context.is_watched() {
+        let mut files = own_key_files();
+        files.retain(|file| ssh_keys(std::slice::from_ref(file)).is_ok());
+        if !files.is_empty() && read!(context, list_ssh_keys, Done {}).is_ok_and(|stored| stored.ssh_keys.is_empty()) {
+            note(
+                context,
+                &format!("using {}; 'trefoil ssh-key add' stores keys for all your machines", files.join(", ")),
+            );
+            machine.ssh_keys = files;
+        }
+    }
+    create(image, args, context).await
+}
+
 pub async fn create(image: String, args: CreateArgs, context: &Context) -> Result<(), ApiError> {
-    let body = CreateVmRequest {
+    let body = CreateVmRequest { name: args.name, image, ..args.machine.request(context).await? };
+    args.machine.send(body, context).await
+}
+
+pub(super) async fn clone(args: CloneArgs, context: &Context) -> Result<(), ApiError> {
+    let CloneArgs { target, name, flavor, networks, stopped, wait } = &args;
+    let body = CloneVmRequest {
         tenant: context.tenant.clone(),
-        name: args.name,
-        image,
-        flavor: args.flavor,
-        nics: args.nics,
-        ssh_keys: ssh_keys(&args.ssh_keys)?,
-        user_data: args.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
-        recovery: args.recovery,
-        disposable: args.disposable,
-        priority: args.priority.into(),
-        security_groups: args.security_groups,
-        password: args.password,
-        anti_affinity_group: args.anti_affinity_group.unwrap_or_default(),
-        affinity_group: args.affinity_group.unwrap_or_default(),
-        node_label: args.node_label.unwrap_or_default(),
-        data_disks: args.data_disks,
-        storage_pool: args.storage_pool.unwrap_or_default(),
-        keep_root: args.keep_root,
-        volumes: args.volumes,
-        cpu_model: args.hardware.cpu_model.unwrap_or_default(),
-        machine_type: args.hardware.machine_type.unwrap_or_default(),
-        disk_iops: args.limit.disk_iops.unwrap_or(0),
-        disk_bandwidth_bytes: args.limit.disk_bandwidth.unwrap_or(0),
-        ..CreateVmRequest::default()
+        vm: target.vm.clone(),
+        name: name.clone(),
+        flavor: flavor.clone().unwrap_or_default(),
+        networks: networks.clone(),
+        stopped: *stopped,
     };
-    let goal = args.wait_for.or(args.wait.wanted(context).then_some(WaitFor::Running));
-    if let Some(count) = args.count {
-        let mut made =
-            change!(context, create_vms, CreateVmsRequest { vm: Some(body), count, tenant: context.tenant.clone() })?;
-        wait(&mut made.vms, goal, &args.wait, context).await?;
-        return context.print(&made, || table(&made.vms).render(None));
+    let clone = change!(context, clone_vm, body)?;
+    let clone =
+        if wait.wanted(context) { until(context, &clone, Goal::Cloned, wait).await?.unwrap_or(clone) } else { clone };
+    context.print(&clone, || sentence(&clone))?;
+    access::tell(&clone, context);
+    Ok(())
+}
+
+impl MachineArgs {
+    /// Returns the request without name and image. The controller chooses what is left empty.
+    pub(super) async fn request(&self, context: &Context) -> Result<CreateVmRequest, ApiError> {
+        let text = |given: &Option<String>| given.clone().unwrap_or_default();
+        Ok(CreateVmRequest {
+            tenant: context.tenant.clone(),
+            flavor: text(&self.flavor),
+            vcpus: self.size.cpus.unwrap_or(0),
+            memory_bytes: self.size.memory.unwrap_or(0),
+            disk_bytes: self.disk.unwrap_or(0),
+            nics: self.nics.clone(),
+            ssh_keys: given_or_stored(&self.ssh_keys, context).await?,
+            no_ssh_keys: self.no_ssh_key,
+            user_data: self.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
+            recovery: self.recovery.clone(),
+            disposable: self.disposable,
+            priority: self.priority.into(),
+            security_groups: self.security_groups.clone(),
+            password: self.password,
+            anti_affinity_group: text(&self.anti_affinity_group),
+            affinity_group: text(&self.affinity_group),
+            node_label: text(&self.node_label),
+            data_disks: self.data_disks.clone(),
+            storage_pool: text(&self.storage_pool),
+            keep_root: self.keep_root,
+            volumes: self.volumes.clone(),
+            cdroms: self.cdroms.clone(),
+            boot_order: cdrom::names(&self.boot_order),
+            hardware: self.hardware.hardware.map_or("", Hardware::name).into(),
+            firmware: self.hardware.firmware.map(|firmware| firmware.to_string()).unwrap_or_default(),
+            cpu_model: text(&self.hardware.cpu_model),
+            machine_type: text(&self.hardware.machine_type),
+            disk_iops: self.limit.disk_iops.unwrap_or(0),
+            disk_bandwidth_bytes: self.limit.disk_bandwidth.unwrap_or(0),
+            ..CreateVmRequest::default()
+        })
     }
-    let mut vm = change!(context, create_vm, body)?;
-    let login = vm.login.clone();
-    if let (Some(login), Format::Table) = (&login, context.format) {
-        // Print the password before the wait, because the user may interrupt the wait.
-        context.print(login, || guest::login_text(login))?;
+
+    /// Creates the machines, waits for them if that is wanted, and prints them.
+    pub(super) async fn send(&self, body: CreateVmRequest, context: &Context) -> Result<(), ApiError> {
+        let goal = self.wait_for.or(self.wait.wanted(context).then_some(WaitFor::Running));
+        if let Some(count) = self.count {
+            let body = CreateVmsRequest { vm: Some(body), count, tenant: context.tenant.clone() };
+            let mut made = change!(context, create_vms, body)?;
+            wait(&mut made.vms, goal, &self.wait, context).await?;
+            context.print(&made, || table(&made.vms).render(None))?;
+            made.vms.iter().take(1).for_each(|first| access::tell(first, context));
+            return Ok(());
+        }
+        let mut vm = change!(context, create_vm, body)?;
+        let login = vm.login.clone();
+        if let (Some(login), Format::Table) = (&login, context.format) {
+            // Print the password before the wait, because the user may interrupt the wait.
+            context.print(login, || guest::login_text(login))?;
+        }
+        let waited = wait(std::slice::from_mut(&mut vm), goal, &self.wait, context).await;
+        // The password is shown only here, so it is printed even when the wait fails.
+        if waited.is_ok() || login.is_some() {
+            vm.login = login;
+            context.print(&vm, || sentence(&vm))?;
+            access::tell(&vm, context);
+        }
+        waited
     }
-    let waited = wait(std::slice::from_mut(&mut vm), goal, &args.wait, context).await;
-    // The password is shown only here, so it is printed even when the wait fails.
-    if waited.is_ok() || login.is_some() {
-        vm.login = login;
-        context.print(&vm, || sentence(&vm))?;
-    }
-    waited
 }
 
 /// Waits for all machines within one time limit, and updates them.
@@ -145,11 +259,16 @@ async fn wait(vms: &mut [Vm], goal: Option<WaitFor>, args: &WaitArgs, context: &
     let give_up = args.deadline();
     for vm in vms {
         if let Some(running) = until_deadline(context, vm, Goal::Status("running"), args, give_up).await? {
-            *vm = running;
+            *vm = Vm { chosen: std::mem::take(&mut vm.chosen), ..running };
         }
         if goal != WaitFor::Running {
             guest::until_it_answers(vm, goal == WaitFor::Boot, give_up, context).await?;
         }
     }
     Ok(())
+}
+
+/// Reads a size, and refuses 0, which in a request means that none was given.
+fn some_size(text: &str) -> Result<u64, String> {
+    size(text).and_then(|bytes| if bytes == 0 { Err("it must be more than 0".into()) } else { Ok(bytes) })
 }

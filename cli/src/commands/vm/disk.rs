@@ -73,5 +73,5 @@ pub(super) async fn run(command: DiskCommand, context: &Context) -> Result<(), A
 /// Reads the value of `--data-disk`.
 pub(super) fn parse(text: &str) -> Result<DataDisk, String> {
     let (name, bytes) = text.split_once('=').ok_or("it must be NAME=SIZE, such as db=20G")?;
-    Ok(DataDisk { name: name.into(), size_bytes: size(bytes)? })
+    Ok(DataDisk { name: name.into(), size_bytes: size(bytes)?, image: String::new() })
 }

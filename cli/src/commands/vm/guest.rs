@@ -7,10 +7,13 @@ use api::{
     error::ApiError,
     proto::{Guest, GuestProcess, Login, ResizeVmRequest, SetVmPasswordRequest, Vm, VmRef},
 };
+use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    Target,
+    create::SizeFlags,
     get,
     page::{describe_with, is_assigned},
 };
@@ -26,6 +29,17 @@ const SHOW_WAITS: Duration = Duration::from_secs(2);
 const RUN_WAITS: Duration = Duration::from_secs(5);
 /// Time that `vm resize` waits for the node, which needs less than a second.
 const RESIZE_WAITS: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub struct ResizeArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Flavor
+    #[arg(required_unless_present_any = ["cpus", "memory"])]
+    flavor: Option<String>,
+    #[command(flatten)]
+    size: SizeFlags,
+}
 
 #[derive(Serialize)]
 struct Shown<'a> {
@@ -47,11 +61,13 @@ pub(super) async fn show(vm: String, context: &Context) -> Result<(), ApiError> 
 }
 
 /// Resizes a machine. If it is running, waits for its node, to report whether the new size took effect at once.
-pub(super) async fn resize(vm: String, flavor: String, context: &Context) -> Result<(), ApiError> {
+pub(super) async fn resize(args: ResizeArgs, context: &Context) -> Result<(), ApiError> {
+    let (vm, flavor) = (args.target.vm, args.flavor.unwrap_or_default());
+    let (vcpus, memory_bytes) = (args.size.cpus.unwrap_or(0), args.size.memory.unwrap_or(0));
     let named = Vm { tenant: context.tenant.clone(), id: vm.clone(), ..Vm::default() };
     let before = read_guest(&context.client.clone().with_deadline(RUN_WAITS), &named).await;
     let run = before.ok().and_then(|guest| guest.process).map_or(0, |process| process.run);
-    let vm = &change!(context, resize_vm, ResizeVmRequest { tenant: named.tenant, vm, flavor })?;
+    let vm = &change!(context, resize_vm, ResizeVmRequest { tenant: named.tenant, vm, flavor, vcpus, memory_bytes })?;
     let (client, give_up) = (context.client.clone().with_deadline(RESIZE_WAITS), Instant::now() + RESIZE_WAITS);
     let mut guest = None;
     while vm.status == "running" && Instant::now() < give_up {

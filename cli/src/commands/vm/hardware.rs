@@ -1,10 +1,11 @@
 //! Virtual hardware and disk limits on the command line: their flags, `vm hardware` and `vm disk-limit`.
 
 use api::{
+    Firmware,
     error::ApiError,
     proto::{SetVmDiskLimitRequest, SetVmHardwareRequest, Vm},
 };
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use super::Target;
 use crate::{
@@ -12,8 +13,34 @@ use crate::{
     quantity::bytes,
 };
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Hardware {
+    /// The fastest; the guest needs virtio drivers, which Linux has
+    Virtio,
+    /// SATA disks and e1000e cards, for which any system has drivers
+    Compatible,
+    /// Like compatible, with UEFI, Secure Boot, a TPM, Hyper-V enlightenments and a clock in local time
+    Windows,
+}
+
+impl Hardware {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Virtio => "virtio",
+            Self::Compatible => "compatible",
+            Self::Windows => "windows",
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub struct HardwareFlags {
+    /// Kind of virtual hardware; a new machine has that of its image
+    #[arg(long, value_enum, ignore_case = true)]
+    pub hardware: Option<Hardware>,
+    /// Firmware, bios or uefi; a new machine has the one that boots its image or its CD
+    #[arg(long)]
+    pub firmware: Option<Firmware>,
     /// CPU model: auto (the newest that all nodes offer), host-passthrough, host-model, or a name such as Westmere
     #[arg(long, value_name = "MODEL")]
     pub cpu_model: Option<String>,
@@ -33,7 +60,7 @@ pub struct LimitFlags {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("what").args(["cpu_model", "machine_type"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("what").args(["hardware", "firmware", "cpu_model", "machine_type"]).required(true).multiple(true)))]
 pub struct HardwareArgs {
     #[command(flatten)]
     target: Target,
@@ -57,6 +84,8 @@ pub(super) async fn set(args: HardwareArgs, context: &Context) -> Result<(), Api
     let body = SetVmHardwareRequest {
         tenant: context.tenant.clone(),
         vm: args.target.vm,
+        hardware: args.hardware.hardware.map_or("", Hardware::name).into(),
+        firmware: args.hardware.firmware.map(|firmware| firmware.to_string()).unwrap_or_default(),
         cpu_model: args.hardware.cpu_model.unwrap_or_default(),
         machine_type: args.hardware.machine_type.unwrap_or_default(),
     };

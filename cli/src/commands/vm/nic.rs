@@ -7,7 +7,10 @@ use api::{
 use clap::Args;
 
 use super::Target;
-use crate::context::{Context, change};
+use crate::{
+    context::{Context, change},
+    wait::{Goal, WaitArgs, until},
+};
 
 #[derive(Debug, Args)]
 pub struct RateArgs {
@@ -31,6 +34,8 @@ pub struct AddArgs {
     /// Network of the card, optionally with ,ip=ADDRESS ,rate-in=RATE ,rate-out=RATE
     #[arg(value_parser = parse)]
     network: NewNic,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -39,21 +44,33 @@ pub struct RemoveArgs {
     target: Target,
     /// Network of the card
     network: String,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 pub(super) async fn add(args: AddArgs, context: &Context) -> Result<(), ApiError> {
     let body = AddVmNicRequest { tenant: context.tenant.clone(), vm: args.target.vm, nic: Some(args.network) };
-    print_changed(&change!(context, add_vm_nic, body)?, context)
+    follow(change!(context, add_vm_nic, body)?, &args.wait, context).await
 }
 
 pub(super) async fn remove(args: RemoveArgs, context: &Context) -> Result<(), ApiError> {
     let body = RemoveVmNicRequest { tenant: context.tenant.clone(), vm: args.target.vm, network: args.network };
-    print_changed(&change!(context, remove_vm_nic, body)?, context)
+    follow(change!(context, remove_vm_nic, body)?, &args.wait, context).await
 }
 
-fn print_changed(vm: &Vm, context: &Context) -> Result<(), ApiError> {
+async fn follow(vm: Vm, wait: &WaitArgs, context: &Context) -> Result<(), ApiError> {
+    let vm = until_changed(vm, wait, context).await?;
+    let when = if vm.status == "stopped" { "from its next start on, " } else { "" };
     let cards = vm.nics.iter().map(line).collect::<Vec<_>>().join("\n");
-    context.print(vm, || format!("from its next start on, {} has:\n{cards}", vm.name))
+    context.print(&vm, || format!("{when}{} has:\n{cards}", vm.name))
+}
+
+/// Follows a change of the cards or the CDs of a running machine, if the user wants to wait.
+pub(super) async fn until_changed(vm: Vm, wait: &WaitArgs, context: &Context) -> Result<Vm, ApiError> {
+    if !vm.devices_pending || !wait.wanted(context) {
+        return Ok(vm);
+    }
+    Ok(until(context, &vm, Goal::Devices, wait).await?.unwrap_or(vm))
 }
 
 pub(super) async fn rate(args: RateArgs, context: &Context) -> Result<(), ApiError> {
@@ -71,6 +88,7 @@ pub(super) fn line(nic: &Nic) -> String {
     for (way, mbit) in [("in", nic.rate_in_mbit), ("out", nic.rate_out_mbit)] {
         line.extend((mbit > 0).then(|| format!(", {way} {mbit} Mbit/s")));
     }
+    line.extend((!nic.state.is_empty()).then(|| format!(", {}", nic.state)));
     line
 }
 

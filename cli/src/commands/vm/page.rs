@@ -1,6 +1,6 @@
 //! Formats the details of a machine for `vm show`.
 
-use api::proto::{DataDisk, Guest, GuestProcess, Vm};
+use api::proto::{DataDisk, Guest, GuestProcess, Loss, Vm};
 
 use crate::{
     commands::backup::outcome,
@@ -28,33 +28,14 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
     });
     let disposable = if vm.disposable { ", disposable" } else { "" };
     let recovery = (!vm.recovery.is_empty()).then(|| format!("{}{disposable}, priority {}", vm.recovery, vm.priority));
-    let loss = vm.loss.as_ref().map(|loss| {
-        let image = vm.backups.as_ref().map_or("", |backups| &backups.restored_from);
-        if !loss.root_kept && vm.root_volume().is_some() {
-            let from = if image.is_empty() { "its image" } else { image };
-            let former = "a former root volume that held data was left detached";
-            return format!("{}: its disks were re-created from {from}; {former}", moment_text(loss.at_millis));
-        }
-        let data = match loss.data_from_millis {
-            0 if image.is_empty() => "re-created from its image, what it wrote is lost".into(),
-            0 => format!("re-created from {image}"),
-            from => {
-                format!("re-created from the backup or snapshot of {}, what it wrote since is lost", moment_text(from))
-            }
-        };
-        let on = if loss.node.is_empty() { String::new() } else { format!(" on {}", loss.node) };
-        let what = match loss.root_kept {
-            true => format!("its root volume was kept, and its data disks{on} were"),
-            false => format!("its disk{on} was"),
-        };
-        format!("{}: {what} given up; {data}", moment_text(loss.at_millis))
-    });
+    let loss = vm.loss.as_ref().map(|loss| loss_text(vm, loss));
     let retry = (vm.retry_at_millis > 0).then(|| moment_text(vm.retry_at_millis));
     let process = guest.and_then(|guest| guest.process.as_ref());
     let [vcpus, memory] = sizes(vm, process);
     let health_says_why = vm.health.as_ref().is_some_and(|health| health.reason.contains(&vm.reason));
     let maker = (!vm.made_by.is_empty())
         .then(|| format!("load balancer '{}', which deletes it with its disks when it leaves", vm.made_by));
+    let has_cd = vm.cdroms.iter().any(|drive| !drive.image.is_empty());
     details(
         &[
             ("id", vm.id.clone()),
@@ -73,6 +54,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("last move", last_move(vm)),
             ("hypervisor", vm.hypervisor.clone()),
             ("image", vm.image.clone()),
+            ("copy of", vm.cloned_from.clone()),
             ("login", vm.login_name.clone()),
             ("flavor", vm.flavor.clone()),
             ("data loss window", data_loss_window(vm)),
@@ -93,15 +75,42 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("set aside", super::set_aside::set_aside_text(&vm.set_aside)),
             ("disk limit", vm.disk_limit().to_string()),
             ("hardware", vm.hardware_text()),
+            ("cd drives", if has_cd { super::cdrom::drives_text(vm) } else { String::new() }),
+            ("boot order", if has_cd { vm.boot_order.join(", ") } else { String::new() }),
             ("networks", nics.join("\n")),
+            ("not done", vm.devices_problem.clone()),
             ("floating ip", vm.floating_ip.clone()),
             ("security groups", vm.security_groups.join(", ")),
+            ("open", super::access::open_text(vm)),
+            ("log in", super::access::log_in_text(vm)),
             ("usage", usage.unwrap_or_default()),
             ("created at", moment_text(vm.created_at_millis)),
             ("changed at", moment_text(vm.changed_at_millis)),
         ],
         None,
     )
+}
+
+fn loss_text(vm: &Vm, loss: &Loss) -> String {
+    let image = vm.backups.as_ref().map_or("", |backups| &backups.restored_from);
+    if !loss.root_kept && vm.root_volume().is_some() {
+        let from = if image.is_empty() { "its image" } else { image };
+        let former = "a former root volume that held data was left detached";
+        return format!("{}: its disks were re-created from {from}; {former}", moment_text(loss.at_millis));
+    }
+    let data = match loss.data_from_millis {
+        0 if image.is_empty() => "re-created from its image, what it wrote is lost".into(),
+        0 => format!("re-created from {image}"),
+        from => {
+            format!("re-created from the backup or snapshot of {}, what it wrote since is lost", moment_text(from))
+        }
+    };
+    let on = if loss.node.is_empty() { String::new() } else { format!(" on {}", loss.node) };
+    let what = match loss.root_kept {
+        true => format!("its root volume was kept, and its data disks{on} were"),
+        false => format!("its disk{on} was"),
+    };
+    format!("{}: {what} given up; {data}", moment_text(loss.at_millis))
 }
 
 fn said(guest: &Guest) -> String {

@@ -1,8 +1,13 @@
 //! `--ssh-key`: reads public keys, and refuses a private one before it leaves this machine.
 
-use std::{fs::File, path::Path};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+};
 
-use api::{error::ApiError, seed, text};
+use api::{error::ApiError, proto::Done, seed, text};
+
+use crate::context::{Context, read};
 
 /// Limits a file of keys: four times what a machine may have, which leaves room for comments.
 const MOST_FILE_BYTES: usize = 64 << 10;
@@ -11,6 +16,37 @@ const MOST_FILE_BYTES: usize = 64 << 10;
 pub fn ssh_keys(given: &[String]) -> Result<Vec<String>, ApiError> {
     let found: Vec<Vec<String>> = given.iter().map(|given| keys_of(given)).collect::<Result<_, _>>()?;
     seed::keys(&found.concat())
+}
+
+/// Works like [`ssh_keys`], and takes a word that is no file for the name of a stored key.
+pub(super) async fn given_or_stored(given: &[String], context: &Context) -> Result<Vec<String>, ApiError> {
+    let is_name = |text: &str| !text.contains(|c: char| c.is_whitespace() || c == '/') && !Path::new(text).exists();
+    let mut given = given.to_vec();
+    if given.iter().any(|text| is_name(text)) {
+        // A controller of an older version stores no keys.
+        let stored = read!(context, list_ssh_keys, Done {}).map(|reply| reply.ssh_keys).unwrap_or_default();
+        for text in given.iter_mut().filter(|text| is_name(text) && !stored.is_empty()) {
+            let Some(found) = stored.iter().find(|key| key.name == *text) else {
+                let names = stored.iter().map(|key| key.name.as_str()).collect::<Vec<_>>().join(", ");
+                return Err(ApiError::invalid(format!(
+                    "{text:.80} is no file, and no stored key (there are: {names})"
+                )));
+            };
+            text.clone_from(&found.key);
+        }
+    }
+    ssh_keys(&given)
+}
+
+/// Returns the public keys that `ssh` tries by itself: `~/.ssh/id_*.pub`, without certificates.
+pub fn own_key_files() -> Vec<String> {
+    let folder = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh"));
+    let entries = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let is_key = |name: &str| name.starts_with("id_") && name.ends_with(".pub") && !name.ends_with("-cert.pub");
+    let keys = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_key));
+    let mut files: Vec<String> = keys.map(|entry| entry.path().display().to_string()).collect();
+    files.sort();
+    files
 }
 
 fn keys_of(given: &str) -> Result<Vec<String>, ApiError> {

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileExt};
 
-use super::{tests::Folder, *};
+use super::{super::Appliance, tests::Folder, *};
 
 impl Folder {
     /// Makes `x` in this format, lets `change` edit its bytes, and prepares it.
@@ -111,6 +111,27 @@ fn an_ova_gives_its_disk_however_it_was_packed() {
     ] {
         let said = folder.ova(file, "", &script).expect_err(&script);
         assert!(said.contains(wanted), "{script}: {said}");
+    }
+}
+
+#[test]
+fn an_export_gives_each_disk_from_its_archive_or_its_folder_and_no_other_file() {
+    let folder = Folder::new();
+    let second = |href| format!("<File ovf:id='g' ovf:href='{href}'/><Disk ovf:diskId='b' ovf:fileRef='g'/>");
+    let script = "qemu-img create -f vmdk e 3M; ln -s ../d link; tar -czf ../x *";
+    let sizes = |name: &str| {
+        let path = folder.0.path().join(name);
+        let appliance = Appliance::open(Source::at(&path), &|_| ()).map_err(|error| error.message)?;
+        Ok::<_, String>([0, 1].map(|index| appliance.disk(index, &|_| ()).unwrap().found.virtual_bytes))
+    };
+    assert!(folder.ova("ovf:href='d'", &second("e"), script).unwrap_err().contains("'trefoil vm import'"));
+    for name in ["x", "vm/vm.ovf"] {
+        assert_eq!(sizes(name), Ok([10 << 20, 3 << 20]), "{name}");
+    }
+    assert!(sizes("d").unwrap_err().contains("is no OVA or OVF"));
+    for href in ["../d", "link"] {
+        folder.ova("ovf:href='d'", &second(href), script).unwrap_err();
+        assert!(sizes("vm/vm.ovf").unwrap_err().contains("lacks the file"), "{href}");
     }
 }
 

@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
+    path::Path,
 };
 
 use super::*;
@@ -28,7 +29,7 @@ impl Folder {
     /// Prepares the file `x` that the script makes.
     pub fn made_by(&self, script: &str) -> Result<Prepared, String> {
         self.sh(&format!("rm -f x; {script}"));
-        prepare(&self.0.path().join("x"), None, None, &|_| ()).map_err(|error| error.message)
+        prepare(&Source::at(&self.0.path().join("x")), None, &|_| ()).map_err(|error| error.message)
     }
 
     pub fn assert_is_the_disk(&self, image: &Prepared, how: &str) {
@@ -129,6 +130,25 @@ fn what_cannot_boot_is_refused_with_what_helps() {
 }
 
 #[test]
+fn an_iso_says_which_firmware_boots_it_and_half_of_it_is_refused() {
+    use Firmware::{Bios, Uefi};
+    let folder = Folder::new();
+    folder.sh("mkdir cd; head -c 1M /dev/urandom >cd/boot");
+    let iso = |options: &str, then: &str| folder.made_by(&format!("xorriso -as mkisofs -o x {options} cd; {then}"));
+    let (bios, uefi) = ("-b boot -no-emul-boot", "-e boot -no-emul-boot");
+    for (options, firmware, unfit) in [
+        (bios, Some(Bios), Some(Uefi)),
+        (uefi, Some(Uefi), Some(Bios)),
+        (&format!("{bios} -eltorito-alt-boot {uefi}"), Some(Bios), None),
+        ("", None, None),
+    ] {
+        let image = iso(options, "xz -0 x; mv x.xz x").expect(options);
+        assert_eq!((image.found.format, image.firmware, image.unfit_firmware), (ImageFormat::Iso, firmware, unfit));
+    }
+    assert!(iso(bios, "truncate -s 512K x").unwrap_err().contains("is cut off"));
+}
+
+#[test]
 fn the_partition_table_tells_the_firmware() {
     let folder = Folder::new();
     let both = ",1M,U\n,1M,21686148-6449-6E6F-744E-656564454649";
@@ -166,7 +186,9 @@ fn a_url_is_fetched_and_compared_with_its_vendors_digest() {
         }
     });
     let digest = format!("sha256:{}", &sum[..64]).parse().unwrap();
-    let fetch = |vendor| prepare(Path::new(&url), None, vendor, &|_| ()).map_err(|error| error.message);
+    let fetch = |vendor| {
+        prepare(&Source { vendor, ..Source::at(Path::new(&url)) }, None, &|_| ()).map_err(|error| error.message)
+    };
     assert!(fetch(None).unwrap_err().contains("give --digest"));
     folder.assert_is_the_disk(&fetch(Some(&digest)).unwrap(), "fetched");
     assert!(fetch(Some(&digest)).unwrap_err().contains("is not what its vendor published"));
