@@ -32,7 +32,7 @@ pub fn run(input: &[u8]) -> bool {
 /// Sends the beat twice, between others whose sequence numbers the input chooses too.
 fn is_believed_once(beat: &Beat) {
     let mut guard = ReplayGuard::new(NONCE);
-    let mut check = |seq| guard.check(&Beat { seq, status: None, ..*beat });
+    let mut check = |seq| guard.check(&Beat { seq, status: None, samples: Vec::new(), ..*beat });
     for seq in [beat.boottime_nanos, beat.seq, beat.unanswered_millis] {
         check(seq);
     }
@@ -62,6 +62,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         nonce,
         unanswered_millis: 80,
         status,
+        samples: Vec::new(),
     };
     let parts = beat::split_status(&NodeStatus::default(), &(1..50).map(vm).collect::<Vec<_>>());
     let beats = parts.into_iter().map(Some).chain([None]).map(|status| beat::encode(&beat(status), &KEY));

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup_files;
 mod disks;
 mod format;
 mod golden;
@@ -46,5 +47,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log", run: log::run, seeds: log::seeds },
     Target { name: "qcow2", run: qcow2::run, seeds: qcow2::seeds },
     Target { name: "disks", run: disks::run, seeds: disks::seeds },
+    Target { name: "backup-files", run: backup_files::run, seeds: backup_files::seeds },
     Target { name: "text", run: text::run, seeds: text::seeds },
 ];

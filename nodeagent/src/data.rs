@@ -1,5 +1,5 @@
-//! The data server, used by controllers and other agents. It sends and receives image bytes, serves guests' consoles and
-//! quarantined disks, and accepts guests that migrate from another host.
+//! The data server, used by controllers and other agents. It sends and receives image bytes, serves guests' consoles,
+//! quarantined disks and the files in backups, and accepts guests that migrate from another host.
 //!
 //! Callers need a controller or node certificate of this cloud. Deliberately not here: deciding who may have which image; a
 //! controller has requested the transfer.
@@ -19,9 +19,9 @@ use api::{
         Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
         GetImageBytesRequest, Guest, GuestConsoleLogRequest, JoinPipelineReply, JoinPipelineRequest,
         ListPoolImagesReply, ListPoolImagesRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply,
-        ProbeRequest, PutImageRequest, QuarantineRef, ReadConsoleReply, ReadConsoleRequest, RebootHostRequest,
-        RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest, UploadKey, UploadOffset,
-        WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
+        ProbeRequest, PutImageRequest, QuarantineRef, ReadBackupReply, ReadBackupRequest, ReadConsoleReply,
+        ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest,
+        UploadKey, UploadOffset, WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
     },
     share::{Slot, Slots},
     transfer_budget::{Outflow, TransferBudget, outflow},
@@ -39,10 +39,13 @@ use crate::{
 };
 
 use access::Access;
+/// Runs the process that `backup_files` starts.
+pub use diskfiles::reader::main as read_backup;
 use pool_images::PoolImages;
 use salvage::Salvage;
 
 mod access;
+mod backup_files;
 pub(crate) mod pool_images;
 mod salvage;
 mod screen;
@@ -53,6 +56,10 @@ const MOST_FOR_PEOPLE: usize = 32;
 const MOST_FOR_A_TENANT: usize = 8;
 /// Limits transfers to other hosts, which fetch images for new machines. They never wait for people's transfers.
 const MOST_FOR_HOSTS: usize = 16;
+/// Limits the readers of backups, each of which may take a core and 512 MiB.
+const MOST_READERS: usize = 6;
+/// Limits one tenant's readers. It can browse while it exports two backups, and leaves half to the others.
+const MOST_READERS_FOR_A_TENANT: usize = 3;
 /// Limits concurrent probes to one per controller of the largest quorum. With more, a host could be misused to scan other hosts.
 const MOST_PROBES: usize = 8;
 /// Limits how much of a console log one call returns. It is enough for a person to read, and fits in one gRPC message.
@@ -67,6 +74,7 @@ pub struct DataService {
     pool_images: PoolImages,
     for_people: Slots<String>,
     for_hosts: Slots<()>,
+    readers: Slots<String>,
     probing: Semaphore,
 }
 
@@ -79,6 +87,7 @@ impl DataService {
             host,
             for_people: Slots::new(MOST_FOR_PEOPLE, MOST_FOR_A_TENANT),
             for_hosts: Slots::new(MOST_FOR_HOSTS, MOST_FOR_HOSTS),
+            readers: Slots::new(MOST_READERS, MOST_READERS_FOR_A_TENANT),
             probing: Semaphore::new(MOST_PROBES),
         }
     }
@@ -206,6 +215,22 @@ impl NodeData for DataService {
             (Err(error), None, None) => return Err(refusal(error.into())),
         };
         Ok(Response::new(Box::pin(chunks)))
+    }
+
+    type ReadBackupStream = Pin<Box<dyn Stream<Item = Result<ReadBackupReply, Status>> + Send>>;
+
+    async fn read_backup(
+        &self,
+        request: Request<ReadBackupRequest>,
+    ) -> Result<Response<Self::ReadBackupStream>, Status> {
+        self.host.trust.controller(&request)?;
+        let request = request.into_inner();
+        let each = format!("{MOST_READERS_FOR_A_TENANT} are allowed a tenant, {MOST_READERS} in all");
+        let busy = || ApiError::overloaded(format!("this host has no place for another reader of a backup: {each}"));
+        let slot = self.readers.take(request.share.clone()).ok_or_else(busy)?;
+        let (out, replies) = outflow(CHUNKS_UNDER_WAY);
+        tokio::spawn(backup_files::serve(self.host.clone(), request, slot, out));
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn guest_console_log(

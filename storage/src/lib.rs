@@ -17,6 +17,7 @@
 //! Deliberately not here: consensus (no openraft type), the meaning of rows (`model`), and async code.
 
 pub mod images;
+pub mod series;
 
 #[cfg(feature = "rocksdb")]
 pub mod dump;

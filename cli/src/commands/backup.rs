@@ -1,27 +1,33 @@
-//! `trefoil backup`: copies of machines' disks, and machines restored from them. A backup is an ordinary image, so `trefoil
-//! image` also shows, deletes and (for a full backup) exports it.
+//! `trefoil backup`: copies of machines' disks, their schedules, and the ways back from them. A backup is an image too.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use api::{
     error::ApiError,
-    proto::{BackUpVmRequest, GetVmRequest, Image, RehearseBackupRequest, Rehearsed, SetVmBackupRequest, Vm},
+    proto::{BackUpVmRequest, GetVmRequest, Image, RehearseBackupRequest, Vm},
 };
 use clap::Subcommand;
-use tokio::time::{Instant, sleep};
 
-use super::vm::{CreateArgs, create};
 use crate::{
     context::{Context, all_pages, change, read, unless},
     moment::moment_text,
-    output::{self, Rows, printable},
-    quantity::{duration, duration_text, size_text},
-    wait::{Goal, LOOK_EVERY, WaitArgs, note, progress_bar, until_deadline},
+    output::{self, Rows},
+    quantity::{duration, size_text},
+    wait::{Goal, WaitArgs, note, until_deadline},
 };
 
+pub(super) use files::export;
+pub(super) use rehearsal::outcome;
+use rehearsal::{in_short, rehearsal, rehearsed};
 pub(super) use safety::{until_copied, until_safe};
+use schedule::{deletes_some, names_if, tell_deleted};
 
+mod delete;
+mod files;
+mod rehearsal;
+mod restore;
 mod safety;
+mod schedule;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
@@ -29,8 +35,8 @@ pub enum BackupCommand {
     ///
     /// The backup has the root disk and the data disks; 'volume backup' copies the machine's other volumes.
     ///
-    /// A wait ends when the backup has a copy on another node, or says why it has none. If the machine's schedule has --keep, the
-    /// oldest backup beyond that number is then deleted; 'snapshot create' makes a copy that deletes none.
+    /// A wait ends when the backup has a copy on another node, or says why it has none. Backups that the machine's schedule does not
+    /// keep are then deleted; 'snapshot create' makes a copy that deletes none.
     #[command(after_help = "Examples:\n  trefoil backup create web\n  trefoil backup create web --full")]
     Create {
         /// Name or id of the machine
@@ -41,7 +47,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Lists backups of machines and volumes; 'trefoil image delete' deletes one
+    /// Lists backups of machines and volumes
     #[command(after_help = "Example:\n  trefoil backup list --vm web")]
     List {
         /// Only backups of this machine, name or id
@@ -51,13 +57,50 @@ pub enum BackupCommand {
         #[arg(long, conflicts_with = "vm")]
         volume: Option<String>,
     },
-    /// Makes a new machine from a backup; the old one stays as it is
-    #[command(after_help = "Example:\n  trefoil backup restore backup-vm-3-12 web2 --flavor normal --network blue")]
-    Restore {
-        /// Name or id of the backup
+    /// Makes a new machine from a backup, or with --in-place puts the backup in place of its machine's disks
+    ///
+    /// A new machine gets the flavor, networks, security groups and hardware that the old one had, unless options say otherwise. The
+    /// old one stays as it is.
+    ///
+    /// For --in-place the machine must be stopped. It keeps its name and addresses, and its present disks are set aside.
+    #[command(
+        after_help = "Examples:\n  trefoil backup restore backup-vm-3-12 web2\n  trefoil backup restore web web2 --flavor large --network test\n  trefoil backup restore backup-vm-3-12 --in-place --discard-changes"
+    )]
+    Restore(restore::RestoreArgs),
+    /// Lists the files in a backup, or with --to fetches one
+    ///
+    /// Reads ext4, XFS and NTFS, on whole disks, in partitions and in LVM. A path is as the guest sees it, by its /etc/fstab. Without
+    /// a path, the file systems are listed too.
+    #[command(
+        after_help = "Examples:\n  trefoil backup files web /etc\n  trefoil backup files backup-vm-3-12 /etc/hosts --to hosts\n  trefoil backup files web / --filesystem logs:1\n  trefoil backup files win 'C:\\Users\\ann\\notes.txt' --to -"
+    )]
+    Files(files::FilesArgs),
+    /// Downloads a backup as one qcow2 file that needs no other, also an increment
+    ///
+    /// 'image import' takes its root disk. Data disks are in a ZIP archive at the end of the file; --disk exports one disk alone.
+    #[command(
+        after_help = "Examples:\n  trefoil backup export backup-vm-3-12 web.qcow2\n  trefoil backup export web logs.qcow2 --disk logs"
+    )]
+    Export {
+        /// Backup, snapshot, or machine whose newest backup is meant
         backup: String,
-        #[command(flatten)]
-        machine: Box<CreateArgs>,
+        /// File to write, or a folder for it; - is standard output
+        file: PathBuf,
+        /// Only this disk: root, or the name of a data disk
+        #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+        disk: String,
+    },
+    /// Deletes backups; refused for one that a later increment stands on
+    #[command(
+        after_help = "Examples:\n  trefoil backup delete backup-vm-3-12\n  trefoil backup delete backup-vm-3-7 --with-increments"
+    )]
+    Delete {
+        /// Names or ids
+        #[arg(required = true, value_name = "BACKUP")]
+        backups: Vec<String>,
+        /// Delete the later backups that stand on these too
+        #[arg(long)]
+        with_increments: bool,
     },
     /// Test-boots a backup in isolation, reports whether it came up, and removes the copy
     ///
@@ -81,30 +124,16 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Sets how often a machine is backed up, how many backups are kept, and how many of them are full
+    /// Sets when a machine, or each of a tenant, is backed up and which backups are kept; without options, shows that
     ///
-    /// Backups beyond --keep are deleted, at once and after each new one; --keep 0 deletes none. Snapshots stay.
-    /// What is left out stays as it is. The defaults are those of a new machine.
+    /// What is left out stays as it is. A machine follows its tenant's schedule unless it has one of its own.
+    ///
+    /// The --keep options add up, in the order below: each keeps the newest backup of periods that the earlier ones do not cover. Other
+    /// backups are deleted, at once and after each new one. If all are 0, none is deleted. Snapshots stay.
     #[command(
-        after_help = "Example:\n  trefoil backup schedule web --every 24h --keep 7 --full-every 7\n  trefoil backup schedule web --off"
+        after_help = "Examples:\n  trefoil backup schedule --all --at 02:30 --zone Europe/Berlin --keep-daily 7 --keep-weekly 4 --keep-monthly 6\n  trefoil backup schedule web --every 6h --keep 8\n  trefoil backup schedule web --off\n  trefoil backup schedule"
     )]
-    Schedule {
-        /// Name or id of the machine
-        vm: String,
-        /// Interval between backups, such as 6h
-        #[arg(long, value_name = "TIME", value_parser = duration, required_unless_present_any = ["off", "keep", "full_every"], conflicts_with = "off")]
-        every: Option<Duration>,
-        /// Number of newest backups to keep, plus the backups that they build on; only backups on another node count; 0 keeps all
-        /// [default: 0]
-        #[arg(long)]
-        keep: Option<u32>,
-        /// Make every Nth backup a full one, 1 to 32; 0: use the setting backup-full-every [default: 0]
-        #[arg(long, value_name = "N")]
-        full_every: Option<u32>,
-        /// Turn scheduled backups off
-        #[arg(long)]
-        off: bool,
-    },
+    Schedule(schedule::ScheduleArgs),
 }
 
 pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiError> {
@@ -118,7 +147,10 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
             }
             context.print(&images, || table(&images).render(None))
         }
-        BackupCommand::Restore { backup, machine } => create(backup, *machine, context).await,
+        BackupCommand::Restore(args) => restore::run(args, context).await,
+        BackupCommand::Files(args) => files::run(args, context).await,
+        BackupCommand::Export { backup, file, disk } => export(backup, &file, disk, context).await,
+        BackupCommand::Delete { backups, with_increments } => delete::run(backups, with_increments, context).await,
         BackupCommand::Rehearse { backup, abort: true, .. } => {
             let image = change!(context, end_rehearsal, context.named(backup))?;
             context.print(&image, || format!("the rehearsal of {} is ended", image.name))
@@ -130,33 +162,7 @@ pub async fn run(command: BackupCommand, context: &Context) -> Result<(), ApiErr
             let image = if wait.wanted(context) { rehearsed(image, &wait, context).await? } else { image };
             context.print(&image, || format!("{}: {}", image.name, rehearsal(&image)))
         }
-        BackupCommand::Schedule { vm, every, keep, full_every, off } => {
-            let every = every.map(super::token::millis).or(off.then_some(0));
-            let omitted =
-                [("every_millis", every.is_none()), ("keep", keep.is_none()), ("full_every", full_every.is_none())];
-            let asked = GetVmRequest { tenant: tenant.clone(), vm: vm.clone(), stale: false };
-            let old = read!(context, get_vm, asked)?.backups.unwrap_or_default();
-            let before = names_if(keep.unwrap_or(old.keep) > 0, &vm, context).await?;
-            let body = SetVmBackupRequest {
-                tenant,
-                vm,
-                every_millis: every.unwrap_or(old.every_millis),
-                keep: keep.unwrap_or(old.keep),
-                full_every: full_every.unwrap_or(old.full_every),
-            };
-            let vm = change!(context.omitting(&omitted), set_vm_backup, body)?;
-            tell_deleted(&before, &vm, context).await?;
-            if every.is_some_and(|every| every > 0) {
-                tell_left_out(&vm, context);
-            }
-            context.print(&vm, || match vm.backups.as_ref().map_or(0, |backups| backups.every_millis) {
-                0 => format!("{} is backed up on demand only", vm.name),
-                _ => {
-                    let due = vm.backups.as_ref().map_or(0, |backups| backups.due_at_millis);
-                    format!("{} is backed up next at {}", vm.name, moment_text(due))
-                }
-            })
-        }
+        BackupCommand::Schedule(args) => schedule::run(args, context).await,
     }
 }
 
@@ -168,6 +174,11 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
             note(
                 context,
                 &format!("{} keeps {} backups; older ones are deleted when this one is safe", vm.name, backups.keep),
+            );
+        } else if vm.backups.as_ref().is_some_and(deletes_some) {
+            note(
+                context,
+                &format!("backups that the schedule of {} does not keep are deleted when this one is safe", vm.name),
             );
         }
         tell_left_out(&vm, context);
@@ -181,7 +192,7 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
     if state.answered < state.asked && !full {
         unless("failed", until_deadline(context, &vm, Goal::BackedUp(state.asked), wait, give_up).await)?;
     }
-    let before = names_if(state.keep > 0, &vm.id, context).await?;
+    let before = names_if(deletes_some(&state), &vm.id, context).await?;
     let copied = until_copied(change!(context, back_up_vm, body)?, None, wait, give_up, context).await?;
     tell_deleted(&before, &copied.vm, context).await?;
     tell_left_out(&copied.vm, context);
@@ -204,90 +215,6 @@ pub(super) fn tell_left_out(vm: &Vm, context: &Context) {
             &format!("a copy of {} lacks these volumes: {names}; 'trefoil volume backup' copies one", vm.name),
         );
     }
-}
-
-/// Lists the names of a machine's backups if retention may delete some, and if there is a person to tell.
-async fn names_if(may_delete: bool, vm: &str, context: &Context) -> Result<Vec<String>, ApiError> {
-    if !may_delete || context.format != output::Format::Table {
-        return Ok(Vec::new());
-    }
-    Ok(backups(Some(vm.into()), context).await?.into_iter().map(|image| image.name).collect())
-}
-
-/// Says which of the backups from `before` retention has deleted.
-async fn tell_deleted(before: &[String], vm: &Vm, context: &Context) -> Result<(), ApiError> {
-    let left = names_if(!before.is_empty(), &vm.id, context).await?;
-    let gone: Vec<&str> = before.iter().filter(|name| !left.contains(name)).map(String::as_str).collect();
-    if !gone.is_empty() {
-        let keep = vm.backups.as_ref().map_or(0, |backups| backups.keep);
-        note(
-            context,
-            &format!("deleted {}, because {} has --keep {keep}; --keep 0 keeps all", gone.join(", "), vm.name),
-        );
-    }
-    Ok(())
-}
-
-/// Waits for the verdict of the rehearsal.
-///
-/// # Errors
-/// `failed` when it does not boot, `inconclusive` when that is not known, `timeout` when it is still under way.
-async fn rehearsed(begun: Image, wait: &WaitArgs, context: &Context) -> Result<Image, ApiError> {
-    let give_up = wait.deadline();
-    let bar = progress_bar();
-    loop {
-        let image = read!(context, get_image, context.named(begun.id.clone()))?;
-        bar.set_prefix(printable(&image.name).into_owned());
-        bar.set_message(printable(&rehearsal(&image)).into_owned());
-        if image.rehearsal.is_none() {
-            bar.finish_and_clear();
-            return verdict(&begun, image);
-        }
-        if Instant::now() >= give_up {
-            bar.finish_and_clear();
-            return Err(ApiError::timeout(format!("{}: {}", image.name, rehearsal(&image))));
-        }
-        sleep(LOOK_EVERY).await;
-    }
-}
-
-fn verdict(begun: &Image, image: Image) -> Result<Image, ApiError> {
-    let told = image.rehearsed.as_ref().filter(|_| image.rehearsed != begun.rehearsed);
-    let Some(told) = told else {
-        return Err(ApiError::new("inconclusive", format!("the rehearsal of {} was ended", image.name)));
-    };
-    let code = match told.verdict.as_str() {
-        "ok" => return Ok(image),
-        "failed" => "failed",
-        _ => "inconclusive",
-    };
-    Err(ApiError::new(code, format!("{}: {}", image.name, rehearsal(&image))))
-}
-
-/// Describes the state of the rehearsal: waiting, under way, or its last outcome.
-fn rehearsal(image: &Image) -> String {
-    match (&image.rehearsal, &image.rehearsed) {
-        (Some(rehearsal), _) if rehearsal.node.is_empty() => "waits for a node".into(),
-        (Some(rehearsal), _) => format!("under way on {}", rehearsal.node),
-        (None, Some(last)) => outcome(last),
-        (None, None) => "never".into(),
-    }
-}
-
-/// Describes the rehearsal in a table row, without the reason: `vm show` and JSON have it.
-fn in_short(image: &Image) -> String {
-    match &image.rehearsed {
-        Some(last) if image.rehearsal.is_none() => format!("{} at {}", last.verdict, moment_text(last.at_millis)),
-        _ if !image.backup_of_volume.is_empty() => "-".into(),
-        _ => rehearsal(image),
-    }
-}
-
-/// Formats the outcome of a rehearsal: `ok at 2026-11-22 21:00:00 after 12s: its guest agent answered`.
-pub(super) fn outcome(last: &Rehearsed) -> String {
-    let took =
-        if last.took_millis == 0 { String::new() } else { format!(" after {}", duration_text(last.took_millis)) };
-    format!("{} at {}{took}: {}", last.verdict, moment_text(last.at_millis), last.reason)
 }
 
 /// Lists the backups of one machine, or of all machines and volumes. Machines' snapshots are included.
@@ -406,28 +333,5 @@ mod tests {
         let image = Image { parent, chain_length: 3, chain_bytes: 1 << 30, size_bytes: 1 << 20, ..Image::default() };
         assert_eq!(chain(&image), format!("3 on backup-vm-3-12, {}", size_text(1 << 30)));
         assert_eq!(chain(&Image { chain_length: 1, chain_bytes: 1 << 30, ..Image::default() }), "full");
-    }
-
-    #[test]
-    fn a_verdict_is_told_and_an_older_one_is_not_taken_for_it() {
-        let told = |verdict: &str, at_millis| {
-            let reason = "its guest agent answered".into();
-            Some(Rehearsed { verdict: verdict.into(), at_millis, took_millis: 12_000, reason })
-        };
-        let image = |rehearsed| Image { name: "backup-vm-3-12".into(), rehearsed, ..Image::default() };
-        let begun = image(told("ok", 1000));
-        assert_eq!(verdict(&begun, image(told("ok", 2000))), Ok(image(told("ok", 2000))));
-        let code = |rehearsed| verdict(&begun, image(rehearsed)).unwrap_err().code;
-        assert_eq!(code(told("failed", 2000)), "failed");
-        assert_eq!(code(told("unknown", 2000)), "inconclusive");
-        assert_eq!(code(told("ok", 1000)), "inconclusive", "somebody ended it");
-        let text = rehearsal(&begun);
-        assert!(
-            text.starts_with("ok at 1970-01-01") && text.ends_with(" after 12s: its guest agent answered"),
-            "{text}"
-        );
-        let under_way = |node: &str| Some(api::proto::Rehearsal { node: node.into(), ..Default::default() });
-        assert_eq!(rehearsal(&Image { rehearsal: under_way("h2"), ..begun.clone() }), "under way on h2");
-        assert_eq!(rehearsal(&Image { rehearsal: under_way(""), ..begun.clone() }), "waits for a node");
     }
 }

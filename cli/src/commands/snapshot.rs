@@ -46,7 +46,7 @@ pub enum SnapshotCommand {
     /// The present disks are set aside on the machine's node, and count against the quota until 'vm delete-set-aside'. A node keeps
     /// three of a machine, and deletes the oldest for a fourth.
     ///
-    /// Attached volumes stay as they are. For a machine with a root volume, use 'vm recover --from-image SNAPSHOT'.
+    /// Attached volumes stay as they are. For a machine with a root volume, use 'backup restore SNAPSHOT --in-place'.
     #[command(
         after_help = "Example:\n  trefoil snapshot revert web before-upgrade --discard-changes",
         alias = "rollback"
@@ -54,7 +54,7 @@ pub enum SnapshotCommand {
     Revert {
         /// Name or id of the machine
         vm: String,
-        /// Name or id of the snapshot
+        /// Name or id of the snapshot, or of a backup
         snapshot: String,
         /// Discard the present disk even though no snapshot or backup has its contents
         #[arg(long)]
@@ -64,9 +64,11 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Deletes a snapshot; refused while a machine's disk is made from it
-    #[command(after_help = "Example:\n  trefoil snapshot delete before-upgrade")]
+    /// Deletes a snapshot, also one that a machine was reverted to
+    #[command(after_help = "Example:\n  trefoil snapshot delete web before-upgrade", allow_missing_positional = true)]
     Delete {
+        /// Its machine; needed if several machines have a snapshot of this name
+        vm: Option<String>,
         /// Name or id
         snapshot: String,
     },
@@ -76,7 +78,7 @@ pub enum SnapshotCommand {
 pub struct CopyArgs {
     /// Name or id of the machine
     vm: String,
-    /// Name of the copy; must differ from the names of the tenant's images and snapshots
+    /// Name of the copy; must differ from those of the tenant's images, and of the machine's snapshots
     name: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -97,14 +99,20 @@ pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiE
             let body = RevertVmRequest { tenant: context.tenant.clone(), vm, snapshot, discard_changes };
             follow(change!(context, revert_vm, body)?, Goal::AtRest, &wait, context).await
         }
-        SnapshotCommand::Delete { snapshot } => match read!(context, get_image, context.named(snapshot.clone())) {
-            Ok(image) if !image.snapshot => {
-                Err(ApiError::invalid(format!("'{snapshot}' is no snapshot; 'image delete' deletes it")))
-            }
-            Err(error) if error.code != "not-found" => Err(error),
-            // Send the deletion even if the snapshot is not found: a retry then gets the reply to the first attempt.
-            _ => delete!(context, delete_image, snapshot),
-        },
+        SnapshotCommand::Delete { vm: None, snapshot } => delete(snapshot, context).await,
+        SnapshotCommand::Delete { vm: Some(vm), snapshot } => delete(format!("{vm}/{snapshot}"), context).await,
+    }
+}
+
+async fn delete(snapshot: String, context: &Context) -> Result<(), ApiError> {
+    match read!(context, get_image, context.named(snapshot.clone())) {
+        Ok(image) if !image.snapshot => {
+            let noun = if image.backup_of.is_empty() { "image" } else { "backup" };
+            Err(ApiError::invalid(format!("'{snapshot}' is no snapshot; '{noun} delete' deletes it")))
+        }
+        Err(error) if error.code != "not-found" => Err(error),
+        // Send the deletion even if the snapshot is not found: a retry then gets the reply to the first attempt.
+        _ => delete!(context, delete_image, snapshot),
     }
 }
 

@@ -10,6 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    ops::Range,
     path::{Path, PathBuf},
     pin::pin,
     sync::{Arc, Mutex},
@@ -142,6 +143,24 @@ impl Bucket {
         offset: u64,
     ) -> impl Stream<Item = Result<Bytes, Status>> + Send + use<> {
         Self::objects(self.s3.clone(), self.folder(node, digest), size_bytes, offset)
+    }
+
+    /// Returns a range of this host's replica. It is not verified, because the digest is that of the whole.
+    pub(crate) async fn range(&self, digest: Digest, range: Range<u64>) -> Result<Bytes, ApiError> {
+        let mut bytes = Vec::new();
+        for number in range.start / OBJECT_BYTES..range.end.div_ceil(OBJECT_BYTES) {
+            let (key, start) = (key(&self.folder(self.node, digest), number), number * OBJECT_BYTES);
+            let part = range.start.saturating_sub(start)..OBJECT_BYTES.min(range.end - start);
+            let got = self.s3.get_range(&key, part.clone()).await;
+            let got =
+                got.map_err(|error| ApiError::new("unavailable", format!("the bucket cannot be read: {error:#}")))?;
+            let Some(got) = got.filter(|got| got.len() as u64 == part.end - part.start) else {
+                self.doubt(digest);
+                return Err(ApiError::new("unavailable", format!("the bucket lacks {key}")));
+            };
+            bytes.extend_from_slice(&got);
+        }
+        Ok(bytes.into())
     }
 
     fn objects(

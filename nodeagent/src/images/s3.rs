@@ -1,6 +1,6 @@
 //! Objects in an S3-compatible bucket. `object_store` signs the requests and repeats those that fail (ADR 0084).
 
-use std::{env, path::PathBuf, sync::Arc, time::Duration};
+use std::{env, ops::Range, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -107,6 +107,11 @@ impl S3 {
     /// Returns the object; `None` when the server says that it does not exist.
     pub(super) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
         found(async { self.store.get(&key.into()).await?.bytes().await }.await)
+    }
+
+    /// Returns a range of the object, as `get` returns all of it.
+    pub(super) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        found(self.store.get_range(&key.into(), range).await)
     }
 
     pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {

@@ -41,8 +41,9 @@ pub(in crate::commands) async fn until_copied(
     }
     // A copy ends without an image when its machine is placed anew.
     let is_new = !newest.is_empty() && (newest != before.newest_image || before.answered >= before.asked);
-    let image = match name.or(is_new.then_some(newest)) {
-        Some(name) => unless("not-found", get(&vm.tenant, name, context).await)?,
+    let image = match name {
+        Some(name) => named_copy(&vm, name, context).await?,
+        None if is_new => unless("not-found", get(&vm.tenant, newest, context).await)?,
         None => None,
     };
     let given_up = || format!("the copy of {} was given up before it was made; the machine is {}", vm.name, vm.status);
@@ -77,6 +78,14 @@ pub(in crate::commands) async fn until_safe(
         _ => eprintln!("warning: this controller is too old to say whether '{}' is safe", printable(&image.name)),
     }
     Ok(image)
+}
+
+/// Finds a machine's snapshot, whose name other machines may use too, or else an image.
+async fn named_copy(vm: &Vm, name: String, context: &Context) -> Result<Option<Image>, ApiError> {
+    match unless("not-found", get(&vm.tenant, format!("{}/{name}", vm.name), context).await)? {
+        Some(snapshot) if snapshot.backup_of == vm.id => Ok(Some(snapshot)),
+        _ => unless("not-found", get(&vm.tenant, name, context).await),
+    }
 }
 
 async fn get(tenant: &str, name: String, context: &Context) -> Result<Image, ApiError> {

@@ -1,14 +1,15 @@
 //! Backs up a simulated disk. The backup holds the header of an empty qcow2 file of the disk's size, its parent, and the guest's
-//! name. As with real guests, write tracking since the last backup survives a stop, but not a crash or a migration.
+//! name; and such a header for each data disk. As with real guests, write tracking since the last backup survives a stop, but not a
+//! crash or a migration.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use model::{Consistency, Digest, Extent, ImageParts, VmId};
 
 use super::{
     super::{
-        Backup, HypervisorError, Parent, Result,
-        guest_dir::{GuestDirs, remove_file, write_whole},
+        Backup, HypervisorError, Parent, Result, archive,
+        guest_dir::{GuestDirs, failed, remove_file, write_whole},
         job::Job,
     },
     Simulated, now_nanos,
@@ -29,17 +30,10 @@ pub fn back_up(h: &Simulated, vm: VmId, extent: Extent, parent: Option<&Parent>,
     h.chance("backing up the guest")?;
     let file = h.dirs.backup(vm);
     let parent = parent.map(|parent| parent.digest).filter(|digest| guest.is_on() && guest.since == Some(*digest));
-    let bytes = image(&guest, parent);
-    write_whole(&file, &bytes)?;
+    let parts = parts(&guest, extent);
+    let size_bytes = write(&file, &guest, parent, &parts)?;
     let consistency = if guest.is_on() { Consistency::Frozen } else { Consistency::Off };
-    Ok(Backup {
-        file,
-        size_bytes: bytes.len() as u64,
-        virtual_bytes: guest.disk_bytes,
-        consistency,
-        parent,
-        parts: parts(&guest, extent),
-    })
+    Ok(Backup { file, size_bytes, virtual_bytes: guest.disk_bytes, consistency, parent, parts })
 }
 
 /// Makes the disk of a guest that was set aside from the record in its folder.
@@ -47,17 +41,22 @@ pub fn save(h: &Simulated, folder: &Path, job: &Job) -> Result<Backup> {
     let gone = || HypervisorError::Permanent(format!("{} holds no disk", folder.display()));
     let guest = record::read_kept(folder).ok_or_else(gone)?;
     h.work(job, guest.usage(now_nanos()).disk_used_bytes, BACKUP_MILLIS)?;
-    let (bytes, file) = (image(&guest, None), folder.join("backup.qcow2"));
-    write_whole(&file, &bytes)?;
-    let (size_bytes, virtual_bytes) = (bytes.len() as u64, guest.disk_bytes);
-    Ok(Backup {
-        file,
-        size_bytes,
-        virtual_bytes,
-        consistency: Consistency::Crash,
-        parent: None,
-        parts: parts(&guest, Extent::Disks),
-    })
+    let (parts, file) = (parts(&guest, Extent::Disks), folder.join("backup.qcow2"));
+    let (size_bytes, virtual_bytes) = (write(&file, &guest, None, &parts)?, guest.disk_bytes);
+    Ok(Backup { file, size_bytes, virtual_bytes, consistency: Consistency::Crash, parent: None, parts })
+}
+
+/// Writes the backup's file, and returns its length.
+fn write(file: &Path, guest: &SimGuest, parent: Option<Digest>, parts: &ImageParts) -> Result<u64> {
+    write_whole(file, &image(guest, parent))?;
+    let folder = file.with_extension("parts");
+    fs::create_dir_all(&folder).map_err(|e| failed("make", &folder, e))?;
+    for disk in &parts.disks {
+        let empty = image(&SimGuest { disk_bytes: disk.bytes, ..guest.clone() }, None);
+        write_whole(&folder.join(format!("{}.qcow2", disk.name)), &empty)?;
+    }
+    archive::append(file, &folder)?;
+    fs::remove_dir(&folder).and_then(|()| fs::metadata(file)).map(|it| it.len()).map_err(|e| failed("write", file, e))
 }
 
 fn parts(guest: &SimGuest, extent: Extent) -> ImageParts {

@@ -51,6 +51,19 @@ async fn a_failed_request_repeats_one_object_and_not_the_image() {
     assert_eq!((state.requests.len(), state.failed), (7, 3));
 }
 
+#[tokio::test]
+async fn a_range_comes_from_the_objects_that_have_it_and_a_missing_one_is_doubted() {
+    let ((mock, url), data) = (Mock::start().await, tempfile::tempdir().unwrap());
+    let bucket = open(&format!("{url}/images"), &data).unwrap();
+    let digest = upload(&bucket, &data, OBJECT_BYTES + 3).await;
+    let second = format!("/images/c/node-1/{digest}/00000001");
+    mock.state().objects.insert(second.clone(), Arc::new(vec![1, 2, 3]));
+    assert_eq!(bucket.range(digest, OBJECT_BYTES - 2..OBJECT_BYTES + 2).await.unwrap(), [7, 7, 1, 2][..]);
+    mock.state().objects.remove(&second);
+    assert_eq!(bucket.range(digest, OBJECT_BYTES..OBJECT_BYTES + 1).await.unwrap_err().code, "unavailable");
+    assert_eq!(bucket.note(digest).unwrap().verified_at, Some(Timestamp(0)));
+}
+
 #[test]
 fn a_note_without_failures_is_as_the_last_release_wrote_it() {
     let written = r#"{"size_bytes":9,"verified_at":5}"#;

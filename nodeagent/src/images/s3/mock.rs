@@ -64,13 +64,24 @@ impl Mock {
             let Some((status, body)) = answer else {
                 return socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\ncut").await;
             };
-            socket
-                .write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n", body.len()).as_bytes())
-                .await?;
-            socket.write_all(&body).await?;
+            let (status, which, body) = match range(&head, body.len()).filter(|_| status == 200) {
+                Some((first, last)) => {
+                    (206, format!("content-range: bytes {first}-{last}/{}\r\n", body.len()), &body[first..=last])
+                }
+                None => (status, String::new(), &body[..]),
+            };
+            let head = format!("HTTP/1.1 {status} -\r\n{which}content-length: {}\r\n\r\n", body.len());
+            socket.write_all(head.as_bytes()).await?;
+            socket.write_all(body).await?;
             socket.flush().await?;
         }
     }
+}
+
+/// Returns the first and the last byte that a request asks for, of an object of this size.
+fn range(head: &str, size: usize) -> Option<(usize, usize)> {
+    let (first, last) = head.lines().find_map(|line| line.strip_prefix("range: bytes="))?.split_once('-')?;
+    Some((first.parse().ok()?, size.checked_sub(1)?.min(last.parse().ok()?))).filter(|(first, last)| first <= last)
 }
 
 impl State {

@@ -1,0 +1,77 @@
+//! `trefoil backup restore`: a new machine from a backup, or the backup in place of its machine's disks.
+
+use api::{
+    error::ApiError,
+    proto::{Image, RestoreBackupRequest},
+};
+use clap::{Args, Command, Id};
+
+use super::{
+    super::vm::{CreateArgs, MachineArgs, SetAsideArgs, create, follow, tell_left_behind},
+    backups,
+};
+use crate::{
+    context::{Context, change, read},
+    moment::moment_text,
+    wait::{Goal, WaitArgs, note},
+};
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// Backup, snapshot, or machine whose newest backup is meant
+    backup: String,
+    /// Name of the new machine
+    #[arg(required_unless_present = "in_place", conflicts_with_all = ["in_place", "discard_changes", "keep_set_aside"])]
+    name: Option<String>,
+    /// Replace the disks of the backup's own machine, which must be stopped
+    #[arg(long, conflicts_with_all = options_of_a_new_machine())]
+    in_place: bool,
+    /// With --in-place: discard the present disks even though no snapshot or backup has their contents
+    #[arg(long)]
+    discard_changes: bool,
+    #[command(flatten)]
+    set_aside: SetAsideArgs,
+    #[command(flatten)]
+    machine: Box<MachineArgs>,
+}
+
+fn options_of_a_new_machine() -> Vec<Id> {
+    let ids = |command: Command| command.get_arguments().map(|it| it.get_id().clone()).collect::<Vec<_>>();
+    let (mut all, of_waiting) =
+        (ids(MachineArgs::augment_args(Command::new(""))), ids(WaitArgs::augment_args(Command::new(""))));
+    all.retain(|id| !of_waiting.contains(id));
+    all
+}
+
+pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
+    let RestoreArgs { backup, name, discard_changes, set_aside, machine, .. } = args;
+    let image = find(&backup, context).await?;
+    // The name as it was typed keeps a retry the same request.
+    let meant = if image.backup_of_name == backup || image.backup_of == backup { image.id.clone() } else { backup };
+    if meant == image.id && !image.backup_of.is_empty() {
+        note(context, &format!("restoring {}, taken at {}", image.name, moment_text(image.taken_at_millis)));
+    }
+    if let Some(name) = name {
+        return create(meant, CreateArgs { name, machine: *machine }, context).await;
+    }
+    let before = match image.backup_of.as_str() {
+        "" => None,
+        vm => set_aside.announce_for(vm, context).await?,
+    };
+    let body = RestoreBackupRequest { tenant: context.tenant.clone(), name: meant, discard_changes };
+    let vm = change!(context, restore_backup, body)?;
+    tell_left_behind(before.as_ref(), &vm, context);
+    follow(vm, Goal::AtRest, &machine.wait, context).await
+}
+
+/// Finds a backup or snapshot of this name; else the newest backup of a machine; else any image.
+async fn find(name: &str, context: &Context) -> Result<Image, ApiError> {
+    let image = match read!(context, get_image, context.named(name.into())) {
+        Ok(image) if !image.backup_of.is_empty() => return Ok(image),
+        Err(error) if error.code != "not-found" => return Err(error),
+        other => other,
+    };
+    let Ok(of_machine) = backups(Some(name.into()), context).await else { return image };
+    let newest = of_machine.into_iter().filter(|it| !it.snapshot).max_by_key(|it| it.taken_at_millis);
+    newest.or(image.ok()).ok_or_else(|| ApiError::not_found(format!("{name} has no backup")))
+}

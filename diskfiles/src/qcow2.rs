@@ -1,0 +1,185 @@
+//! Reads the disk in a chain of qcow2 files, as QEMU's docs/interop/qcow2.txt specifies it.
+//!
+//! The caller gives the chain. No name in a header is followed.
+
+use std::cell::RefCell;
+
+use miniz_oxide::inflate::{TINFLStatus, decompress_slice_iter_to_slice};
+
+use crate::{
+    Error, Result, damaged,
+    device::{Blocks, Device, big},
+};
+
+pub const MAGIC: &[u8] = b"QFI\xfb";
+/// Mask of the file offset in an entry of an L1 or L2 table.
+const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
+const COMPRESSED: u64 = 1 << 62;
+const ZERO: u64 = 1;
+/// The incompatible feature that changes nothing for a reader: refcounts may be out of date.
+const DIRTY: u64 = 1;
+/// Largest L1 table that QEMU opens.
+const MOST_L1_BYTES: u64 = 32 << 20;
+/// Limits a disk to 256 TiB, so that the tables of its export fit in memory.
+const MOST_DISK_BYTES: u64 = 1 << 48;
+
+/// A disk, from its newest file to its oldest.
+pub struct Chain {
+    layers: Vec<Layer>,
+}
+
+struct Layer {
+    file: Device,
+    size: u64,
+    cluster_bits: u64,
+    l1: Device,
+    /// The L2 table that was used last, with its number. It is empty if the file has none there.
+    table: RefCell<Option<(u64, Vec<u8>)>>,
+}
+
+/// Where a file has a range of its disk.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    /// In an older file.
+    Below,
+    Zeros,
+    At(u64),
+    /// In the cluster that this L2 entry describes.
+    Compressed(u64),
+}
+
+impl Chain {
+    pub fn open(files: Vec<Device>) -> Result<Self> {
+        Ok(Self { layers: files.into_iter().map(Layer::open).collect::<Result<_>>()? })
+    }
+
+    /// Returns whether any file stores the bytes at `offset`, and for how many of at most `most` that answer holds.
+    pub fn is_stored(&self, offset: u64, most: u64) -> Result<(bool, u64)> {
+        let (found, length) = self.find(offset, most)?;
+        Ok((found.is_some(), length))
+    }
+
+    fn find(&self, offset: u64, mut most: u64) -> Result<(Option<(&Layer, Place)>, u64)> {
+        for layer in &self.layers {
+            let place;
+            (place, most) = layer.locate(offset, most)?;
+            match place {
+                Place::Below => {}
+                Place::Zeros => break,
+                Place::At(_) | Place::Compressed(_) => return Ok((Some((layer, place)), most)),
+            }
+        }
+        Ok((None, most))
+    }
+}
+
+impl Blocks for Chain {
+    fn size(&self) -> u64 {
+        self.layers.first().map_or(0, |newest| newest.size)
+    }
+
+    fn fill(&self, mut offset: u64, mut buffer: &mut [u8]) -> Result<()> {
+        while !buffer.is_empty() {
+            let (found, length) = self.find(offset, buffer.len() as u64)?;
+            let (part, rest) = buffer.split_at_mut(length as usize);
+            match found {
+                Some((layer, Place::At(at))) => layer.read(at, part)?,
+                Some((layer, Place::Compressed(entry))) => {
+                    part.copy_from_slice(&layer.unpack(entry)?[(offset % layer.cluster()) as usize..][..part.len()]);
+                }
+                _ => part.fill(0),
+            }
+            (offset, buffer) = (offset + length, rest);
+        }
+        Ok(())
+    }
+}
+
+impl Layer {
+    fn open(file: Device) -> Result<Self> {
+        let head = file.bytes(0, 80).ok().filter(|head| head.starts_with(MAGIC));
+        let head = head.ok_or_else(|| damaged("the header of its disk"))?;
+        let features = if big(&head, 4, 4) == 2 { 0 } else { big(&head, 72, 8) };
+        if features & !DIRTY != 0 || big(&head, 32, 4) != 0 {
+            let forms = "zstd, subclusters, encryption or a data file";
+            return Err(Error::Unreadable(format!("its disk is qcow2 with {forms}; back up a machine made from it")));
+        }
+        let (cluster_bits, size, l1_bytes) = (big(&head, 20, 4), big(&head, 24, 8), big(&head, 36, 4) * 8);
+        let l1 = file.window(big(&head, 40, 8), l1_bytes);
+        if !(9..=21).contains(&cluster_bits) || size > MOST_DISK_BYTES || l1_bytes > MOST_L1_BYTES.min(l1.size()) {
+            return Err(damaged("the header of its disk"));
+        }
+        Ok(Self { file, size, cluster_bits, l1, table: RefCell::new(None) })
+    }
+
+    fn cluster(&self) -> u64 {
+        1 << self.cluster_bits
+    }
+
+    /// Returns where the bytes at `offset` are, and how many of at most `most` follow them there.
+    fn locate(&self, offset: u64, most: u64) -> Result<(Place, u64)> {
+        if offset >= self.size {
+            return Ok((Place::Zeros, most));
+        }
+        let (cluster, span) = (self.cluster(), self.cluster() * self.cluster() / 8);
+        let most = most.min(self.size - offset);
+        if offset / span >= self.l1.size() / 8 {
+            return Ok((Place::Below, most));
+        }
+        let (most, mut held) = (most.min(span - offset % span), self.table.borrow_mut());
+        let table = match &mut *held {
+            Some((number, table)) if *number == offset / span => table,
+            other => &other.insert((offset / span, self.table(offset / span)?)).1,
+        };
+        if table.is_empty() {
+            return Ok((Place::Below, most));
+        }
+        let place_of = |offset: u64| match big(table, (offset % span / cluster * 8) as usize, 8) {
+            entry if entry & COMPRESSED != 0 => Place::Compressed(entry),
+            entry if entry & ZERO != 0 => Place::Zeros,
+            entry if entry & OFFSET == 0 => Place::Below,
+            entry => Place::At((entry & OFFSET) + offset % cluster),
+        };
+        let (place, mut length) = (place_of(offset), cluster - offset % cluster);
+        let goes_on = |length: u64| match place {
+            Place::At(at) => place_of(offset + length) == Place::At(at + length),
+            Place::Compressed(_) => false,
+            Place::Below | Place::Zeros => place_of(offset + length) == place,
+        };
+        while length < most && goes_on(length) {
+            length += cluster;
+        }
+        Ok((place, length.min(most)))
+    }
+
+    fn table(&self, number: u64) -> Result<Vec<u8>> {
+        match big(&self.l1.bytes(number * 8, 8)?, 0, 8) & OFFSET {
+            0 => Ok(Vec::new()),
+            at => self.file.bytes(at, self.cluster()),
+        }
+    }
+
+    /// Reads from the file. Its last cluster may be cut short, and the rest of that reads as zeros.
+    fn read(&self, at: u64, buffer: &mut [u8]) -> Result<()> {
+        if at + buffer.len() as u64 > self.file.size().next_multiple_of(self.cluster()) {
+            return Err(damaged("a table of its disk"));
+        }
+        let there = self.file.size().saturating_sub(at).min(buffer.len() as u64);
+        let (stored, rest) = buffer.split_at_mut(there as usize);
+        rest.fill(0);
+        if stored.is_empty() { Ok(()) } else { self.file.read(at, stored) }
+    }
+
+    /// Unpacks a cluster. Its entry holds the file offset, and the number of further sectors.
+    fn unpack(&self, entry: u64) -> Result<Vec<u8>> {
+        let bits = 62 - (self.cluster_bits - 8);
+        let (at, more) = (entry & ((1 << bits) - 1), (entry & (COMPRESSED - 1)) >> bits);
+        let packed = self.file.window(at, (more + 1) * 512 - at % 512);
+        let (packed, mut cluster) = (packed.bytes(0, packed.size())?, vec![0; self.cluster() as usize]);
+        match decompress_slice_iter_to_slice(&mut cluster, [&packed[..]].into_iter(), false, true) {
+            Ok(length) if length == cluster.len() => Ok(cluster),
+            Err(TINFLStatus::HasMoreOutput) => Ok(cluster),
+            _ => Err(damaged("a compressed cluster of its disk")),
+        }
+    }
+}
