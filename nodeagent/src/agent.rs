@@ -312,7 +312,8 @@ pub async fn run_in(
     parts.spawn(remember(dir, heard.beat_targets.subscribe(), heard.beat_key.subscribe()));
     parts.spawn(crate::survey::keep(host.clone(), outbox.clone()));
     parts.spawn(sample_node(host.clone(), outbox));
-    parts.spawn(sample_guests(host.clone()));
+    let is_real = matches!(config.hypervisor, HypervisorChoice::Libvirt { .. });
+    parts.spawn(crate::stats::keep(host.clone(), assigned.clone(), is_real));
     parts.spawn(crate::uplink::watch(host.clone()));
     parts.spawn(bound_consoles(host.clone()));
     parts.spawn(upkeep::run(host.clone()));
@@ -448,20 +449,7 @@ async fn sample_node(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
     }
 }
 
-/// Runs separately from `sample_node`, because a stuck guest may block this task for half a minute.
-async fn sample_guests(host: Arc<Host>) -> Result<()> {
-    let mut tick = ticks();
-    loop {
-        tick.tick().await;
-        let hypervisor = host.hypervisor.clone();
-        match spawn_blocking(move || hypervisor.usage()).await? {
-            Ok(usage) => host.view.set_usage(usage),
-            Err(error) => tracing::debug!(%error, "the use of the guests cannot be seen"),
-        }
-    }
-}
-
-/// Runs separately from `sample_guests`. While that task waits for a stuck guest, the other guests keep writing to their consoles.
+/// Runs separately from `stats::keep`. While that task waits for a stuck guest, the other guests keep writing to their consoles.
 async fn bound_consoles(host: Arc<Host>) -> Result<()> {
     let mut tick = ticks();
     loop {

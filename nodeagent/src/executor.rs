@@ -42,6 +42,7 @@ use heard::Heard;
 use observe::Scanned;
 
 mod act;
+mod devices;
 mod heard;
 mod images;
 mod jobs;
@@ -228,8 +229,10 @@ impl Executor {
         };
         let job = limit.map(|limit| Arc::new(Job::new(limit)));
         self.jobs.extend(step.subject().zip(job.clone()));
-        if let (Some(Subject::Volume(volume)), Some(job)) = (step.subject(), &job) {
-            self.host.view.begin_job(volume, job.clone());
+        match (step.subject(), job.clone()) {
+            (Some(Subject::Volume(volume)), Some(job)) => self.host.view.begin_job(volume, job),
+            (Some(Subject::Backup(vm)), Some(job)) => self.host.view.begin_backup(vm, job),
+            _ => {}
         }
         let (host, assignment, done) = (self.host.clone(), assignment.clone(), self.done_sender.clone());
         tokio::spawn(async move {
@@ -254,8 +257,10 @@ impl Executor {
 
     fn finish(&mut self, Ended { step, result }: Ended) -> io::Result<()> {
         self.jobs.retain(|subject, _| Some(*subject) != step.subject());
-        if let Some(Subject::Volume(volume)) = step.subject() {
-            self.host.view.end_job(volume);
+        match step.subject() {
+            Some(Subject::Volume(volume)) => self.host.view.end_job(volume),
+            Some(Subject::Backup(vm)) => self.host.view.end_backup(vm),
+            _ => {}
         }
         match (&step, &result) {
             (_, Ok(_)) => {}

@@ -16,6 +16,7 @@ use model::{
 
 use crate::lease::Permit;
 use access::GuestAccess;
+use devices::{GuestDevices, Media};
 use job::Job;
 use migration::{Destination, Route};
 use rehearsal::{Rehearsal, Rehearsed};
@@ -27,7 +28,9 @@ pub mod capabilities;
 pub mod confinement;
 #[cfg(test)]
 pub mod contract;
+pub mod devices;
 pub mod domain_xml;
+pub mod firmware_state;
 pub mod frozen;
 pub mod growth;
 pub mod guest_dir;
@@ -43,6 +46,7 @@ pub mod quarantine;
 pub mod rehearsal;
 pub mod seed;
 pub mod simulated;
+pub mod tpm;
 pub mod volume_xml;
 pub mod volumes;
 
@@ -58,6 +62,7 @@ pub struct GuestSpec {
     pub hostname: String,
     pub size: Capacity,
     /// Path of the verified base image in this host's store. With a root volume it is read only to fill data disks.
+    /// Empty if the machine needs none: its disk is then blank.
     pub base: PathBuf,
     pub base_format: ImageFormat,
     /// Parents of the base if it is an increment, the nearest first. They are verified, and in the same folder as the base.
@@ -80,6 +85,7 @@ pub struct GuestSpec {
     pub disk_limit: DiskLimit,
     /// The machine's volumes, as the assignment has them. A root volume takes the place of the overlay.
     pub volumes: Vec<DesiredVolume>,
+    pub media: Media,
 }
 
 /// The address of the first card, which a guest that starts warm takes without waiting for DHCP.
@@ -96,6 +102,8 @@ pub struct GuestNic {
     /// The bridge on this host that the tap joins.
     pub bridge: String,
     pub mtu: u32,
+    /// The card's place among the guest's PCI slots, from 0.
+    pub slot: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +163,8 @@ pub struct GuestUsage {
     pub disk_used_bytes: u64,
     pub rx_bytes: u64,
     pub tx_bytes: u64,
+    /// What the graphs are made of.
+    pub counters: crate::stats::Counters,
 }
 
 /// A backup that can be the parent of an increment. It is in this host's store or bucket, with its whole chain.
@@ -193,7 +203,7 @@ pub enum HypervisorError {
 
 pub type Result<T> = std::result::Result<T, HypervisorError>;
 
-pub trait Hypervisor: GuestAccess + GuestVolumes + Send + Sync {
+pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {
     /// Returns the kind of hypervisor, detected by a trial boot.
     fn kind(&self) -> HypervisorKind;
     /// CPUs, memory and disk that machines may have on this host.

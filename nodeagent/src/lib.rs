@@ -5,8 +5,8 @@
 //! `guard` (a separate process that enforces this), `outbox` and `view` (what is reported), `executor` (runs the steps that
 //! `model::steps` chose), `journal` (what survives a restart), `data` and `images` (data transfers), `relay` (migration traffic),
 //! `metadata` (the metadata service for guests), `freezer` (frozen machines), `host_check` (what needs the host's operator),
-//! `host_pools` (the host's storage pools, and their probes), `summary`, `clock`, `durable`. `hypervisor`, `network` and `pool` act
-//! on the host; each has a real and a simulated implementation behind one trait.
+//! `host_pools` (the host's storage pools, and their probes), `stats` (use over time), `summary`, `clock`, `durable`. `hypervisor`,
+//! `network` and `pool` act on the host; each has a real and a simulated implementation behind one trait.
 
 pub mod agent;
 pub mod beat;
@@ -33,6 +33,7 @@ pub mod pool;
 pub mod relay;
 pub mod session;
 pub mod shutdown;
+pub mod stats;
 pub mod summary;
 mod survey;
 pub mod trust;

@@ -275,7 +275,7 @@ mod tests {
     fn service() -> Service {
         let network = contract::desired(5, &[11, 12], &[]);
         let lease = &network.nics[0];
-        let nic = NicRef { network: network.network, mac: lease.mac };
+        let nic = NicRef { network: network.network, mac: lease.mac, slot: 0, leaving: false };
         let director = DesiredDirector {
             vip: [10, 0, 0, 9].into(),
             peer: None,

@@ -3,7 +3,12 @@
 //! A network is a bridge, a VXLAN device with one forwarding entry per peer host, and a DHCP server with static leases in its own
 //! namespace. Deliberately not here: which networks should exist; `model::steps` decides that.
 
-use std::{future::Future, net::IpAddr, pin::Pin};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    net::{IpAddr, Ipv4Addr},
+    pin::Pin,
+};
 
 use model::{NetworkId, assignment::DesiredNetwork};
 use tokio::net::TcpListener;
@@ -60,6 +65,10 @@ pub trait Network: Send + Sync {
     /// Opens the network's metadata listener, and returns it with the id of its namespace. Returns `None` if the network does not
     /// exist, or is still in the namespace `known`.
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>>;
+    /// Counts the open connections through this host's gateway of the network, by address. `None` if they are not tracked.
+    fn connections(&self, _network: NetworkId) -> Pending<'_, Option<BTreeMap<Ipv4Addr, u64>>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Remove every trace of the network.
     fn remove(&self, network: NetworkId) -> Pending<'_, ()>;
 }

@@ -20,6 +20,7 @@ use crate::{
 #[derive(Default)]
 pub struct View {
     seen: Mutex<Seen>,
+    pub samples: crate::stats::Queue,
 }
 
 #[derive(Default)]
@@ -42,6 +43,8 @@ struct Seen {
     pool_turn: usize,
     /// The jobs that work on volumes.
     jobs: BTreeMap<VolumeId, Arc<Job>>,
+    /// The backups under way.
+    backups: BTreeMap<VmId, Arc<Job>>,
 }
 
 /// A machine as the executor found it.
@@ -93,6 +96,11 @@ impl View {
 
     pub fn set_node(&self, node: NodeStatus) {
         self.seen().node = Some(node);
+    }
+
+    /// Returns the host's load as it was last measured.
+    pub fn node(&self) -> Option<NodeStatus> {
+        self.seen().node.clone()
     }
 
     pub fn set_swept(&self, generation: u64) {
@@ -149,6 +157,14 @@ impl View {
         self.seen().jobs.remove(&volume);
     }
 
+    pub fn begin_backup(&self, vm: VmId, job: Arc<Job>) {
+        self.seen().backups.insert(vm, job);
+    }
+
+    pub fn end_backup(&self, vm: VmId) {
+        self.seen().backups.remove(&vm);
+    }
+
     /// `None` until host and guests have been looked at.
     pub fn status(&self) -> Option<Status> {
         let seen = self.seen();
@@ -168,16 +184,16 @@ impl View {
 impl Seen {
     /// Returns the progress of the jobs that count bytes, as many as a heartbeat takes.
     fn copies(&self) -> Vec<(VolumeId, u8)> {
-        let percent = |(volume, job): (&VolumeId, &Arc<Job>)| {
-            let progress = job.progress();
-            let percent = (u128::from(progress.done_bytes) * 100).checked_div(progress.total_bytes.into())?;
-            Some((*volume, percent.min(100) as u8))
-        };
-        self.jobs.iter().filter_map(percent).take(NodeStatus::MOST_JOBS).collect()
+        self.jobs
+            .iter()
+            .filter_map(|(volume, job)| Some((*volume, percent(job)?)))
+            .take(NodeStatus::MOST_JOBS)
+            .collect()
     }
 
     fn vm_status(&self, machine: &Machine) -> VmStatus {
         let usage = self.usage.get(&machine.vm).cloned().unwrap_or_default();
+        let backup = || Some(Progress { step: "back up".into(), percent: percent(self.backups.get(&machine.vm)?)? });
         VmStatus {
             vm: machine.vm,
             epoch: machine.epoch,
@@ -187,7 +203,7 @@ impl Seen {
             disk_used_bytes: usage.disk_used_bytes,
             rx_bytes: usage.rx_bytes,
             tx_bytes: usage.tx_bytes,
-            progress: machine.stage.map(|stage| self.progress(stage)),
+            progress: machine.stage.map(|stage| self.progress(stage)).or_else(backup),
             director: self.directors.status(machine.vm, Instant::now()),
         }
     }
@@ -213,6 +229,13 @@ impl Seen {
     }
 }
 
+/// Returns how far a job is; `None` until it knows how much it has to copy.
+fn percent(job: &Job) -> Option<u8> {
+    let progress = job.progress();
+    let percent = (u128::from(progress.done_bytes) * 100).checked_div(progress.total_bytes.into())?;
+    Some(percent.min(100) as u8)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,6 +257,19 @@ mod tests {
         assert_eq!(view.status().unwrap().node.swept, 7);
         view.set_machines(None);
         assert_eq!(view.status(), None, "the hypervisor does not answer");
+    }
+
+    #[test]
+    fn a_backup_shows_its_progress_while_it_lasts() {
+        let (view, job) = (View::default(), Arc::new(Job::new(std::time::Duration::from_secs(60))));
+        view.set_node(NodeStatus::default());
+        view.set_machines(Some(vec![Machine { vm: VmId(1), epoch: 7, phase: Phase::Running, stage: None }]));
+        let progress = || view.status().unwrap().vms[0].progress.clone();
+        view.begin_backup(VmId(1), job.clone());
+        job.note(1, 4);
+        assert_eq!(progress(), Some(Progress { step: "back up".into(), percent: 25 }));
+        view.end_backup(VmId(1));
+        assert_eq!(progress(), None);
     }
 
     #[test]

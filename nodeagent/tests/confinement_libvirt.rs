@@ -66,7 +66,7 @@ fn a_guests_user_reaches_its_own_files_and_no_others() {
     let Some(host) = Host::start(1) else { return };
     let h = host.open();
     let disks = [DataDisk { name: "db".into(), bytes: 1 << 20 }].into_iter().collect();
-    let firmware = if find_firmware().is_some() { Firmware::Uefi } else { Firmware::Bios };
+    let firmware = if find_firmware(false).is_some() { Firmware::Uefi } else { Firmware::Bios };
     let one = GuestSpec { disks, firmware, ..host.spec(1) };
     start(&h, &one);
     let backup = h.back_up(ONE, None, &job()).unwrap();
@@ -144,8 +144,13 @@ fn offered_hardware_runs_and_a_limit_lasts_through_changes_and_saved_memory() {
     println!("{offer:?}");
     assert!(offer.uuid.starts_with("1ab00000") && offer.cpu_models.contains(&"Nehalem".into()));
     let machine_type = offer.machine_types.last().unwrap().clone();
-    let hardware =
-        Hardware { cpu_model: "Nehalem".into(), machine_type: machine_type.clone(), io_thread: true, queues: 2 };
+    let hardware = Hardware {
+        cpu_model: "Nehalem".into(),
+        machine_type: machine_type.clone(),
+        io_thread: true,
+        queues: 2,
+        ..Hardware::default()
+    };
     let limit = |operations| DiskLimit { operations, bytes: 0 };
     let disks = [DataDisk { name: "db".into(), bytes: 1 << 20 }].into_iter().collect();
     let size = Capacity { vcpus: 2, ..host.spec(1).size };

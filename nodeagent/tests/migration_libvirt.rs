@@ -70,7 +70,7 @@ fn a_guest_gets_the_user_and_the_limit_of_each_host_that_it_comes_to() {
     let (Some(one), Some(two)) = (Host::start_as_root(1), Host::start(2)) else { return };
     let cloud = Cloud::new(one, two);
     let hardware = Hardware { cpu_model: "Nehalem".into(), io_thread: true, queues: 2, ..Hardware::default() };
-    let firmware = if find_firmware().is_some() { Firmware::Uefi } else { Firmware::Bios };
+    let firmware = if find_firmware(false).is_some() { Firmware::Uefi } else { Firmware::Bios };
     let spec = |at: &Member, epoch| {
         let (disk_limit, hardware) = (DiskLimit { operations: epoch * 100, bytes: 0 }, hardware.clone());
         let disks = [DataDisk { name: "db".into(), bytes: 1 << 20 }].into_iter().collect();

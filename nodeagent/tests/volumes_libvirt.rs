@@ -172,7 +172,7 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
 #[test]
 fn a_guest_that_boots_by_uefi_finds_its_variables_on_another_host() {
     let Some((ceph, [one, two])) = hosts(true) else { return };
-    if find_firmware().is_none() {
+    if find_firmware(false).is_none() {
         return host::skipped("the package ovmf is not installed");
     }
     let (here, there) = (one.open(), two.open());
@@ -181,7 +181,7 @@ fn a_guest_that_boots_by_uefi_finds_its_variables_on_another_host() {
     let variables = |side: &Side| fs::read(uefi_variables(&side.hypervisor.dirs().paths(VM).disk)).unwrap();
     here.make_disk(&spec).unwrap();
     one.start(&spec);
-    let template = fs::read(find_firmware().unwrap().1).unwrap();
+    let template = fs::read(find_firmware(false).unwrap().1).unwrap();
     wait("the firmware writes its variables", || variables(&one) != template);
     here.power_off(VM).unwrap();
     assert!(scan(&here).unwrap().1.unsaved_variables.contains(&VM));

@@ -4,23 +4,25 @@ use std::{panic::AssertUnwindSafe, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use model::{
-    Assignment, DesiredImage, DesiredVm, Digest, VmId,
+    Assignment, DesiredImage, DesiredVm, Digest, Hardware, Power, VmId,
     assignment::DesiredRehearsal,
     command::{BackupMade, RehearsalReport},
     steps::{Done, Fault, FaultKind, IMAGE_IDLE_MILLIS, Step},
 };
 use tokio::task::spawn_blocking;
 
-use super::{jobs, moving, volumes};
+use super::{devices, jobs, moving, volumes};
 use crate::{
     clock,
     host::Host,
     hypervisor::quarantine,
     hypervisor::{
-        GuestNic, GuestSpec, Hypervisor, HypervisorError, Parent, WakeAddress,
+        GuestSpec, Hypervisor, HypervisorError, Parent, WakeAddress,
+        devices::Media,
         job::Job,
         qcow2,
         rehearsal::{Rehearsal, Rehearsed},
+        volumes::Volumes,
     },
     images::{self, TransferError},
 };
@@ -69,7 +71,9 @@ async fn perform(
             return jobs::run(host, assignment, desired, job).await.map(Done::Job);
         }
         Step::Start { vm, .. } => {
-            return volumes::with_spec(host, assignment, vm, |volumes, spec| volumes.start(spec)).await;
+            let start =
+                move |host: &Host, all: &Assignment, volumes: Volumes| volumes.start(&whole_spec(host, all, vm)?);
+            return volumes::run(host, assignment, start).await;
         }
         Step::Plug { vm, volume } => return volumes::plug(host, assignment, vm, volume).await,
         Step::Close { vm, volume } => return volumes::close(host, assignment, vm, volume).await,
@@ -100,6 +104,13 @@ async fn perform(
         Step::Release(vm) => volumes::run(host, assignment, move |_, _, volumes| volumes.release(vm)).await,
         Step::Unplug { vm, volume } => {
             volumes::run(host, assignment, move |_, _, volumes| volumes.unplug(vm, volume)).await
+        }
+        Step::PlugCard { vm, mac } => {
+            volumes::run(host, assignment, move |host, all, _| devices::plug_card(host, all, vm, mac)).await
+        }
+        Step::UnplugCard { vm, mac } => hypervisor(host, move |hypervisor| hypervisor.unplug_card(vm, mac)).await,
+        Step::ChangeCdrom { vm, drive } => {
+            volumes::run(host, assignment, move |host, all, _| devices::change_cdrom(host, all, vm, drive)).await
         }
         Step::SaveVariables(vm) => volumes::save_variables(host, assignment, vm).await,
         Step::Lift(fence) => volumes::lift(host, assignment, fence).await,
@@ -213,9 +224,10 @@ async fn rehearse(
             user_data: String::new(),
             password_hash: String::new(),
             seed_revision: 0,
-            hardware: Default::default(),
+            hardware: Hardware { kind: desired.kind, ..Hardware::default() },
             disk_limit: Default::default(),
             volumes: vec![],
+            media: Default::default(),
         };
         let (image, limit) = (desired.image, Duration::from_millis(desired.limit_millis));
         let rehearsal = Rehearsal { image, spec, limit, expect: desired.expect };
@@ -266,7 +278,7 @@ pub fn base(host: &Host, image: &DesiredImage) -> Result<PathBuf, Fault> {
 }
 
 async fn make_disk(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> Result<(), Fault> {
-    let done = spawn_blocking(move || Ok(host.hypervisor.make_disk(&spec(&host, &assignment, vm)?)?));
+    let done = spawn_blocking(move || Ok(host.hypervisor.make_disk(&whole_spec(&host, &assignment, vm)?)?));
     done.await.map_err(|_| cut_short())?
 }
 
@@ -285,12 +297,8 @@ async fn hypervisor(
 pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec, Fault> {
     let desired = volumes::desired(assignment, vm)?;
     let base = if desired.needs_image() { base(host, &desired.image)? } else { PathBuf::new() };
-    let nic = |nic: &model::NicRef| GuestNic {
-        network: nic.network,
-        mac: nic.mac,
-        bridge: host.network.bridge(nic.network),
-        mtu: host.network.mtu(nic.network),
-    };
+    // A guest that comes may still have a card that it was asked to give back.
+    let cards = desired.cards().filter(|(_, nic)| !nic.leaving || desired.power == Power::Arriving);
     Ok(GuestSpec {
         cluster: assignment.cluster.clone(),
         vm,
@@ -304,7 +312,7 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         base_virtual_bytes: desired.image.virtual_bytes,
         firmware: desired.image.firmware,
         warm: desired.nics.first().filter(|_| desired.image.warm).and_then(|nic| address(assignment, nic)),
-        nics: desired.nics.iter().map(nic).collect(),
+        nics: cards.map(|card| devices::guest_nic(host, card)).collect(),
         ssh_keys: desired.ssh_keys.clone(),
         user_data: desired.user_data.clone(),
         password_hash: desired.password_hash.clone(),
@@ -314,7 +322,13 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         hardware: desired.hardware.clone(),
         disk_limit: desired.disk_limit,
         volumes: desired.volumes.clone(),
+        media: Media { boot_order: desired.devices.boot_order.clone(), ..Media::default() },
     })
+}
+
+/// As [`spec`], with the guest's discs and the images of its data disks.
+pub fn whole_spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec, Fault> {
+    devices::with_media(host, volumes::desired(assignment, vm)?, spec(host, assignment, vm)?)
 }
 
 fn address(assignment: &Assignment, nic: &model::NicRef) -> Option<WakeAddress> {

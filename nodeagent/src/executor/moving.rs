@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use model::{
-    Assignment, DesiredVm, MoveEnd, Power, VmId,
+    Assignment, DesiredVm, Hardware, MoveEnd, Power, VmId,
     steps::{Fault, FaultKind},
 };
 use tokio::{
@@ -15,13 +15,13 @@ use tokio::{
 };
 
 use super::{
-    act::{cut_short, fault, spec},
+    act::{cut_short, fault, whole_spec},
     volumes,
 };
 use crate::{
     host::Host,
     hypervisor::job::Job,
-    relay::{self, Arrival, Departure},
+    relay::{self, Arrival, Departure, DepartureError},
 };
 
 /// Interval for reading a migration's progress and checking whether it must be aborted.
@@ -38,7 +38,7 @@ pub async fn prepare(host: Arc<Host>, assignment: Arc<Assignment>, vm: VmId) -> 
     let source = desired.and_then(|desired| desired.moves.as_ref()).map(|end| end.node);
     let source = source.ok_or_else(|| fault(FaultKind::NotNow, "the assignment no longer has it"))?;
     let prepared = volumes::run(host, assignment, move |host, assignment, volumes| {
-        let spec = spec(host, assignment, vm)?;
+        let spec = whole_spec(host, assignment, vm)?;
         host.arrivals.make_dir().map_err(|error| fault(FaultKind::Transient, error))?;
         let destination = volumes.prepare_migration(&spec)?;
         host.arrivals.expect(vm, Arrival { source, spec, destination });
@@ -58,7 +58,13 @@ pub async fn depart(host: Arc<Host>, desired: &DesiredVm, end: &MoveEnd, job: Ar
             Err(fault(FaultKind::Transient, "it went off before its local volumes were copied; migrate it again"))
         }
         Some(disk) => send_disk(host, end, vm, disk, job).await,
-        None => send_guest(host, end, vm, job).await,
+        None => {
+            // A host of feature level 1 would refuse them. Its cloud has only machines with the default hardware.
+            if desired.hardware != Hardware::default() {
+                send_variables(&host, end, vm).await.map_err(|error| fault(FaultKind::NotNow, error))?;
+            }
+            send_guest(host, end, vm, job).await
+        }
     }
 }
 
@@ -81,6 +87,11 @@ async fn send_disk(host: Arc<Host>, end: &MoveEnd, vm: VmId, disk: PathBuf, job:
     // move is given up.
     let let_go = spawn_blocking(move || host.hypervisor.let_go(vm));
     let_go.await.map_err(|_| cut_short())?.map_err(Fault::from)
+}
+
+async fn send_variables(host: &Host, end: &MoveEnd, vm: VmId) -> Result<(), DepartureError> {
+    let (client, _) = relay::query_destination(&host.trust, end, vm).await?;
+    relay::disk::send_variables(client, vm, end.epoch, host.hypervisor.dirs().paths(vm).disk).await
 }
 
 async fn send_guest(host: Arc<Host>, end: &MoveEnd, vm: VmId, job: Arc<Job>) -> Result<(), Fault> {

@@ -38,6 +38,8 @@ pub async fn scan(
 ) -> Result<Scanned, HypervisorError> {
     let wanted = at_networks.then(|| under.as_ref().map_or(&[][..], |assignment| &assignment.networks));
     let growing: Vec<VmId> = under.iter().flat_map(|it| &it.vms).filter(|it| it.is_growing).map(|it| it.vm).collect();
+    let changing: BTreeSet<VmId> =
+        under.iter().flat_map(|it| &it.vms).filter(|it| it.devices.revision > 0).map(|it| it.vm).collect();
     let blocking = host.clone();
     let scanned = spawn_blocking(move || {
         let (guests, storage) = volumes::scan(&*blocking.hypervisor)?;
@@ -52,7 +54,11 @@ pub async fn scan(
             |vm: &VmId| guests.iter().any(|guest| guest.vm == *vm && guest.power == GuestPower::Running) && !waits(vm);
         let has = growing.into_iter().filter(runs).filter_map(|vm| Some((vm, size_of(vm, &*blocking.hypervisor)?)));
         let has: BTreeMap<_, _> = has.collect();
-        Ok((guests, storage, images, pinned_images, sizes, has))
+        let on =
+            guests.iter().map(|guest| (guest.vm, guest.power.is_on())).filter(|(vm, on)| *on && changing.contains(vm));
+        // A guest that does not say is left out, and nothing is concluded about it.
+        let devices: Vec<_> = on.filter_map(|(vm, _)| Some((vm, blocking.hypervisor.devices(vm).ok()?))).collect();
+        Ok((guests, storage, images, pinned_images, sizes, has, devices))
     });
     // Both scans run concurrently, because a machine that is being created waits for a scan after each step.
     let networks = async {
@@ -62,7 +68,7 @@ pub async fn scan(
         }
     };
     let (scanned, networks) = tokio::join!(scanned, networks);
-    let (guests, mut storage, images, pinned_images, sizes, has) =
+    let (guests, mut storage, images, pinned_images, sizes, has, devices) =
         scanned.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
     let all_networks = networks.as_ref().is_some_and(Result::is_ok);
     let networks = networks.map(|networks| match networks {
@@ -78,7 +84,9 @@ pub async fn scan(
     let guests = guests.into_iter().map(|guest| (guest.vm, observed_guest(&guest))).collect();
     let expected = host.arrivals.epochs();
     storage.pools = host.pools.found();
-    let scan = Scan { guests, networks, images, pinned_images, expected, sizes, has, disk_limits, storage };
+    let (cards, cdroms) = devices.into_iter().map(|(vm, found)| ((vm, found.cards), (vm, found.discs))).unzip();
+    let scan =
+        Scan { guests, networks, images, pinned_images, expected, sizes, has, disk_limits, storage, cards, cdroms };
     Ok(Scanned { scan, under, all_networks })
 }
 
@@ -163,8 +171,9 @@ pub fn machines(assignment: Option<&Assignment>, observed: &Observed) -> Vec<Mac
 }
 
 fn stage(desired: &DesiredVm, observed: &Observed) -> Stage {
-    let missing = desired.image.first_missing(|digest| observed.images.contains_key(&digest));
-    if let Some(image) = missing.filter(|_| desired.needs_image()) {
+    let missing =
+        desired.images().find_map(|image| image.first_missing(|digest| observed.images.contains_key(&digest)));
+    if let Some(image) = missing {
         return Stage::FetchImage(image.digest);
     }
     if !observed.record(desired).disk_made {

@@ -33,6 +33,7 @@ use crate::{
     view::View,
 };
 
+mod devices;
 mod faulty;
 mod increments;
 mod jobs;
@@ -108,7 +109,7 @@ fn vm(epoch: u64, power: Power) -> DesiredVm {
             warm: false,
             parts: Default::default(),
         },
-        nics: vec![NicRef { network: NetworkId(1), mac: MAC }],
+        nics: vec![NicRef { network: NetworkId(1), mac: MAC, slot: 0, leaving: false }],
         ..contract::vm(VmId(1), "web")
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //!  root disk, qcow2 │ NAME.qcow2 of each data disk │ variables.fd │ memory │ memory.json │ directory
 //! ```
+//! `variables.fd` also holds the state of a TPM (`firmware_state`).
 //! QEMU ignores the archive. The agent opens it only for parts that the quorum names, and so never in an uploaded image.
 
 use std::{

@@ -4,8 +4,8 @@ use quick_xml::{Reader, events::Event};
 
 use super::confinement::User;
 
-/// Guests are i440FX machines (`domain_xml`), so other machine types are of no use.
-const MACHINE_FAMILY: &str = "pc-i440fx-";
+/// Guests are i440FX or q35 machines (`domain_xml`), so other machine types are of no use.
+const MACHINE_FAMILIES: [&str; 2] = ["pc-i440fx-", "pc-q35-"];
 
 /// The parts of `virsh capabilities` that the agent uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Capabilities {
                 }
                 [_, "host", "secmodel", "baselabel"] if driver == "dac" => found.shared_user = user(&text),
                 [_, "guest", "arch", .., "machine"]
-                    if has(&path[2], "name", "x86_64") && text.starts_with(MACHINE_FAMILY) =>
+                    if has(&path[2], "name", "x86_64") && MACHINE_FAMILIES.iter().any(|it| text.starts_with(it)) =>
                 {
                     found.machine_types.push(text);
                 }
@@ -54,6 +54,12 @@ pub fn usable_cpu_models(xml: &str) -> Vec<String> {
     let mut models: Vec<_> = texts(xml).into_iter().filter(is_usable).map(|it| it.text).collect();
     models.sort_unstable();
     models
+}
+
+/// Returns whether `virsh domcapabilities` offers a TPM that libvirt does not run itself, as libvirt does since 9.0.
+pub fn takes_external_tpm(xml: &str) -> bool {
+    let is_backend = |it: &Text| matches!(names(&it.path)[..], [_, "devices", "tpm", "enum", "value"]);
+    texts(xml).iter().any(|it| is_backend(it) && it.text == "external")
 }
 
 type Element<'a> = quick_xml::events::BytesStart<'a>;
@@ -106,12 +112,22 @@ mod tests {
             <guest><arch name='x86_64'><machine maxCpus='255'>pc-i440fx-7.2</machine><machine>pc-q35-7.2</machine>
             <machine canonical='pc-i440fx-7.2'>pc</machine><domain type='kvm'><machine>pc-i440fx-7.2</machine></domain>
             </arch></guest></capabilities>";
-        let (machine_types, shared_user) = (vec!["pc-i440fx-7.2".into()], Some(User { uid: 64055, gid: 7 }));
+        let (machine_types, shared_user) =
+            (vec!["pc-i440fx-7.2".into(), "pc-q35-7.2".into()], Some(User { uid: 64055, gid: 7 }));
         assert_eq!(
             Capabilities::read(xml),
             Capabilities { uuid: "1a".into(), machine_types, shared_user, apparmor: true }
         );
         assert_eq!(Capabilities::read("<capabilities><host"), Capabilities::default());
+    }
+
+    #[test]
+    fn a_tpm_needs_a_libvirt_that_leaves_it_to_the_agent() {
+        let with = |backend: &str| {
+            let tpm = format!("<tpm><enum name='backendModel'><value>{backend}</value></enum></tpm>");
+            takes_external_tpm(&format!("<domainCapabilities><devices>{tpm}</devices></domainCapabilities>"))
+        };
+        assert_eq!([with("emulator"), with("external")], [false, true]);
     }
 
     #[test]

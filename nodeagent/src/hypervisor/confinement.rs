@@ -4,6 +4,8 @@
 //! DIR/images/             root       0700
 //! DIR/vms/vm-17/          root:GUEST 0710    only the guest's account may enter, and it can create nothing
 //! DIR/vms/vm-17/bases/    hard links to the images under its disk
+//! DIR/vms/vm-17/discs/    hard links to the images in its CD drives
+//! DIR/vms/vm-17/tpm/      GUEST      0700    the one place where it can, for swtpm
 //! DIR/quarantine/…/       root:root  0700
 //! ```
 //! A folder's group is also the record of which account is taken. So it does not matter who owns a file inside, and an account is
@@ -21,7 +23,8 @@ use nix::unistd::{getegid, geteuid};
 
 use super::{
     HypervisorError, Result,
-    guest_dir::{failed, remove_file},
+    devices::DRIVES,
+    guest_dir::{failed, names, remove_file},
     qcow2,
 };
 
@@ -32,6 +35,7 @@ pub const ACCOUNT_PREFIX: &str = "trefoil-guest-";
 const PARENTS: [&str; 5] = ["vms", "quarantine", "rehearsals", "warm", "exports"];
 const IMAGES: &str = "images";
 const BASES: &str = "bases";
+const DISCS: &str = "discs";
 
 /// A user with its primary group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,17 +212,41 @@ pub fn closed_ancestor(dir: &Path) -> Option<&Path> {
 /// Makes these images readable from a guest's folder, and returns the paths to open them by. Hard links share the page cache, and
 /// keep their names, by which an increment finds its parent.
 pub fn link_bases(folder: &Path, images: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let bases = folder.join(BASES);
-    make_subfolder(&bases)?;
+    link_into(&folder.join(BASES), images)
+}
+
+/// As [`link_bases`], for the images in the guest's CD drives.
+pub fn link_discs(folder: &Path, discs: &[Option<PathBuf>; DRIVES]) -> Result<[Option<PathBuf>; DRIVES]> {
+    let mut links = discs.clone();
+    for link in links.iter_mut().flatten() {
+        *link = link_into(&folder.join(DISCS), std::slice::from_ref(link))?.remove(0);
+    }
+    Ok(links)
+}
+
+/// Removes the links to all discs but these. A link would keep a deleted image's space in use.
+pub fn keep_discs(folder: &Path, kept: &[PathBuf]) -> Result<()> {
+    let discs = folder.join(DISCS);
+    let linked = if discs.exists() { names(&discs)? } else { Vec::new() };
+    linked
+        .iter()
+        .map(|name| discs.join(name))
+        .filter(|link| !kept.contains(link))
+        .try_for_each(|link| remove_file(&link))
+}
+
+/// Links images into a folder inside a guest's, and returns the paths to open them by.
+pub fn link_into(subfolder: &Path, images: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    make_subfolder(subfolder)?;
     let inode = |file: &Path| fs::symlink_metadata(file).map(|found| (found.dev(), found.ino()));
     let mut links = Vec::new();
     for image in images {
-        let link = bases.join(image.file_name().unwrap_or_default());
+        let link = subfolder.join(image.file_name().unwrap_or_default());
         // The store replaces a damaged image by a new file.
         if inode(&link).ok() != Some(inode(image).map_err(|e| failed("look at", image, e))?) {
             remove_file(&link)?;
             if let Err(error) = fs::hard_link(image, &link) {
-                return without_links(folder, images, failed("link", image, error));
+                return without_links(subfolder, images, failed("link", image, error));
             }
         }
         links.push(link);
@@ -241,13 +269,12 @@ pub fn link_named_bases(disk: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Lets guests open images in the store itself, as they must if it is on another file system.
-fn without_links(folder: &Path, images: &[PathBuf], why: HypervisorError) -> Result<Vec<PathBuf>> {
-    let store = folder.ancestors().nth(2).map(|root| root.join(IMAGES));
+fn without_links(subfolder: &Path, images: &[PathBuf], why: HypervisorError) -> Result<Vec<PathBuf>> {
+    let store = subfolder.ancestors().nth(3).map(|root| root.join(IMAGES));
     let Some(store) = store.filter(|store| store.exists()) else { return Err(why) };
     tracing::debug!(%why, "a guest reads its image from the store");
     set_mode(&store, 0o711)?;
-    let bases = folder.join(BASES);
-    fs::remove_dir_all(&bases).map_err(|e| failed("remove", &bases, e))?;
+    fs::remove_dir_all(subfolder).map_err(|e| failed("remove", subfolder, e))?;
     Ok(images.to_vec())
 }
 

@@ -14,6 +14,7 @@ use model::{Consistency, ImageId, Verdict, VmId};
 
 use super::{GuestPower, GuestSpec, Hypervisor, HypervisorError, OffReason, job::Job, rehearsal::Rehearsal};
 
+mod devices;
 mod increments;
 pub mod migration;
 pub mod volumes;
@@ -79,6 +80,8 @@ pub fn run(subject: &Subject) {
     removal_leaves_nothing(subject, &*h);
     a_disk_that_vanished_is_missed(subject, &*h);
     quarantine_keeps_the_disk(subject, &*h);
+    drop(h);
+    devices::cards_and_discs_change_while_it_runs(subject);
 }
 
 fn nothing_is_there_yet(subject: &Subject, h: &dyn Hypervisor) {

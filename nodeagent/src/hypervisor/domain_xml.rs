@@ -1,8 +1,8 @@
 //! Builds a guest's libvirt domain XML as a pure function. The XML includes the mark by which the agent finds the guest again.
 //!
-//! Every machine is the same simple PC: BIOS or UEFI, i440FX, a virtio disk over the base image, data disks, a read-only seed
-//! disk, virtio NICs, a logged serial console, and the guest agent's channel. Deliberately not here: calls to libvirt, and
-//! anything host-specific except the kind of hypervisor (`local_xml` adds that), and volumes (`volume_xml`).
+//! `board` has the chipset, firmware, CPU and clock. `devices` has the disk over the base image, data disks, the seed disk, CD
+//! drives, cards, a logged serial console, and the guest agent's channel. Deliberately not here: calls to libvirt, anything
+//! host-specific except the kind of hypervisor (`local_xml` adds that), and volumes (`volume_xml`).
 
 use std::{
     borrow::Cow,
@@ -10,40 +10,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Capacity, DataDisks, Firmware, Hardware, HypervisorKind, ImageId, VmId};
+use model::{DataDisks, Firmware, Hardware, HardwareKind, HypervisorKind, ImageId, VmId};
 use quick_xml::{
     NsReader, Writer, XmlVersion,
     events::{BytesText, Event},
     name::{Namespace, ResolveResult},
 };
 
-use super::{GuestNic, GuestSpec, growth, guest_dir::data_disk};
-use crate::network::CloudTag;
+use super::{GuestNic, GuestSpec};
+
+mod board;
+mod devices;
+
+pub(super) use board::{OVMF, OVMF_SECURE};
+pub(super) use devices::{CARD_PORTS, in_port};
+pub use devices::{CDROMS, Connection};
 
 /// Namespace of the mark inside a domain's `<metadata>`. The number rises when the mark changes its meaning.
 pub const MARK_NAMESPACE: &str = "urn:trefoil:guest:1";
-
-/// QEMU's cache of translated code under software emulation. The default (an eighth of the host's memory is a common
-/// result) costs more than a small guest itself; with 32 MiB a 96 MiB guest was seen to need 170 MB instead of 205.
-const TRANSLATION_CACHE_MIB: &str = "32";
-
-/// Interval at which the balloon asks the guest for its memory use: as often as a host's status is sent.
-const BALLOON_PERIOD_SECONDS: &str = "5";
-
-/// Paths of the UEFI firmware and of the template for a machine's UEFI variables, from the package `ovmf`.
-pub(super) const OVMF_CODE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
-pub(super) const OVMF_VARIABLES: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
-
-/// PCI slot of the first card. libvirt then gives all other devices the same slots with any number of cards.
-const CARD_SLOT: usize = 0x10;
 
 /// libvirt's target names for the guest's root disk and for the seed.
 pub const DISK: &str = "vda";
 const SEED: &str = "vdb";
 /// Names of the root disk and the data disks.
 pub const DISKS: [&str; 1 + DataDisks::MOST] = [DISK, "vdc", "vdd", "vde", "vdf", "vdg", "vdh", "vdi", "vdj"];
-/// PCI slot of the first data disk. Data disks come last, so that adding one moves no other device.
-const DATA_DISK_SLOT: usize = 0x18;
 
 /// Paths of a guest's files.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -61,6 +51,17 @@ pub fn console_socket(log: &Path) -> PathBuf {
 /// Returns the file with the UEFI variables of the guest that has this disk.
 pub fn uefi_variables(disk: &Path) -> PathBuf {
     disk.with_file_name("variables.fd")
+}
+
+impl GuestSpec {
+    pub fn has_uefi(&self) -> bool {
+        self.firmware == Firmware::Uefi || self.has_tpm()
+    }
+
+    /// Returns whether the guest has a TPM, and with it Secure Boot.
+    pub fn has_tpm(&self) -> bool {
+        self.hardware.kind == HardwareKind::Windows
+    }
 }
 
 /// Mark in a domain's metadata: the cloud, machine, placement and tenant that it belongs to.
@@ -127,9 +128,9 @@ pub fn frozen_name(cluster: &str) -> String {
     format!("{}frozen", rehearsal_prefix(cluster))
 }
 
-/// Describes the card that is plugged into a guest which starts warm.
-pub fn warm_card_xml(spec: &GuestSpec, nic: &GuestNic) -> String {
-    document(|w| interface(w, spec, nic, CARD_SLOT))
+/// Describes a card that is plugged into a running guest.
+pub fn card_xml(cluster: &str, hardware: &Hardware, nic: &GuestNic) -> String {
+    document(|w| devices::interface(w, cluster, hardware, nic))
 }
 
 pub fn rehearsal_name(cluster: &str, image: ImageId) -> String {
@@ -156,14 +157,14 @@ fn guest_xml(
             text(w, "genid", &[], &uuid_of("generation", &spec.cluster, &format!("{}-{}", spec.vm, spec.epoch)))?;
             text(w, "title", &[], &spec.hostname)?;
             mark(w)?;
-            let cell = size(w, spec.size)?;
+            let cell = board::size(w, spec.size)?;
             if spec.hardware.io_thread {
                 text(w, "iothreads", &[], "1")?;
             }
-            let variables = (spec.firmware == Firmware::Uefi).then(|| uefi_variables(&paths.disk));
-            machine(w, kind, &spec.hardware, variables, cell)?;
-            lifecycle(w)?;
-            element(w, "devices", &[], |w| devices(w, spec, paths))
+            let variables = spec.has_uefi().then(|| uefi_variables(&paths.disk));
+            board::machine(w, kind, &spec.hardware, variables, (spec.size, cell))?;
+            board::lifecycle(w)?;
+            element(w, "devices", &[], |w| devices::all(w, spec, paths))
         })
     })
 }
@@ -176,9 +177,9 @@ pub fn probe_xml(name: &str, uuid: &str, kind: HypervisorKind, disk: &Path, outp
             text(w, "uuid", &[], uuid)?;
             text(w, "memory", &[("unit", "MiB")], "16")?;
             text(w, "vcpu", &[], "1")?;
-            machine(w, kind, &Hardware::default(), None, None)?;
+            board::machine(w, kind, &Hardware::default(), None, Default::default())?;
             element(w, "devices", &[], |w| {
-                file_disk(w, ("raw", false), disk, DISK, |_| Ok(()))?;
+                devices::file_disk(w, ("raw", false), disk, (DISK, Connection::default()), |_| Ok(()))?;
                 element(w, "serial", &[("type", "file")], |w| {
                     leaf(w, "source", &[("path", &output.to_string_lossy()), ("append", "off")])
                 })?;
@@ -296,145 +297,6 @@ fn mark(w: &mut Xml, spec: &GuestSpec) -> io::Result<()> {
                 ("tenant", &spec.tenant),
             ],
         )
-    })
-}
-
-/// Writes memory and vCPUs, with room to grow. Returns the NUMA cell, which libvirt needs before it adds memory.
-fn size(w: &mut Xml, size: Capacity) -> io::Result<Option<Capacity>> {
-    let most = growth::ceiling(size);
-    let cell = (growth::module_bytes(size.memory_bytes, most.memory_bytes) > 0)
-        .then_some(Capacity { vcpus: most.vcpus, ..size });
-    if cell.is_some() {
-        let slots = growth::MEMORY_SLOTS.to_string();
-        text(w, "maxMemory", &[("slots", &slots), ("unit", "b")], &most.memory_bytes.to_string())?;
-    }
-    text(w, "memory", &[("unit", "b")], &size.memory_bytes.to_string())?;
-    text(w, "vcpu", &[("placement", "static"), ("current", &size.vcpus.to_string())], &most.vcpus.to_string())?;
-    Ok(cell)
-}
-
-/// Writes firmware and CPU. A machine with a file of `variables` boots by UEFI.
-fn machine(
-    w: &mut Xml,
-    kind: HypervisorKind,
-    hardware: &Hardware,
-    variables: Option<PathBuf>,
-    cell: Option<Capacity>,
-) -> io::Result<()> {
-    let machine = if hardware.machine_type.is_empty() { "pc" } else { &hardware.machine_type };
-    element(w, "os", &[], |w| {
-        text(w, "type", &[("arch", "x86_64"), ("machine", machine)], "hvm")?;
-        if let Some(variables) = variables {
-            text(w, "loader", &[("readonly", "yes"), ("type", "pflash")], OVMF_CODE)?;
-            text(w, "nvram", &[("template", OVMF_VARIABLES)], &variables.to_string_lossy())?;
-        }
-        leaf(w, "boot", &[("dev", "hd")])
-    })?;
-    element(w, "features", &[], |w| {
-        leaf(w, "acpi", &[])?;
-        leaf(w, "apic", &[])?;
-        if kind == HypervisorKind::Kvm {
-            return Ok(());
-        }
-        element(w, "tcg", &[], |w| text(w, "tb-cache", &[("unit", "MiB")], TRANSLATION_CACHE_MIB))
-    })?;
-    cpu(w, kind, &hardware.cpu_model, cell)?;
-    leaf(w, "clock", &[("offset", "utc")])
-}
-
-fn cpu(w: &mut Xml, kind: HypervisorKind, model: &str, cell: Option<Capacity>) -> io::Result<()> {
-    let is_kvm = kind == HypervisorKind::Kvm;
-    // Distributions no longer start on QEMU's default CPU: they want x86-64-v2 at least.
-    let (mode, named): (&Attributes, _) = match model {
-        "" | "host-model" | "host-passthrough" if !is_kvm => (&[("mode", "maximum")], None),
-        "" | "host-model" => (&[("mode", "host-model")], None),
-        "host-passthrough" => (&[("mode", "host-passthrough")], None),
-        // libvirt's own check refuses models that QEMU reports as usable. A migration is checked all the same.
-        name => (&[("mode", "custom"), ("match", "exact"), ("check", "none")], Some(name)),
-    };
-    if named.is_none() && cell.is_none() {
-        return leaf(w, "cpu", mode);
-    }
-    element(w, "cpu", mode, |w| {
-        // On an Intel model Linux changes page tables at each system call, against Meltdown, and emulation is slow at that.
-        let with = [("fallback", "forbid"), ("vendor_id", "AuthenticAMD")];
-        named.map_or(Ok(()), |name| text(w, "model", if is_kvm { &with[..1] } else { &with }, name))?;
-        let Some(cell) = cell else { return Ok(()) };
-        let (cpus, memory) = (format!("0-{}", cell.vcpus.saturating_sub(1)), cell.memory_bytes.to_string());
-        element(w, "numa", &[], |w| leaf(w, "cell", &[("cpus", &cpus), ("memory", &memory), ("unit", "b")]))
-    })
-}
-
-/// A reboot by the guest restarts the same domain. A crash switches the machine off, so that the agent sees and reports it.
-fn lifecycle(w: &mut Xml) -> io::Result<()> {
-    text(w, "on_poweroff", &[], "destroy")?;
-    text(w, "on_reboot", &[], "restart")?;
-    text(w, "on_crash", &[], "destroy")
-}
-
-fn devices(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
-    let qcow2 = ("qcow2", spec.hardware.io_thread);
-    if spec.root_volume().is_none() {
-        file_disk(w, qcow2, &paths.disk, DISK, |_| Ok(()))?;
-    }
-    file_disk(w, ("raw", false), &paths.seed, SEED, |w| leaf(w, "readonly", &[]))?;
-    for (((number, disk), target), slot) in spec.disks.list.iter().zip(&DISKS[1..]).zip(DATA_DISK_SLOT..) {
-        file_disk(w, qcow2, &data_disk(&paths.disk, *number), target, |w| {
-            text(w, "serial", &[], &disk.name)?;
-            leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])
-        })?;
-    }
-    for (nic, slot) in spec.nics.iter().zip(CARD_SLOT..) {
-        interface(w, spec, nic, slot)?;
-    }
-    element(w, "serial", &[("type", "unix")], |w| {
-        leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
-        leaf(w, "log", &[("file", &paths.console.to_string_lossy()), ("append", "on")])?;
-        leaf(w, "target", &[("type", "isa-serial"), ("port", "0")])
-    })?;
-    element(w, "channel", &[("type", "unix")], |w| {
-        leaf(w, "target", &[("type", "virtio"), ("name", "org.qemu.guest_agent.0")])
-    })?;
-    leaf(w, "controller", &[("type", "usb"), ("model", "none")])?;
-    // VNC listens nowhere: libvirt hands the agent a connected unix socket (ADR 0073).
-    element(w, "graphics", &[("type", "vnc")], |w| leaf(w, "listen", &[("type", "none")]))?;
-    element(w, "video", &[], |w| leaf(w, "model", &[("type", "vga"), ("vram", "8192")]))?;
-    element(w, "memballoon", &[("model", "virtio")], |w| leaf(w, "stats", &[("period", BALLOON_PERIOD_SECONDS)]))?;
-    element(w, "rng", &[("model", "virtio")], |w| text(w, "backend", &[("model", "random")], "/dev/urandom"))
-}
-
-/// Uses writeback caching: the guest's flushes reach the disk, a shared base image is cached once, and file systems without
-/// O_DIRECT work. Discard keeps the overlay as small as the data that the guest uses.
-fn file_disk(
-    w: &mut Xml,
-    (format, io_thread): (&str, bool),
-    file: &Path,
-    target: &str,
-    more: impl FnOnce(&mut Xml) -> io::Result<()>,
-) -> io::Result<()> {
-    element(w, "disk", &[("type", "file"), ("device", "disk")], |w| {
-        let driver =
-            [("name", "qemu"), ("type", format), ("cache", "writeback"), ("discard", "unmap"), ("iothread", "1")];
-        leaf(w, "driver", if io_thread { &driver } else { &driver[..4] })?;
-        leaf(w, "source", &[("file", &file.to_string_lossy())])?;
-        leaf(w, "target", &[("dev", target), ("bus", "virtio")])?;
-        more(w)
-    })
-}
-
-/// No option ROM: nothing here boots from the network, and the BIOS need not look.
-fn interface(w: &mut Xml, spec: &GuestSpec, nic: &GuestNic, slot: usize) -> io::Result<()> {
-    element(w, "interface", &[("type", "bridge")], |w| {
-        leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
-        leaf(w, "source", &[("bridge", &nic.bridge)])?;
-        leaf(w, "target", &[("dev", &CloudTag::of(&spec.cluster).tap(nic.mac))])?;
-        leaf(w, "model", &[("type", "virtio")])?;
-        if spec.hardware.queues > 1 {
-            leaf(w, "driver", &[("queues", &spec.hardware.queues.to_string())])?;
-        }
-        leaf(w, "mtu", &[("size", &nic.mtu.to_string())])?;
-        leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])?;
-        leaf(w, "rom", &[("enabled", "no")])
     })
 }
 

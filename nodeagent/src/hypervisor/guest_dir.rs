@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/vms/vm-17/          disk.qcow2  seed.img  console.log  console.sock  guest.json (data-1.qcow2  backup.qcow2  variables.fd  bases/)
 //!                         with volumes: volumes.json  vol-3.qcow2 (a link); with a root volume disk.qcow2 is empty
+//!                         with a disc: discs/      with a TPM: tpm/  tpm.sock  tpm.log
 //! DIR/exports/            as long as a volume is copied
 //! DIR/rehearsals/img-4/   as long as a backup is rehearsed
 //! DIR/quarantine/vm-17-4242-1767225600/      the same, moved here with placement and time
@@ -21,7 +22,7 @@ use std::{
 use model::VmId;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{HypervisorError, Result, access::ConsoleOutput, confinement, domain_xml::DomainPaths};
+use super::{HypervisorError, Result, access::ConsoleOutput, confinement, domain_xml::DomainPaths, tpm};
 use crate::durable;
 
 /// Maximum size of a console log, because a guest can write to it for ever. Beyond this size the older part is dropped.
@@ -133,6 +134,7 @@ impl GuestDirs {
 
     /// Remove everything of a machine. A removal that is cut short is finished at the next start.
     pub fn remove(&self, vm: VmId) -> Result<()> {
+        tpm::stop(&self.paths(vm).disk);
         let gone = self.root.join("vms").join(format!(".gone-{vm}"));
         remove_tree(&gone)?;
         rename(&self.dir(vm), &gone)?;
@@ -144,7 +146,9 @@ impl GuestDirs {
         if self.holds_no_disk(vm)? {
             return self.remove(vm);
         }
+        tpm::stop(&self.paths(vm).disk);
         self.unlink_volumes(vm)?;
+        confinement::keep_discs(&self.dir(vm), &[])?;
         confinement::close(&self.dir(vm))?;
         rename(&self.dir(vm), &self.aside(vm, epoch))
     }

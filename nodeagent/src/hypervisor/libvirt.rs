@@ -29,6 +29,7 @@ mod access;
 mod backup;
 mod connection;
 mod data_disk;
+mod devices;
 mod disk;
 mod domain_job;
 mod freeze;

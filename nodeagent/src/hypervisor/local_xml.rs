@@ -1,5 +1,5 @@
-//! Adds to a domain's XML what holds on one host only, and takes it out again: QEMU's user, the images under the root disk, the
-//! paths of the UEFI firmware, the disk limit, and the way to each volume. The guest sees none of it.
+//! Adds to a domain's XML what holds on one host only, and takes it out again: QEMU's user, the images under the root disk and
+//! in the CD drives, the paths of the UEFI firmware, the disk limit, and the way to each volume.
 //!
 //! Every QEMU is started from XML that went through [`local_xml`]: a boot, restored memory, and an incoming migration. XML that
 //! leaves the host goes through [`portable_xml`].
@@ -19,9 +19,10 @@ use quick_xml::{
 use super::{
     Result,
     confinement::User,
-    domain_xml::{DISK, OVMF_CODE, OVMF_VARIABLES},
+    devices::DRIVES,
+    domain_xml::{CDROMS, DISK, OVMF, OVMF_SECURE},
     moved_xml::{changed, unfit},
-    volume_xml::with_sources,
+    volume_xml::{value, with_sources},
     volumes::GuestVolume,
 };
 
@@ -32,10 +33,17 @@ const MOST_PER_SECOND: u64 = 1_000_000_000_000_000;
 
 /// UEFI firmware and the template of its variables: Debian and Ubuntu, Fedora and RHEL, openSUSE, Arch.
 const FIRMWARE: [(&str, &str); 4] = [
-    (OVMF_CODE, OVMF_VARIABLES),
+    OVMF,
     ("/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"),
     ("/usr/share/qemu/ovmf-x86_64-4m-code.bin", "/usr/share/qemu/ovmf-x86_64-4m-vars.bin"),
     ("/usr/share/edk2/x64/OVMF_CODE.4m.fd", "/usr/share/edk2/x64/OVMF_VARS.4m.fd"),
+];
+
+/// The same with Secure Boot on, and Microsoft's keys. Arch has no such template.
+const SECURE_FIRMWARE: [(&str, &str); 3] = [
+    OVMF_SECURE,
+    ("/usr/share/edk2/ovmf/OVMF_CODE.secboot.fd", "/usr/share/edk2/ovmf/OVMF_VARS.secboot.fd"),
+    ("/usr/share/qemu/ovmf-x86_64-smm-ms-code.bin", "/usr/share/qemu/ovmf-x86_64-smm-ms-vars.bin"),
 ];
 
 /// Elements that name a host's users, profiles, images or control groups. Another host may refuse them.
@@ -52,6 +60,8 @@ pub struct Local {
     pub disk_limit: DiskLimit,
     /// The volumes that the XML must have, and how this host opens them.
     pub volumes: Vec<GuestVolume>,
+    /// The image in each CD drive.
+    pub discs: [Option<PathBuf>; DRIVES],
 }
 
 /// The user of a guest's QEMU.
@@ -76,8 +86,9 @@ impl RunsAs {
 }
 
 /// Returns the UEFI firmware that this host has, and the template of its variables.
-pub fn find_firmware() -> Option<(&'static str, &'static str)> {
-    FIRMWARE.into_iter().find(|(code, variables)| Path::new(code).exists() && Path::new(variables).exists())
+pub fn find_firmware(secure_boot: bool) -> Option<(&'static str, &'static str)> {
+    let known = if secure_boot { &SECURE_FIRMWARE[..] } else { &FIRMWARE };
+    known.iter().copied().find(|(code, variables)| Path::new(code).exists() && Path::new(variables).exists())
 }
 
 /// Returns the limit as libvirt's parameters, by their names. 0 is none.
@@ -110,40 +121,44 @@ fn disk_name(element: &BytesStart) -> Option<String> {
 
 fn rewrite(xml: &str, local: Option<&Local>) -> Result<String> {
     let (mut reader, mut writer) = (Reader::from_str(xml), Writer::new(Vec::new()));
-    let is_dropped = |element: &BytesStart| {
-        let name = element.name();
-        OF_ONE_HOST.contains(&name.as_ref()) || (local.is_some() && name.as_ref() == "iotune")
+    let is_dropped = |element: &BytesStart, in_cdrom: bool| match element.name().as_ref() {
+        "iotune" => local.is_some(),
+        "source" => in_cdrom,
+        name => OF_ONE_HOST.contains(&name),
     };
-    let (mut is_root, firmware) = (false, local.and_then(|local| local.firmware));
+    let (mut target, mut in_cdrom, firmware) = (String::new(), false, local.and_then(|local| local.firmware));
     loop {
         let mut event = reader.read_event().map_err(|e| unfit(&e.to_string()))?;
         let mut added = String::new();
         match (&event, local) {
             (Event::Eof, _) => return String::from_utf8(writer.into_inner()).map_err(|e| unfit(&e.to_string())),
-            (Event::Empty(element), _) if is_dropped(element) => continue,
-            (Event::Start(element), _) if is_dropped(element) => {
+            (Event::Empty(element), _) if is_dropped(element, in_cdrom) => continue,
+            (Event::Start(element), _) if is_dropped(element, in_cdrom) => {
                 reader.read_to_end(element.name()).map_err(|e| unfit(&e.to_string()))?;
                 continue;
             }
-            (Event::Empty(element), _) => is_root |= disk_name(element).is_some_and(|name| name == DISK),
+            (Event::Empty(element), _) => target = disk_name(element).unwrap_or(target),
             (Event::Start(element), _) => match (element.name().as_ref(), firmware) {
                 ("loader", Some((code, _))) => {
                     reader.read_to_end(element.name()).map_err(|e| unfit(&e.to_string()))?;
                     added = format!("<{}>{code}", &**element);
                     event = Event::End(element.to_end().into_owned());
                 }
+                ("disk", _) => in_cdrom = value(element, "device") == "cdrom",
                 ("nvram", Some((_, template))) => event = Event::Start(changed(element, "template", template)?),
                 _ => {}
             },
-            (Event::End(element), Some(local)) => match (element.name().as_ref(), local.runs_as) {
-                ("disk", _) => added = of_disk(local, std::mem::take(&mut is_root)),
-                ("domain", RunsAs::Own(User { uid, gid })) => {
-                    added = format!(
-                        "<seclabel type='static' model='dac' relabel='yes'><label>+{uid}:+{gid}</label></seclabel>\n"
-                    );
-                }
-                _ => {}
-            },
+            (Event::End(element), _) if element.name().as_ref() == "disk" => {
+                added = local.map(|local| of_disk(local, &target)).unwrap_or_default();
+                (target, in_cdrom) = (String::new(), false);
+            }
+            (Event::End(element), Some(Local { runs_as: RunsAs::Own(User { uid, gid }), .. }))
+                if element.name().as_ref() == "domain" =>
+            {
+                added = format!(
+                    "<seclabel type='static' model='dac' relabel='yes'><label>+{uid}:+{gid}</label></seclabel>\n"
+                );
+            }
             _ => {}
         }
         writer.get_mut().extend(added.as_bytes());
@@ -151,12 +166,18 @@ fn rewrite(xml: &str, local: Option<&Local>) -> Result<String> {
     }
 }
 
-/// Returns a disk's chain and limit. With the chain's end spelled out, libvirt follows no name in a header that QEMU could write,
-/// and the program that writes the AppArmor profile needs to read no image.
-fn of_disk(local: &Local, is_root: bool) -> String {
+/// Returns a drive's disc, or a disk's chain and limit. With the chain's end spelled out, libvirt follows no name in a header that
+/// QEMU could write, and the program that writes the AppArmor profile needs to read no image.
+fn of_disk(local: &Local, target: &str) -> String {
     // An image is shared, so libvirt must not give it to one guest's user.
     let label = if local.runs_as == RunsAs::Agent { "" } else { "<seclabel model='dac' relabel='no'/>" };
-    let chain = if is_root { &local.chain[..] } else { &[] };
+    if let Some(drive) = CDROMS.iter().position(|name| *name == target) {
+        let source = |file: &PathBuf| {
+            format!("<source file='{}'>{label}</source><backingStore/>", escape(file.to_string_lossy()))
+        };
+        return local.discs[drive].as_ref().map(source).unwrap_or_default();
+    }
+    let chain = if target == DISK { &local.chain[..] } else { &[] };
     let mut xml = chain.iter().rev().fold("<backingStore/>".to_owned(), |below, (file, format)| {
         let (file, format) = (escape(file.to_string_lossy()), format_name(*format));
         format!(
@@ -176,7 +197,7 @@ fn of_disk(local: &Local, is_root: bool) -> String {
 /// Returns QEMU's name of a format.
 pub fn format_name(format: ImageFormat) -> &'static str {
     match format {
-        ImageFormat::Raw => "raw",
+        ImageFormat::Raw | ImageFormat::Iso => "raw",
         ImageFormat::Qcow2 => "qcow2",
     }
 }

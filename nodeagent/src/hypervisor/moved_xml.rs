@@ -4,7 +4,10 @@
 //! The XML must come from the source, because both sides must agree on every device and its address. Newly generated XML could
 //! differ after an upgrade of the agent.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use quick_xml::{
     NsReader, Writer, XmlVersion,
@@ -19,6 +22,7 @@ use super::{
     guest_dir::{data_disk, data_disk_number},
     local_xml::portable_xml,
     migration::Destination,
+    tpm,
 };
 
 /// Rewrites a guest's domain XML for the destination of a migration.
@@ -80,8 +84,8 @@ impl Changes<'_> {
                     self.files += 1;
                     return changed(&element, "file", &file);
                 }
-                if value("path")?.is_some_and(|path| Path::new(&path) == console_socket(&self.here.console)) {
-                    return changed(&element, "path", &console_socket(&self.to.console).to_string_lossy());
+                if let Some(socket) = value("path")?.and_then(|path| self.socket(Path::new(&path))) {
+                    return changed(&element, "path", &socket.to_string_lossy());
                 }
                 let bridge = self.to.bridges.iter().find(|(mac, _)| self.mac.as_ref() == Some(&mac.to_string()));
                 match (value("bridge")?, bridge) {
@@ -91,6 +95,15 @@ impl Changes<'_> {
             }
             _ => Ok(element),
         }
+    }
+
+    /// Returns the path that a socket of the guest will have on the destination.
+    fn socket(&self, socket: &Path) -> Option<PathBuf> {
+        let pairs = [
+            (console_socket(&self.here.console), console_socket(&self.to.console)),
+            (tpm::socket(&self.here.disk), tpm::socket(&self.to.disk)),
+        ];
+        pairs.into_iter().find(|(here, _)| here == socket).map(|(_, there)| there)
     }
 
     /// Returns the path that a file of the guest will have on the destination.
@@ -159,6 +172,7 @@ mod tests {
                 mac: Mac([2, 0x54, 0, 0, 1, 4]),
                 bridge: "here".into(),
                 mtu: 1450,
+                slot: 0,
             }],
             ssh_keys: vec![],
             user_data: String::new(),
@@ -168,9 +182,10 @@ mod tests {
             password_hash: String::new(),
             base_parts: Default::default(),
             seed_revision: 0,
-            hardware: Default::default(),
+            hardware: model::Hardware { kind: model::HardwareKind::Windows, peripherals: true, ..Default::default() },
             disk_limit: Default::default(),
             volumes: vec![],
+            media: Default::default(),
         }
     }
 

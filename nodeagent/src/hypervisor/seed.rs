@@ -178,6 +178,7 @@ mod tests {
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],
+            media: Default::default(),
         }
     }
 
@@ -224,8 +225,13 @@ mod tests {
     #[test]
     fn several_cards_are_all_set_up() {
         let (network, mac) = (model::NetworkId(1), |last| model::Mac([2, 0x54, 0, 0, 0, last]));
-        let nics =
-            [9, 3].map(|last| crate::hypervisor::GuestNic { network, mac: mac(last), bridge: "b".into(), mtu: 1450 });
+        let nics = [9, 3].map(|last| crate::hypervisor::GuestNic {
+            network,
+            mac: mac(last),
+            bridge: "b".into(),
+            mtu: 1450,
+            slot: 0,
+        });
         let config =
             read(seed_image(&GuestSpec { nics: nics.into(), ..spec("web", &[], "") }).unwrap(), "network-config");
         assert!(

@@ -31,6 +31,7 @@ use crate::{clock, lease::Permit};
 mod access;
 mod backup;
 mod control;
+mod devices;
 pub(crate) mod effect;
 mod inside;
 mod leased;
@@ -257,7 +258,7 @@ impl Hypervisor for Simulated {
 
     fn bases(&self) -> Result<BTreeSet<PathBuf>> {
         let kept = self.dirs.all()?.into_iter().filter_map(|dir| record::read_kept(&dir));
-        let kept = kept.filter(|guest| !guest.has_root_volume);
+        let kept = kept.filter(|guest| !guest.has_root_volume && !guest.base.as_os_str().is_empty());
         let with_parents = |base: PathBuf| qcow2::files_under(&base).into_iter().chain([base]).collect::<Vec<_>>();
         Ok(kept.flat_map(|guest| with_parents(guest.base)).collect())
     }
@@ -268,7 +269,7 @@ impl Hypervisor for Simulated {
         }
         self.delay(MAKE_DISK_MILLIS);
         self.chance("making the disk")?;
-        let is_overlay = spec.root_volume().is_none();
+        let is_overlay = spec.root_volume().is_none() && !spec.is_blank();
         if is_overlay && !spec.base_parents.is_empty() {
             let fit = qcow2::chain_is(&spec.base, &spec.base_parents);
             fit.map_err(|why| HypervisorError::Permanent(format!("the image {}: {why}", spec.base.display())))?;

@@ -1,19 +1,19 @@
-//! Describes volumes to libvirt, and finds them again in a domain's XML.
+//! Describes volumes to libvirt, and finds them, the other disks and the cards in a domain's XML.
 //!
 //! Only a running domain has volumes. Its definition never names one, so nobody but the agent can make a guest open it: a
 //! `virsh start` would write to Ceph as a client that the quorum does not know.
 
-use std::{io, ops::Range};
+use std::{io, ops::Range, path::PathBuf};
 
 use model::VolumeId;
 use quick_xml::{
-    Reader,
+    Reader, XmlVersion,
     events::{BytesStart, Event},
 };
 
 use super::{
     HypervisorError, Result,
-    domain_xml::{DISK, Xml, document, element, leaf, text, uuid_of},
+    domain_xml::{CARD_PORTS, Connection, DISK, Xml, document, element, in_port, leaf, text, uuid_of},
     local_xml::format_name,
     moved_xml::unfit,
     volumes::GuestVolume,
@@ -34,21 +34,35 @@ pub struct Disk {
     pub volume: Option<VolumeId>,
     pub is_in_ceph: bool,
     pub is_read_only: bool,
+    pub is_cdrom: bool,
+    /// The file with its data; `None` in Ceph, and for an empty drive.
+    pub file: Option<PathBuf>,
+    /// The bytes of the XML that describe it.
+    pub element: Range<usize>,
     /// The bytes of the XML that say where its data is.
     source: Range<usize>,
+}
+
+/// A network card of a domain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Card {
+    pub mac: String,
+    /// libvirt's name for it while the domain runs.
+    pub alias: String,
 }
 
 pub fn alias(volume: VolumeId) -> String {
     format!("{ALIAS}{volume}")
 }
 
-/// Adds volumes to the XML of a guest that is about to boot.
+/// Adds volumes to the XML of a guest that is about to boot. A root volume is connected as `root` says.
 ///
 /// # Errors
 /// When libvirt cannot open one of them.
-pub fn with_volumes(xml: &str, volumes: &[GuestVolume]) -> Result<String> {
+pub fn with_volumes(xml: &str, volumes: &[GuestVolume], root: Connection) -> Result<String> {
     let (head, tail) = xml.rsplit_once("</devices>").ok_or_else(|| unfit("it has no devices"))?;
-    let disks = volumes.iter().map(|volume| disk_xml(volume, xml)).collect::<Result<String>>()?;
+    let connection = |volume: &GuestVolume| if volume.is_root() { root } else { Connection::default() };
+    let disks = volumes.iter().map(|volume| disk_xml(volume, xml, connection(volume))).collect::<Result<String>>()?;
     Ok(format!("{head}{disks}</devices>{tail}"))
 }
 
@@ -56,7 +70,7 @@ pub fn with_volumes(xml: &str, volumes: &[GuestVolume]) -> Result<String> {
 ///
 /// # Errors
 /// When libvirt cannot open it.
-pub fn disk_xml(volume: &GuestVolume, domain: &str) -> Result<String> {
+pub fn disk_xml(volume: &GuestVolume, domain: &str, connection: Connection) -> Result<String> {
     let (kind, mut driver) = match &volume.access {
         // An error pauses the guest: one that is fenced must not go on as if its disk were broken.
         Access::Rbd(_) => {
@@ -66,20 +80,26 @@ pub fn disk_xml(volume: &GuestVolume, domain: &str) -> Result<String> {
         Access::Simulated(_) => return Err(HypervisorError::Permanent("its storage pool is simulated".into())),
     };
     driver.extend([("name", "qemu"), ("discard", "unmap")]);
-    driver.extend(domain.contains("<iothreads>").then_some(("iothread", "1")));
+    driver.extend((connection.is_virtio() && domain.contains("<iothreads>")).then_some(("iothread", "1")));
     let no_slot = || HypervisorError::Permanent(format!("a volume cannot have the slot {}", volume.slot));
     let target = TARGETS.get(usize::from(volume.slot)).ok_or_else(no_slot)?;
     let slot = format!("{:#04x}", LAST_BUILT_IN_SLOT + volume.slot);
     // A guest that an earlier version started may have another device there. libvirt then chooses a slot.
-    let is_fixed = !volume.is_root() && !domain.contains(&format!("bus='0x00' slot='{slot}'"));
+    let is_free = !domain.contains(&format!("bus='0x00' slot='{slot}'"));
+    // The quotes keep a machine's name from being taken for the controller.
+    let is_q35 = ["model='pcie-root'", "model=\"pcie-root\""].iter().any(|controller| domain.contains(controller));
     Ok(document(|w| {
         element(w, "disk", &[("type", kind), ("device", "disk")], |w| {
             leaf(w, "driver", &driver)?;
             source(w, &volume.access)?;
-            leaf(w, "target", &[("dev", target), ("bus", "virtio")])?;
+            connection.write(w, target)?;
             text(w, "serial", &[], &volume.name)?;
             leaf(w, "alias", &[("name", &alias(volume.volume))])?;
-            if is_fixed { leaf(w, "address", &[("type", "pci"), ("slot", &slot)]) } else { Ok(()) }
+            match volume.is_root() {
+                false if is_q35 => in_port(w, CARD_PORTS + usize::from(volume.slot)),
+                false if is_free => leaf(w, "address", &[("type", "pci"), ("slot", &slot)]),
+                _ => Ok(()),
+            }
         })
     }))
 }
@@ -120,6 +140,7 @@ pub fn disks(xml: &str) -> Vec<Disk> {
             Ok(Event::Start(element)) => (element, true),
             Ok(Event::Empty(element)) => (element, false),
             Ok(Event::End(element)) if element.name().as_ref() == "disk" => {
+                disk.element.end = reader.buffer_position() as usize;
                 disks.push(std::mem::take(&mut disk));
                 continue;
             }
@@ -134,8 +155,15 @@ pub fn disks(xml: &str) -> Vec<Disk> {
             return disks;
         }
         match name.as_ref() {
-            "disk" => disk = Disk { is_in_ceph: value(&element, "type") == "network", ..Disk::default() },
-            "source" => disk.source = from..reader.buffer_position() as usize,
+            "disk" => {
+                let (is_in_ceph, is_cdrom) =
+                    (value(&element, "type") == "network", value(&element, "device") == "cdrom");
+                disk = Disk { is_in_ceph, is_cdrom, element: from..from, ..Disk::default() };
+            }
+            "source" => {
+                disk.source = from..reader.buffer_position() as usize;
+                disk.file = Some(value(&element, "file")).filter(|file| !file.is_empty()).map(PathBuf::from);
+            }
             "target" => disk.target = value(&element, "dev"),
             "alias" => disk.volume = value(&element, "name").strip_prefix(ALIAS).and_then(|id| id.parse().ok()),
             "readonly" => disk.is_read_only = true,
@@ -144,8 +172,28 @@ pub fn disks(xml: &str) -> Vec<Disk> {
     }
 }
 
-fn value(element: &BytesStart, name: &str) -> String {
-    element.try_get_attribute(name).ok().flatten().map(|found| found.value.into_owned()).unwrap_or_default()
+/// Lists the cards in a domain's XML, up to the first error in it.
+pub fn cards(xml: &str) -> Vec<Card> {
+    let (mut reader, mut cards, mut card) = (Reader::from_str(xml), Vec::new(), Card::default());
+    loop {
+        match reader.read_event() {
+            Ok(Event::Start(element) | Event::Empty(element)) => match element.name().as_ref() {
+                "interface" => card = Card::default(),
+                "mac" => card.mac = value(&element, "address"),
+                "alias" => card.alias = value(&element, "name"),
+                _ => {}
+            },
+            Ok(Event::End(element)) if element.name().as_ref() == "interface" => cards.push(std::mem::take(&mut card)),
+            Ok(Event::Eof) | Err(_) => return cards,
+            Ok(_) => {}
+        }
+    }
+}
+
+/// Returns an attribute's value; empty if there is none.
+pub(super) fn value(element: &BytesStart, name: &str) -> String {
+    let found = element.try_get_attribute(name).ok().flatten();
+    found.and_then(|found| Some(found.normalized_value(XmlVersion::Implicit1_0).ok()?.into_owned())).unwrap_or_default()
 }
 
 fn source(w: &mut Xml, access: &Access) -> io::Result<()> {

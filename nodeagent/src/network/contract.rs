@@ -95,6 +95,8 @@ pub fn vm(vm: VmId, name: &str) -> DesiredVm {
         disk_limit: Default::default(),
         is_growing: false,
         volumes: vec![],
+        devices: Default::default(),
+        disk_images: vec![],
     }
 }
 

@@ -305,6 +305,9 @@ impl Network for LinuxNetwork {
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
         Box::pin(gateway::listen(Names::of(self.cloud, network), known))
     }
+    fn connections(&self, network: NetworkId) -> Pending<'_, Option<BTreeMap<std::net::Ipv4Addr, u64>>> {
+        Box::pin(conntrack::count(self.cloud.namespace(network)))
+    }
     fn remove(&self, network: NetworkId) -> Pending<'_, ()> {
         Box::pin(self.in_turn(format!("remove network {network}"), self.unmake(network)))
     }

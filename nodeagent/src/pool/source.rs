@@ -38,7 +38,7 @@ impl Chain {
         self.layers.iter().rev().fold(Value::Null, |below, (file, format)| {
             let file = json!({ "driver": "file", "filename": path_of(file) });
             match format {
-                ImageFormat::Raw => json!({ "driver": "raw", "file": file }),
+                ImageFormat::Raw | ImageFormat::Iso => json!({ "driver": "raw", "file": file }),
                 ImageFormat::Qcow2 => json!({ "driver": "qcow2", "file": file, "backing": below }),
             }
         })

@@ -29,17 +29,18 @@ use tonic::{Request, Status, Streaming, transport::Channel};
 
 use super::{Arrival, DepartureError, HEADER_LIMIT};
 use crate::{
-    durable,
     host::Host,
     hypervisor::{
-        HypervisorError,
-        domain_xml::uefi_variables,
+        HypervisorError, firmware_state,
         guest_dir::{data_disk, data_disks},
         job::Job,
         qcow2,
     },
     images::{CHUNK_BYTES, CHUNKS_UNDER_WAY, IDLE_TIMEOUT},
 };
+
+/// The number of a data disk in a header that brings only UEFI variables, and is followed by nothing.
+const ONLY_VARIABLES: u64 = u64::MAX;
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
@@ -61,6 +62,29 @@ pub async fn send(
     send_one(to, vm, epoch, 0, root, job).await
 }
 
+/// Sends a running guest's UEFI variables ahead of it. QEMU carries them too, but writes them to their file only when the guest
+/// runs again. So a guest that arrives suspended would be backed up, or switched off, without them.
+///
+/// # Errors
+/// When the file cannot be read, or the destination has not taken it in.
+pub async fn send_variables(
+    mut to: NodeDataClient<Channel>,
+    vm: VmId,
+    epoch: u64,
+    root: PathBuf,
+) -> Result<(), DepartureError> {
+    let read = move || {
+        firmware_state::variables(&root).map_err(|e| DepartureError::File { path: root, source: io::Error::other(e) })
+    };
+    let Some(variables) = spawn_blocking(read).await.map_err(|_| DepartureError::CutShort)?? else { return Ok(()) };
+    let uefi_variables = variables.into();
+    let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes: 0, uefi_variables, data_disk: ONLY_VARIABLES };
+    let sent = to.send_disk(tokio_stream::once(SendDiskRequest { part: Some(Part::Header(header)) }));
+    let answer =
+        timeout(IDLE_TIMEOUT, sent).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+    answer.map(drop).map_err(|status| DepartureError::Destination(ApiError::from(status).to_string()))
+}
+
 async fn send_one(
     mut to: NodeDataClient<Channel>,
     vm: VmId,
@@ -74,7 +98,7 @@ async fn send_one(
         let read = |disk: &Path| {
             let mut file = File::open(disk)?;
             let size_bytes = file.metadata()?.len();
-            let uefi_variables = durable::read(&uefi_variables(disk))?.unwrap_or_default().into();
+            let uefi_variables = firmware_state::read(disk).map_err(io::Error::other)?.unwrap_or_default().into();
             let header = DiskHeader { vm: vm.to_string(), epoch, size_bytes, uefi_variables, data_disk };
             let _ = parts.blocking_send(SendDiskRequest { part: Some(Part::Header(header)) });
             read(&mut file, |part, done| {
@@ -122,6 +146,9 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
         return Err(ApiError::invalid("the first message must be the header").into());
     };
     let (vm, arrival) = host.arrivals.find(&header.vm, header.epoch, &peer)?;
+    if header.data_disk == ONLY_VARIABLES {
+        return take_variables(host.clone(), arrival, header.uefi_variables).await;
+    }
     if let Some(carried) = arrival.spec.volumes.iter().find(|volume| volume.carried) {
         // The hand-over would make the empty file that was prepared here the volume.
         let why = format!("{vm} has gone off, and only a live migration brings its volume '{}'", carried.name);
@@ -155,8 +182,7 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
             return kept.map_err(|why| HypervisorError::Transient(format!("a data disk {why}")));
         }
         if !header.uefi_variables.is_empty() {
-            let kept = durable::replace(&uefi_variables(&file), &header.uefi_variables);
-            kept.map_err(|e| HypervisorError::Transient(format!("cannot write the UEFI variables: {e}")))?;
+            firmware_state::write(&file, &header.uefi_variables)?;
         }
         working.hypervisor.take_in(&spec, &file)
     })
@@ -165,6 +191,16 @@ pub async fn receive(host: &Arc<Host>, request: Request<Streaming<SendDiskReques
     taken.map_err(|_| ApiError::internal("a blocking task was cut short"))?.map_err(refused)?;
     tracing::info!(%vm, epoch = header.epoch, bytes = size_bytes, "the disk of a machine has come");
     Ok(Done {})
+}
+
+async fn take_variables(host: Arc<Host>, arrival: Arrival, variables: Bytes) -> Result<Done, Status> {
+    let taken = spawn_blocking(move || match host.hypervisor.power(arrival.spec.vm)? {
+        None => firmware_state::write(&arrival.destination.disk, &variables),
+        // Its QEMU has the file open.
+        Some(_) => Ok(()),
+    });
+    let taken = taken.await.map_err(|_| ApiError::internal("a blocking task was cut short"))?;
+    taken.map(|()| Done {}).map_err(|error| ApiError::new("unavailable", error.to_string()).into())
 }
 
 /// Passes parts from the network to the writer, until either ends.

@@ -29,6 +29,7 @@ pub fn spec() -> GuestSpec {
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],
+        media: Default::default(),
     }
 }
 

@@ -199,6 +199,7 @@ impl Host {
                 mac: Mac([2, 0x54, 0, 0, 1, vm as u8]),
                 bridge: "br-contract".into(),
                 mtu: 1450,
+                slot: 0,
             }],
             ssh_keys: vec!["ssh-ed25519 AAAA test".into()],
             user_data: String::new(),
@@ -211,6 +212,7 @@ impl Host {
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],
+            media: Default::default(),
         }
     }
 

@@ -10,11 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Capacity, Consistency, DataDisk, Digest, HypervisorKind, VmId, VolumeId, telemetry::NodeStatus};
+use model::{
+    Capacity, Consistency, DataDisk, Digest, Hardware, HypervisorKind, Mac, VmId, VolumeId, telemetry::NodeStatus,
+};
 
 use crate::hypervisor::{
-    Backup, Guest, GuestPower, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
+    Backup, Guest, GuestNic, GuestPower, GuestSpec, GuestUsage, Hypervisor, HypervisorError, Parent,
     access::{ConsoleOutput, GuestAccess, GuestFacts, GuestProcess},
+    devices::{Devices, GuestDevices},
     guest_dir::GuestDirs,
     job::Job,
     migration::{Destination, Route},
@@ -308,5 +311,20 @@ impl GuestVolumes for Moody {
         job: &Job,
     ) -> Hyper<(Consistency, Vec<DataDisk>)> {
         self.inner.copy_data_disks(vm, to, moment, job)
+    }
+}
+
+impl GuestDevices for Moody {
+    fn devices(&self, vm: VmId) -> Hyper<Devices> {
+        self.inner.devices(vm)
+    }
+    fn plug_card(&self, vm: VmId, hardware: &Hardware, nic: &GuestNic) -> Hyper<()> {
+        self.inner.plug_card(vm, hardware, nic)
+    }
+    fn unplug_card(&self, vm: VmId, mac: Mac) -> Hyper<()> {
+        self.inner.unplug_card(vm, mac)
+    }
+    fn change_disc(&self, vm: VmId, drive: usize, image: Option<&Path>) -> Hyper<()> {
+        self.inner.change_disc(vm, drive, image)
     }
 }

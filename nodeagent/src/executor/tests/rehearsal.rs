@@ -15,6 +15,7 @@ fn desired(world: &World, epoch: u64, expect: &str) -> DesiredRehearsal {
         size: Capacity { vcpus: 1, memory_bytes: 1 << 20, disk_bytes: 1 << 20 },
         limit_millis: 3_600_000,
         expect: expect.into(),
+        kind: Default::default(),
         base: DesiredImage {
             digest,
             format,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use model::{Capacity, ImageFormat, Mac, NetworkId};
+use model::{BootDevice, Capacity, ImageFormat, Mac, NetworkId};
 
 use super::*;
 use crate::hypervisor::{
@@ -28,6 +28,7 @@ fn spec() -> GuestSpec {
             mac: Mac([2, 0x54, 0, 0, 1, 4]),
             bridge: "tfbr100".into(),
             mtu: 1450,
+            slot: 0,
         }],
         ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
         user_data: String::new(),
@@ -40,6 +41,7 @@ fn spec() -> GuestSpec {
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],
+        media: Default::default(),
     }
 }
 
@@ -93,11 +95,16 @@ fn a_warm_image_changes_no_device_and_only_a_new_placement_changes_the_generatio
 #[test]
 fn hardware_is_in_the_xml_and_in_that_of_a_frozen_machine() {
     let xml = |cpu_model: &str, kind| {
-        let hardware =
-            Hardware { cpu_model: cpu_model.into(), machine_type: "pc-i440fx-7.2".into(), io_thread: true, queues: 2 };
+        let hardware = Hardware {
+            cpu_model: cpu_model.into(),
+            machine_type: "pc-i440fx-7.2".into(),
+            io_thread: true,
+            queues: 2,
+            ..Hardware::default()
+        };
         let spec = GuestSpec { hardware, ..spec() };
         assert_ne!(frozen_xml(&spec, &paths(), kind), frozen_xml(&self::spec(), &paths(), kind));
-        assert!(warm_card_xml(&spec, &spec.nics[0]).contains(r#"<driver queues="2"/>"#));
+        assert!(card_xml("demo", &spec.hardware, &spec.nics[0]).contains(r#"<driver queues="2"/>"#));
         domain_xml(&spec, &paths(), kind)
     };
     check("domain-hardware.xml", &xml("Westmere", HypervisorKind::Kvm));
@@ -121,7 +128,7 @@ fn a_confined_guest_has_its_user_and_chain_and_takes_neither_to_another_host() {
         chain: vec![(link("incre'ment"), ImageFormat::Qcow2), (link("full"), ImageFormat::Raw)],
         firmware: Some(("/usr/share/edk2/code.fd", "/usr/share/edk2/variables.fd")),
         disk_limit: model::DiskLimit { operations: 200, bytes: u64::MAX },
-        volumes: vec![],
+        ..Local::default()
     };
     let confined = local_xml(&plain, &local).unwrap();
     check("domain-confined.xml", &confined);
@@ -133,13 +140,54 @@ fn a_confined_guest_has_its_user_and_chain_and_takes_neither_to_another_host() {
     let portable = portable_xml(&running).unwrap();
     assert!(["seclabel", "backingStore", "shares"].iter().all(|gone| !portable.contains(gone)), "{portable}");
     assert_eq!(portable.matches("<iotune>").count(), 3);
-    let shared = Local {
-        runs_as: RunsAs::Shared(User { uid: 7, gid: 7 }),
-        firmware: Some((OVMF_CODE, OVMF_VARIABLES)),
-        ..Local::default()
-    };
+    let shared = Local { runs_as: RunsAs::Shared(User { uid: 7, gid: 7 }), firmware: Some(OVMF), ..Local::default() };
     assert_eq!(local_xml(&confined, &shared).unwrap().replace("\n\n", "\n"), local_xml(&plain, &shared).unwrap());
     assert!(!local_xml(&plain, &shared).unwrap().contains("<label>"));
+}
+
+fn of_kind(kind: HardwareKind) -> GuestSpec {
+    let hardware = Hardware { kind, peripherals: true, io_thread: true, queues: 2, ..Hardware::default() };
+    let disks = ["a", "b", "c"].map(|name| model::DataDisk { name: name.into(), bytes: 1 << 30 }).into_iter().collect();
+    let mut spec = GuestSpec { hardware, disks, ..spec() };
+    spec.nics[0].slot = 2;
+    spec
+}
+
+#[test]
+fn each_kind_of_hardware_has_its_golden_xml() {
+    for kind in HardwareKind::ALL {
+        check(&format!("domain-kind-{kind}.xml"), &domain_xml(&of_kind(kind), &paths(), HypervisorKind::Kvm));
+    }
+    let emulated = domain_xml(&of_kind(HardwareKind::Windows), &paths(), HypervisorKind::Qemu);
+    assert!(emulated.contains("<relaxed") && !emulated.contains("<vpindex"), "QEMU refuses that without KVM");
+}
+
+#[test]
+fn both_drives_boot_before_or_after_the_disk() {
+    let places = |boot_order: &[BootDevice]| {
+        let mut spec = of_kind(HardwareKind::Virtio);
+        spec.media.boot_order = boot_order.into();
+        let xml = domain_xml(&spec, &paths(), HypervisorKind::Kvm);
+        xml.split("<boot order=\"").skip(1).map(|rest| &rest[..1]).collect::<String>()
+    };
+    assert_eq!(places(&[]), "123", "the disk, and the two drives");
+    assert_eq!(places(&[BootDevice::Cdrom]), "312");
+}
+
+#[test]
+fn a_disc_is_a_path_on_one_host_and_has_no_limit() {
+    let plain = domain_xml(&of_kind(HardwareKind::Compatible), &paths(), HypervisorKind::Kvm);
+    let discs = |xml: &str| -> Vec<_> {
+        volume_xml::disks(xml).into_iter().filter(|disk| disk.is_cdrom).map(|disk| disk.file).collect()
+    };
+    let disk_limit = model::DiskLimit { operations: 200, bytes: 0 };
+    let here = Local { discs: [None, Some("/here/it's".into())], disk_limit, ..Local::default() };
+    let running = local_xml(&plain, &here).unwrap();
+    assert_eq!(discs(&running), here.discs);
+    assert_eq!(running.matches("<iotune>").count(), 5, "the root disk, the seed and three data disks");
+    assert_eq!(discs(&portable_xml(&running).unwrap()), [None, None]);
+    let there = Local { discs: [Some("/there/other".into()), None], ..Local::default() };
+    assert_eq!(discs(&local_xml(&running, &there).unwrap()), there.discs);
 }
 
 #[test]

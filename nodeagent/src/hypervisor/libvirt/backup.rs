@@ -27,7 +27,8 @@ use super::{
         Backup, GuestPower, HypervisorError, OffReason, Parent, Result, archive,
         confinement::{User, give, give_empty, link_named_bases, make_subfolder},
         domain_xml::{backup_xml, checkpoint_xml, uefi_variables},
-        guest_dir::{RECORD, data_disk, data_disks, failed, remove_file, remove_tree},
+        firmware_state,
+        guest_dir::{RECORD, data_disk, data_disks, failed, remove_file, remove_tree, write_whole},
         job::Job,
         qcow2,
     },
@@ -146,8 +147,9 @@ impl Draft {
             check(copy, parent, self.user)?;
         }
         if self.parts.uefi_variables {
-            let variables = uefi_variables(&self.disks[0]);
-            fs::copy(&variables, self.folder.join(archive::VARIABLES)).map_err(|e| failed("copy", &variables, e))?;
+            let state =
+                firmware_state::read(&self.disks[0])?.ok_or_else(|| transient("its UEFI variables are gone"))?;
+            write_whole(&self.folder.join(archive::VARIABLES), &state)?;
         }
         let (root, file) = (&self.copies[0], self.copies[0].with_extension("qcow2"));
         // Other guests will run on this file.

@@ -1,4 +1,4 @@
-//! A guest's disk: a thin qcow2 overlay on the verified base image.
+//! A guest's disk: a thin qcow2 overlay on the verified base image, or a blank qcow2 file.
 //!
 //! No Rust library writes qcow2 overlays, so `qemu-img` creates them, in 25 to 60 ms. Its input is checked first (`qcow2`),
 //! because QEMU opens any file that a qcow2 header names. It runs as the user of the guest's folder, and is given its files.
@@ -31,6 +31,9 @@ pub fn make_overlay(spec: &GuestSpec, disk: &Path, user: User) -> Result<()> {
     if spec.root_volume().is_some() {
         return durable::replace(disk, b"").map_err(|e| failed("make", disk, e));
     }
+    if spec.is_blank() {
+        return super::data_disk::make(disk, spec.size.disk_bytes, user);
+    }
     if spec.size.disk_bytes < spec.base_virtual_bytes {
         return Err(HypervisorError::Permanent(format!(
             "the image is a disk of {} bytes, the machine's has only {}",
@@ -54,6 +57,7 @@ pub fn prepare_start(h: &Libvirt, spec: &GuestSpec) -> Result<()> {
     }
     h.claim(spec)?;
     write_whole(&paths.seed, &seed_image(spec)?)?;
+    super::parts::fit_variables(spec, &paths.disk)?;
     super::data_disk::fit(h, spec.vm, &spec.disks)?;
     if spec.root_volume().is_none() && virtual_bytes(&paths.disk)? < spec.size.disk_bytes {
         // The next backup must be a full one, because the earlier backup has another disk size.
@@ -125,7 +129,7 @@ pub fn rename_backing(file: &Path, name: &OsStr, format: &str, user: User) -> Re
 fn base(spec: &GuestSpec) -> Result<(PathBuf, &'static str)> {
     let base = path::absolute(&spec.base).map_err(|e| failed("find", &spec.base, e))?;
     match spec.base_format {
-        ImageFormat::Raw => Ok((base, "raw")),
+        ImageFormat::Raw | ImageFormat::Iso => Ok((base, "raw")),
         ImageFormat::Qcow2 => {
             // Checks the chain once more. Images were already checked at import, and increments when they were fetched.
             qcow2::chain_is(&base, &spec.base_parents)

@@ -28,7 +28,7 @@ pub fn set_disk_limit(h: &Libvirt, vm: VmId, limit: DiskLimit) -> Result<()> {
     }
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
     let flags = sys::VIR_DOMAIN_AFFECT_CONFIG | if domain.seen()?.is_on() { LIVE } else { 0 };
-    for disk in domain.disks()? {
+    for disk in domain.disks()?.into_iter().filter(|disk| !disk.is_cdrom) {
         // The definition has no volumes.
         let flags = if disk.volume.is_some() { LIVE } else { flags };
         domain.call("limiting the disks of", |d| tune(d, &disk.target, limit, flags))?;

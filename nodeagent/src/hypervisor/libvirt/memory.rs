@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use model::{Capacity, DataDisk, VmId};
+use model::{Capacity, DataDisk, HardwareKind, VmId};
 use serde::{Deserialize, Serialize};
 use virt::sys;
 
@@ -49,6 +49,15 @@ type Shape = (VmId, Capacity, Vec<String>, Vec<(u64, DataDisk)>);
 
 fn shape(record: Record) -> Shape {
     (record.vm, record.assigned, record.macs, record.disks.list)
+}
+
+/// Tells the hardware from libvirt's description of a guest.
+fn kind_of(xml: &str) -> HardwareKind {
+    match (xml.contains("<tpm "), xml.contains("<controller type='sata'")) {
+        (true, _) => HardwareKind::Windows,
+        (false, true) => HardwareKind::Compatible,
+        (false, false) => HardwareKind::Virtio,
+    }
 }
 
 /// Refuses other work on a guest while its memory is being saved, because its disks must not change meanwhile.
@@ -108,7 +117,7 @@ pub fn resume(h: &Libvirt, spec: &GuestSpec, local: &Local, domain: &Handle) -> 
             pause::go_on(spec.vm, domain)?;
             return Ok(Started::Warm { millis: began.elapsed().as_millis() as u64 });
         }
-        Ok(false) => "the snapshot's memory is of another machine, or of another size, cards or disks",
+        Ok(false) => "the snapshot's memory is of another machine, or of another size, hardware, cards or disks",
         Err(error) => {
             tracing::warn!(vm = %spec.vm, %error, "saved memory cannot be restored, the guest boots");
             domain.destroy()?;
@@ -123,12 +132,13 @@ fn restore(h: &Libvirt, spec: &GuestSpec, local: &Local, domain: &Handle, file: 
     extract(&spec.base, MANIFEST, file)?;
     let saved = fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     let saved: Manifest = saved.map_err(|e| failed("read", file, e))?;
-    if saved.shape != shape(Record::new(spec)) {
+    if saved.shape != shape(Record::new(spec)) || kind_of(&saved.xml) != spec.hardware.kind {
         return Ok(false);
     }
     let xml = moved_xml(&saved.xml, &saved.paths, &Destination::of(spec, h.dirs.paths(spec.vm)))?;
     let xml = local_xml(&xml, local)?;
     extract(&spec.base, MEMORY, file)?;
+    h.start_tpm(spec, &h.dirs.paths(spec.vm).disk)?;
     let restored =
         domain.connect.restore_domain_flags(&file.to_string_lossy(), Some(&xml), sys::VIR_DOMAIN_SAVE_PAUSED);
     domain.call("restoring", |_| restored).map(|_| true)

@@ -25,6 +25,7 @@ use virt::{
 use super::{
     super::{
         GuestPower, GuestSpec, Hypervisor, HypervisorError, Result,
+        devices::Media,
         guest_dir::remove_file,
         job::Job,
         migration::{Destination, Route},
@@ -72,9 +73,10 @@ pub fn must_not_be_coming(h: &Libvirt, vm: VmId, seen: Seen) -> Result<()> {
 
 pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
     // Data disks are copied in full, except for their holes, so they are created empty.
-    let spec = &GuestSpec { base_parts: Default::default(), ..spec.clone() };
-    let vm = spec.vm;
-    match h.domain(vm)? {
+    let media = Media { disk_images: Vec::new(), ..spec.media.clone() };
+    let spec = &GuestSpec { base_parts: Default::default(), media, ..spec.clone() };
+    let (vm, found) = (spec.vm, h.domain(spec.vm)?);
+    match &found {
         Some(domain) => {
             if let Some(mark) = domain.mark()?.filter(|mark| mark.epoch != spec.epoch) {
                 return Err(other_placement(spec, mark.epoch));
@@ -93,7 +95,13 @@ pub fn prepare(h: &Libvirt, spec: &GuestSpec) -> Result<Destination> {
         }
     }
     let paths = h.dirs.paths(vm);
-    Ok(Destination { local: h.local(spec, &paths.disk)?, ..Destination::of(spec, paths) })
+    let local = h.local(spec, &paths.disk)?;
+    if found.is_none() {
+        // The guest brings the cards that it has, whatever `spec` says.
+        h.amend(vm, |record| record.devices_changed = true)?;
+        h.start_tpm(spec, &paths.disk)?;
+    }
+    Ok(Destination { local, ..Destination::of(spec, paths) })
 }
 
 pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job) -> Result<()> {

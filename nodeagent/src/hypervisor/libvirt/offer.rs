@@ -7,8 +7,10 @@ use model::Offer;
 use super::{
     super::{
         Result,
-        capabilities::{Capabilities, usable_cpu_models},
+        capabilities::{Capabilities, takes_external_tpm, usable_cpu_models},
         domain_xml::type_of,
+        local_xml::find_firmware,
+        tpm,
     },
     Libvirt,
     connection::Connection,
@@ -50,5 +52,6 @@ pub fn offer(h: &Libvirt) -> Result<Offer> {
     let xml = connect
         .domain_capabilities(None, Some("x86_64"), Some("pc"), Some(type_of(kind)), 0)
         .map_err(|e| h.connection.explain(&connect, "asking for CPU models", e))?;
-    Ok(Offer { cpu_models: usable_cpu_models(&xml), machine_types, uuid })
+    let (tpm, secure_boot) = (tpm::is_installed() && takes_external_tpm(&xml), find_firmware(true).is_some());
+    Ok(Offer { cpu_models: usable_cpu_models(&xml), machine_types, uuid, tpm, secure_boot })
 }

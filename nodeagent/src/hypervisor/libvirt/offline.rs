@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use model::VmId;
 
 use super::{
-    super::{GuestPower, GuestSpec, HypervisorError, OffReason, Result},
+    super::{GuestPower, GuestSpec, HypervisorError, OffReason, Result, tpm},
     Libvirt, Record, Remembered, disk, lock, not_handed_over, other_placement,
 };
 
@@ -32,6 +32,8 @@ pub fn take_in(h: &Libvirt, spec: &GuestSpec, disk: &Path) -> Result<()> {
         Some(_) => {}
         None => return Err(HypervisorError::Transient(format!("{vm} is not expected here"))),
     }
+    // It was started in case the guest came while it runs.
+    tpm::stop(disk);
     if spec.root_volume().is_none() {
         disk::set_backing_file(spec, disk, h.tool_user(&h.dirs.dir(vm))?)?;
     }

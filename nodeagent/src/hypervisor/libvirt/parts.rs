@@ -1,20 +1,24 @@
-//! Restores the parts of a backup other than the root disk: data disks and UEFI variables (ADR 0075).
+//! Restores the parts of a backup other than the root disk: data disks, UEFI variables and TPM state (ADR 0075).
+//! Also fills a new machine's data disks from images.
 
 use std::{
     iter,
     path::{Path, PathBuf},
 };
 
-use model::DataDisk;
+use model::{DataDisk, ImageFormat};
 
 use super::{
     super::{
         GuestSpec, HypervisorError, Result,
-        archive::{VARIABLES, extract},
-        confinement::User,
+        archive::extract,
+        confinement::{User, give_empty, link_into},
         domain_xml::uefi_variables,
-        guest_dir::data_disk,
-        qcow2,
+        firmware_state,
+        guest_dir::{data_disk, remove_file, remove_tree},
+        local_xml::format_name,
+        qcow2, tpm,
+        volumes::variables_in,
     },
     data_disk::make,
     disk,
@@ -31,15 +35,37 @@ pub fn restore(spec: &GuestSpec, root: &Path, user: User) -> Result<()> {
     let chain: Vec<_> = parents.chain(iter::once(spec.base.clone())).collect();
     for (number, disk, filled) in spec.disks.filled_from(&spec.base_parts) {
         let file = data_disk(root, number);
-        if filled { restore_disk(&chain, disk, &file, user)? } else { make(&file, disk.bytes, user)? }
+        match spec.media.disk_images.iter().find(|(of, ..)| *of == number) {
+            _ if filled => restore_disk(&chain, disk, &file, user)?,
+            Some((_, image, format)) => copy_image(image, *format, &file, user)?,
+            None => make(&file, disk.bytes, user)?,
+        }
     }
     // Those of a root volume come from its pool.
     if spec.base_parts.uefi_variables && spec.root_volume().is_none() {
-        let part = uefi_variables(root).with_extension("part");
-        extract(&spec.base, VARIABLES, &part)?;
-        disk::put_in_place(&part, &uefi_variables(root))?;
+        firmware_state::write(root, &variables_in(&spec.base)?)?;
     }
     Ok(())
+}
+
+/// Drops the UEFI variables of a guest that gets a TPM for the first time. They have no keys, so Secure Boot would stay off.
+pub fn fit_variables(spec: &GuestSpec, root: &Path) -> Result<()> {
+    if spec.has_tpm() && tpm::read_state(root)?.is_none() { remove_file(&uefi_variables(root)) } else { Ok(()) }
+}
+
+/// Makes a data disk of an image's content. The guest's start grows it to its size.
+fn copy_image(image: &Path, format: ImageFormat, file: &Path, user: User) -> Result<()> {
+    if format == ImageFormat::Qcow2 {
+        qcow2::stands_on(image, None)
+            .map_err(|why| HypervisorError::Permanent(format!("a data disk's image {why}")))?;
+    }
+    let (links, part) = (file.with_extension("image"), file.with_extension("part"));
+    let source = link_into(&links, &[image.into()])?;
+    give_empty(&part, user)?;
+    let convert = ["convert", "-q", "-f", format_name(format), "-O", "qcow2"];
+    let copied = disk::qemu_img(user, &convert, &[source[0].as_os_str(), part.as_os_str()]);
+    remove_tree(&links).and(copied)?;
+    disk::put_in_place(&part, file)
 }
 
 /// Puts a data disk together from a full backup and its increments, oldest first.

@@ -62,6 +62,12 @@ pub struct Record {
     pub disks: model::DataDisks,
     #[serde(default)]
     pub disk_limit: model::DiskLimit,
+    /// The disc in each CD drive at the guest's start.
+    #[serde(default)]
+    pub discs: Vec<Option<model::Digest>>,
+    /// Set when the guest may have other cards or discs than it was started with.
+    #[serde(default)]
+    pub devices_changed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +122,8 @@ impl Record {
             started: None,
             disks: spec.disks.clone(),
             disk_limit: spec.disk_limit,
+            discs: spec.discs(),
+            devices_changed: false,
         }
     }
 }
@@ -264,6 +272,7 @@ mod tests {
             hardware: Default::default(),
             disk_limit: Default::default(),
             volumes: vec![],
+            media: Default::default(),
         };
         Some(Record { remembered, stopping, ..Record::new(&spec) })
     }

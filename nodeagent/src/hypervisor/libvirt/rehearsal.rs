@@ -24,6 +24,7 @@ use super::{
         local_xml::local_xml,
         rehearsal::{Rehearsal, Rehearsed, Signs, judge},
         seed::seed_image,
+        tpm,
     },
     Libvirt,
     connection::{is_missing, is_wrong_state},
@@ -76,9 +77,11 @@ fn boot<'a>(h: &'a Libvirt, rehearsal: &Rehearsal, dir: &Path) -> Result<(Handle
         DomainPaths { disk: dir.join("disk.qcow2"), seed: dir.join("seed.img"), console: dir.join("console.log") };
     write_whole(&paths.seed, &seed_image(&rehearsal.spec)?)?;
     super::parts::restore(&rehearsal.spec, &paths.disk, user)?;
+    super::parts::fit_variables(&rehearsal.spec, &paths.disk)?;
     disk::make_overlay(&rehearsal.spec, &paths.disk, user)?;
     let xml = rehearsal_xml(&rehearsal.spec, rehearsal.image, &paths, h.proven_kind()?);
     let xml = local_xml(&xml, &h.local(&rehearsal.spec, &paths.disk)?)?;
+    h.start_tpm(&rehearsal.spec, &paths.disk)?;
     let connect = h.connection.get()?;
     match connect.create_domain_xml(&xml, VIR_DOMAIN_START_AUTODESTROY) {
         Ok(domain) => Ok((Handle { connection: &h.connection, connect, domain }, paths)),
@@ -140,6 +143,7 @@ pub fn end(h: &Libvirt, name: &str) -> Result<()> {
 }
 
 fn remove(dir: &Path) -> Result<()> {
+    tpm::stop(&dir.join("disk.qcow2"));
     match fs::remove_dir_all(dir) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir, e)),
         _ => Ok(()),

@@ -1,7 +1,10 @@
 //! Creates a guest's disk and starts the guest: by a warm start if possible, else by a normal boot.
 
 use super::{
-    super::{GuestSpec, Result, access::Started, guest_dir::write_whole, seed::seed_image, volumes::GuestVolume},
+    super::{
+        GuestSpec, Result, access::Started, confinement::keep_discs, guest_dir::write_whole, seed::seed_image,
+        volumes::GuestVolume,
+    },
     Libvirt, Record, Remembered, disk, limits, memory, migration, other_placement, parts, volumes, warm,
 };
 
@@ -39,12 +42,17 @@ pub fn start(h: &Libvirt, spec: &GuestSpec, given: &[GuestVolume]) -> Result<()>
     }
     spec.must_be_given(given)?;
     disk::prepare_start(h, spec)?;
-    let local = h.local(spec, &h.dirs.paths(vm).disk)?;
+    let root = h.dirs.paths(vm).disk;
+    let local = h.local(spec, &root)?;
+    keep_discs(&h.dirs.dir(vm), &local.discs.iter().flatten().cloned().collect::<Vec<_>>())?;
     let blank = found.is_none() && h.dirs.read::<Record>(vm)?.is_some_and(|record| record.blank);
-    h.amend(vm, |record| *record = Record { since: record.since.take(), ..Record::new(spec) })?;
+    // Saved memory brings the devices that the guest had then.
+    let devices_changed = blank && spec.base_parts.memory;
+    h.amend(vm, |record| *record = Record { since: record.since.take(), devices_changed, ..Record::new(spec) })?;
     let domain = h.define(spec, &local)?;
     let switch_on = || {
         if !given.is_empty() {
+            h.start_tpm(spec, &root)?;
             volumes::boot(h, spec, &local, given, &domain)?;
             return Ok(blank.then(|| Started::Cold { reason: "a machine with volumes always boots".into() }));
         }
@@ -54,6 +62,7 @@ pub fn start(h: &Libvirt, spec: &GuestSpec, given: &[GuestVolume]) -> Result<()>
             None => Some(memory::resume(h, spec, &local, &domain)?),
         };
         if !matches!(started, Some(Started::Warm { .. })) {
+            h.start_tpm(spec, &root)?;
             domain.create()?;
         }
         Result::Ok(started)

@@ -1,6 +1,6 @@
-//! Chooses the user of each QEMU and each `qemu-img`, and gathers how a guest runs on this host (ADR 0079).
+//! Chooses the user of each QEMU, `qemu-img` and `swtpm`, and gathers how a guest runs on this host (ADR 0079).
 //!
-//! | the host has | QEMU runs as | `qemu-img` runs as |
+//! | the host has | QEMU runs as | `qemu-img` and `swtpm` run as |
 //! | --- | --- | --- |
 //! | accounts | the guest's account | the guest's account |
 //! | accounts, and libvirt runs guests as root | root | the guest's account |
@@ -13,9 +13,9 @@ use model::ImageFormat;
 use super::{
     super::{
         GuestSpec, HypervisorError, Result,
-        confinement::{User, closed_ancestor, group_of, link_bases, open_to},
+        confinement::{User, closed_ancestor, group_of, link_bases, link_discs, open_to},
         local_xml::{Local, RunsAs, find_firmware},
-        qcow2, qemu_process,
+        qcow2, qemu_process, tpm,
     },
     Libvirt, lock,
 };
@@ -37,7 +37,13 @@ impl Libvirt {
         let links = link_bases(folder, &images)?;
         let formats = iter::once(spec.base_format).chain(iter::repeat(ImageFormat::Qcow2));
         let chain = links.into_iter().zip(formats).collect();
-        Ok(Local { runs_as, chain, firmware: find_firmware(), disk_limit: spec.disk_limit, volumes: Vec::new() })
+        let (firmware, discs) = (find_firmware(spec.has_tpm()), link_discs(folder, &spec.media.cdroms)?);
+        Ok(Local { runs_as, chain, firmware, disk_limit: spec.disk_limit, volumes: Vec::new(), discs })
+    }
+
+    /// Starts the guest's TPM, if it has one, for the QEMU that is started next. Call [`Self::local`] first.
+    pub(super) fn start_tpm(&self, spec: &GuestSpec, disk: &Path) -> Result<()> {
+        if spec.has_tpm() { tpm::start(disk, self.tool_user(disk.parent().unwrap_or(disk))?) } else { Ok(()) }
     }
 
     /// Returns the user as which `qemu-img` works in this folder, and lets that user in.

@@ -15,7 +15,7 @@ use super::{
     super::{
         GuestPower, GuestSpec, HypervisorError, Result,
         confinement::User,
-        domain_xml::domain_xml,
+        domain_xml::{Connection, domain_xml},
         guest_dir::GuestDirs,
         job::Job,
         local_xml::{Local, local_xml},
@@ -88,7 +88,8 @@ impl GuestVolumes for Libvirt {
         make_ready(self, volume)?;
         let disk_limit = self.dirs.read::<Record>(vm)?.map(|record| record.disk_limit).unwrap_or_default();
         let local = Local { disk_limit, volumes: vec![volume.clone()], ..Local::default() };
-        let xml = local_xml(&disk_xml(volume, &domain.call("describing", |d| d.xml_desc(0))?)?, &local)?;
+        let xml = disk_xml(volume, &domain.call("describing", |d| d.xml_desc(0))?, Connection::default())?;
+        let xml = local_xml(&xml, &local)?;
         domain.call("plugging a volume into", |d| d.attach_device_flags(&xml, sys::VIR_DOMAIN_AFFECT_LIVE))
     }
 
@@ -172,7 +173,8 @@ impl Handle<'_> {
 /// Boots a defined guest with its volumes. The definition stays as it is, without them.
 pub fn boot(h: &Libvirt, spec: &GuestSpec, local: &Local, volumes: &[GuestVolume], domain: &Handle) -> Result<()> {
     volumes.iter().try_for_each(|volume| make_ready(h, volume))?;
-    let xml = with_volumes(&domain_xml(spec, &h.dirs.paths(spec.vm), h.proven_kind()?), volumes)?;
+    let xml =
+        with_volumes(&domain_xml(spec, &h.dirs.paths(spec.vm), h.proven_kind()?), volumes, Connection::of_root(spec))?;
     let xml = local_xml(&xml, &Local { volumes: volumes.to_vec(), ..local.clone() })?;
     let flags = if h.dirs.is_held(spec.vm)? { sys::VIR_DOMAIN_START_PAUSED } else { 0 };
     domain.call("starting", |_| domain.connect.create_domain_xml(&xml, flags)).map(drop)
@@ -210,7 +212,7 @@ fn set_secret(h: &Libvirt, volume: &GuestVolume) -> Result<()> {
 }
 
 /// Calls `virDomainDetachDeviceAlias`, which the `virt` crate does not have. It does not wait for the guest's answer.
-fn ask_back(domain: &Domain, alias: &str) -> std::result::Result<(), Error> {
+pub fn ask_back(domain: &Domain, alias: &str) -> std::result::Result<(), Error> {
     let alias = CString::new(alias)?;
     // SAFETY: the domain and the text outlive the call.
     let status =

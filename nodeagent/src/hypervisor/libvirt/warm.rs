@@ -11,14 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Firmware, VmId};
+use model::{Firmware, HardwareKind, VmId};
 use virt::sys;
 
 use super::{
     super::{
         GuestNic, GuestSpec, HypervisorError, Result, WakeAddress,
         access::Started,
-        domain_xml::{domain_xml, warm_card_xml},
+        domain_xml::{card_xml, domain_xml},
         guest_dir::{remove_file, write_whole},
         local_xml::{Local, local_xml},
         seed::wake_seed,
@@ -43,6 +43,9 @@ pub fn start(h: &Libvirt, spec: &GuestSpec, local: &Local, address: WakeAddress,
     let ([nic], Firmware::Bios, []) = (&spec.nics[..], spec.firmware, &spec.disks.list[..]) else {
         return cold("a warm start needs BIOS, one network card and no data disk");
     };
+    if spec.hardware.kind != HardwareKind::Virtio || spec.media.cdroms.iter().any(Option::is_some) {
+        return cold("a warm start needs virtio hardware and empty CD drives");
+    }
     let Ok(key) = freeze::key(h, spec) else { return cold("its node could not look for a frozen machine") };
     if !h.freezer.store.has(&key) {
         return cold(h.freezer.request_frozen(key, spec));
@@ -97,7 +100,7 @@ fn restore(
 }
 
 fn wake(h: &Libvirt, spec: &GuestSpec, nic: &GuestNic, domain: &Handle) -> Result<()> {
-    let (vm, card) = (spec.vm, warm_card_xml(spec, nic));
+    let (vm, card) = (spec.vm, card_xml(&spec.cluster, &spec.hardware, nic));
     domain.call("plugging the card into", |d| d.attach_device_flags(&card, sys::VIR_DOMAIN_AFFECT_LIVE))?;
     domain.call("resuming", |d| d.resume().map(drop))?;
     let began = Instant::now();

@@ -33,6 +33,12 @@ pub struct Control {
     /// Undoes `keep_volumes`.
     #[serde(deserialize_with = "names")]
     pub yield_volumes: Vec<VmId>,
+    /// These guests ignore requests to give a card back.
+    #[serde(deserialize_with = "names")]
+    pub keep_cards: Vec<VmId>,
+    /// Undoes `keep_cards`.
+    #[serde(deserialize_with = "names")]
+    pub yield_cards: Vec<VmId>,
     /// These guests eject all volumes but their root.
     #[serde(deserialize_with = "names")]
     pub eject: Vec<VmId>,

@@ -81,6 +81,8 @@ impl Simulated {
         here(control.busy).try_for_each(|vm| self.change(vm, |guest| guest.is_idle = false))?;
         here(control.keep_volumes).try_for_each(|vm| self.keep_volumes(vm, true))?;
         here(control.yield_volumes).try_for_each(|vm| self.keep_volumes(vm, false))?;
+        here(control.keep_cards).try_for_each(|vm| self.change(vm, |guest| guest.keeps_cards = true))?;
+        here(control.yield_cards).try_for_each(|vm| self.change(vm, |guest| guest.keeps_cards = false))?;
         here(control.eject).try_for_each(|vm| self.eject_volumes(vm))?;
         if control.power_failure {
             let all: Vec<_> = self.lock().guests.keys().copied().collect();

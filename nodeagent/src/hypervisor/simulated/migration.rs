@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeSet, fs, io, mem, path::Path};
 
-use model::VmId;
+use model::{Mac, VmId};
+use serde::{Deserialize, Serialize};
 
 use super::{
     super::{
@@ -28,13 +29,24 @@ const ARRIVAL: &str = "arrival";
 const UNDER_WAY: &[u8] = b"under way";
 const COMPLETE: &[u8] = b"complete";
 
+/// Name of the file in which the source tells what the guest brings along.
+const BROUGHT: &str = "brought";
+
+/// What a guest keeps through a live migration, whatever its destination expects.
+#[derive(Serialize, Deserialize)]
+struct Brought {
+    macs: Vec<Mac>,
+    keeps_cards: bool,
+    drives: usize,
+}
+
 pub fn prepare(h: &Simulated, spec: &GuestSpec, awaited: Vec<SimVolume>) -> Result<Destination> {
     h.make_disk(spec)?;
     let mut state = h.look()?;
     let guest = state.guests.get_mut(&spec.vm).ok_or_else(|| not_handed_over(spec.vm))?;
     guest.same_placement(spec)?;
     if guest.power == Power::Made {
-        (guest.expected, guest.awaited) = (true, awaited);
+        (guest.expected, guest.awaited, guest.discs) = (true, awaited, spec.discs());
         h.dirs.write(spec.vm, guest)?;
     }
     Ok(Destination::of(spec, h.dirs.paths(spec.vm)))
@@ -61,6 +73,11 @@ pub fn migrate(h: &Simulated, vm: VmId, to: &Destination, job: &Job) -> Result<(
         let mut state = h.look()?;
         let guest = h.running(&mut state, vm)?;
         carry(&guest.volumes, &coming.awaited)?;
+        let brought = Brought { macs: guest.macs.clone(), keeps_cards: guest.keeps_cards, drives: guest.discs.len() };
+        write_whole(
+            &there.join(BROUGHT),
+            &serde_json::to_vec(&brought).map_err(|e| failed("write", there, e.into()))?,
+        )?;
         h.switch_off(guest, OffReason::Moved)
     });
     if let Err(e) = moved {
@@ -127,7 +144,11 @@ pub fn finish(h: &Simulated, spec: &GuestSpec, run: bool) -> Result<()> {
         Power::Arrived => {}
         _ => return Err(HypervisorError::Transient(format!("{} has not arrived here", spec.vm))),
     }
+    let (discs, brought) = (mem::take(&mut guest.discs), read(&h.dirs.dir(spec.vm).join(BROUGHT))?);
     guest.switch_on(spec, now_nanos());
+    if let Some(Brought { macs, keeps_cards, drives }) = brought.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+        (guest.macs, guest.keeps_cards, guest.discs) = (macs, keeps_cards, discs.into_iter().take(drives).collect());
+    }
     if !run {
         guest.power = Power::Suspended;
     }

@@ -1,10 +1,11 @@
 //! The CPU models and machine types of a simulated host. A test sets them in a file, at any time.
 //!
-//! `DIR/sim-offer.json`: `{"cpu_models": ["Nehalem"], "machine_types": ["pc-i440fx-7.2"], "uuid": "…"}`, each part optional.
+//! `DIR/sim-offer.json`: `{"cpu_models": ["Nehalem"], "machine_types": ["pc-i440fx-7.2"], "uuid": "…", "tpm": false,
+//! "secure_boot": false}`, each part optional.
 
 use std::{fs, io, path::Path};
 
-use model::{Hardware, Offer};
+use model::{Hardware, HardwareKind, Offer};
 use serde::Deserialize;
 
 use super::super::{HypervisorError, Result, domain_xml::uuid_of, guest_dir::failed};
@@ -21,6 +22,8 @@ struct Told {
     cpu_models: Option<Vec<String>>,
     machine_types: Option<Vec<String>>,
     uuid: Option<String>,
+    tpm: Option<bool>,
+    secure_boot: Option<bool>,
 }
 
 pub(super) fn read(dir: &Path) -> Result<Offer> {
@@ -33,17 +36,22 @@ pub(super) fn read(dir: &Path) -> Result<Offer> {
         cpu_models: told.cpu_models.unwrap_or_else(|| CPU_MODELS.map(String::from).into()),
         machine_types: told.machine_types.unwrap_or_else(|| MACHINE_TYPES.map(String::from).into()),
         uuid: told.uuid.unwrap_or_else(|| uuid_of("host", "", &dir.to_string_lossy())),
+        tpm: told.tpm.unwrap_or(true),
+        secure_boot: told.secure_boot.unwrap_or(true),
     })
 }
 
 /// Refuses hardware that the host with this folder lacks.
-pub(super) fn must_run(dir: &Path, Hardware { cpu_model, machine_type, .. }: &Hardware) -> Result<()> {
+pub(super) fn must_run(dir: &Path, Hardware { cpu_model, machine_type, kind, .. }: &Hardware) -> Result<()> {
     let offer = read(dir)?;
     if !matches!(cpu_model.as_str(), "" | "host-model" | "host-passthrough") && !offer.cpu_models.contains(cpu_model) {
         return Err(HypervisorError::Permanent(format!("the host lacks the CPU model {cpu_model}")));
     }
     if !machine_type.is_empty() && !offer.machine_types.contains(machine_type) {
         return Err(HypervisorError::Permanent(format!("the host lacks the machine type {machine_type}")));
+    }
+    if *kind == HardwareKind::Windows && !(offer.tpm && offer.secure_boot) {
+        return Err(HypervisorError::Permanent("the host lacks a TPM or firmware with Secure Boot".into()));
     }
     Ok(())
 }

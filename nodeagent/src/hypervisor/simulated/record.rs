@@ -81,6 +81,12 @@ pub struct SimGuest {
     /// It ignores requests to give a volume back.
     #[serde(default)]
     pub keeps_volumes: bool,
+    /// It ignores requests to give a card back.
+    #[serde(default)]
+    pub keeps_cards: bool,
+    /// The disc in each of its CD drives.
+    #[serde(default)]
+    pub discs: Vec<Option<Digest>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +146,8 @@ impl SimGuest {
             has_io_error: false,
             is_idle: false,
             keeps_volumes: false,
+            keeps_cards: false,
+            discs: spec.discs(),
         }
     }
 
@@ -203,6 +211,7 @@ impl SimGuest {
             disk_used_bytes,
             rx_bytes: 0,
             tx_bytes: 0,
+            counters: crate::stats::Counters::simulated(self.vcpus, on_millis * BUSY_PERMILLE * 1000),
         }
     }
 }

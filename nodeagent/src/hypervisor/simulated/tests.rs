@@ -50,6 +50,7 @@ fn spec(vm: u64) -> GuestSpec {
         hardware: Default::default(),
         disk_limit: Default::default(),
         volumes: vec![],
+        media: Default::default(),
     }
 }
 
@@ -191,7 +192,8 @@ fn from_outside_a_guest_is_on_until_the_power_is_cut() {
 fn a_guest_that_may_not_run_has_stopped_at_the_end_of_the_lease_whoever_was_there_to_see_it() {
     let dir = tempfile::tempdir().unwrap();
     let h = Simulated::open(config(dir.path())).unwrap();
-    let nic = GuestNic { network: NetworkId(1), mac: Mac([2, 0, 0, 0, 0, 9]), bridge: "tfb1".into(), mtu: 1450 };
+    let nic =
+        GuestNic { network: NetworkId(1), mac: Mac([2, 0, 0, 0, 0, 9]), bridge: "tfb1".into(), mtu: 1450, slot: 0 };
     let spec = GuestSpec { nics: vec![nic], ..spec(1) };
     h.make_disk(&spec).unwrap();
     h.start(&spec).unwrap();

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::pool::{Access, Client, PoolError, local::simulated as file, simulated::Disk};
 
-/// Time that libvirt took to plug a volume in.
-const PLUG_MILLIS: u64 = 400;
+/// Time that libvirt took to plug a volume or a card in.
+pub const PLUG_MILLIS: u64 = 400;
 
 /// A volume that a guest has open, or opens when it arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

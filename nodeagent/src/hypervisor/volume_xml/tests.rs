@@ -66,7 +66,7 @@ fn only_the_running_domain_has_volumes_and_no_xml_has_the_key() {
     assert_eq!(listed(&definition()), std::slice::from_ref(&seed));
     let local =
         Local { disk_limit: DiskLimit { operations: 9, bytes: 0 }, volumes: volumes.clone(), ..Local::default() };
-    let xml = local_xml(&with_volumes(&definition(), &volumes).unwrap(), &local).unwrap();
+    let xml = local_xml(&with_volumes(&definition(), &volumes, Connection::default()).unwrap(), &local).unwrap();
     assert_eq!(listed(&xml), [seed, ("vda".into(), Some(3), true, false), ("vdr".into(), Some(4), false, false)]);
     for wanted in [
         r#"cache="none" error_policy="stop" rerror_policy="stop""#,
@@ -86,27 +86,46 @@ fn only_the_running_domain_has_volumes_and_no_xml_has_the_key() {
 }
 
 #[test]
+fn for_windows_the_root_volume_is_on_sata_and_the_others_are_in_root_ports() {
+    let data = tempfile::tempdir().unwrap();
+    let hardware = model::Hardware { kind: model::HardwareKind::Windows, io_thread: true, ..Default::default() };
+    let spec = GuestSpec { hardware, ..crate::relay::tests::spec() };
+    let domain = r#"<iothreads>1</iothreads><devices><controller model="pcie-root"/></devices>"#;
+    let xml = with_volumes(domain, &volumes(data.path(), "192.0.2.1"), Connection::of_root(&spec)).unwrap();
+    let (root, other) = xml.split_once("</disk>").unwrap();
+    assert!(
+        root.contains(r#"bus="sata""#) && root.contains(r#"<boot order="1"/>"#) && !root.contains("iothread="),
+        "{root}"
+    );
+    assert!(
+        other.contains(r#"bus="virtio""#) && other.contains(r#"<address type="pci" bus="16" slot="0"/>"#),
+        "{other}"
+    );
+}
+
+#[test]
 fn a_plugged_volume_fits_the_guest_as_it_runs() {
     let data = tempfile::tempdir().unwrap();
     let volume = volumes(data.path(), "192.0.2.1").remove(1);
-    let plain = disk_xml(&volume, "<domain/>").unwrap();
+    let plain = disk_xml(&volume, "<domain/>", Connection::default()).unwrap();
     assert!(plain.contains("<address") && !plain.contains("iothread"), "{plain}");
-    let other = disk_xml(&volume, "<iothreads>1</iothreads><address bus='0x00' slot='0x0f'/>").unwrap();
+    let other =
+        disk_xml(&volume, "<iothreads>1</iothreads><address bus='0x00' slot='0x0f'/>", Connection::default()).unwrap();
     assert!(!other.contains("<address") && other.contains(r#"iothread="1""#), "{other}");
-    assert!(disk_xml(&GuestVolume { slot: 9, ..volume }, "").is_err());
+    assert!(disk_xml(&GuestVolume { slot: 9, ..volume }, "", Connection::default()).is_err());
 }
 
 #[test]
 fn the_destination_puts_in_its_own_ways_and_takes_only_the_volumes_that_it_expects() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (ours, theirs) = (volumes(here.path(), "192.0.2.1"), volumes(there.path(), "192.0.2.2"));
-    let sent = portable_xml(&with_volumes(&definition(), &ours).unwrap()).unwrap();
+    let sent = portable_xml(&with_volumes(&definition(), &ours, Connection::default()).unwrap()).unwrap();
     let arrives =
         |xml: &str, volumes: &[GuestVolume]| local_xml(xml, &Local { volumes: volumes.into(), ..Local::default() });
-    let booted_there = arrives(&with_volumes(&definition(), &theirs).unwrap(), &theirs).unwrap();
+    let booted_there = arrives(&with_volumes(&definition(), &theirs, Connection::default()).unwrap(), &theirs).unwrap();
     assert_eq!(arrives(&sent, &theirs).unwrap(), booted_there);
     assert!(!booted_there.contains(here.path().to_str().unwrap()) && !booted_there.contains("192.0.2.1"));
     assert!(arrives(&sent, &theirs[..1]).unwrap_err().to_string().contains("vol-4, which is not expected"));
-    let ejected = with_volumes(&definition(), &ours[..1]).unwrap();
+    let ejected = with_volumes(&definition(), &ours[..1], Connection::default()).unwrap();
     assert!(arrives(&ejected, &theirs).unwrap_err().to_string().contains("lacks one of its volumes"));
 }

@@ -11,6 +11,7 @@ use crate::{
         domain_xml::uefi_variables,
         migration::Route,
         simulated::{Simulated, SimulatedConfig},
+        tpm,
     },
     pool::{local::Local, simulated::SimulatedPool},
 };
@@ -96,6 +97,17 @@ fn uefi_variables_follow_a_root_volume_to_the_next_host_and_into_its_backup() {
     let backup = two.volumes().back_up(spec.vm, spec.root_volume(), &spec.disks, model::Extent::Disks, None, &job());
     let backup = backup.unwrap();
     assert_eq!((backup.parts.uefi_variables, variables_in(&backup.file).unwrap()), (true, vec![2; 1024]));
+    // A TPM makes the variables longer, and a change of its state alone is saved too.
+    let disk = |side: &Side| side.hypervisor.dirs().paths(spec.vm).disk;
+    for state in [b"first", b"later"] {
+        tpm::write_state(&disk(&two), state).unwrap();
+        assert!(is_unsaved(&two));
+        two.volumes().save_variables(spec.vm, spec.epoch).unwrap();
+    }
+    two.hypervisor.remove(spec.vm).unwrap();
+    start(&two);
+    assert_eq!(fs::read(file(&two)).unwrap(), [2; 1024]);
+    assert_eq!(tpm::read_state(&disk(&two)).unwrap().unwrap(), b"later");
     fs::File::create(file(&two)).unwrap().set_len(1 << 30).unwrap();
     assert!(two.volumes().save_variables(spec.vm, spec.epoch).unwrap_err().reason.contains("more than"));
 }

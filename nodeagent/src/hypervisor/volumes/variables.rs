@@ -1,29 +1,33 @@
 //! Keeps the UEFI variables of a guest with a root volume in the volume's pool, so that they outlast its host. QEMU works on a
-//! file in the guest's folder.
+//! file in the guest's folder. The state of a TPM counts as a part of the variables (`firmware_state`).
 
 use std::{
-    fs, io,
-    path::{Path, PathBuf},
+    path::Path,
     thread,
     time::{Duration, SystemTime},
 };
 
-use model::{Digest, Firmware, VmId, variables_name};
+use model::{Digest, VmId, variables_name};
 
 use super::{
     super::{
         GuestPower, GuestSpec, OffReason, Result,
         archive::{self, VARIABLES},
         domain_xml::uefi_variables,
+        firmware_state,
         guest_dir::{GuestDirs, failed},
+        job::Job,
     },
     Outcome, Volumes,
     record::{Record, Root, Variables},
 };
-use crate::{durable, pool::MOST_SMALL_BYTES};
+use crate::pool::{MOST_SMALL_BYTES, PoolError, check_small};
 
 /// A file's time advances with the kernel's tick, which is 10 ms at most. A write after this wait changes it.
 const TICK: Duration = Duration::from_millis(20);
+
+/// Time for deleting a small image, which is one object.
+const DELETE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the UEFI variables in a backup whose parts include them.
 ///
@@ -35,59 +39,62 @@ pub fn variables_in(backup: &Path) -> Result<Vec<u8>> {
 
 pub(super) fn are_unsaved(dirs: &GuestDirs, vm: VmId, record: &Record) -> bool {
     let saved = record.variables.map(|saved| saved.modified);
-    record.root.is_some() && modified(&file(dirs, vm)).is_ok_and(|modified| Some(modified) != saved)
+    record.root.is_some() && modified(&dirs.paths(vm).disk).is_ok_and(|modified| Some(modified) != saved)
 }
 
 impl Volumes<'_> {
     /// Writes a guest's variables to the pool if they have changed. Does nothing for a guest that arrives or has moved.
     pub fn save_variables(&self, vm: VmId, epoch: u64) -> Outcome<()> {
-        let (record, file) = (self.dirs().volumes(vm)?, file(self.dirs(), vm));
+        let (record, disk) = (self.dirs().volumes(vm)?, self.dirs().paths(vm).disk);
         let is_own = self.hypervisor.power(vm)?.is_some_and(|power| {
             !matches!(power, GuestPower::Arriving | GuestPower::Arrived | GuestPower::Off(OffReason::Moved))
         });
-        let Some(root) = record.root.filter(|_| is_own && file.exists()) else { return Ok(()) };
-        let modified = modified(&file).map_err(|e| failed("look at", &file, e))?;
+        let Some(root) = record.root.filter(|_| is_own && uefi_variables(&disk).exists()) else { return Ok(()) };
+        let modified = modified(&disk)?;
         thread::sleep(TICK);
-        let bytes = read(&file)?;
+        let Some(bytes) = firmware_state::read(&disk)? else { return Ok(()) };
         let digest = Digest::of(&bytes);
         if record.variables.is_none_or(|saved| saved.digest != digest) {
-            self.pool(root.pool)?.write_small(&variables_name(self.cluster, root.volume), &bytes, epoch)?;
+            self.write_to_pool(root, &bytes, epoch)?;
         }
         Ok(self.dirs().amend_volumes(vm, |record| record.variables = Some(Variables { digest, modified }))?)
     }
 
     /// Gives a guest without a file the pool's variables. If the pool has none either, libvirt copies the template.
     pub(super) fn load_variables(&self, spec: &GuestSpec, root: Root) -> Outcome<()> {
-        let file = file(self.dirs(), spec.vm);
-        if spec.firmware != Firmware::Uefi || file.exists() {
+        let disk = self.dirs().paths(spec.vm).disk;
+        if !spec.has_uefi() || uefi_variables(&disk).exists() {
             return Ok(());
         }
         let Some(bytes) = self.variables(spec.vm, root)? else { return Ok(()) };
-        let modified = durable::replace(&file, &bytes).and_then(|()| modified(&file));
-        let loaded =
-            Variables { digest: Digest::of(&bytes), modified: modified.map_err(|e| failed("write", &file, e))? };
+        firmware_state::write(&disk, &bytes)?;
+        let loaded = Variables { digest: Digest::of(&bytes), modified: modified(&disk)? };
         Ok(self.dirs().amend_volumes(spec.vm, |record| record.variables = Some(loaded))?)
     }
 
-    /// Returns the newest variables: the guest's file, or else the pool's.
+    /// Returns the newest variables: the guest's files, or else the pool's.
     pub(super) fn variables(&self, vm: VmId, root: Root) -> Outcome<Option<Vec<u8>>> {
-        let file = file(self.dirs(), vm);
-        if file.exists() {
-            return Ok(Some(read(&file)?));
+        match firmware_state::read(&self.dirs().paths(vm).disk)? {
+            None => Ok(self.pool(root.pool)?.read_small(&variables_name(self.cluster, root.volume))?),
+            own => Ok(own),
         }
-        Ok(self.pool(root.pool)?.read_small(&variables_name(self.cluster, root.volume))?)
+    }
+
+    fn write_to_pool(&self, root: Root, bytes: &[u8], epoch: u64) -> Outcome<()> {
+        let (pool, name) = (self.pool(root.pool)?, variables_name(self.cluster, root.volume));
+        match pool.write_small(&name, bytes, epoch) {
+            // A small image keeps its length. The length changes once, when the guest first has a TPM.
+            Err(PoolError::Invalid(_))
+                if firmware_state::has_tpm(bytes) && check_small(bytes.len() as u64, None).is_ok() =>
+            {
+                pool.delete(&name, &Job::new(DELETE_LIMIT))?;
+                Ok(pool.write_small(&name, bytes, epoch)?)
+            }
+            other => Ok(other?),
+        }
     }
 }
 
-fn file(dirs: &GuestDirs, vm: VmId) -> PathBuf {
-    uefi_variables(&dirs.paths(vm).disk)
-}
-
-fn modified(file: &Path) -> io::Result<SystemTime> {
-    fs::metadata(file)?.modified()
-}
-
-/// The guest's QEMU can make the file as long as it likes.
-fn read(file: &Path) -> Result<Vec<u8>> {
-    fs::File::open(file).and_then(|file| archive::at_most(file, MOST_SMALL_BYTES)).map_err(|e| failed("read", file, e))
+fn modified(disk: &Path) -> Result<SystemTime> {
+    firmware_state::modified(disk).map_err(|e| failed("look at", &uefi_variables(disk), e))
 }

@@ -177,13 +177,17 @@ fn a_floating_ip_is_reached_where_its_machine_is_and_for_what_is_open() {
     };
     lead(&server);
     lead(&neighbour);
-    let serve = "for port in 80 82; do busybox httpd -p $port -h /run; done";
+    let serve = format!(
+        "for port in 80 82; do busybox httpd -f -p $port -h /run </dev/null >/dev/null 2>&1 & echo $! >>/run/{}.served; done",
+        server.name()
+    );
     assert!(server.does(&format!("sh -c '{serve}'")));
     let answers = |port: u16, seconds: u32| {
         let connect = format!("timeout {seconds} bash -c ': </dev/tcp/{address}/{port}' 2>/dev/null");
         two.shell(&format!("{connect} && echo yes; true")).trim() == "yes"
     };
     let pings = || two.shell(&format!("busybox ping -c1 -W30 {address} >/dev/null && echo yes; true")).trim() == "yes";
+    until("the web server answers", || answers(80, 2));
     assert_eq!((pings(), answers(80, 30), answers(82, 2)), (true, true, false), "what is open, and nothing else");
     assert!(neighbour.does(&format!("busybox ping -c1 -W30 {address}")), "a neighbour calls it by that address, too");
     let outside = two.underlay;

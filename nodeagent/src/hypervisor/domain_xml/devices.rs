@@ -1,0 +1,236 @@
+//! Writes a domain's devices, for each kind of hardware (ADR 0102).
+//!
+//! | | `virtio` | `compatible` | `windows` |
+//! | --- | --- | --- | --- |
+//! | root disk, data disks, seed | virtio | SATA | SATA |
+//! | CD drives | IDE | SATA | SATA |
+//! | cards | virtio | e1000e | e1000e |
+//! | tablet on | UHCI | UHCI | xHCI |
+//! | a card or volume is plugged into | a PCI slot | a PCI slot | a PCIe root port |
+//!
+//! A disk's target name is only libvirt's key for it, and is the same on every bus. So backups need not know the bus.
+
+use std::{io, path::Path};
+
+use model::{BootDevice, DataDisks, Hardware, HardwareKind, Nic};
+
+use super::{
+    super::{GuestNic, GuestSpec, devices::DRIVES, guest_dir::data_disk, tpm},
+    DISK, DISKS, DomainPaths, SEED, Xml, console_socket, element, leaf, text,
+};
+use crate::network::CloudTag;
+
+/// libvirt's target names for the CD drives.
+pub const CDROMS: [&str; DRIVES] = ["sdy", "sdz"];
+
+/// Interval at which the balloon asks the guest for its memory use: as often as a host's status is sent.
+const BALLOON_PERIOD_SECONDS: &str = "5";
+
+/// PCI slot of the first card. libvirt then gives all other devices the same slots with any number of cards.
+const CARD_SLOT: usize = 0x10;
+/// PCI slot of the first data disk. Data disks come last, so that adding one moves no other device.
+const DATA_DISK_SLOT: usize = 0x18;
+
+/// The root ports of a q35 machine, counted from 1: one for each card, and then one for each volume.
+pub const CARD_PORTS: usize = Nic::MOST;
+const ROOT_PORTS: usize = CARD_PORTS + 8;
+
+/// The SATA ports are counted through all controllers: the root disk, the CD drives, the data disks, and the seed.
+const PORTS_PER_CONTROLLER: usize = 6;
+const FIRST_DATA_PORT: usize = 1 + DRIVES;
+const _: () = assert!(FIRST_DATA_PORT + DataDisks::MOST < 2 * PORTS_PER_CONTROLLER, "two controllers are enough");
+
+/// Where a disk is connected. The default is a virtio disk in a slot of libvirt's choice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Connection {
+    sata_port: Option<usize>,
+    /// Its place in the boot order, counted from 1.
+    boots: Option<usize>,
+}
+
+impl Connection {
+    pub fn of_root(spec: &GuestSpec) -> Self {
+        Self { boots: boot_place(spec, BootDevice::Disk), ..Self::at(spec, 0) }
+    }
+
+    fn at(spec: &GuestSpec, port: usize) -> Self {
+        Self { sata_port: (spec.hardware.kind != HardwareKind::Virtio).then_some(port), boots: None }
+    }
+
+    /// Only a virtio disk can have an I/O thread, or be read-only.
+    pub fn is_virtio(self) -> bool {
+        self.sata_port.is_none()
+    }
+
+    pub fn write(self, w: &mut Xml, target: &str) -> io::Result<()> {
+        leaf(w, "target", &[("dev", target), ("bus", if self.is_virtio() { "virtio" } else { "sata" })])?;
+        boot(w, self.boots)?;
+        let Some(port) = self.sata_port else { return Ok(()) };
+        let [controller, unit] = [port / PORTS_PER_CONTROLLER, port % PORTS_PER_CONTROLLER].map(|it| it.to_string());
+        leaf(w, "address", &[("type", "drive"), ("controller", &controller), ("unit", &unit)])
+    }
+}
+
+/// Returns whether the devices say what the guest boots from. Otherwise it boots from its first disk.
+pub fn have_boot_order(hardware: &Hardware) -> bool {
+    hardware.peripherals || hardware.kind != HardwareKind::Virtio
+}
+
+pub fn all(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
+    let is_q35 = spec.hardware.kind == HardwareKind::Windows;
+    disks(w, spec, paths)?;
+    for nic in &spec.nics {
+        interface(w, &spec.cluster, &spec.hardware, nic)?;
+    }
+    element(w, "serial", &[("type", "unix")], |w| {
+        leaf(w, "source", &[("mode", "bind"), ("path", &console_socket(&paths.console).to_string_lossy())])?;
+        leaf(w, "log", &[("file", &paths.console.to_string_lossy()), ("append", "on")])?;
+        leaf(w, "target", &[("type", "isa-serial"), ("port", "0")])
+    })?;
+    element(w, "channel", &[("type", "unix")], |w| {
+        leaf(w, "target", &[("type", "virtio"), ("name", "org.qemu.guest_agent.0")])
+    })?;
+    if is_q35 {
+        q35(w, spec, paths)?;
+    } else {
+        leaf(
+            w,
+            "controller",
+            &[("type", "usb"), ("model", if spec.hardware.peripherals { "piix3-uhci" } else { "none" })],
+        )?;
+    }
+    if spec.hardware.peripherals {
+        leaf(w, "input", &[("type", "tablet"), ("bus", "usb")])?;
+        (0..DRIVES).try_for_each(|drive| cdrom(w, spec, drive))?;
+    }
+    // VNC listens nowhere: libvirt hands the agent a connected unix socket (ADR 0073).
+    element(w, "graphics", &[("type", "vnc")], |w| leaf(w, "listen", &[("type", "none")]))?;
+    element(w, "video", &[], |w| leaf(w, "model", &[("type", "vga"), ("vram", "8192")]))?;
+    element(w, "memballoon", &[("model", "virtio")], |w| {
+        leaf(w, "stats", &[("period", BALLOON_PERIOD_SECONDS)])?;
+        if is_q35 { in_slot(w, 8) } else { Ok(()) }
+    })?;
+    element(w, "rng", &[("model", "virtio")], |w| {
+        text(w, "backend", &[("model", "random")], "/dev/urandom")?;
+        if is_q35 { in_slot(w, 9) } else { Ok(()) }
+    })
+}
+
+/// Uses writeback caching: the guest's flushes reach the disk, a shared base image is cached once, and file systems without
+/// O_DIRECT work. Discard keeps the overlay as small as the data that the guest uses.
+pub fn file_disk(
+    w: &mut Xml,
+    (format, io_thread): (&str, bool),
+    file: &Path,
+    (target, connection): (&str, Connection),
+    more: impl FnOnce(&mut Xml) -> io::Result<()>,
+) -> io::Result<()> {
+    element(w, "disk", &[("type", "file"), ("device", "disk")], |w| {
+        let driver =
+            [("name", "qemu"), ("type", format), ("cache", "writeback"), ("discard", "unmap"), ("iothread", "1")];
+        leaf(w, "driver", if io_thread && connection.is_virtio() { &driver } else { &driver[..4] })?;
+        leaf(w, "source", &[("file", &file.to_string_lossy())])?;
+        connection.write(w, target)?;
+        more(w)
+    })
+}
+
+/// No option ROM: nothing here boots from the network, and the BIOS need not look.
+pub fn interface(w: &mut Xml, cluster: &str, hardware: &Hardware, nic: &GuestNic) -> io::Result<()> {
+    let (is_virtio, slot) = (hardware.kind == HardwareKind::Virtio, usize::from(nic.slot));
+    element(w, "interface", &[("type", "bridge")], |w| {
+        leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
+        leaf(w, "source", &[("bridge", &nic.bridge)])?;
+        leaf(w, "target", &[("dev", &CloudTag::of(cluster).tap(nic.mac))])?;
+        leaf(w, "model", &[("type", if is_virtio { "virtio" } else { "e1000e" })])?;
+        if is_virtio && hardware.queues > 1 {
+            leaf(w, "driver", &[("queues", &hardware.queues.to_string())])?;
+        }
+        leaf(w, "mtu", &[("size", &nic.mtu.to_string())])?;
+        if hardware.kind == HardwareKind::Windows { in_port(w, 1 + slot) } else { in_slot(w, CARD_SLOT + slot) }?;
+        leaf(w, "rom", &[("enabled", "no")])
+    })
+}
+
+/// Places a device in a root port of a q35 machine.
+pub fn in_port(w: &mut Xml, port: usize) -> io::Result<()> {
+    leaf(w, "address", &[("type", "pci"), ("bus", &port.to_string()), ("slot", "0")])
+}
+
+fn in_slot(w: &mut Xml, slot: usize) -> io::Result<()> {
+    leaf(w, "address", &[("type", "pci"), ("slot", &slot.to_string())])
+}
+
+fn disks(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
+    let qcow2 = ("qcow2", spec.hardware.io_thread);
+    if spec.root_volume().is_none() {
+        file_disk(w, qcow2, &paths.disk, (DISK, Connection::of_root(spec)), |_| Ok(()))?;
+    }
+    // On SATA the seed comes last, so that the disks of an imported machine keep their names.
+    let seed = Connection::at(spec, FIRST_DATA_PORT + spec.disks.list.len());
+    file_disk(w, ("raw", false), &paths.seed, (SEED, seed), |w| {
+        if seed.is_virtio() { leaf(w, "readonly", &[]) } else { Ok(()) }
+    })?;
+    for (at, ((number, disk), target)) in spec.disks.list.iter().zip(&DISKS[1..]).enumerate() {
+        let connection = Connection::at(spec, FIRST_DATA_PORT + at);
+        file_disk(w, qcow2, &data_disk(&paths.disk, *number), (target, connection), |w| {
+            text(w, "serial", &[], &disk.name)?;
+            if connection.is_virtio() { in_slot(w, DATA_DISK_SLOT + at) } else { Ok(()) }
+        })?;
+    }
+    Ok(())
+}
+
+/// Writes an empty drive. Its disc is a path on one host, which `local_xml` adds.
+fn cdrom(w: &mut Xml, spec: &GuestSpec, drive: usize) -> io::Result<()> {
+    let boots = boot_place(spec, BootDevice::Cdrom).map(|first| first + drive);
+    let connection = Connection { boots, ..Connection::at(spec, 1 + drive) };
+    element(w, "disk", &[("type", "file"), ("device", "cdrom")], |w| {
+        leaf(w, "driver", &[("name", "qemu"), ("type", "raw")])?;
+        leaf(w, "readonly", &[])?;
+        if !connection.is_virtio() {
+            return connection.write(w, CDROMS[drive]);
+        }
+        // The chipset has IDE anyway. One channel for each drive lets both be read at once.
+        leaf(w, "target", &[("dev", CDROMS[drive]), ("bus", "ide")])?;
+        boot(w, boots)?;
+        leaf(w, "address", &[("type", "drive"), ("bus", &drive.to_string()), ("unit", "0")])
+    })
+}
+
+/// Writes the controllers and the TPM of a `windows` guest. Every device has a slot, or libvirt would fill the root ports.
+fn q35(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
+    leaf(w, "controller", &[("type", "pci"), ("index", "0"), ("model", "pcie-root")])?;
+    for port in 1..=ROOT_PORTS {
+        leaf(w, "controller", &[("type", "pci"), ("index", &port.to_string()), ("model", "pcie-root-port")])?;
+    }
+    element(w, "controller", &[("type", "usb"), ("model", "qemu-xhci")], |w| in_slot(w, 6))?;
+    element(w, "controller", &[("type", "virtio-serial")], |w| in_slot(w, 7))?;
+    if FIRST_DATA_PORT + spec.disks.list.len() >= PORTS_PER_CONTROLLER {
+        // Behind the chipset's own controller at 1f.2, so that the guest finds the root disk first.
+        element(w, "controller", &[("type", "sata"), ("index", "1")], |w| {
+            leaf(w, "address", &[("type", "pci"), ("slot", "0x1f"), ("function", "4")])
+        })?;
+    }
+    let socket = tpm::socket(&paths.disk);
+    element(w, "tpm", &[("model", "tpm-crb")], |w| {
+        element(w, "backend", &[("type", "external")], |w| {
+            leaf(w, "source", &[("type", "unix"), ("mode", "connect"), ("path", &socket.to_string_lossy())])
+        })
+    })
+}
+
+/// Returns the place of the disk, or of the first drive, in the boot order.
+fn boot_place(spec: &GuestSpec, device: BootDevice) -> Option<usize> {
+    let first = spec.media.boot_order.first().copied().unwrap_or(BootDevice::Disk);
+    let before = match first {
+        _ if first == device => 0,
+        BootDevice::Disk => 1,
+        BootDevice::Cdrom => DRIVES,
+    };
+    have_boot_order(&spec.hardware).then_some(1 + before)
+}
+
+fn boot(w: &mut Xml, place: Option<usize>) -> io::Result<()> {
+    place.map_or(Ok(()), |place| leaf(w, "boot", &[("order", &place.to_string())]))
+}
