@@ -28,6 +28,7 @@ use crate::{
     token::JoinToken,
 };
 
+mod backup_files;
 pub mod images;
 mod quorum;
 mod vms;

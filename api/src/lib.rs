@@ -52,11 +52,13 @@ pub const TRIED_AGAIN: &str = model::command::FailedStart::TRIED_AGAIN;
 
 pub mod autoscale;
 pub mod beat;
+pub mod catalogue;
 pub mod client;
 pub mod codec;
 pub mod defaults;
 pub mod error;
 pub mod former;
+pub mod invitation;
 pub mod invoice;
 pub mod listen;
 pub mod probe;
@@ -65,6 +67,7 @@ pub mod quorum_backup;
 pub mod seed;
 pub mod session;
 pub mod share;
+pub mod stats;
 pub mod text;
 pub mod tls;
 pub mod token;
@@ -95,7 +98,7 @@ pub fn parse_at(text: &str, now_millis: u64) -> Result<At, String> {
 
 impl From<&model::DataDisk> for proto::DataDisk {
     fn from(disk: &model::DataDisk) -> Self {
-        Self { name: disk.name.clone(), size_bytes: disk.bytes }
+        Self { name: disk.name.clone(), size_bytes: disk.bytes, image: String::new() }
     }
 }
 

@@ -23,8 +23,10 @@ pub(crate) mod authority;
 pub(crate) mod caller;
 mod durations;
 pub(crate) mod history;
+pub(crate) mod imports;
 pub(crate) mod origin;
 pub(crate) mod probe;
+pub(crate) mod series;
 pub(crate) mod transfer;
 pub(crate) mod url;
 pub(crate) mod wakeups;
@@ -39,6 +41,8 @@ pub(crate) struct Core {
     pub credentials: Credentials,
     pub telemetry: Mutex<Telemetry>,
     pub probes: Probes,
+    pub series: series::Store,
+    pub imports: imports::Imports,
     /// The digest of the token of this process's autoscaler.
     pub autoscaler: std::sync::OnceLock<model::Digest>,
     pub wakeups: Wakeups,
@@ -118,6 +122,8 @@ fn turns() -> usize {
 impl Core {
     pub fn new(replica: Replica, authorities: Authorities, credentials: Credentials) -> Self {
         Self {
+            series: series::Store::new(&authorities.data),
+            imports: Default::default(),
             replica,
             authorities,
             credentials,

@@ -45,6 +45,7 @@ use crate::{
     service::{self, MAX_REQUEST_BYTES, omitted::Rules},
 };
 
+mod backup_files;
 mod connection_limits;
 mod image;
 mod listen;
@@ -158,7 +159,8 @@ impl Api {
             "/metrics" if caller.scope == model::Scope::Link => return Err(caller.forbidden()),
             "/metrics" => {
                 caller.must_see_all()?;
-                return Ok(response(StatusCode::OK, metrics::MEDIA_TYPE, metrics::scrape(&self.core).await));
+                let machines = metrics::wants_machines(pairs(head.uri.query().unwrap_or_default()))?;
+                return Ok(response(StatusCode::OK, metrics::MEDIA_TYPE, metrics::scrape(&self.core, machines).await));
             }
             "/v1/openapi.json" => {
                 return Ok(response(StatusCode::OK, "application/json", self.document().to_string()));
@@ -172,6 +174,9 @@ impl Api {
         let answer = match (&head.method, &path.split('/').skip(2).collect::<Vec<_>>()[..]) {
             (&Method::PUT, ["images", name, "bytes"]) => image::upload(self, &head, name, id.as_ref(), body).await,
             (&Method::GET, ["images", name, "bytes"]) => image::download(self, &head, name).await,
+            (&Method::PUT, ["image-imports", file]) => image::convert(self, &head, file, id.as_ref(), body).await,
+            (&Method::GET, ["backups", name, "file"]) => backup_files::file(self, &head, name).await,
+            (&Method::GET, ["backups", name, "bytes"]) => backup_files::export(self, &head, name).await,
             (&Method::GET, ["vms", vm, "screen"]) => screen::open(self, &head, vm).await,
             (verb, _) => {
                 self.call(verb, &head.uri, &head.headers, id.as_ref(), &whole(body, MAX_REQUEST_BYTES).await?).await

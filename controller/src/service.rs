@@ -11,10 +11,14 @@ use crate::core::{Core, Flow, caller::Caller};
 
 pub(crate) mod alert;
 mod audit;
+mod backup_files;
 mod balancer;
 mod bill;
 mod call;
+mod cdrom;
+mod create;
 mod disk;
+mod fetch;
 mod floating;
 mod former;
 mod gateway;
@@ -23,6 +27,7 @@ mod guest;
 mod hardware;
 mod history;
 mod image;
+mod invitation;
 mod invoice;
 mod network;
 mod nic;
@@ -40,13 +45,18 @@ mod refusal;
 mod rehearsal;
 mod reservation;
 mod resolve;
+mod schedule;
 mod security;
 mod snapshot;
+mod ssh_key;
+pub(crate) mod stats;
+mod task;
 mod user;
 mod view;
 mod vm;
 mod volume;
 mod watch;
+mod zone;
 
 use call::Call;
 pub(crate) use grpc::{Server, server};
@@ -183,7 +193,8 @@ impl Service {
                 }
             }
         }
-        let (index, reply) = changed?;
+        let (index, reply) =
+            changed.map_err(|error| self.core.replica.read(|state| resolve::with_choices(state, error)))?;
         Ok((caller.clone(), index, reply))
     }
 }

@@ -95,7 +95,7 @@ impl Client {
     }
 
     /// Tries the controllers in turn. The deadline restarts whenever the transfer's progress, `kept`, has risen.
-    async fn resuming<A, Fut>(
+    pub(super) async fn resuming<A, Fut>(
         &self,
         asked: Asked,
         kept: &AtomicU64,
@@ -239,6 +239,6 @@ fn send_file(
     }
 }
 
-fn local(verb: &str, path: &Path, error: &io::Error) -> ApiError {
+pub(super) fn local(verb: &str, path: &Path, error: &io::Error) -> ApiError {
     ApiError::new("failed", format!("cannot {verb} {}: {error}", path.display()))
 }

@@ -22,8 +22,8 @@ use tonic::{
 
 use crate::core::{Core, caller, history};
 
-/// The image upload method, which accepts larger messages.
-const LARGE: &str = "/ImportImage";
+/// The methods that upload an image, which accept larger messages.
+const LARGE: [&str; 2] = ["/ImportImage", "/ConvertImage"];
 /// Back-off after a message that is too large. The connection has already received up to one flow-control window of it, some
 /// megabytes.
 const TOO_LARGE: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let core = self.core.clone();
-        let is_large = request.uri().path().ends_with(LARGE);
+        let is_large = LARGE.iter().any(|method| request.uri().path().ends_with(method));
         let ready = if is_large { &mut self.large } else { &mut self.inner };
         // Call the instance that reported ready, and keep its clone.
         let next = ready.clone();

@@ -6,7 +6,7 @@ use api::{
     tls::{self, Holder},
     token,
 };
-use model::{Actor, CallRight, Digest, NodeId, Role, Scope, moment::moment_text};
+use model::{Actor, CallRight, Digest, NodeId, Role, Scope, TenantId, moment::moment_text};
 use tonic::metadata::MetadataMap;
 
 use super::Core;
@@ -15,6 +15,10 @@ use super::Core;
 pub(crate) const AUTOSCALER: &str = "(autoscaler)";
 /// The only calls that the autoscaler's token reaches.
 const AUTOSCALER_CALLS: [&str; 5] = ["ListBalancers", "GetBalancer", "GetVm", "GrowBalancer", "LeaveBalancer"];
+
+/// Stands for the name of the token of an import that this controller runs. No token can have it.
+const IMPORT: &str = "(import)";
+const IMPORT_CALLS: [&str; 2] = ["GetUpload", "ImportImage"];
 
 /// A person or a program, known by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,11 @@ pub(crate) struct Caller {
 impl Caller {
     fn autoscaler() -> Self {
         Self { name: AUTOSCALER.into(), role: Role::Operator, scope: Scope::All, token: String::new(), fingerprint: 0 }
+    }
+
+    /// Returns this user with no more rights than it takes to upload an image of `tenant`.
+    pub fn importing(&self, tenant: TenantId) -> Self {
+        Self { role: Role::Member(tenant), token: IMPORT.into(), ..self.clone() }
     }
 
     pub fn actor(&self) -> Actor {
@@ -61,6 +70,8 @@ impl Caller {
     pub fn must_reach(&self, method: &str) -> Result<(), ApiError> {
         let allowed = if self.name == AUTOSCALER {
             AUTOSCALER_CALLS.contains(&method)
+        } else if self.token == IMPORT {
+            IMPORT_CALLS.contains(&method)
         } else {
             self.role.reaches(self.scope, method)
         };
@@ -117,7 +128,7 @@ fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
     if core.autoscaler.get() == Some(digest) {
         return Some(Ok(Caller::autoscaler()));
     }
-    let (caller, expires_at) = core.replica.read(|state| {
+    let found = core.replica.read(|state| {
         let (user, token) = state.token(digest)?;
         let (role, scope) = (user.role.within(token.scope), token.scope);
         Some((
@@ -130,7 +141,12 @@ fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
             },
             token.expires_at,
         ))
-    })?;
+    });
+    let importing = || {
+        let caller = core.imports.caller_of(digest)?;
+        core.replica.read(|state| Some(state.users().get(&caller.name)?.expires_at)).map(|end| (caller, end))
+    };
+    let (caller, expires_at) = found.or_else(importing)?;
     Some(match expires_at.filter(|end| *end <= core.replica.now()) {
         Some(end) => Err(ApiError::unauthenticated(format!("the token expired at {} UTC", moment_text(end.0)))),
         None => Ok(caller),

@@ -24,12 +24,19 @@ const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum
 const PRESENT: &[(&[&str], &str)] = &[
     (&["GetParameter", "ListParameters", "GetTag", "ListTags"], "parameters have no history"),
     (&["GetUpload"], "uploads have no history"),
-    (&["GetBill"], "a bill has a period of its own"),
+    (&["GetBill", "ListBills"], "a bill has a period of its own"),
     (&["ListAudit", "GetVmHistory"], "this is a list of past changes already"),
     (&["ExplainVm", "GetDrain", "SuggestMoves"], "the answer depends on the load of hosts, which has no history"),
     (&["GetGuest", "ListSetAside"], "only the host knows this, and only as it is now"),
     (&["QuorumStatus", "QuorumCheck", "GetAuthority", "ListAlerts"], "the controllers are asked how they are now"),
-    (&["GetCaller"], "a caller has the rights of now"),
+    (
+        &["GetVmStats", "GetNodeStats", "GetBalancerStats", "ListTopVms"],
+        "use is measured up to now; ask for a longer period instead",
+    ),
+    (&["ListBackupFiles"], "only a backup that exists now can be read"),
+    (&["ListTasks"], "progress has no history"),
+    (&["ListCatalogue"], "the catalogue has no history"),
+    (&["GetCaller", "ListSshKeys", "GetVmDefaults"], "a caller has the rights of now"),
 ];
 /// Time for which a state stays in memory after its last use, for the next pages of a list.
 const CACHED: Duration = Duration::from_secs(30);

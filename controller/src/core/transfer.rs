@@ -94,7 +94,7 @@ fn host_down(message: String) -> ApiError {
 }
 
 /// Names the host, and says what the quorum knows of its silence.
-fn no_answer(core: &Core, node: NodeId) -> String {
+pub(crate) fn no_answer(core: &Core, node: NodeId) -> String {
     core.replica.read(|state| match state.nodes().get(&node) {
         Some(row) if row.state == NodeState::Up => format!("the host {} does not answer", row.name),
         Some(row) => format!("the host {} does not answer: {}", row.name, model::health::of_node(state, row).reason),

@@ -18,6 +18,12 @@ pub(super) fn document(routes: &[Route]) -> Value {
     }
     state_defaults(routes, &mut schemas);
     paths["/v1/images/{name}/bytes"] = image_bytes();
+    paths["/v1/image-imports/{source}"] = image_conversion();
+    let (path, filesystem) =
+        (in_query("path", "As the guest sees it."), in_query("filesystem", "As ListBackupFiles names it."));
+    paths["/v1/backups/{name}/file"] = of_backup("ReadBackupFile", "one file of a backup", vec![path, filesystem]);
+    let disk = in_query("disk", "root or a data disk, alone.");
+    paths["/v1/backups/{name}/bytes"] = of_backup("ExportBackup", "a backup as one qcow2 file", vec![disk]);
     let text = json!({ "type": "string" });
     let about = |about: &str| json!({ "type": "string", "description": about });
     let (field, detail) = (
@@ -123,21 +129,16 @@ fn state_default(schema: &mut Value, uses: &[(&str, &Field)]) {
 
 /// Describes the two calls of `http::image`.
 fn image_bytes() -> Value {
-    let name = json!({ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } });
+    let name = in_path("name");
     let (tenant, mut digest) = (in_query("tenant", ""), in_query("digest", "BLAKE3 of the file, as b3sum prints it."));
     digest["required"] = true.into();
-    let [format, firmware, login] = [
-        in_query("format", "raw, for a disk without a boot sector."),
-        in_query("firmware", "bios or uefi."),
-        in_query("login", "The user that gets the SSH keys."),
-    ];
-    let bytes = json!({ "description": "The file", "content": { "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } } });
-    let answer = |name| json!({ "description": name, "content": { "application/json": { "schema": link(name) } } });
+    let format = in_query("format", "raw, for a disk without a boot sector.");
+    let ([firmware, login, hardware, data], bytes) = (of_new_image(), file());
     json!({
         "put": {
             "operationId": "ImportImage", "tags": ["images"], "x-role": "member",
-            "description": "Makes an image of a qcow2 file or a raw disk.",
-            "parameters": [name, tenant, digest, format, firmware, login],
+            "description": "Makes an image of a qcow2 file, a raw disk or an ISO.",
+            "parameters": [name, tenant, digest, format, firmware, login, hardware, data],
             "requestBody": bytes,
             "responses": { "200": answer("Image"), "default": answer("Error") },
         },
@@ -148,6 +149,50 @@ fn image_bytes() -> Value {
             "responses": { "200": bytes, "206": bytes, "default": answer("Error") },
         },
     })
+}
+
+fn image_conversion() -> Value {
+    let (tenant, name) = (in_query("tenant", ""), in_query("name", "Of the image. Left out: after the file."));
+    let digest = in_query("digest", "sha256:… or sha512:…, as the vendor publishes it.");
+    let [firmware, login, hardware, data] = of_new_image();
+    json!({ "put": {
+        "operationId": "ConvertImage", "tags": ["image-imports"], "x-role": "member",
+        "description": "Has the controller convert and import a file such as a VMDK. The path ends with the file's name.",
+        "parameters": [in_path("source"), tenant, name, digest, firmware, login, hardware, data],
+        "requestBody": file(),
+        "responses": { "200": answer("Task"), "default": answer("Error") },
+    } })
+}
+
+fn of_backup(call: &str, what: &str, more: Vec<Value>) -> Value {
+    let parameters = [vec![in_path("name"), in_query("tenant", "")], more].concat();
+    json!({ "get": {
+        "operationId": call, "tags": ["backups"], "x-role": "member",
+        "description": format!("Downloads {what}, or one Range of it."),
+        "parameters": parameters,
+        "responses": { "200": file(), "206": file(), "default": answer("Error") },
+    } })
+}
+
+fn of_new_image() -> [Value; 4] {
+    [
+        in_query("firmware", "bios or uefi."),
+        in_query("login", "The user that gets the SSH keys."),
+        in_query("hardware", "virtio, compatible or windows."),
+        in_query("data", "true, for an ISO that does not boot."),
+    ]
+}
+
+fn file() -> Value {
+    json!({ "description": "The file", "content": { "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } } })
+}
+
+fn answer(name: &str) -> Value {
+    json!({ "description": name, "content": { "application/json": { "schema": link(name) } } })
+}
+
+fn in_path(name: &str) -> Value {
+    json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
 }
 
 fn in_query(name: &str, about: &str) -> Value {

@@ -12,7 +12,32 @@ use crate::core::{Freshness, caller::Caller};
 
 impl Service {
     pub(super) async fn bill_get(&self, call: Call<proto::GetBillRequest>) -> Result<proto::Bill, ApiError> {
-        let Call { caller, body, .. } = call;
+        self.bill_of(&call.caller, call.body).await
+    }
+
+    pub(super) async fn bill_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListBillsReply, ApiError> {
+        let (caller, only) = (call.caller.clone(), call.body.tenant.clone());
+        let stale = call.body.consistency.unwrap_or_default().stale;
+        let (ids, next) = if only.is_empty() {
+            let page = self.tenant_list(call).await?;
+            (page.tenants.into_iter().map(|tenant| tenant.id).collect(), page.next)
+        } else {
+            (vec![only.clone()], String::new())
+        };
+        let mut bills = Vec::new();
+        for tenant in ids {
+            // Listing the tenants has asked the quorum already.
+            let asked = proto::GetBillRequest { tenant, stale: stale || only.is_empty(), ..Default::default() };
+            match self.bill_of(&caller, asked).await {
+                Ok(bill) => bills.push(proto::Bill { lines: Vec::new(), read_at: None, ..bill }),
+                Err(error) if error.code == "not-found" && only.is_empty() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(proto::ListBillsReply { bills, next })
+    }
+
+    async fn bill_of(&self, caller: &Caller, body: proto::GetBillRequest) -> Result<proto::Bill, ApiError> {
         plausible_time("from_millis", body.from_millis)?;
         plausible_time("to_millis", body.to_millis)?;
         let to = if body.to_millis == 0 { Timestamp(u64::MAX) } else { Timestamp(body.to_millis) };
@@ -25,7 +50,7 @@ impl Service {
         }
         let now = self.core.replica.now();
         let look = |state: &State| {
-            let (id, tenant) = resolve::customer(state, &caller, &body.tenant)?;
+            let (id, tenant) = resolve::customer(state, caller, &body.tenant)?;
             let head = proto::Bill {
                 tenant,
                 credits: state.credits_of(id).map(credit).collect(),

@@ -19,9 +19,9 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service, balancer, bill, call::Call, disk, floating, hardware, image,
-    invoice, network, nic, node, omitted::Rules, operator, parameter, pool, refusal, security, snapshot, user, view,
-    vm, volume,
+    Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service, balancer, bill, call::Call, cdrom, disk, floating, hardware,
+    image, invoice, network, nic, node, omitted::Rules, operator, parameter, pool, refusal, security, snapshot,
+    ssh_key, user, view, vm, volume,
 };
 use crate::{
     auth::gate::Gate,
@@ -60,7 +60,9 @@ impl Service {
         B: Message,
         F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
     {
-        let view = |state: &State, vm: &model::Vm| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm));
+        let view = |state: &State, vm: &model::Vm| {
+            self.core.with_telemetry(|telemetry| view::vm_with_access(state, telemetry, vm))
+        };
         self.changed(method, call, command, view).await
     }
 
@@ -86,6 +88,8 @@ macro_rules! calls {
             type StreamVmsStream = Parts<ListVmsReply>;
             type FollowConsoleStream = Parts<ConsoleOutput>;
             type ExportImageStream = Parts<Chunk>;
+            type ReadBackupFileStream = Parts<Download>;
+            type ExportBackupStream = Parts<Download>;
             type BackUpQuorumStream = Parts<Chunk>;
             type OpenScreenStream = Parts<Chunk>;
             type WatchStream = Parts<WatchReply>;
@@ -110,11 +114,14 @@ macro_rules! calls {
 calls! { |it, call|
     {
         import_image(ImportImageRequest) -> Image = it.image_import(call).await;
+        convert_image(ConvertImageRequest) -> Task = it.image_convert(call).await;
         open_screen(ScreenInput) -> Self::OpenScreenStream = it.screen_open(call).await.map(parts);
     }
 
     create_vm(CreateVmRequest) -> Vm = it.vm_create(call).await;
     create_vms(CreateVmsRequest) -> ListVmsReply = it.vms_create(call).await;
+    get_vm_defaults(GetVmDefaultsRequest) -> VmDefaults = it.vm_defaults(call).await;
+    clone_vm(CloneVmRequest) -> Vm = it.change_vm("CloneVm", call, snapshot::clone).await;
     get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
     list_vms(ListVmsRequest) -> ListVmsReply = it.vm_list(call).await;
     explain_vm(GetVmRequest) -> ExplainVmReply = it.vm_explain(call).await;
@@ -127,6 +134,10 @@ calls! { |it, call|
     copy_vm_disk(CopyVmDiskRequest) -> Vm = it.change_vm("CopyVmDisk", call, snapshot::copy).await;
     delete_vm_set_aside(VmRef) -> Vm = it.vm_set_aside_delete(call).await;
     revert_vm(RevertVmRequest) -> Vm = it.change_vm("RevertVm", call, snapshot::revert).await;
+    restore_backup(RestoreBackupRequest) -> Vm = it.change_vm("RestoreBackup", call, snapshot::restore).await;
+    insert_vm_cdrom(InsertVmCdromRequest) -> Vm = it.change_vm("InsertVmCdrom", call, cdrom::insert).await;
+    eject_vm_cdrom(EjectVmCdromRequest) -> Vm = it.change_vm("EjectVmCdrom", call, cdrom::eject).await;
+    set_vm_boot_order(SetVmBootOrderRequest) -> Vm = it.change_vm("SetVmBootOrder", call, cdrom::set_boot_order).await;
     add_vm_nic(AddVmNicRequest) -> Vm = it.change_vm("AddVmNic", call, nic::add).await;
     remove_vm_nic(RemoveVmNicRequest) -> Vm = it.change_vm("RemoveVmNic", call, nic::remove).await;
     add_vm_disk(VmDiskRequest) -> Vm = it.change_vm("AddVmDisk", call, disk::add).await;
@@ -137,6 +148,8 @@ calls! { |it, call|
     set_vm_hardware(SetVmHardwareRequest) -> Vm = it.change_vm("SetVmHardware", call, hardware::set).await;
     set_vm_cloud_init(SetVmCloudInitRequest) -> Vm = it.vm_set_seed(call).await;
     set_vm_backup(SetVmBackupRequest) -> Vm = it.vm_set_backup(call).await;
+    set_backup_schedule(SetBackupScheduleRequest) -> BackupSchedule = it.schedule_set(call).await;
+    get_backup_schedule(TenantRef) -> BackupSchedule = it.schedule_get(call).await;
     set_vm_recovery(SetVmRecoveryRequest) -> Vm = it.change_vm("SetVmRecovery", call, vm::set_recovery).await;
     recover_vm(RecoverVmRequest) -> Vm = it.change_vm("RecoverVm", call, vm::recover).await;
     migrate_vm(MigrateVmRequest) -> Vm = it.vm_migrate(call).await;
@@ -206,12 +219,18 @@ calls! { |it, call|
     list_images(ListRequest) -> ListImagesReply = it.image_list(call).await;
     get_image(NamedRef) -> Image = it.image_get(call).await;
     share_image(ShareImageRequest) -> Image = it.changed("ShareImage", call, image::share, view::image).await;
+    set_image(SetImageRequest) -> Image = it.changed("SetImage", call, image::set, view::image).await;
+    list_catalogue(ListRequest) -> ListCatalogueReply = it.catalogue_list(call).await;
+    fetch_image(FetchImageRequest) -> Task = it.image_fetch(call).await;
     get_upload(GetUploadRequest) -> UploadOffset = it.upload_get(call).await;
     abort_upload(NamedRef) -> Done = it.do_change("AbortUpload", call, image::abort_upload).await;
     delete_image(NamedRef) -> Done = it.do_change("DeleteImage", call, image::delete).await;
 
     rehearse_backup(RehearseBackupRequest) -> Image = it.backup_rehearse(call).await;
     end_rehearsal(NamedRef) -> Image = it.rehearsal_end(call).await;
+    list_backup_files(ListBackupFilesRequest) -> ListBackupFilesReply = it.backup_files_list(call).await;
+    read_backup_file(ReadBackupFileRequest) -> Self::ReadBackupFileStream = it.backup_file_read(call).await.map(parts);
+    export_backup(ExportBackupRequest) -> Self::ExportBackupStream = it.backup_export(call).await.map(parts);
 
     set_parameter(SetParameterRequest) -> Parameter = it.parameter_set(call).await;
     get_parameter(GetParameterRequest) -> Parameter = it.parameter_get(call).await;
@@ -221,6 +240,7 @@ calls! { |it, call|
     watch(WatchRequest) -> Self::WatchStream = it.watch_begin(call).await.map(parts);
 
     get_bill(GetBillRequest) -> Bill = it.bill_get(call).await;
+    list_bills(ListRequest) -> ListBillsReply = it.bill_list(call).await;
     set_price(SetPriceRequest) -> Done = it.do_change("SetPrice", call, bill::set_price).await;
     set_seller(Seller) -> Done = it.seller_set(call).await;
     get_seller(Done) -> Seller = it.seller_get(call).await;
@@ -229,6 +249,11 @@ calls! { |it, call|
     list_invoices(ListRequest) -> ListInvoicesReply = it.invoice_list(call).await;
     get_invoice(NamedRef) -> Invoice = it.invoice_get(call).await;
     list_alerts(ListRequest) -> ListAlertsReply = it.alert_list(call).await;
+    list_tasks(ListRequest) -> ListTasksReply = it.task_list(call).await;
+    get_vm_stats(VmStatsRequest) -> Stats = it.vm_stats(call).await;
+    get_node_stats(NodeStatsRequest) -> Stats = it.node_stats(call).await;
+    get_balancer_stats(BalancerStatsRequest) -> Stats = it.balancer_stats(call).await;
+    list_top_vms(ListTopVmsRequest) -> ListTopVmsReply = it.top_vms(call).await;
     list_audit(ListAuditRequest) -> ListAuditReply = it.audit_list(call).await;
     get_vm_history(VmRef) -> ListAuditReply = it.vm_history(call).await;
     list_prices(ListRequest) -> ListPricesReply = it.price_list(call).await;
@@ -245,6 +270,9 @@ calls! { |it, call|
     sign_in(Done) -> CreateUserReply = it.session_begin(call).await;
     list_users(ListRequest) -> ListUsersReply = it.user_list(call).await;
     delete_user(NamedRef) -> Done = it.do_change("DeleteUser", call, user::delete).await;
+    add_ssh_key(AddSshKeyRequest) -> SshKey = it.ssh_key_add(call).await;
+    list_ssh_keys(Done) -> ListSshKeysReply = it.ssh_key_list(call).await;
+    delete_ssh_key(SshKeyRef) -> Done = it.do_change("DeleteSshKey", call, ssh_key::delete).await;
     create_flavor(Flavor) -> Flavor = it.flavor_create(call).await;
     list_flavors(ListRequest) -> ListFlavorsReply = it.flavor_list(call).await;
     delete_flavor(NamedRef) -> Done = it.do_change("DeleteFlavor", call, operator::delete_flavor).await;
@@ -271,6 +299,7 @@ calls! { |it, call|
     remove_node(RemoveNodeRequest) -> Done = it.do_change("RemoveNode", call, node::remove).await;
 
     issue_join_token(IssueJoinTokenRequest) -> IssueJoinTokenReply = it.join_token_issue(call).await;
+    create_invitation(CreateInvitationRequest) -> Invitation = it.invitation_create(call).await;
     quorum_status(QuorumStatusRequest) -> QuorumStatusReply = it.quorum_survey(call).await;
     quorum_check(QuorumCheckRequest) -> QuorumCheckReply = it.quorum_examine(call).await;
     back_up_quorum(BackUpQuorumRequest) -> Self::BackUpQuorumStream = it.quorum_back_up(call).await.map(parts);

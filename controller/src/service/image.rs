@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use api::{error::ApiError, proto, proto::import_image_request::Part};
 use model::{
-    Command, Digest, Firmware, Image, ImageCommand, ImageFormat, ImageNeeds, NodeId, NodeState, Noun, Rejection,
-    RequestId, State, TenantId, Upload,
+    Boots, Command, Digest, Firmware, Image, ImageCommand, ImageFormat, ImageNeeds, NeedsChange, NodeId, NodeState,
+    Noun, Rejection, RequestId, State, TenantId, Upload,
 };
 use prost::Message;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::{Flow, Service, call::Call, reservation::Reservation, resolve, view};
+use super::{Flow, Service, call::Call, hardware::word, reservation::Reservation, resolve, view};
 use crate::core::{
     caller::Caller,
     transfer::{self, Resumed, Target},
@@ -42,8 +42,11 @@ impl Service {
             Some(_) => return Err(Rejection::RequestReused.into()),
             None => {}
         }
-        format_of(&header.format)?;
-        needs_of(&header)?;
+        self.must_take(&import(TenantId::default(), &header, digest, &[])?)?;
+        if self.core.replica.read(|state| state.tenants().is_empty()) {
+            self.upload_targets(header.size_bytes)?;
+            self.ensure_tenant(&call, &header.tenant).await?;
+        }
         let _place = transfer::take_slot(&self.core, &caller)?;
         let tenant = self.core.replica.read(|state| resolve::tenant(state, &caller, &header.tenant).map(|it| it.id))?;
         let key = Upload::key_of(tenant, &header.name, digest, header.size_bytes);
@@ -67,11 +70,21 @@ impl Service {
         let upload = transfer::upload(&self.core, &caller, &targets, digest, header.size_bytes, resumed, parts);
         reservation.during(upload).await?;
         call.still(&self.core)?;
-        let make = |state: &State| import(state, &caller, &header, digest, &holders);
+        let make =
+            |state: &State| import(resolve::tenant(state, &caller, &header.tenant)?.id, &header, digest, &holders);
         let (index, reply) = self.core.change(&caller.actor(), id, make).await?;
         reservation.close();
         tracing::info!(request = %id.id, user = caller.name, index, name = header.name, %digest, "image imported");
         self.shown(index, &reply, view::image).await
+    }
+
+    /// Refuses an import before its upload, if no state would take it or the cloud's feature level does not.
+    fn must_take(&self, import: &Command) -> Result<(), ApiError> {
+        import.check()?;
+        match (import.level(), self.core.replica.read(|state| state.quorum().level)) {
+            (needs, at) if needs > at => Err(crate::core::propose_error(raft::ProposeError::Level { needs, at })),
+            _ => Ok(()),
+        }
     }
 
     /// Passes the parts on until the upload is aborted, or continued by another request.
@@ -89,7 +102,9 @@ impl Service {
     ) -> Result<proto::UploadOffset, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
-            let tenant = resolve::tenant(state, &caller, &body.tenant)?.id;
+            // The upload will create the cloud's first tenant, which has no earlier one.
+            let is_first = body.tenant.is_empty() && state.tenants().is_empty();
+            let tenant = if is_first { TenantId::default() } else { resolve::tenant(state, &caller, &body.tenant)?.id };
             let key = Upload::key_of(tenant, &body.name, digest_of(&body.digest)?, body.size_bytes);
             Ok::<_, ApiError>((key, receivers(state, tenant, key)))
         };
@@ -124,7 +139,7 @@ impl Service {
             let image = resolve::usable_image(state, caller, &body.tenant, &body.name)?;
             if let Some(full) = state.chain(image).skip(1).last() {
                 let said = "is an increment: its file alone is no disk, for it stands on earlier ones down to";
-                let next = "'backup create --full' makes one that stands alone";
+                let next = "'backup export' makes one file of them";
                 return Err(ApiError::new("precondition", format!("{} {said} {}; {next}", image.name, full.name)));
             }
             // A stale state may call a host lost that is back, as when the quorum has no majority to note that.
@@ -170,6 +185,7 @@ fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Ima
     if tenant.is_some_and(|tenant| tenant != image.tenant) {
         shown.name = format!("{}/{}", shown.tenant, shown.name);
         shown.shared_with.clear();
+        shown.origin = None;
         shown.backup_of_name.clear();
         shown.backup_of_volume_name.clear();
     }
@@ -195,33 +211,34 @@ async fn header_in(
 }
 
 fn import(
-    state: &State,
-    caller: &Caller,
+    tenant: TenantId,
     header: &proto::ImportImageHeader,
     digest: Digest,
     holders: &[NodeId],
 ) -> Result<Command, ApiError> {
     Ok(Command::Image(ImageCommand::Import {
-        tenant: resolve::tenant(state, caller, &header.tenant)?.id,
+        tenant,
         name: header.name.clone(),
         format: format_of(&header.format)?,
         size_bytes: header.size_bytes,
         virtual_bytes: header.virtual_bytes,
         digest,
         replicas: holders.to_vec(),
-        needs: needs_of(header)?,
+        needs: needs_of(&header.needs.clone().unwrap_or_default())?,
         parts: Default::default(),
     }))
 }
 
-fn needs_of(header: &proto::ImportImageHeader) -> Result<ImageNeeds, ApiError> {
-    let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login } =
-        header.needs.clone().unwrap_or_default();
-    let firmware = if firmware.is_empty() { Firmware::Bios } else { firmware.parse().map_err(ApiError::invalid)? };
+pub(super) fn needs_of(given: &proto::ImageNeeds) -> Result<ImageNeeds, ApiError> {
+    let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login, hardware, boots } = given.clone();
+    let (firmware, hardware) = (word(&firmware)?.unwrap_or_default(), word(&hardware)?.unwrap_or_default());
     if warm && firmware != Firmware::Bios {
         return Err(ApiError::invalid(format!("firmware is {firmware}, but must be bios for a warm image")));
     }
-    let needs = ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login };
+    let boots: Vec<Firmware> =
+        boots.iter().map(|it| it.parse().map_err(ApiError::invalid)).collect::<Result<_, _>>()?;
+    let boots = Boots { bios: boots.contains(&Firmware::Bios), uefi: boots.contains(&Firmware::Uefi) };
+    let needs = ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login, hardware, boots };
     needs.check()?;
     Ok(needs)
 }
@@ -235,7 +252,8 @@ fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
     match name {
         "qcow2" => Ok(ImageFormat::Qcow2),
         "raw" => Ok(ImageFormat::Raw),
-        other => Err(ApiError::invalid(format!("format is '{other}', but must be qcow2 or raw"))),
+        "iso" => Ok(ImageFormat::Iso),
+        other => Err(ApiError::invalid(format!("format is '{other}', but must be qcow2, raw or iso"))),
     }
 }
 
@@ -246,6 +264,18 @@ pub(super) fn share(state: &State, caller: &Caller, body: &proto::ShareImageRequ
         |name: &String| state.tenant_named(name).map(|it| it.id).ok_or_else(|| resolve::missing(Noun::Tenant, name));
     let ids = |names: &[String]| names.iter().map(id).collect::<Result<Vec<_>, _>>();
     Ok(Command::Image(ImageCommand::Share { image, add: ids(&body.add)?, remove: ids(&body.remove)?, all: body.all }))
+}
+
+pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetImageRequest) -> Result<Command, ApiError> {
+    let image = resolve::own_image(state, caller, &body.tenant, &body.name)?.id;
+    let change = NeedsChange {
+        memory_bytes: body.memory_bytes,
+        disk_bytes: body.disk_bytes,
+        firmware: word(body.firmware())?,
+        hardware: word(body.hardware())?,
+        login: body.login.clone(),
+    };
+    Ok(Command::Image(ImageCommand::Set { image, change }))
 }
 
 pub(super) fn abort_upload(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {

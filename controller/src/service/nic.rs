@@ -6,16 +6,6 @@ use model::{Command, Network, NewNic, Rates, State, Vm, VmCommand};
 use super::resolve;
 use crate::core::caller::Caller;
 
-pub(super) fn of_new_vm(
-    state: &State,
-    caller: &Caller,
-    body: &proto::CreateVmRequest,
-) -> Result<Vec<NewNic>, ApiError> {
-    let first = (!body.network.is_empty() || body.nics.is_empty())
-        .then(|| proto::NewNic { network: body.network.clone(), ..Default::default() });
-    first.iter().chain(&body.nics).map(|nic| new_nic(state, caller, &body.tenant, nic)).collect()
-}
-
 pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRatesRequest) -> Result<Command, ApiError> {
     let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let network = match vm.nics.first().filter(|_| body.network.is_empty()) {
@@ -42,7 +32,7 @@ pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmNicRe
     Ok(Command::Vm(VmCommand::RemoveNic { vm, network }))
 }
 
-fn new_nic(state: &State, caller: &Caller, tenant: &str, nic: &proto::NewNic) -> Result<NewNic, ApiError> {
+pub(super) fn new_nic(state: &State, caller: &Caller, tenant: &str, nic: &proto::NewNic) -> Result<NewNic, ApiError> {
     let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
     Ok(NewNic {
         network: resolve::owned::<Network>(state, caller, tenant, &nic.network)?.id,

@@ -178,7 +178,6 @@ impl Field {
     pub fn when_left_out(&self) -> String {
         match &self.rule {
             Some(Rule::Required) => "refused".into(),
-            Some(Rule::RequiredUnless("template")) => "refused".into(),
             Some(Rule::RequiredUnless(others)) => format!("refused, unless there is {}", others.replace(' ', " or ")),
             Some(Rule::Kept) => "stays".into(),
             Some(Rule::KeptOr(value)) => format!("stays; at first {value}"),

@@ -1,12 +1,69 @@
-//! Resolves names that users type. An id in its printed form works too.
+//! Resolves names that users type. An id in its printed form works too. A wrong name is answered with those that the caller may use.
 
 use api::error::ApiError;
-use model::{Image, Node, Noun, Owned, Rejection, State, StoragePool, Tenant, TenantId, VolumeSnapshot};
+use model::{Flavor, Image, Node, Noun, Owned, Rejection, State, StoragePool, Tenant, TenantId, Vm, VolumeSnapshot};
 
+use super::view;
 use crate::core::caller::Caller;
+
+/// Limits the names in a refusal to what fits on two lines.
+const MOST_NAMED: usize = 8;
+/// Limits the names that are compared with a wrong one, because the state is locked meanwhile.
+const MOST_COMPARED: usize = 1000;
 
 pub(crate) fn missing(noun: Noun, name: &str) -> ApiError {
     Rejection::NotFound { noun, name: name.into() }.into()
+}
+
+/// Works like `missing`, and lists the valid names.
+pub(crate) fn unknown(noun: Noun, name: &str, valid: impl Iterator<Item = String>) -> ApiError {
+    let (missing, valid) = (missing(noun, name), choices(name, valid));
+    match valid.is_empty() {
+        true => missing,
+        false => ApiError { message: ApiError::invalid(format!("{missing} (there are: {valid})")).message, ..missing },
+    }
+}
+
+/// Lists names for a refusal. Of many it has those that are most like `typed`.
+pub(crate) fn choices(typed: &str, valid: impl Iterator<Item = String>) -> String {
+    let mut names: Vec<String> = valid.take(MOST_COMPARED).collect();
+    if names.len() <= MOST_NAMED {
+        names.sort();
+        return names.join(", ");
+    }
+    format!("{} and more", closest(typed, names)[..MOST_NAMED].join(", "))
+}
+
+/// Sorts names by their likeness to `typed`.
+pub(crate) fn closest(typed: &str, mut names: Vec<String>) -> Vec<String> {
+    let typed = format!("{typed:.64}").to_lowercase();
+    names.sort_by_cached_key(|name| {
+        std::cmp::Reverse((strsim::jaro_winkler(&typed, &name.to_lowercase()) * 1e6) as u32)
+    });
+    names
+}
+
+/// Adds the valid names to a refusal of the model that is about a flavor or a setting, which all callers may list.
+pub(crate) fn with_choices(state: &State, error: ApiError) -> ApiError {
+    match error.subject.as_deref().filter(|_| error.message.ends_with("does not exist")) {
+        Some(subject) if subject.word == Noun::Flavor.word() => flavor(state, &subject.value).err().unwrap_or(error),
+        Some(subject) if subject.word == Noun::Setting.word() => {
+            let texts = super::hardware::settings(state).into_iter().map(|setting| setting.name);
+            unknown(
+                Noun::Setting,
+                &subject.value,
+                model::setting::SETTINGS.iter().map(|it| it.name.into()).chain(texts),
+            )
+        }
+        _ => error,
+    }
+}
+
+pub(crate) fn flavor<'a>(state: &'a State, name: &str) -> Result<&'a Flavor, ApiError> {
+    state
+        .flavors()
+        .get(name)
+        .ok_or_else(|| unknown(Noun::Flavor, name, state.flavors().values().map(|it| it.name.clone())))
 }
 
 /// Resolves a tenant's name. A tenant's user may leave it empty. An operator may do so only if there is exactly one tenant.
@@ -16,6 +73,7 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
         Ok(id) => state.tenants().get(&id),
         Err(()) => state.tenant_named(name),
     };
+    let all_names = || state.tenants().values().map(|tenant| tenant.name.clone());
     match (caller.role.tenant(), name) {
         (Some(own), "") => state.tenants().get(&own).ok_or_else(|| missing(Noun::Tenant, &own.to_string())),
         (Some(own), _) => named().filter(|tenant| tenant.id == own).ok_or_else(|| missing(Noun::Tenant, name)),
@@ -25,14 +83,19 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
             let mut all = state.tenants().values().filter(|tenant| !(has_others && is_ours(tenant)));
             match (all.next(), all.next()) {
                 (Some(only), None) => Ok(only),
-                (None, _) => Err(ApiError::invalid("there is no tenant yet: make one with 'trefoil tenant create'")),
+                (None, _) => Err(ApiError::invalid(
+                    "there is no tenant yet: make one with 'trefoil tenant create', or begin with 'trefoil image import debian-13'",
+                )),
                 _ => {
                     let count = state.tenants().len();
-                    Err(ApiError::invalid(format!("there are {count} tenants: say which one is meant, with --tenant")))
+                    let names = choices("", all_names());
+                    Err(ApiError::invalid(format!(
+                        "there are {count} tenants: say which one is meant, with --tenant ({names})"
+                    )))
                 }
             }
         }
-        (None, _) => named().ok_or_else(|| missing(Noun::Tenant, name)),
+        (None, _) => named().ok_or_else(|| unknown(Noun::Tenant, name, all_names())),
     }
 }
 
@@ -59,37 +122,106 @@ pub(crate) fn owned<'a, T: Owned>(
             let fits = |row: &&T| caller.role.sees(row.tenant()) && meant.is_none_or(|meant| meant.id == row.tenant());
             T::table(state).get(&id).filter(fits)
         }
-        Err(()) => state.named(tenant(state, caller, tenant_name)?.id, name),
+        Err(()) => {
+            let tenant = tenant(state, caller, tenant_name)?.id;
+            let valid = || state.owned::<T>(tenant).filter(|row| row.is_there()).map(Owned::name);
+            return state
+                .named(tenant, name)
+                .filter(|row: &&T| row.is_there())
+                .ok_or_else(|| unknown(T::NOUN, name, valid()));
+        }
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
 }
 
-/// Finds an image to read or to boot: the tenant's own, or a shared one by its id or as `OWNER/NAME`. A bare name never means
-/// another tenant's image.
+/// Finds an image to read or to boot: the tenant's own, or a shared one by its id, as `OWNER/NAME` or by its bare name.
+///
+/// A bare name means the tenant's own image, else a public one, else a shared one. So no tenant can take over a name by sharing.
 pub(crate) fn usable_image<'a>(
     state: &'a State,
     caller: &Caller,
     tenant_name: &str,
     name: &str,
 ) -> Result<&'a Image, ApiError> {
-    let row = match (name.parse::<model::ImageId>(), name.split_once('/')) {
-        (Ok(id), _) => state.images().get(&id),
-        (_, Some((owner, name))) => state.tenant_named(owner).and_then(|owner| state.named(owner.id, name)),
-        _ => return own_image(state, caller, tenant_name, name),
+    let may_use = |image: &&Image| image.is_listed() && caller.role.tenant().is_none_or(|own| image.is_usable_by(own));
+    if let Ok(id) = name.parse::<model::ImageId>() {
+        return state.images().get(&id).filter(may_use).ok_or_else(|| missing(Noun::Image, name));
+    }
+    let of_owner = name.split_once('/').and_then(|(owner, name)| state.named(state.tenant_named(owner)?.id, name));
+    if let Some(image) = of_owner.filter(may_use) {
+        return Ok(image);
+    }
+    let refusal = match own_image(state, caller, tenant_name, name) {
+        Err(refusal) if refusal.code == "not-found" => refusal,
+        Err(_) if name.contains('/') && tenant(state, caller, tenant_name).is_err() => missing(Noun::Image, name),
+        found => return found,
     };
-    row.filter(|image| image.is_listed() && caller.role.tenant().is_none_or(|own| image.is_usable_by(own)))
-        .ok_or_else(|| missing(Noun::Image, name))
+    let Ok(tenant) = tenant(state, caller, tenant_name).map(|tenant| tenant.id) else { return Err(refusal) };
+    let (public, shared): (Vec<&Image>, _) =
+        state.images_for(tenant).filter(|it| it.name == name).partition(|it| it.sharing.all);
+    match if public.is_empty() { &shared[..] } else { &public[..] } {
+        [] => Err(refusal),
+        [only] => Ok(only),
+        several => Err(ambiguous(name, several.iter().map(|image| view::image_name(state, image.id, tenant)))),
+    }
 }
 
-/// Finds one of the tenant's own images. One that only stores a volume's snapshot is not found.
+/// Finds one of the tenant's own images. A snapshot may be named `MACHINE/NAME`, and must be when two machines have one of its name.
 pub(crate) fn own_image<'a>(
     state: &'a State,
     caller: &Caller,
-    tenant: &str,
+    tenant_name: &str,
     name: &str,
 ) -> Result<&'a Image, ApiError> {
-    let image: &Image = owned(state, caller, tenant, name)?;
-    Some(image).filter(|image| image.is_listed()).ok_or_else(|| missing(Noun::Image, name))
+    if name.is_empty() || name.parse::<model::ImageId>().is_ok() {
+        let image: &Image = owned(state, caller, tenant_name, name)?;
+        return Some(image).filter(|image| image.is_listed()).ok_or_else(|| missing(Noun::Image, name));
+    }
+    let tenant = tenant(state, caller, tenant_name)?.id;
+    let found = match name.split_once('/') {
+        Some((vm, name)) => state.named::<Vm>(tenant, vm).and_then(|vm| state.snapshot_named(vm.id, name)),
+        None => state.named::<Image>(tenant, name),
+    };
+    if let Some(image) = found.filter(|image| image.is_listed()) {
+        return Ok(image);
+    }
+    let with_machine =
+        |image: &Image| match image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| vm.is_there()) {
+            Some(vm) => format!("{}/{}", vm.name, image.name),
+            None => image.id.to_string(),
+        };
+    let alike: Vec<String> =
+        state.images_named(tenant, name).filter(|image| image.is_listed()).map(with_machine).collect();
+    if alike.len() > 1 {
+        return Err(ambiguous(name, alike.into_iter()));
+    }
+    let shared = state.images_for(tenant).filter(|image| image.tenant != tenant);
+    // Backups are many, so they are offered only for a name that looks like one of theirs.
+    let is_offered = |image: &&Image| {
+        image.is_listed() && (image.backup.is_some() && !image.is_snapshot()) == name.starts_with("backup")
+    };
+    let valid = state.owned::<Image>(tenant).take(MOST_COMPARED).chain(shared).filter(is_offered);
+    Err(unknown(Noun::Image, name, valid.map(|image| view::image_name(state, image.id, tenant))))
+}
+
+/// Finds one of the tenant's own images, or the newest backup of the machine of this name. A backup's name comes first, then a
+/// machine's.
+pub(crate) fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
+    let image = own_image(state, caller, tenant, name);
+    // A deleted machine's backups stay, and its id still finds them.
+    let vm = name.parse().ok().or_else(|| Some(owned::<Vm>(state, caller, tenant, name).ok()?.id));
+    let vm = vm.filter(|_| !image.as_ref().is_ok_and(|it| it.backup.is_some()));
+    let is_own =
+        |image: &&Image| !image.is_snapshot() && own_image(state, caller, tenant, &image.id.to_string()).is_ok();
+    match (vm.map(|vm| state.backups_of(vm).rev().find(is_own)), image) {
+        (Some(Some(newest)), _) => Ok(newest),
+        (Some(None), Err(_)) => Err(ApiError::not_found(format!("{name} has no backup")).about("name")),
+        (_, image) => image,
+    }
+}
+
+fn ambiguous(name: &str, meant: impl Iterator<Item = String>) -> ApiError {
+    ApiError::invalid(format!("image is '{name}', which several have: name one of {}", choices(name, meant)))
 }
 
 /// Finds a snapshot of a volume. One that only serves a clone is not found.
@@ -108,7 +240,7 @@ pub(crate) fn pool(state: &State, name: &str) -> Result<StoragePool, ApiError> {
     if name.is_empty() {
         return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", Noun::StoragePool)));
     }
-    state.pool_named(name).ok_or_else(|| missing(Noun::StoragePool, name))
+    state.pool_named(name).ok_or_else(|| unknown(Noun::StoragePool, name, state.all_pools().map(|pool| pool.name)))
 }
 
 /// Resolves a field that may be left empty.
@@ -116,10 +248,15 @@ pub(crate) fn given<T>(name: &str, find: impl FnOnce(&str) -> Result<T, ApiError
     (!name.is_empty()).then(|| find(name)).transpose()
 }
 
+/// Works like `node`, for a call that tenants make too. They are not told the nodes' names.
+pub(crate) fn node_for<'a>(state: &'a State, caller: &Caller, name: &str) -> Result<&'a Node, ApiError> {
+    node(state, name).map_err(|error| if caller.sees_all() { error } else { missing(Noun::Node, name) })
+}
+
 pub(crate) fn node<'a>(state: &'a State, name: &str) -> Result<&'a Node, ApiError> {
     let row = match name.parse() {
         Ok(id) => state.nodes().get(&id),
         Err(()) => state.node_named(name),
     };
-    row.ok_or_else(|| missing(Noun::Node, name))
+    row.ok_or_else(|| unknown(Noun::Node, name, state.nodes().values().map(|node| node.name.clone())))
 }

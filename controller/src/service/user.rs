@@ -61,7 +61,7 @@ impl Service {
     }
 
     /// Runs a command that makes a token, and returns the token. A retry returns the same one.
-    async fn issue<B: Message>(
+    pub(super) async fn issue<B: Message>(
         &self,
         method: &str,
         call: &Call<B>,

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use api::proto;
 use model::{
-    Capacity, Flavor, FloatingIp, HypervisorKind, Image, ImageFormat, Migration, MigrationStage, Network, NodeId,
-    Outside, Placement, Quota, Rehearsal, Rehearsed, SecurityGroup, Sender, State, Telemetry, Tenant, Traffic, Vm,
+    Capacity, Firmware, Flavor, FloatingIp, HypervisorKind, Image, ImageFormat, Network, NodeId, Outside, Quota,
+    Rehearsal, Rehearsed, SecurityGroup, Sender, State, Telemetry, Tenant, Traffic, Vm,
     health::{self, Health},
     placement::Failed,
     plan::Verdict,
@@ -15,130 +15,22 @@ use model::{
 pub(crate) use balancer::balancer;
 pub(crate) use node::{node, node_with_offer};
 pub(crate) use pool::{pool, pool_access, usable_nodes};
+pub(crate) use vm::{schedule, vm, vm_progress, vm_with_access};
 pub(crate) use volume::{volume, volume_left, volume_snapshot};
 
 mod balancer;
 mod node;
 mod pool;
+mod vm;
 mod volume;
 
 pub(crate) fn health(health: Health) -> Option<proto::Health> {
     Some(proto::Health { state: health.grade.word().into(), reason: health.reason, remedy: health.remedy })
 }
 
-pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
-    let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
-    // The last figures of a lost host say nothing about the present.
-    let heard = vm.placement.filter(|_| health::lost_host(state, vm).is_none()).and_then(|placement| {
-        let status = telemetry.nodes.get(&placement.node)?.vms.get(&vm.id)?;
-        (status.epoch == placement.epoch).then_some(status)
-    });
-    let nic = |nic: &model::Nic| {
-        let (network, rates) = (state.networks().get(&nic.network), state.rates_of(nic));
-        proto::Nic {
-            network: network.map_or_else(|| nic.network.to_string(), |network| network.name.clone()),
-            mac: nic.mac.to_string(),
-            ip: if state.knows_addresses(nic.network) { nic.ip.to_string() } else { String::new() },
-            ip6: network.and_then(|network| Some(network.range6?.address(nic.ip).to_string())).unwrap_or_default(),
-            rate_in_mbit: rates.in_mbit,
-            rate_out_mbit: rates.out_mbit,
-        }
-    };
-    let disk_limit = state.disk_limit_of(vm);
-    let progress = heard.and_then(|heard| heard.progress.as_ref()).filter(|_| vm.in_transition());
-    let progress = progress.map(|p| proto::Progress { step: p.step.clone(), percent: p.percent.into() });
-    let root = state.root_volume(vm.id);
-    let unmade_root = root.filter(|root| root.stage == model::Stage::Creating);
-    let storage_pool = state.root_pool(vm);
-    let moves_to = state.moves_disk(vm).then(|| vm.backups.moves_to.unwrap_or(storage_pool));
-    proto::Vm {
-        id: vm.id.to_string(),
-        tenant: tenant_name(state, vm.tenant),
-        name: vm.name.clone(),
-        status: vm.status().to_string(),
-        reason: health::reason_of(state, vm),
-        health: health(health::of_vm(state, vm)),
-        flavor: vm.flavor.clone(),
-        #[allow(deprecated)]
-        template: vm.flavor.clone(),
-        image: image_name(state, vm.image, vm.tenant),
-        node: node.map(|node| node.name.clone()).unwrap_or_default(),
-        floating_ip: state.floating_ip_of(vm.id).map(|row| row.ip.to_string()).unwrap_or_default(),
-        epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
-        vcpus: vm.size.vcpus,
-        memory_bytes: vm.size.memory_bytes,
-        disk_bytes: state.root_bytes(vm),
-        storage_pool: state.pool_name(storage_pool),
-        volumes: state.volumes_of(vm.id).map(|row| volume::of_vm(state, row)).collect(),
-        loses_nothing: state.loses_nothing(vm),
-        moves_disk_to: moves_to.map(|pool| state.pool_name(pool)).unwrap_or_default(),
-        data_disks: vm.disks.iter().map(Into::into).collect(),
-        nics: vm.nics.iter().map(nic).collect(),
-        progress: unmade_root.and_then(|root| volume::progress(state, telemetry, root.id)).or(progress),
-        created_at_millis: vm.created_at.0,
-        changed_at_millis: vm.changed_at.0,
-        recovery: vm.recovery.to_string(),
-        disposable: vm.disposable,
-        backups: Some(backups(state, vm)),
-        priority: vm.priority.into(),
-        loss: vm.loss.map(|loss| proto::Loss {
-            node: loss.node.map(|id| node_name(state, id)).unwrap_or_default(),
-            at_millis: loss.at.0,
-            data_from_millis: loss.data_from.unwrap_or_default().0,
-            root_kept: root.is_some_and(|root| root.created_at < loss.at),
-        }),
-        attempts: vm.attempts.into(),
-        retry_at_millis: vm.retry_at.unwrap_or_default().0,
-        hypervisor: node.map(|node| hypervisor(node.hypervisor).to_owned()).unwrap_or_default(),
-        usage: heard.map(|heard| proto::VmUsage {
-            cpu_time_millis: heard.cpu_time_millis,
-            memory_used_bytes: heard.memory_used_bytes,
-            disk_used_bytes: heard.disk_used_bytes,
-            rx_bytes: heard.rx_bytes,
-            tx_bytes: heard.tx_bytes,
-        }),
-        read_at: None,
-        login: None,
-        warnings: Vec::new(),
-        login_name: state.needs_of(vm).login,
-        protected: vm.protected,
-        made_by: state.maker_of(vm.id).map(|row| row.name.clone()).unwrap_or_default(),
-        set_aside: crate::service::quarantine::former_disks(state, vm),
-        anti_affinity_group: vm.anti_affinity_group.clone(),
-        affinity_group: vm.affinity_group.clone(),
-        node_label: vm.node_label.clone(),
-        migration: vm.migration.map(|migration| self::migration(state, migration)),
-        move_failure: vm.move_failure.as_ref().map(|failure| failure.reason.clone()).unwrap_or_default(),
-        security_groups: state.groups_of(vm).map(|group| group.name.clone()).collect(),
-        move_failures: vm.move_failure.as_ref().map_or(0, |failure| failure.count),
-        cpu_model: vm.hardware.cpu_model.clone(),
-        machine_type: vm.hardware.machine_type.clone(),
-        io_thread: vm.hardware.io_thread,
-        nic_queues: vm.hardware.queues.max(1),
-        disk_iops: disk_limit.operations,
-        disk_bandwidth_bytes: disk_limit.bytes,
-    }
-}
-
 /// Returns the node's name, or its id when it was removed.
-fn node_name(state: &State, id: NodeId) -> String {
+pub(crate) fn node_name(state: &State, id: NodeId) -> String {
     state.nodes().get(&id).map_or_else(|| id.to_string(), |node| node.name.clone())
-}
-
-fn migration(state: &State, migration: Migration) -> proto::Migration {
-    let Placement { node, epoch } = migration.other;
-    proto::Migration {
-        stage: match migration.stage {
-            MigrationStage::Moving => "moving",
-            MigrationStage::GivenUp => "given-up",
-            MigrationStage::HandedOver => "handed-over",
-        }
-        .into(),
-        node: node_name(state, node),
-        epoch,
-        left: migration.left,
-        arrived: migration.arrived,
-    }
 }
 
 pub(crate) fn left(state: &State, telemetry: &Telemetry, left: &Left) -> proto::Left {
@@ -252,10 +144,11 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
 }
 
 /// Returns the name by which a tenant can ask for an image: `OWNER/NAME` for one that is shared with it.
-fn image_name(state: &State, id: model::ImageId, tenant: model::TenantId) -> String {
+pub(crate) fn image_name(state: &State, id: model::ImageId, tenant: model::TenantId) -> String {
     match state.images().get(&id) {
         Some(image) if image.tenant == tenant => image.name.clone(),
         Some(image) => format!("{}/{}", tenant_name(state, image.tenant), image.name),
+        None if id == model::ImageId::NONE => String::new(),
         None => id.to_string(),
     }
 }
@@ -307,9 +200,22 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         needs: Some(proto::ImageNeeds {
             memory_bytes: image.needs.memory_bytes,
             disk_bytes: image.needs.disk_bytes,
-            firmware: image.needs.firmware.to_string(),
+            firmware: image.needs.firmware().to_string(),
             warm: image.needs.warm,
             login: image.needs.login.clone(),
+            hardware: image.needs.hardware.to_string(),
+            boots: [Firmware::Bios, Firmware::Uefi]
+                .iter()
+                .filter(|it| image.needs.boots.by(**it))
+                .map(Firmware::to_string)
+                .collect(),
+        }),
+        origin: state.spec_for(image).map(|spec| proto::BackupOrigin {
+            flavor: spec.flavor,
+            vcpus: spec.size.vcpus,
+            memory_bytes: spec.size.memory_bytes,
+            networks: spec.nics.into_iter().map(|nic| nic.network).collect(),
+            security_groups: spec.groups,
         }),
     }
 }
@@ -330,28 +236,6 @@ fn rehearsed(rehearsed: &Rehearsed) -> proto::Rehearsed {
         at_millis: rehearsed.at.0,
         took_millis: rehearsed.took_millis,
         reason: rehearsed.reason.clone(),
-    }
-}
-
-fn backups(state: &State, vm: &Vm) -> proto::VmBackups {
-    let safe = state.safe_backup(vm);
-    let tried = state.backups_of(vm.id).filter_map(|image| Some((image.rehearsed.as_ref()?, image)));
-    let tried = tried.max_by_key(|(rehearsed, _)| rehearsed.at);
-    let name = |id: model::ImageId| state.images().get(&id).map_or_else(|| id.to_string(), |image| image.name.clone());
-    proto::VmBackups {
-        every_millis: vm.backups.every_millis,
-        keep: vm.backups.keep,
-        full_every: vm.backups.full_every,
-        newest_image: state.backups_of(vm.id).next_back().map(|image| image.id.to_string()).unwrap_or_default(),
-        asked: vm.backups.asked,
-        answered: vm.backups.answered,
-        reason: vm.backups.reason.clone(),
-        due_at_millis: vm.backups.due_at.unwrap_or_default().0,
-        safe_at_millis: safe.and_then(|image| image.backup).map_or(0, |of| of.taken_at.0),
-        safe_image: safe.map(|image| image.name.clone()).unwrap_or_default(),
-        restored_from: vm.restored_from.map(name).unwrap_or_default(),
-        rehearsed_image: tried.map(|(_, image)| image.name.clone()).unwrap_or_default(),
-        rehearsed: tried.map(|(last, _)| rehearsed(last)),
     }
 }
 
@@ -413,5 +297,6 @@ pub(crate) fn format(format: ImageFormat) -> &'static str {
     match format {
         ImageFormat::Qcow2 => "qcow2",
         ImageFormat::Raw => "raw",
+        ImageFormat::Iso => "iso",
     }
 }

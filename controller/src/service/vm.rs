@@ -5,17 +5,11 @@ use std::ops::Bound;
 use api::{error::ApiError, proto, seed};
 use futures::{StreamExt, future, stream};
 use model::{
-    Command, DiskSource, Recovery, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Command, DiskSource, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
     plan::moves::{self, MigrationMode},
 };
 
-use super::{
-    Flow, Service,
-    call::Call,
-    nic, page,
-    password::{Password, ROOT},
-    resolve, security, view, volume,
-};
+use super::{Flow, Service, call::Call, page, resolve, view};
 use crate::core::{Core, Freshness, caller::Caller, transfer};
 
 /// Rows in one message of a streamed list. Building them locks the state and the telemetry for less than a millisecond.
@@ -24,59 +18,10 @@ const STREAMED_ROWS: usize = 256;
 const MOST_LOG_BYTES: u32 = 1 << 20;
 
 impl Service {
-    pub(super) async fn vm_create(&self, call: Call<proto::CreateVmRequest>) -> Result<proto::Vm, ApiError> {
-        let password = call.body.password.then(|| Password::of(&call)).transpose()?;
-        let hash = password.as_ref().map_or("", |password| &password.hash);
-        let (_, index, reply) =
-            self.change("CreateVm", &call, |state, caller, body| create(state, caller, body, hash, None)).await?;
-        let (login, warnings) = (password.map(|password| password.login(ROOT)), warnings_of(&call.body.user_data));
-        Ok(proto::Vm { login, warnings, ..self.vm_shown(index, reply).await? })
-    }
-
-    pub(super) async fn vms_create(
-        &self,
-        call: Call<proto::CreateVmsRequest>,
-    ) -> Result<proto::ListVmsReply, ApiError> {
-        let (mut vm, count) = (call.body.vm.clone().unwrap_or_default(), call.body.count);
-        if !call.body.tenant.is_empty() {
-            vm.tenant.clone_from(&call.body.tenant);
-        }
-        if vm.password {
-            return Err(ApiError::invalid(
-                "password is true, but must be false for several machines: set one for each",
-            ));
-        }
-        let (_, index, reply) =
-            self.change("CreateVms", &call, |state, caller, _| create(state, caller, &vm, "", Some(count))).await?;
-        let Reply::Vm(first) = reply else { return Err(ApiError::internal(format!("CreateVms replied {reply}"))) };
-        self.core.applied(index).await?;
-        let mut vms: Vec<proto::Vm> = self.core.replica.read(|state| {
-            let rows = state.vms().range(first..VmId(first.0 + u64::from(count))).filter(|(_, vm)| !vm.ghost);
-            rows.map(|(_, vm)| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm))).collect()
-        });
-        let warnings = warnings_of(&vm.user_data);
-        vms.iter_mut().for_each(|vm| vm.warnings.clone_from(&warnings));
-        Ok(proto::ListVmsReply { vms, ..Default::default() })
-    }
-
     pub(super) async fn vm_set_seed(&self, call: Call<proto::SetVmCloudInitRequest>) -> Result<proto::Vm, ApiError> {
         let (_, index, reply) = self.change("SetVmCloudInit", &call, set_seed).await?;
         let warnings = call.body.user_data.as_deref().map(warnings_of).unwrap_or_default();
         Ok(proto::Vm { warnings, ..self.vm_shown(index, reply).await? })
-    }
-
-    pub(super) async fn vm_set_backup(&self, call: Call<proto::SetVmBackupRequest>) -> Result<proto::Vm, ApiError> {
-        let make = |state: &State, caller: &Caller, body: &proto::SetVmBackupRequest| {
-            let (vm, omitted) = (resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?, &call.omitted);
-            Ok(Command::Vm(VmCommand::SetBackup {
-                vm: vm.id,
-                every_millis: omitted.given("every_millis", body.every_millis).unwrap_or(vm.backups.every_millis),
-                keep: omitted.given("keep", body.keep).unwrap_or(vm.backups.keep),
-                full_every: omitted.given("full_every", body.full_every).unwrap_or(vm.backups.full_every),
-            }))
-        };
-        let (_, index, reply) = self.change("SetVmBackup", &call, make).await?;
-        self.vm_shown(index, reply).await
     }
 
     pub(super) async fn vm_migrate(&self, call: Call<proto::MigrateVmRequest>) -> Result<proto::Vm, ApiError> {
@@ -106,16 +51,18 @@ impl Service {
         self.vm_shown(index, reply).await
     }
 
-    async fn vm_shown(&self, index: u64, reply: Reply) -> Result<proto::Vm, ApiError> {
-        self.shown(index, &reply, |state, vm| self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm)))
-            .await
+    pub(super) async fn vm_shown(&self, index: u64, reply: Reply) -> Result<proto::Vm, ApiError> {
+        self.shown(index, &reply, |state, vm| {
+            self.core.with_telemetry(|telemetry| view::vm_with_access(state, telemetry, vm))
+        })
+        .await
     }
 
     pub(super) async fn vm_get(&self, call: Call<proto::GetVmRequest>) -> Result<proto::Vm, ApiError> {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
             let vm = resolve::owned::<Vm>(state, &caller, &body.tenant, &body.vm)?;
-            Ok((self.core.with_telemetry(|telemetry| view::vm(state, telemetry, vm)), vm.user_data.clone()))
+            Ok((self.core.with_telemetry(|telemetry| view::vm_with_access(state, telemetry, vm)), vm.user_data.clone()))
         };
         let (vm, read_at) = self.core.read(body.stale.into(), look).await?;
         vm.map(|(vm, user_data)| proto::Vm { read_at: Some(read_at), warnings: seed::warnings(&user_data), ..vm })
@@ -185,50 +132,8 @@ impl Service {
 }
 
 /// Returns the warnings about a request's user data, as it was stored.
-fn warnings_of(given: &str) -> Vec<String> {
+pub(super) fn warnings_of(given: &str) -> Vec<String> {
     seed::user_data(given).map(|stored| seed::warnings(&stored)).unwrap_or_default()
-}
-
-fn create(
-    state: &State,
-    caller: &Caller,
-    body: &proto::CreateVmRequest,
-    password_hash: &str,
-    count: Option<u32>,
-) -> Result<Command, ApiError> {
-    let (ssh_keys, user_data) = (seed::keys(&body.ssh_keys)?, seed::user_data(&body.user_data)?);
-    let tenant = resolve::tenant(state, caller, &body.tenant)?;
-    let groups = security::groups(state, caller, &body.tenant, &body.security_groups)?;
-    let image = resolve::usable_image(state, caller, &body.tenant, &body.image)?.id;
-    let extras = Box::new(model::VmExtras {
-        disks: body.data_disks.iter().map(Into::into).collect(),
-        affinity_group: body.affinity_group.clone(),
-        node_label: body.node_label.clone(),
-        hardware: model::HardwareChoice { cpu_model: body.cpu_model.clone(), machine_type: body.machine_type.clone() },
-        disk_limit: model::DiskLimit { operations: body.disk_iops, bytes: body.disk_bandwidth_bytes },
-        storage: volume::of_new_vm(state, caller, body)?,
-    });
-    Ok(Command::Vm(VmCommand::Create {
-        groups,
-        tenant: tenant.id,
-        name: body.name.clone(),
-        image,
-        flavor: api::former::flavor(body)?.into(),
-        nics: nic::of_new_vm(state, caller, body)?,
-        ssh_keys,
-        user_data,
-        password_hash: password_hash.into(),
-        anti_affinity_group: body.anti_affinity_group.clone(),
-        count,
-        recovery: match body.recovery.as_str() {
-            "" if body.disposable => Recovery::Available,
-            "" => state.default_recovery(image, &extras),
-            text => text.parse().map_err(ApiError::invalid)?,
-        },
-        extras,
-        disposable: body.disposable,
-        priority: priority(body.priority)?,
-    }))
 }
 
 pub(super) fn set_recovery(
@@ -280,7 +185,7 @@ async fn page_of_vms(
     }
     let now = crate::core::history::current().map_or_else(|| core.replica.now(), |past| past.state.now());
     let look = |state: &State| {
-        let node = if asked.node.is_empty() { None } else { Some(resolve::node(state, &asked.node)?.id) };
+        let node = if asked.node.is_empty() { None } else { Some(resolve::node_for(state, caller, &asked.node)?.id) };
         let all_tenants = caller.sees_all() && asked.tenant.is_empty();
         let tenant = if all_tenants { None } else { Some(resolve::tenant(state, caller, &asked.tenant)?.id) };
         let image =
@@ -324,7 +229,7 @@ fn has_address(state: &State, vm: &Vm, part: &str) -> bool {
     vm.nics.iter().map(|nic| nic.ip).chain(floating).any(|ip| ip.to_string().contains(part))
 }
 
-fn priority(number: u32) -> Result<u8, ApiError> {
+pub(super) fn priority(number: u32) -> Result<u8, ApiError> {
     u8::try_from(number).map_err(|_| ApiError::invalid(format!("priority is {number}, but must be 0 to 255")))
 }
 
@@ -358,14 +263,21 @@ pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) ->
 
 fn set_seed(state: &State, caller: &Caller, body: &proto::SetVmCloudInitRequest) -> Result<Command, ApiError> {
     let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
-    let ssh_keys = Some(seed::keys(&body.ssh_keys)?).filter(|keys| !keys.is_empty());
+    let ssh_keys = Some(super::ssh_key::given(state, caller, &body.ssh_keys)?).filter(|keys| !keys.is_empty());
     let user_data = body.user_data.as_deref().map(seed::user_data).transpose()?;
     Ok(Command::Vm(VmCommand::SetSeed { vm, ssh_keys, user_data }))
 }
 
 pub(super) fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {
     let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
-    Ok(Command::Vm(VmCommand::Resize { vm, flavor: body.flavor.clone() }))
+    let [vcpus, memory_bytes] = [body.vcpus, body.memory_bytes].map(|size| (size > 0).then_some(size));
+    match (vcpus.or(memory_bytes), body.flavor.as_str()) {
+        (None, flavor) => Ok(Command::Vm(VmCommand::Resize { vm, flavor: flavor.into() })),
+        (Some(_), "") => Ok(Command::Vm(VmCommand::SetSize { vm, vcpus, memory_bytes })),
+        (Some(_), flavor) => {
+            Err(ApiError::invalid(format!("flavor is '{flavor}', but must be left out when vCPUs or memory are given")))
+        }
+    }
 }
 
 pub(super) fn reboot(state: &State, caller: &Caller, body: &proto::RebootVmRequest) -> Result<Command, ApiError> {
@@ -384,7 +296,8 @@ pub(super) fn delete(state: &State, caller: &Caller, body: &proto::DeleteVmReque
 mod tests {
     use model::{
         Actor, Capacity, CloudCommand, Command, Digest, HostCommand, HypervisorKind, ImageCommand, ImageFormat,
-        ImageId, JoinRole, NetworkCommand, NetworkId, NodeCommand, NodeId, Outside, Quota, TenantCommand, TenantId,
+        ImageId, JoinRole, NetworkCommand, NetworkId, NodeCommand, NodeId, Outside, Quota, Recovery, TenantCommand,
+        TenantId,
     };
 
     use super::*;

@@ -36,7 +36,7 @@ impl Service {
         let select = |state: &State, caller: &Caller| {
             let vm = resolve::given(&asked.vm, |vm| Ok(resolve::owned::<Vm>(state, caller, &asked.tenant, vm)?.id))?;
             let pool = pool_id(state, &asked.storage_pool)?;
-            let node = resolve::given(&asked.node, |node| Ok(resolve::node(state, node)?.id))?;
+            let node = resolve::given(&asked.node, |node| Ok(resolve::node_for(state, caller, node)?.id))?;
             Ok(move |row: &Volume, tenant: Option<TenantId>| {
                 is_own(row, tenant)
                     && vm.is_none_or(|vm| row.vm() == Some(vm))

@@ -37,10 +37,12 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "GetCaller", "DeleteToken", "SignIn", "ListFlavors", "ListSettings", "GetTag", "ListTags", "ListTemplates",
         "ServerReflectionInfo", "ListVolumes", "GetVolume", "ListVolumeSnapshots", "GetVolumeSnapshot",
         "ListStoragePools",
+        "GetVmDefaults", "GetBackupSchedule", "ListCatalogue", "ListTasks", "ListSshKeys", "GetVmStats",
+        "GetBalancerStats", "ListTopVms",
     ]),
     (CallRight::ReadAll, &[
         "ExplainVm", "GetFloatingPool", "ListNodes", "GetNode", "GetDrain", "SuggestMoves", "GetRecovery",
-        "ListSetAside", "QuorumStatus", "GetStoragePool",
+        "ListSetAside", "QuorumStatus", "GetStoragePool", "ListBills", "GetNodeStats",
     ]),
     (CallRight::ReadAsOperator, &[
         "GetAuthority",
@@ -62,6 +64,8 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "RehearseBackup", "EndRehearsal", "SetParameter", "DeleteParameter", "OpenScreen", "SetTag", "DeleteTag",
         "CreateVolume", "AttachVolume", "DetachVolume", "GrowVolume", "BackUpVolume", "DeleteVolume",
         "CreateVolumeSnapshot", "DeleteVolumeSnapshot", "MoveVmDisk",
+        "CloneVm", "InsertVmCdrom", "EjectVmCdrom", "SetVmBootOrder", "SetBackupSchedule", "RestoreBackup", "SetImage",
+        "FetchImage", "ConvertImage", "AddSshKey", "DeleteSshKey", "ListBackupFiles", "ReadBackupFile", "ExportBackup",
     ]),
     (CallRight::Admin, &[
         "CreateUser", "DeleteUser",
@@ -76,7 +80,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",
-        "RemoveController", "TransferLeader", "ExchangeAuthority",
+        "RemoveController", "TransferLeader", "ExchangeAuthority", "CreateInvitation",
     ]),
 ];
 

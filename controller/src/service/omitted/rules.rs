@@ -15,7 +15,22 @@ pub(super) struct Table(pub Vec<Row>);
 
 impl Table {
     pub fn new() -> Self {
-        Self([common(), machines(), volumes(), networks(), balancers(), images(), money(), people(), hosts()].concat())
+        Self(
+            [
+                common(),
+                machines(),
+                new_machines(),
+                backups(),
+                volumes(),
+                networks(),
+                balancers(),
+                images(),
+                money(),
+                people(),
+                hosts(),
+            ]
+            .concat(),
+        )
     }
 
     pub fn rule(&self, call: &str, path: &str) -> Option<Rule> {
@@ -32,7 +47,7 @@ impl Table {
 pub(super) fn has_no_zero(call: &str, path: &str) -> bool {
     let fields = match call {
         "CreateBalancer" => "flavor",
-        "IssueJoinToken" => "valid_millis",
+        "IssueJoinToken" | "CreateInvitation" => "valid_millis",
         "JoinBalancer" => "weight",
         "RehearseBackup" => "limit_millis",
         "ScaleBalancer" => "max image flavor",
@@ -50,7 +65,7 @@ fn lists(words: &str, word: &str) -> bool {
 
 fn common() -> Vec<Row> {
     let unpaged = "GetFloatingPool ListAlerts ListFlavors ListInvoices ListPrices ListSettings ListTemplates ListUsers \
-                   ListStoragePools SuggestMoves";
+                   ListStoragePools SuggestMoves ListCatalogue ListTasks";
     vec![
         ("", "vm name key", Required),
         ("", "tenant", Means("the caller's tenant, or the only one; in an operator's list, all")),
@@ -68,10 +83,7 @@ fn common() -> Vec<Row> {
 fn machines() -> Vec<Row> {
     let filters = "node status text image network no_backup_within_millis node_label";
     vec![
-        ("CreateVm", "image", Required),
-        ("CreateVm", "flavor", RequiredUnless("template")),
-        ("CreateVm", "network", RequiredUnless("nics")),
-        ("CreateVm", "ssh_keys user_data nics data_disks anti_affinity_group affinity_group template", Means("none")),
+        ("CreateVm", "user_data nics data_disks anti_affinity_group affinity_group template", Means("none")),
         ("CreateVm", "disposable password", Means("no")),
         ("CreateVm", "recovery", Means("restart-in-place; available if it is disposable or all in Ceph")),
         ("CreateVm", "priority", Means("0, the lowest")),
@@ -85,17 +97,25 @@ fn machines() -> Vec<Row> {
         ("StreamVms", "limit", Unused),
         ("SetVmPower", "wanted", Required),
         ("SetVmPower RebootVm", "grace_millis", Usual(json!(defaults::GRACE_MILLIS))),
-        ("ResizeVm", "flavor", Required),
+        ("ResizeVm", "flavor", RequiredUnless("vcpus memory_bytes")),
+        ("ResizeVm", "vcpus memory_bytes", Means("as it has")),
         ("SetVm", "name protected disk_bytes", Kept),
         ("BackUpVm", "full", Means("an increment, if possible")),
-        ("SetVmBackup", "every_millis keep full_every", Kept),
         ("CopyVmDisk", "kind", Required),
         ("RevertVm", "snapshot", Required),
-        ("RevertVm", "discard_changes", Means("refused when that would lose data")),
+        ("RevertVm RestoreBackup", "discard_changes", Means("refused when that would lose data")),
         ("AddVmDisk GrowVmDisk", "size_bytes", Required),
         ("SetVmDiskLimit", "disk_iops disk_bandwidth_bytes", Kept),
         ("SetVmDiskLimit", "enforce", Means("the machine's own limit")),
-        ("SetVmHardware", "cpu_model machine_type", Kept),
+        ("SetVmHardware", "cpu_model machine_type hardware firmware", Kept),
+        ("InsertVmCdrom", "image", Required),
+        ("InsertVmCdrom", "drive", Means("the first empty drive")),
+        ("EjectVmCdrom", "drive", Means("the drive that has a CD")),
+        ("SetVmBootOrder", "boot_order", Required),
+        ("GetVmStats GetNodeStats GetBalancerStats", "period", Means("the last hour")),
+        ("ListTopVms", "node", Means("all nodes")),
+        ("ListTopVms", "sort", Means("by CPU")),
+        ("ListTopVms", "limit", Means("20 rows")),
         ("SetVmCloudInit", "ssh_keys user_data", Kept),
         ("SetVmRecovery", "recovery priority disposable", Kept),
         ("RecoverVm", "from_image", Means("its newest safe backup")),
@@ -106,6 +126,42 @@ fn machines() -> Vec<Row> {
         ("FollowConsole", "after", Means("from its last 64 KiB on")),
         ("SendConsoleInput", "data", Required),
         ("SetVmPassword", "user", Usual(json!(defaults::PASSWORD_USER))),
+    ]
+}
+
+fn new_machines() -> Vec<Row> {
+    vec![
+        ("CreateVm", "image", Means("the default image or the only one; with cdroms, a blank disk")),
+        (
+            "CreateVm",
+            "flavor",
+            Means("the default flavor, or a larger one that fits the image; what a backup's machine had"),
+        ),
+        ("CreateVm", "network", Means("the only network, or `default`; what a backup's machine had")),
+        ("CreateVm", "ssh_keys", Means("the caller's stored keys")),
+        ("CreateVm", "vcpus memory_bytes disk_bytes", Means("as the flavor has")),
+        ("CreateVm", "cdroms", Means("none")),
+        ("CreateVm", "boot_order", Means("disk, cdrom")),
+        ("CreateVm", "hardware firmware", Means("as the image or the first CD says")),
+        ("CreateVm", "no_ssh_keys", Means("no")),
+        ("GetVmDefaults", "image", Means("the default image")),
+        ("CloneVm", "flavor networks", Means("as the source has")),
+        ("CloneVm", "stopped", Means("no")),
+        ("AddSshKey", "name", Means("after the key's comment")),
+    ]
+}
+
+fn backups() -> Vec<Row> {
+    let schedule = "every_millis time_of_day zone weekdays keep keep_daily keep_weekly keep_monthly full_every";
+    vec![
+        ("SetVmBackup SetBackupSchedule", schedule, Kept),
+        ("SetVmBackup", "follow_tenant", Means("no")),
+        ("ListBackupFiles", "path", Means("the top folder")),
+        ("ListBackupFiles", "limit", Means("1,000 entries")),
+        ("ListBackupFiles ReadBackupFile", "filesystem", Means("as the guest has them mounted")),
+        ("ReadBackupFile", "path", Required),
+        ("ReadBackupFile ExportBackup", "offset", Means("from the beginning")),
+        ("ExportBackup", "disk", Means("the root disk, with the other parts behind it")),
     ]
 }
 
@@ -195,6 +251,12 @@ fn balancers() -> Vec<Row> {
 fn images() -> Vec<Row> {
     vec![
         ("ShareImage", "all", Kept),
+        ("SetImage", "hardware firmware login memory_bytes disk_bytes", Kept),
+        ("FetchImage", "source", Required),
+        ("FetchImage", "name", Means("after the source")),
+        ("FetchImage", "digest", Means("the catalogue's, or none")),
+        ("FetchImage", "firmware login hardware", Means("as the catalogue or the file says")),
+        ("FetchImage", "data", Means("an ISO must boot")),
         ("GetUpload", "digest size_bytes", Required),
         ("RehearseBackup", "limit_millis", Usual(json!(defaults::REHEARSAL_MILLIS))),
         ("RehearseBackup", "expect", Means("its guest agent answers, or its console asks for a login")),
@@ -255,7 +317,7 @@ fn hosts() -> Vec<Row> {
         ("SaveSetAside", "of of.node of.entry", Required),
         ("SaveSetAside", "tenant", Means("that of the disk's machine")),
         ("DeleteSetAside", "node entry", Required),
-        ("IssueJoinToken", "valid_millis", Usual(json!(defaults::JOIN_TOKEN_MILLIS))),
+        ("IssueJoinToken CreateInvitation", "valid_millis", Usual(json!(defaults::JOIN_TOKEN_MILLIS))),
         ("AddVoter RemoveController TransferLeader", "id", Required),
         ("ExchangeAuthority", "ca_pem certificate_pem key_pem", Required),
     ]

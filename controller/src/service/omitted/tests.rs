@@ -33,18 +33,37 @@ fn each_field_has_a_rule_and_each_rule_a_field() {
     // Metadata cannot name a field of a list's item, so there 0 must be the default or be refused.
     let items = all_fields().filter_map(|(_, it)| it.shape.kind().as_message().filter(|_| it.shape.is_list()).cloned());
     let inner: BTreeSet<String> = items.flat_map(|item| paths(&item, "")).map(|(path, _)| path).collect();
-    assert_eq!(Vec::from_iter(inner), ["ip", "name", "network", "rate_in_mbit", "rate_out_mbit", "size_bytes"]);
+    assert_eq!(
+        Vec::from_iter(inner),
+        ["image", "ip", "name", "network", "rate_in_mbit", "rate_out_mbit", "size_bytes"]
+    );
 }
 
 #[test]
 fn a_call_that_sets_something_takes_no_absent_value_for_zero() {
     // These say what is changed, or how. They are not values of the thing.
-    let selectors =
-        ["tenant", "stale", "network", "enforce", "add", "remove", "off", "from_millis", "expected_version"];
+    let selectors = [
+        "tenant",
+        "stale",
+        "network",
+        "enforce",
+        "add",
+        "remove",
+        "off",
+        "from_millis",
+        "expected_version",
+        "follow_tenant",
+    ];
+    // No machine has a size of 0, so there it can only mean "as it is".
+    let is_size = |call: &str, field: &Field| call == "ResizeVm" && ["vcpus", "memory_bytes"].contains(&&*field.path);
     for (call, field) in all_fields().filter(|(_, field)| matches!(field.rule, Some(Rule::Means(_)))) {
         let sets =
             call.starts_with("Set") || route(call).is_some_and(|it| it.starts_with("PUT") || it.starts_with("PATCH"));
-        assert!(!sets || selectors.contains(&&*field.path), "{call} would set {} to zero", field.path);
+        assert!(
+            !sets || is_size(call, field) || selectors.contains(&&*field.path),
+            "{call} would set {} to zero",
+            field.path
+        );
     }
 }
 
@@ -57,9 +76,9 @@ fn sample(call: &str, field: &Field) -> Json {
         _ if field.shape.is_list() => return json!([]),
         ("SetSetting", "name") => model::setting::TENANT_PARAMETERS,
         ("SetTextSetting", "name") => model::setting::CPU_MODEL,
-        ("ShareImage" | "SetSecurityGroup", "name") | (_, "image") => "one",
+        ("ShareImage" | "SetImage" | "SetSecurityGroup", "name") | (_, "image") => "one",
         ("SetBalancer" | "JoinBalancer" | "LeaveBalancer" | "ScaleBalancer", "name") => "shop",
-        ("AddVmNic", "network") => "second",
+        ("AddVmNic", "network") => "default",
         ("CreateUser", "role") => "reader",
         (_, "vm" | "from" | "to") => "web",
         (_, "network") => "lan",
@@ -118,11 +137,12 @@ async fn without_a_required_field_the_call_is_refused_and_names_it() {
 #[tokio::test]
 async fn no_other_field_is_needed() {
     let world = World::new().await;
-    world.must("CreateNetwork", &json!({ "name": "second", "range": "10.1.0.0/24" })).await;
+    world.must("CreateNetwork", &json!({ "name": "default", "range": "10.1.0.0/24" })).await;
     world.must("CreateBalancer", &json!({ "name": "shop", "network": "lan" })).await;
     world.must("ScaleBalancer", &json!({ "name": "shop", "image": "one" })).await;
     world.must("SetSeller", &json!({ "name": "Example", "currency": "EUR" })).await;
     assert_eq!(world.cloud.core.replica.read(|state| state.cluster().seller.as_ref().unwrap().decimals), 2);
+    world.must("SetBackupSchedule", &json!({ "time_of_day": "02:30" })).await;
     let mut calls: Vec<&Rules> = CALLS.values().collect();
     // A second tenant makes `tenant` necessary for an operator.
     calls.sort_by_key(|rules| rules.method.name() == "CreateTenant");

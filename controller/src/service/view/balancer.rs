@@ -56,6 +56,11 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         scaling: row.scaling.as_ref().map(|rule| scaling(state, row, rule)),
         health: health(of_balancer(state, row, &state.director_states(&Telemetry::default(), row))),
         deletes: Vec::new(),
+        floating_ip: row
+            .directors()
+            .find_map(|vm| state.floating_ip_of(vm))
+            .map(|it| it.ip.to_string())
+            .unwrap_or_default(),
     }
 }
 

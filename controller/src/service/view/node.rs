@@ -1,7 +1,7 @@
 //! Converts a node, its survey and its telemetry to the API's message.
 
 use api::proto;
-use model::{HostProblem, Node, NodeState, State, Telemetry};
+use model::{HardwareKind, HostProblem, Node, NodeState, State, Telemetry};
 
 use super::{hypervisor, pool_access};
 
@@ -20,6 +20,7 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
     let rate = heard.and_then(|heard| heard.drift.rate());
     let (survey, common) = (state.surveys().get(&node.id), state.common_hardware(node.id));
     let problem = |HostProblem { check, what, remedy }| proto::HostProblem { check, what, remedy };
+    let runs = |kind| survey.map_or(kind == HardwareKind::Virtio, |survey| survey.offer.lacks_for(kind).is_none());
     let for_machines = node.capacity.minus(state.kept_back());
     proto::Node {
         id: node.id.to_string(),
@@ -37,7 +38,7 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         mtu: node.mtu,
         labels: node.labels.clone(),
         state: node.state.to_string(),
-        health: super::health(model::health::of_node(state, node)),
+        health: super::health(model::health::of_loaded_node(state, telemetry, node)),
         cordoned: node.cordoned,
         maintenance: node.maintenance,
         shut_down: node.shut_down,
@@ -66,6 +67,9 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         clock_uncertainty_ppm: rate.map_or(0, |rate| rate.uncertainty_ppm),
         clock_span_millis: rate.map_or(0, |rate| rate.span_nanos / 1_000_000),
         probes: Vec::new(),
+        memory_total_bytes: status.memory_total_bytes,
+        disk_total_bytes: status.disk_total_bytes,
+        hardware: HardwareKind::ALL.iter().filter(|kind| runs(**kind)).map(HardwareKind::to_string).collect(),
         cpu_models: Vec::new(),
         machine_types: Vec::new(),
         default_cpu_model: common.cpu_model,

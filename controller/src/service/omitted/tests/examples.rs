@@ -21,7 +21,7 @@ const FSID: &str = "0f6d3a52-7c1e-4b8a-9d20-5e4c1b7a9f33";
 const GIB: u64 = 1 << 30;
 
 pub fn all() -> Vec<Example> {
-    [machines(), balancers(), cloud()].into_iter().flatten().collect()
+    [machines(), schedules(), balancers(), cloud()].into_iter().flatten().collect()
 }
 
 fn vm(state: &State) -> &Vm {
@@ -78,6 +78,12 @@ fn machines() -> Vec<Example> {
             |state| format!("{:?}", vm(state).hardware),
         ),
         of(
+            "SetVmHardware",
+            json!({ "hardware": "compatible", "firmware": "uefi" }),
+            json!({ "hardware": "virtio", "firmware": "bios" }),
+            |state| format!("{:?}", vm(state).hardware),
+        ),
+        of(
             "SetVmCloudInit",
             json!({ "ssh_keys": [ANN], "user_data": "#!/bin/sh\ntrue\n" }),
             json!({ "ssh_keys": [BOB], "user_data": "#!/bin/sh\nfalse\n" }),
@@ -95,6 +101,32 @@ fn machines() -> Vec<Example> {
             json!({ "rate_in_mbit": 0, "rate_out_mbit": 0 }),
             |state| format!("{:?}", vm(state).nics[0].rates),
         ),
+    ]
+}
+
+fn schedules() -> Vec<Example> {
+    let by_day = |time, zone, weekdays, keep: u32| json!({ "time_of_day": time, "zone": zone, "weekdays": weekdays, "keep_daily": keep, "keep_weekly": keep, "keep_monthly": keep });
+    let days = || (by_day("02:30", "Europe/Berlin", "mon-fri", 7), by_day("23:00", "UTC", "sun", 0));
+    let of_tenant = |(before, after)| Example {
+        call: "SetBackupSchedule",
+        setup: Vec::new(),
+        target: json!({ "tenant": "acme" }),
+        before: Some(before),
+        after,
+        seen: |state| format!("{:?}", state.tenant_named("acme").unwrap().backups),
+    };
+    let by_interval =
+        |hours: u64, keep: u32| json!({ "every_millis": hours * 3_600_000, "keep": keep, "full_every": keep });
+    vec![
+        Example {
+            call: "SetVmBackup",
+            setup: vec![new_vm()],
+            target: json!({ "tenant": "acme", "vm": "@" }),
+            seen: |state| format!("{:?}", vm(state).backups.schedule()),
+            ..of_tenant(days())
+        },
+        of_tenant(days()),
+        of_tenant((by_interval(1, 3), by_interval(2, 0))),
     ]
 }
 
@@ -200,6 +232,15 @@ fn cloud() -> Vec<Example> {
             Some(json!({ "name": "Old", "currency": "KWD", "decimals": 3 })),
             json!({ "name": "New", "currency": "JPY", "decimals": 0 }),
             |state| format!("{:?}", state.cluster().seller),
+        ),
+        of(
+            "SetImage",
+            json!({ "tenant": "acme", "name": "two" }),
+            Some(
+                json!({ "hardware": "compatible", "firmware": "uefi", "login": "ann", "memory_bytes": GIB, "disk_bytes": GIB }),
+            ),
+            json!({ "hardware": "virtio", "firmware": "bios", "login": "", "memory_bytes": 0, "disk_bytes": 0 }),
+            |state| format!("{:?}", state.images().values().next_back().unwrap().needs),
         ),
         of(
             "ShareImage",

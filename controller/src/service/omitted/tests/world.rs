@@ -130,14 +130,22 @@ impl World {
         let pair = |(name, value): (String, Value)| {
             let text = match &value {
                 Value::Array(items) => items.iter().map(typed).collect::<Vec<_>>().join(","),
+                _ if name.ends_with("_milli") => api::quantity::milli_text(value.as_u64().unwrap()),
                 _ if name.ends_with("_millis") => format!("{value}ms"),
                 _ => typed(&value),
             };
-            format!("&{name}={}", utf8_percent_encode(&text, NON_ALPHANUMERIC))
+            let clear = if text.is_empty() { format!("&_clear={name}") } else { String::new() };
+            format!("{clear}&{name}={}", utf8_percent_encode(&text, NON_ALPHANUMERIC))
         };
         let fields: String = leaves(request, "").into_iter().map(pair).collect();
         let answer = self.raw("POST /settings", &format!("_do={call}&_request={}{fields}", new_request_id())).await;
         if answer.starts_with("HTTP/1.1 303") { Ok(()) } else { Err((answer[9..12].into(), answer)) }
+    }
+
+    /// Makes a call over HTTP with this token, and returns its reply or its refusal.
+    pub async fn json_as(&self, token: &str, line: &str, body: Value) -> Value {
+        let answer = raw(&self.api, line, &format!("authorization: Bearer {token}"), &body.to_string()).await;
+        serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
     pub async fn raw(&self, line: &str, body: &str) -> String {
