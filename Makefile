@@ -86,7 +86,7 @@ demo:
 	@$(CARGO_TARGET_DIR)/debug/demo $(if $(STORY),--story $(STORY))
 
 # Crates that need neither RocksDB nor libvirt.
-QUICK := -p model -p api -p testkit -p jepsen -p director -p cli
+QUICK := -p model -p api -p testkit -p jepsen -p director -p diskfiles -p cli
 check: export CARGO_INCREMENTAL := 1
 check:
 	cargo fmt --all --check

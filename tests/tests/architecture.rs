@@ -17,7 +17,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("api", &["model", "format0"]),
     ("storage", &["model", "format0"]),
     ("raft", &["model", "storage", "api"]),
-    ("nodeagent", &["model", "api", "storage"]),
+    ("diskfiles", &[]),
+    ("nodeagent", &["model", "api", "storage", "diskfiles"]),
     ("director", &[]),
     ("controller", &["model", "api", "raft", "storage"]),
     ("cli", &["api", "controller", "nodeagent"]),
@@ -26,7 +27,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("testkit", &["api"]),
     ("jepsen", &["api", "testkit"]),
     ("simulation", &["model"]),
-    ("fuzz", &["model", "api"]),
+    ("fuzz", &["model", "api", "diskfiles"]),
     (
         "tests",
         &["model", "api", "storage", "raft", "nodeagent", "controller", "cli", "testkit", "jepsen", "simulation"],

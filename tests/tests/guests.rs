@@ -141,8 +141,13 @@ fn debians_cloud_init_reads_the_seeds() {
     let (dir, names) = (tempfile::tempdir().unwrap(), ["1234", "on", "2026-12-17", "007", "no", "web-1"]);
     // Without quotes, YAML reads these MAC addresses as base-60 numbers.
     let mac = |last| model::Mac([0x12, 0x54, 0, 0, 0, last]);
-    let nics =
-        [1, 2].map(|last| GuestNic { network: model::NetworkId(1), mac: mac(last), bridge: "b".into(), mtu: 1450 });
+    let nics = [1, 2].map(|last| GuestNic {
+        network: model::NetworkId(1),
+        mac: mac(last),
+        bridge: "b".into(),
+        mtu: 1450,
+        slot: last - 1,
+    });
     for name in names {
         let spec = GuestSpec {
             cluster: "demo".into(),
@@ -152,6 +157,7 @@ fn debians_cloud_init_reads_the_seeds() {
             hostname: name.into(),
             size: Default::default(),
             base: Default::default(),
+            media: Default::default(),
             base_format: model::ImageFormat::Raw,
             base_parents: vec![],
             base_virtual_bytes: 0,
