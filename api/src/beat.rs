@@ -14,12 +14,12 @@
 //!
 //! Not here: sockets and clocks. The decoders return a message or an error for any input.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use model::{
     NodeId, format,
     lease::Grant,
-    telemetry::{NodeStatus, VmStatus},
+    telemetry::{NodeStatus, Sample, VmStatus},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -69,6 +69,8 @@ pub struct Beat {
     /// does not prove that its acks arrive.
     pub unanswered_millis: u64,
     pub status: Option<StatusPart>,
+    /// Samples for the series. They travel in the heartbeats without a status, which have the room.
+    pub samples: Vec<Sample>,
 }
 
 /// The host's status, and that of a part of its machines.
@@ -181,6 +183,17 @@ pub fn split_status(node: &NodeStatus, vms: &[VmStatus]) -> Vec<StatusPart> {
     let parts = u32::try_from(chunks.len()).unwrap_or(u32::MAX);
     let part = |(part, vms)| StatusPart { node: node.clone(), part, parts, vms };
     (0..).zip(chunks).map(part).collect()
+}
+
+/// Takes as many of the waiting samples as fit into a heartbeat without a status. One always fits.
+pub fn take_samples(waiting: &mut VecDeque<Sample>) -> Vec<Sample> {
+    let mut used = 0;
+    let fits = |sample: &&Sample| {
+        used += format::encode(sample).len();
+        used <= VM_BUDGET_BYTES
+    };
+    let count = waiting.iter().take_while(fits).count();
+    waiting.drain(..count).collect()
 }
 
 /// Result of the replay check of an authenticated heartbeat.

@@ -1,6 +1,6 @@
 //! Metrics for Prometheus. Only the durations of calls are stored; everything else is read from the state at each scrape.
 //!
-//! No metric has a per-VM label, because a large cloud would overload its monitoring system.
+//! Only `machines` has metrics with a per-VM label, because a large cloud would overload its monitoring system.
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
@@ -25,12 +25,16 @@ use crate::{
     },
 };
 
+pub(crate) use machines::wants_machines;
+
+mod machines;
+
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
 /// Returns all metrics in the OpenMetrics text format.
-pub(crate) async fn scrape(core: &Core) -> String {
+pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     let mut all = Gauges(Registry::with_prefix("trefoil"));
     all.0.register("call_duration_seconds", "Time until a call of the API was answered", core.calls.0.clone());
     let status = core.replica.status();
@@ -66,6 +70,9 @@ pub(crate) async fn scrape(core: &Core) -> String {
     core.replica.read(|state| all.of_state(state));
     core.replica.read(|state| core.with_telemetry(|telemetry| all.of_heartbeats(state, telemetry)));
     core.replica.read(|state| core.with_telemetry(|telemetry| all.of_pools(state, telemetry)));
+    if with_machines {
+        machines::add(core, &mut all.0).await;
+    }
     let mut text = String::new();
     encode(&mut text, &all.0).expect("a string takes everything");
     text

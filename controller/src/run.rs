@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use api::{
     listen::everywhere,
-    proto::{join_server::JoinServer, node_session_server::NodeSessionServer},
+    proto::{join_server::JoinServer, node_session_server::NodeSessionServer, series_peer_server::SeriesPeerServer},
     session::MAX_FRAME_BYTES,
     tls::{self, CertificateAuthority, Credentials, Identity},
 };
@@ -32,7 +32,7 @@ use crate::{
     core::{
         Core,
         authority::{self, Authorities, certified_by},
-        history, probe, wakeups,
+        history, probe, series, wakeups,
     },
     hosts::{
         admit::{Admission, MAX_JOIN_BYTES},
@@ -131,6 +131,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     autoscaler::start(&core, &args.data.join("api.sock"))?;
     tokio::spawn(wakeups::run(core.clone()));
     tokio::spawn(history::trim(core.clone()));
+    tokio::spawn(series::keep(core.clone()));
     tokio::spawn(probe::look(core.clone()));
     tokio::spawn(authority::follow(core.clone()));
     tracing::info!(controller = config.id, name = config.name, cluster = config.cluster, %listen, "running");
@@ -149,6 +150,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     // Sessions with agents never end by themselves. Calls that are still open after `DRAIN` are broken off.
     let _ = stop.send(true);
     let _ = tokio::time::timeout(DRAIN, servers).await;
+    series::close(&core).await;
     quorum.stop().await;
     tracing::info!("stopped");
     fenced.map_or(Ok(()), |fenced| bail!("{fenced}"))
@@ -225,6 +227,7 @@ fn router(core: &Arc<Core>, standard: &tonic::service::Routes) -> Router {
         .add_service(service::server(core))
         .add_service(admission)
         .add_service(sessions)
+        .add_service(SeriesPeerServer::new(series::Peer { core: core.clone() }))
         .add_service(core.replica.service())
 }
 

@@ -11,12 +11,20 @@ use crate::{
     lease::{self, Grant},
 };
 
+pub use bottleneck::{Bottleneck, Limits};
 pub use drift::{Drift, Fitness, Rate};
+pub use sample::{CardUse, Metric, SAMPLE_MILLIS, Sample, Subject, Unit, Values};
+pub use saturation::{SATURATED_NANOS, Saturation};
 
+mod bottleneck;
 mod drift;
+mod sample;
+mod saturation;
 
 /// Time for which a status counts as current. Agents send one every five seconds.
 const STATUS_COUNTS_NANOS: u64 = 7_000_000_000;
+/// Time without a status that ends a saturation. A saturated host may well miss a few.
+const FORGOTTEN_NANOS: u64 = 60_000_000_000;
 
 /// Telemetry by node. Times are nanoseconds of this controller's CLOCK_BOOTTIME, which nobody steps.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +97,11 @@ impl Telemetry {
         if heard.status.uplink_works != status.uplink_works {
             heard.uplink_since = self.clock;
         }
+        // Nothing is known of the load while the host was not heard.
+        if self.clock.saturating_sub(heard.status_at) >= FORGOTTEN_NANOS {
+            heard.saturation = Saturation::default();
+        }
+        heard.saturation.note(self.clock, status);
         (heard.status, heard.status_at) = (status.clone(), self.clock);
     }
 
@@ -202,6 +215,7 @@ pub struct Heard {
     /// The time at which the status first said what it now says about the uplink.
     pub uplink_since: u64,
     pub vms: BTreeMap<VmId, VmStatus>,
+    pub saturation: Saturation,
 }
 
 /// A host's status as its heartbeats carry it.

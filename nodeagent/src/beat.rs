@@ -1,5 +1,5 @@
 //! Sends heartbeats: a small datagram to every controller each half second. A heartbeat includes the host's status every few
-//! seconds, and more often while a machine is being created.
+//! seconds, and more often while a machine is being created. The heartbeats in between carry the samples of `stats`.
 //!
 //! Every controller gets them, so that a new leader is up to date at once. A controller answers with a nonce that only the next
 //! heartbeat can echo. The leader's answer may carry a grant, which renews the host's lease from the time that heartbeat was
@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use api::beat::{Ack, Beat, BeatKey, MAX_DATAGRAM_BYTES, StatusPart, decode_ack, encode};
+use api::beat::{Ack, Beat, BeatKey, MAX_DATAGRAM_BYTES, decode_ack, encode};
 use model::{
     NodeId,
     lease::{Answer, BEAT_NANOS, BeatTracker, Sent},
@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use crate::clock;
+use sender::Content;
 pub use sender::{AgentSender, BeatSender, GuardSender};
 
 mod sender;
@@ -81,9 +82,9 @@ impl Beats {
                         targets = resolve(&wanted, targets).await;
                         names = wanted;
                     }
-                    for part in self.sender.parts(!targets.is_empty()) {
+                    for content in self.sender.contents(!targets.is_empty()) {
                         seq += 1;
-                        self.send(&sockets, &mut targets, seq, &part).await;
+                        self.send(&sockets, &mut targets, seq, &content).await;
                     }
                 }
                 (length, from) = sockets.receive(&mut buffer) => self.hear(&buffer[..length], from, &mut targets),
@@ -91,7 +92,7 @@ impl Beats {
         }
     }
 
-    async fn send(&mut self, sockets: &Sockets, targets: &mut [Target], seq: u64, status: &Option<StatusPart>) {
+    async fn send(&mut self, sockets: &Sockets, targets: &mut [Target], seq: u64, content: &Content) {
         let key = self.key.borrow().clone();
         for target in targets {
             let sent = Sent { seq, at: clock::boottime_nanos(), incarnation: self.sender.incarnation() };
@@ -104,7 +105,8 @@ impl Beats {
                 boottime_nanos: sent.at,
                 nonce,
                 unanswered_millis: unanswered / NANOS_PER_MILLI,
-                status: status.clone(),
+                status: content.status.clone(),
+                samples: content.samples.clone(),
             };
             let sent = match encode(&beat, &key) {
                 Ok(datagram) => sockets.send(&datagram, target.address).await.map_err(|error| error.to_string()),

@@ -44,6 +44,7 @@ impl BeatSender {
             nonce: 0,
             unanswered_millis: 0,
             status: None,
+            samples: Vec::new(),
         };
         Self { socket, key: BeatKey(key), beat }
     }

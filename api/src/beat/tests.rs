@@ -2,7 +2,7 @@
 
 use model::{
     Phase, StoragePoolId, VmId, VolumeId,
-    telemetry::{PoolSpace, Progress},
+    telemetry::{CardUse, PoolSpace, Progress, Values},
 };
 use proptest::prelude::*;
 
@@ -22,6 +22,7 @@ fn beat(seq: u64, nonce: u64) -> Beat {
         nonce,
         unanswered_millis: 0,
         status: None,
+        samples: Vec::new(),
     }
 }
 
@@ -92,12 +93,26 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
             nonce: full,
             unanswered_millis: full,
             status: Some(part.clone()),
+            samples: Vec::new(),
         };
         assert!(encode(&largest, &key(1)).unwrap().len() <= MAX_DATAGRAM_BYTES);
     }
     let fixed = format::encode(&node).len() + (1 + 50 + 1 + 10 + 3 + 4);
     assert!(fixed <= FIXED_BODY_BYTES, "{fixed} bytes");
     assert_eq!(split_status(&node, &[]).len(), 1, "a host without machines still has a status");
+}
+
+#[test]
+fn the_largest_samples_are_spread_over_datagrams_that_fit() {
+    let full = u64::MAX;
+    let cards = vec![CardUse { mac: model::Mac([255; 6]), in_bytes: full, out_bytes: full }; model::Nic::MOST];
+    let sample = Sample { vm: Some(VmId(full)), span_millis: full, values: Values::from_fn(|_| Some(full)), cards };
+    let mut waiting = VecDeque::from(vec![sample; 5]);
+    while !waiting.is_empty() {
+        let sent = Beat { samples: take_samples(&mut waiting), ..beat(full, full) };
+        assert!(!sent.samples.is_empty());
+        assert_eq!(decode(&encode(&sent, &key(1)).unwrap(), &key(1)), Ok(sent));
+    }
 }
 
 #[test]

@@ -84,12 +84,12 @@ impl Listener {
             return None;
         }
         let decoded = self.keys(node)?.iter().find_map(|key| Some((beat::decode(datagram, key).ok()?, key.clone())));
-        let (beat, key) = decoded?;
+        let (mut beat, key) = decoded?;
         let leader = self.core.replica.is_leader();
         let grant = match self.guard.check(&beat) {
             Verdict::Replayed => return None,
             Verdict::Unproven => None,
-            Verdict::Fresh => self.believe(&beat, leader),
+            Verdict::Fresh => self.believe(&mut beat, leader),
         };
         let ack =
             Ack { node, seq: beat.seq, nonce: self.guard.nonce(), boottime_nanos: beat.boottime_nanos, leader, grant };
@@ -114,7 +114,7 @@ impl Listener {
     }
 
     /// Records the heartbeat. The leader also returns the lease that it grants to the host.
-    fn believe(&mut self, beat: &Beat, leader: bool) -> Option<Grant> {
+    fn believe(&mut self, beat: &mut Beat, leader: bool) -> Option<Grant> {
         let vms = beat.status.as_ref().and_then(|part| {
             let taken = self.partial.entry(beat.node).or_default().take(part);
             taken.unwrap_or_else(|why| {
@@ -130,6 +130,7 @@ impl Listener {
                 telemetry.believe_guard(node, incarnation, unanswered_millis, standing, leader)
             });
         }
+        self.core.note_samples(node, std::mem::take(&mut beat.samples));
         self.core.with_telemetry(|telemetry| {
             if let Some(part) = &beat.status {
                 telemetry.note_status(node, &part.node);

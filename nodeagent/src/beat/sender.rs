@@ -11,7 +11,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use api::beat::{StatusPart, split_status};
-use model::{lease::STANDBY_NANOS, permit::Permit};
+use model::{lease::STANDBY_NANOS, permit::Permit, telemetry::Sample};
 use tokio::sync::watch;
 
 use crate::{
@@ -27,6 +27,13 @@ const ALERT_MILLIS: u64 = 5_000;
 const CUT_OFF_MILLIS: u64 = 2_000;
 /// Time after a host was cut off in which it reports no failed uplink. The uplink may have come back too, and is checked meanwhile.
 const RECHECK_MILLIS: u64 = 5_000;
+
+/// What a heartbeat carries: a part of the status, or samples, or nothing.
+#[derive(Default)]
+pub struct Content {
+    pub status: Option<StatusPart>,
+    pub samples: Vec<Sample>,
+}
 
 pub enum BeatSender {
     Agent(AgentSender),
@@ -77,12 +84,11 @@ impl BeatSender {
         }
     }
 
-    /// Returns one entry for each datagram of this tick, with a part of the status if it is due. Empty while the guard
-    /// stays silent.
-    pub fn parts(&mut self, has_targets: bool) -> Vec<Option<StatusPart>> {
+    /// Returns what each datagram of this tick carries. Empty while the guard stays silent.
+    pub fn contents(&mut self, has_targets: bool) -> Vec<Content> {
         match self {
-            Self::Agent(agent) => agent.parts(has_targets),
-            Self::Guard(guard) => guard.parts(),
+            Self::Agent(agent) => agent.contents(has_targets),
+            Self::Guard(guard) => guard.speaks().then(Content::default).into_iter().collect(),
         }
     }
 
@@ -115,7 +121,15 @@ impl AgentSender {
         Self { view, leases, incarnation, leader, status_at: 0, uplink_works: None, directors: Vec::new(), contact }
     }
 
-    fn parts(&mut self, has_targets: bool) -> Vec<Option<StatusPart>> {
+    fn contents(&mut self, has_targets: bool) -> Vec<Content> {
+        let parts = self.parts(has_targets).into_iter().map(|part| Content { status: Some(part), samples: Vec::new() });
+        let samples = self.view.samples.take().into_iter().map(|samples| Content { status: None, samples });
+        let contents: Vec<_> = parts.chain(samples).collect();
+        if contents.is_empty() { vec![Content::default()] } else { contents }
+    }
+
+    /// Returns the parts of the status, if it is due.
+    fn parts(&mut self, has_targets: bool) -> Vec<StatusPart> {
         self.contact.check(has_targets);
         self.leases.page().write_beat(clock::boottime_nanos());
         let now = clock::boottime_millis();
@@ -131,9 +145,9 @@ impl AgentSender {
             Some(mut status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
                 (self.status_at, self.uplink_works, self.directors) = (now, status.node.uplink_works, directors);
                 status.node.pool = self.view.next_pool();
-                split_status(&status.node, &status.vms).into_iter().map(Some).collect()
+                split_status(&status.node, &status.vms)
             }
-            _ => vec![None],
+            _ => Vec::new(),
         }
     }
 }
@@ -144,7 +158,7 @@ impl GuardSender {
         Self { page, force, attached, tell: Box::new(tell), speaks: false }
     }
 
-    fn parts(&mut self) -> Vec<Option<StatusPart>> {
+    fn speaks(&mut self) -> bool {
         self.page.read(&mut self.force);
         let silent = clock::boottime_nanos().saturating_sub(self.page.beat_at()) >= STANDBY_NANOS;
         // Without a permit from this boot, the guard has no incarnation to send heartbeats for.
@@ -153,7 +167,7 @@ impl GuardSender {
             self.speaks = speaks;
             (self.tell)(speaks);
         }
-        if speaks { vec![None] } else { vec![] }
+        speaks
     }
 }
 

@@ -134,6 +134,11 @@ impl Fleet {
         Ok(())
     }
 
+    /// Makes the heartbeats carry samples of each host and its machines from now on, as often as an agent's do.
+    pub fn send_samples(&self) {
+        self.ears.iter().for_each(|ear| ear.sends_samples.store(true, Relaxed));
+    }
+
     /// Measures the CPU usage of the leader, then of a follower, while that controller receives `per_second` heartbeats a second.
     /// The other controllers receive the normal rate.
     ///

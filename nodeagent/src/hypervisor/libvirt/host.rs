@@ -80,15 +80,8 @@ pub fn disk(dir: &Path) -> Result<(u64, u64)> {
     Ok((total, total.saturating_sub(found.blocks_free() * block)))
 }
 
-/// Parses the fields of proc(5): user nice system idle iowait irq softirq steal guest guest_nice. The last two are included in the
-/// first two. Steal time is not available to guests, so it counts as busy.
 fn parse_cpu(stat: &str) -> Option<CpuTicks> {
-    let line = stat.lines().find_map(|l| l.strip_prefix("cpu "))?;
-    let ticks: Vec<u64> =
-        line.split_whitespace().take(8).map(str::parse).collect::<std::result::Result<_, _>>().ok()?;
-    let idle = ticks.get(3)? + ticks.get(4).unwrap_or(&0);
-    let total: u64 = ticks.iter().sum();
-    Some(CpuTicks { busy: total - idle, total })
+    crate::stats::cpu_ticks(stat).map(|(busy, total)| CpuTicks { busy, total })
 }
 
 fn parse_memory(meminfo: &str) -> Option<(u64, u64)> {

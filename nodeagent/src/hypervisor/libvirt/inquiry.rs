@@ -33,7 +33,7 @@ pub struct Inquiry {
 
 #[derive(Clone, Copy, Default)]
 struct Answer {
-    memory_used_bytes: u64,
+    told: usage::Told,
     /// The guest is paused by a file on this host, and by no volume in Ceph.
     lacks_room: bool,
 }
@@ -48,7 +48,7 @@ impl Inquiry {
         let (inquiry, (ends, ended)) = (self.clone(), mpsc::channel::<()>());
         thread::spawn(move || {
             for (vm, domain, _) in guests.iter().filter(|(_, domain, _)| !is_busy(domain)) {
-                let answer = Answer { memory_used_bytes: usage::memory(domain), lacks_room: lacks_room(domain) };
+                let answer = Answer { told: usage::ask(domain), lacks_room: lacks_room(domain) };
                 lock(&inquiry.answers).insert(*vm, answer);
             }
             inquiry.is_asking.store(false, Ordering::Release);
@@ -57,8 +57,8 @@ impl Inquiry {
         let _ = ended.recv_timeout(PATIENCE);
     }
 
-    pub fn memory_used_bytes(&self, vm: VmId) -> u64 {
-        lock(&self.answers).get(&vm).map_or(0, |answer| answer.memory_used_bytes)
+    pub fn told(&self, vm: VmId) -> usage::Told {
+        lock(&self.answers).get(&vm).map(|answer| answer.told).unwrap_or_default()
     }
 
     /// Returns whether the guest is known to be stalled only because this host's disk was full.

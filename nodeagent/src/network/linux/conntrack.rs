@@ -1,14 +1,15 @@
-//! Deletes conntrack entries through ctnetlink. A tracked connection would keep its first NAT mapping even after the rules
-//! change.
+//! Counts and deletes conntrack entries through ctnetlink. A tracked connection would keep its first NAT mapping even after the
+//! rules change.
 
 use std::{
-    io,
+    collections::BTreeMap,
+    fs, io,
     net::{IpAddr, Ipv4Addr},
 };
 
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
-    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, Tuple},
+    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, Tuple},
 };
 use rtnetlink::{
     packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload},
@@ -16,6 +17,9 @@ use rtnetlink::{
 };
 
 use super::{super::Result, failed, namespace::Namespace};
+
+/// The kernel's TCP states `TIME_WAIT` and `CLOSE`. It keeps a connection in them for up to two minutes after its end.
+const ENDED: [u8; 2] = [7, 8];
 
 /// The addresses of a connection, before and after its translation.
 pub struct Connection {
@@ -46,6 +50,31 @@ pub async fn delete(namespace: &Namespace, is_stale: impl Fn(&Connection) -> boo
         })
     };
     namespace.within(work).await.flatten().map_err(failed("delete tracked connections"))
+}
+
+/// Counts the open IPv4 connections in a namespace, by the address of each end. `None` if there is no such namespace.
+pub async fn count(name: String) -> Result<Option<BTreeMap<Ipv4Addr, u64>>> {
+    let Some(namespace) = Namespace::find(&name).map_err(failed(format!("look at {name}")))? else { return Ok(None) };
+    let work = || {
+        let mut counts = BTreeMap::new();
+        // A dump walks the table of all namespaces, so one without connections is spared it.
+        if fs::read("/proc/sys/net/netfilter/nf_conntrack_count")? != b"0\n" {
+            send_request(&Socket::new(NETLINK_NETFILTER)?, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |entry| {
+                let open = connection(&entry).filter(|_| !has_ended(&entry));
+                for end in open.into_iter().flat_map(|connection| [connection.caller, connection.led_to]) {
+                    *counts.entry(end).or_default() += 1;
+                }
+            })?;
+        }
+        Ok(Some(counts))
+    };
+    namespace.within(work).await.flatten().map_err(failed("count tracked connections"))
+}
+
+fn has_ended(entry: &[ConntrackAttribute]) -> bool {
+    let is_end = |field: &ProtoInfoTCP| matches!(field, ProtoInfoTCP::State(state) if ENDED.contains(state));
+    let is_ended = |info: &ProtoInfo| matches!(info, ProtoInfo::TCP(fields) if fields.iter().any(is_end));
+    entry.iter().any(|part| matches!(part, ConntrackAttribute::CtaProtoInfo(infos) if infos.iter().any(is_ended)))
 }
 
 /// Sends a request, and passes each entry of the answer to `take`.

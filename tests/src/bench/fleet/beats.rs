@@ -1,6 +1,7 @@
 //! The heartbeats of all hosts at one controller.
 
 use std::{
+    collections::VecDeque,
     net::{SocketAddr, UdpSocket},
     sync::{
         Arc,
@@ -10,7 +11,10 @@ use std::{
 };
 
 use api::beat::{self, Beat, MAX_DATAGRAM_BYTES, StatusPart};
-use model::telemetry::NodeStatus;
+use model::{
+    Mac,
+    telemetry::{CardUse, Metric, NodeStatus, SAMPLE_MILLIS, Sample, Unit, Values},
+};
 use nix::time::{ClockId, clock_gettime};
 
 use super::host::Host;
@@ -19,6 +23,8 @@ use super::host::Host;
 const BURST: Duration = Duration::from_millis(2);
 /// Only one in this many heartbeats carries the host's status.
 const STATUS_EVERY: u64 = 10;
+/// A host measures its machines once in this many heartbeats.
+const SAMPLES_EVERY: u64 = 20;
 
 /// Only one in this many hosts inspects its answers closely.
 const ASKED: usize = 50;
@@ -29,6 +35,7 @@ pub struct Ear {
     pub controller: usize,
     pub per_second: AtomicU64,
     pub answered: AtomicU64,
+    pub sends_samples: AtomicBool,
     pub stop: AtomicBool,
 }
 
@@ -39,14 +46,18 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
     socket.set_nonblocking(true)?;
     let mut answer = [0; MAX_DATAGRAM_BYTES];
     let (mut turn, mut nonce, mut owed, mut last) = (0_u64, 0, 0.0, Instant::now());
+    let mut waiting = vec![VecDeque::new(); hosts.len()];
     while !ear.stop.load(Relaxed) {
         let now = Instant::now();
         owed += now.duration_since(last).as_secs_f64() * ear.per_second.load(Relaxed) as f64;
         last = now;
         while owed >= 1.0 {
             owed -= 1.0;
-            let host = &hosts[turn as usize % hosts.len()];
-            let datagram = next_beat(host, turn / hosts.len() as u64 + 1, nonce);
+            let (place, seq) = (turn as usize % hosts.len(), turn / hosts.len() as u64 + 1);
+            if ear.sends_samples.load(Relaxed) && (seq + place as u64).is_multiple_of(SAMPLES_EVERY) {
+                waiting[place] = samples(&hosts[place], seq);
+            }
+            let datagram = next_beat(&hosts[place], seq, nonce, &mut waiting[place]);
             turn += 1;
             // A full socket loses datagrams, as a network does.
             let _ = socket.send(&datagram);
@@ -70,7 +81,21 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
     Ok(())
 }
 
-fn next_beat(host: &Host, seq: u64, nonce: u64) -> Vec<u8> {
+/// Returns samples of the host and its machines, with every metric, in the sizes of a busy machine.
+fn samples(host: &Host, seq: u64) -> VecDeque<Sample> {
+    let value = |metric: Metric| match metric.unit() {
+        Unit::Permille | Unit::Count => 40 + seq % 50,
+        Unit::Bytes => (1 << 30) + seq,
+        Unit::BytesPerSecond | Unit::MilliPerSecond | Unit::Micros => 20_000 + seq,
+    };
+    let values = Values::from_fn(|metric| Some(value(metric)));
+    let cards = vec![CardUse { mac: Mac::default(), in_bytes: 1 << 20, out_bytes: 1 << 20 }];
+    let sample = |vm| Sample { vm, span_millis: SAMPLE_MILLIS, values: values.clone(), cards: cards.clone() };
+    let vms = host.vms.lock().expect("nothing panics while it holds the machines");
+    vms.iter().copied().map(Some).chain([None]).map(sample).collect()
+}
+
+fn next_beat(host: &Host, seq: u64, nonce: u64, waiting: &mut VecDeque<Sample>) -> Vec<u8> {
     let idle = NodeStatus {
         cpu_permille: 50,
         memory_used_bytes: 1 << 30,
@@ -97,6 +122,7 @@ fn next_beat(host: &Host, seq: u64, nonce: u64) -> Vec<u8> {
         boottime_nanos: u64::try_from(boottime.as_nanos()).unwrap_or(u64::MAX),
         nonce,
         unanswered_millis: 0,
+        samples: if status.is_none() { beat::take_samples(waiting) } else { Vec::new() },
         status,
     };
     beat::encode(&message, &host.key).expect("a beat with one short status fits")

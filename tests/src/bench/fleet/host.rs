@@ -1,10 +1,10 @@
 //! One fake host. It joins the cloud and keeps a session with the leader, reconnecting as an agent does.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -50,6 +50,8 @@ pub struct Host {
     pub incarnation: AtomicU64,
     in_session: AtomicBool,
     pub reported: AtomicUsize,
+    /// Every machine that the host was assigned.
+    pub vms: Mutex<BTreeSet<VmId>>,
     /// The last network that the host was assigned. It is updated only while there is a receiver.
     pub network: watch::Sender<Option<model::DesiredNetwork>>,
 }
@@ -111,6 +113,7 @@ impl Host {
             incarnation: AtomicU64::new(0),
             in_session: AtomicBool::new(false),
             reported: AtomicUsize::new(0),
+            vms: Mutex::default(),
             network: watch::Sender::new(None),
         }))
     }
@@ -184,6 +187,7 @@ impl Host {
                 }
                 ToAgent::Delta(delta) => {
                     machines.hear(&delta.vms.new);
+                    self.vms.lock().ok()?.extend(delta.vms.new.iter().map(|desired| desired.vm));
                     delta.networks.new.into_iter().for_each(|desired| drop(self.network.send(Some(desired))));
                 }
                 ToAgent::Reported { number } => {

@@ -1,0 +1,24 @@
+//! The health of a host with its load: a host that stays saturated slows all its machines down.
+
+use super::{Grade, Health, of_node};
+use crate::{Node, NodeState, State, Telemetry, telemetry::SATURATED_NANOS};
+
+/// Adds to [`of_node`] what only the heartbeats tell.
+pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Health {
+    let health = of_node(state, node);
+    let serves = node.state == NodeState::Up && !node.maintenance;
+    let Some(heard) = telemetry.nodes.get(&node.id).filter(|_| serves) else { return health };
+    let saturations =
+        [(heard.saturation.cpu_since, "CPU time", "cpu"), (heard.saturation.memory_since, "memory", "memory")];
+    let findings = saturations.into_iter().filter_map(|(since, resource, sort)| {
+        let lasted = heard.status_at.saturating_sub(since?);
+        (lasted >= SATURATED_NANOS).then(|| {
+            let (name, minutes) = (&node.name, lasted / 60_000_000_000);
+            let what = format!("has had no {resource} to spare for {minutes} minutes");
+            let remedy = format!("'trefoil vm top --node {name} --sort {sort}' lists the machines to move.");
+            let sentence = format!("Node {name} {what}.");
+            Health::new(Grade::Degraded, format!("it {what}")).remedy(remedy).alert("node-saturated", node.id, sentence)
+        })
+    });
+    findings.fold(health, Health::and)
+}
