@@ -26,6 +26,20 @@ const callbacks = {
   beforeAttributeUpdated: (name) => name !== "open" && name !== "checked",
 };
 
+// On a phone a table has no head, so each cell gets the title of its column.
+function prepare(page) {
+  for (const table of page.querySelectorAll("table:has(thead)")) {
+    const titles = table.tHead.rows[0].cells;
+    for (const cell of table.querySelectorAll("td")) cell.dataset.label = titles[cell.cellIndex]?.textContent ?? "";
+  }
+  const zone = page.querySelector("[data-own-zone] [name=zone]");
+  zone?.setAttribute("value", Intl.DateTimeFormat().resolvedOptions().timeZone);
+  return page;
+}
+
+// A still page is costly to make, so only an event fetches it again.
+const isStill = () => byId("page").hasAttribute("data-still");
+
 async function renew() {
   isWanted = true;
   if (isFetching) return;
@@ -38,7 +52,7 @@ async function renew() {
       if (answer.redirected) return location.assign(answer.url);
       if (!answer.ok && answer.status !== 404) throw new Error(answer.statusText);
       const page = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("page");
-      Idiomorph.morph(byId("page"), page, { callbacks });
+      Idiomorph.morph(byId("page"), prepare(page), { callbacks });
       tell(events.readyState === EventSource.OPEN);
       if (!events.url.endsWith(watchAddress())) watch();
     } catch {
@@ -47,7 +61,7 @@ async function renew() {
     await pause(LEAST_MILLIS);
   }
   isFetching = false;
-  if (!document.hidden) anyway = setTimeout(renew, document.querySelector("progress") ? LEAST_MILLIS : ANYWAY_MILLIS);
+  if (!document.hidden && !isStill()) anyway = setTimeout(renew, document.querySelector("progress") ? LEAST_MILLIS : ANYWAY_MILLIS);
 }
 
 // A hidden tab holds no connection: over HTTP/1.1 a browser has only six.
@@ -61,7 +75,7 @@ function watch() {
   };
   giveUpAfter(SILENCE_MILLIS);
   events = new EventSource(watchAddress());
-  events.onopen = renew;
+  events.onopen = () => (isStill() ? tell(true) : renew());
   events.onerror = () => { events.close(); tell(false); giveUpAfter(1000); };
   events.onmessage = ({ data }) => {
     giveUpAfter(SILENCE_MILLIS);
@@ -70,9 +84,12 @@ function watch() {
 }
 
 if (byId("page")) {
+  prepare(byId("page"));
   watch();
-  anyway = setTimeout(renew, ANYWAY_MILLIS);
-  document.addEventListener("visibilitychange", () => { watch(); renew(); });
+  if (!isStill()) anyway = setTimeout(renew, ANYWAY_MILLIS);
+  document.addEventListener("visibilitychange", () => { watch(); if (!isStill()) renew(); });
+  // The call of a long copy is made again until it has ended.
+  if (byId("again")) setTimeout(() => byId("again").submit(), 1000);
   document.addEventListener("input", ({ target }) => target.type === "checkbox" || target.form?.setAttribute("data-keep", ""));
   document.addEventListener("keydown", (key) => {
     if (key.key !== "/" || key.target.matches("input, textarea, select")) return;
@@ -80,7 +97,7 @@ if (byId("page")) {
     byId("search").focus();
   });
   // A reload would send the form again, and get its secret again. After this it only gets the page.
-  if (byId("secret")) history.replaceState(null, "", location.href);
+  if (byId("secret")) history.replaceState(null, "", byId("secret").dataset.page);
   byId("copy")?.addEventListener("click", async () => {
     await navigator.clipboard.writeText(byId("secret").value);
     byId("copy").textContent = "Copied";
@@ -92,6 +109,9 @@ if (byId("page")) {
 function fillIn() {
   if (!byId("login") || !location.hash) return;
   byId("token").value = location.hash.slice(1);
+  byId("by-link").hidden = false;
+  byId("token").parentElement.hidden = byId("no-token").hidden = true;
+  byId("login").querySelector("button").focus();
   history.replaceState(null, "", location.pathname + location.search);
 }
 fillIn();

@@ -10,7 +10,10 @@
 
 use api::{client::TOKEN_KEY, error::ApiError, proto};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
 use hyper::{Method, Response, StatusCode, header, http::request::Parts};
 use maud::html;
 
@@ -19,20 +22,31 @@ use crate::{
     http::{self, Api, Body, Pages, with},
 };
 
+mod backup_browser;
+mod backups;
+mod balancers;
+mod capacity;
+mod choices;
+mod cloud;
 mod form;
 mod frame;
+mod graphs;
 mod hosts;
 mod images;
 mod manual;
 mod money;
 mod networks;
 mod overview;
+mod parameters;
 mod people;
 mod pools;
+mod prices;
+mod quarantine;
 mod reference;
 mod session;
+mod submit;
+mod tasks;
 mod visit;
-mod vm_settings;
 mod vms;
 mod volumes;
 mod widget;
@@ -44,9 +58,11 @@ use visit::Visit;
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'";
 
 /// Name, media type and content of each file below `/assets/`.
-const ASSETS: [(&str, &str, &str); 11] = [
+const ASSETS: [(&str, &str, &str); 13] = [
     ("console.css", "text/css", include_str!("../assets/console.css")),
     ("console.js", "text/javascript", include_str!("../assets/console.js")),
+    ("graphs.css", "text/css", include_str!("../assets/graphs.css")),
+    ("graphs.js", "text/javascript", include_str!("../assets/graphs.js")),
     ("serial.js", "text/javascript", include_str!("../assets/serial.js")),
     ("screen.js", "text/javascript", include_str!("../assets/screen.js")),
     ("upload.js", "text/javascript", include_str!("../assets/upload.js")),
@@ -110,7 +126,7 @@ async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
     }
     if is_post
         && visit.refusals.is_empty()
-        && let Some(then) = form::submit(&mut visit).await
+        && let Some(then) = submit::submit(&mut visit).await
     {
         return see_other(&then);
     }
@@ -127,44 +143,72 @@ async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
 
 async fn route(visit: &Visit<'_>) -> Result<Response<Body>, ApiError> {
     let parts: Vec<&str> = visit.path.split('/').skip(1).collect();
-    let page = match parts[..] {
-        ["vms" | "volumes", "new"] | ["bill"] if visit.tenant().is_none() => frame::choose_tenant(visit),
-        [""] => overview::page(visit).await?,
-        ["vms"] => vms::list(visit).await?,
-        ["vms", "new"] => vms::new(visit).await?,
-        ["vms", vm] => vms::show(visit, vm).await?,
-        ["vms", vm, "settings"] => vm_settings::page(visit, vm).await?,
-        ["vms", vm, "console"] => return vms::serial(visit, vm).await,
-        ["vms", vm, "screen"] => return vms::screen(visit, vm).await,
-        ["volumes"] => volumes::list(visit).await?,
-        ["volumes", "new"] => volumes::new(visit).await?,
-        ["volumes", volume] => volumes::show(visit, volume).await?,
-        ["api"] => reference::page(visit, "vms")?,
-        ["api", noun] => reference::page(visit, noun)?,
-        ["manual", folder, file] => manual::page(visit, folder, file)?,
-        ["images"] => images::images(visit).await?,
-        ["backups"] => images::backups(visit).await?,
-        ["networks"] => networks::networks(visit).await?,
-        ["security-groups"] => networks::groups(visit).await?,
-        ["floating-ips"] => networks::floating_ips(visit).await?,
-        ["load-balancers"] => networks::balancers(visit).await?,
-        ["load-balancers", balancer] => networks::balancer(visit, balancer).await?,
-        ["bill"] => money::bill(visit).await?,
-        ["bill", invoice] => money::invoice(visit, invoice).await?,
+    match parts[..] {
+        ["vms", vm, "console"] => return vms::screens::serial(visit, vm).await,
+        ["vms", vm, "screen"] => return vms::screens::screen(visit, vm).await,
         ["bill", invoice, kind @ ("csv" | "focus")] => return money::download(visit, invoice, kind).await,
-        ["activity"] => people::activity(visit).await?,
-        ["access"] => people::access(visit).await?,
-        ["terminal"] => people::terminal(visit)?,
-        ["tenants"] => people::tenants(visit).await?,
-        ["nodes"] => hosts::list(visit).await?,
-        ["nodes", node] => hosts::show(visit, node).await?,
-        ["storage-pools"] => pools::list(visit).await?,
-        ["storage-pools", pool] => pools::show(visit, pool).await?,
-        ["quorum"] => hosts::quorum(visit).await?,
-        ["settings"] => hosts::settings(visit).await?,
-        _ => return Err(ApiError::not_found("there is no such page")),
-    };
+        _ => {}
+    }
+    let page = page(visit, &parts).await?;
     Ok(frame::respond(visit.refusals.first().map_or(StatusCode::OK, http::status_of), frame::around(visit, &page)))
+}
+
+/// Each page is boxed, because one future with the states of them all would be too large for a thread's stack.
+fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Page, ApiError>> {
+    let lacks_tenant = visit.tenant().is_none();
+    match *parts {
+        ["vms", "new"] if visit.tenants.is_empty() => vms::create::page(visit).boxed(),
+        ["vms" | "volumes" | "load-balancers", "new"] | ["networks", "explain"] | ["parameters"] if lacks_tenant => {
+            ready(Ok(frame::choose_tenant(visit))).boxed()
+        }
+        [""] => overview::page(visit).boxed(),
+        ["vms"] => vms::list(visit).boxed(),
+        ["vms", "new"] => vms::create::page(visit).boxed(),
+        ["vms", vm] => vms::summary::page(visit, vm).boxed(),
+        ["vms", vm, "settings"] => vms::settings::page(visit, vm).boxed(),
+        ["vms", vm, "details"] => vms::records::details(visit, vm).boxed(),
+        ["vms", vm, "history"] => vms::records::history(visit, vm).boxed(),
+        ["top"] => capacity::top_page(visit).boxed(),
+        ["volumes"] => volumes::list(visit).boxed(),
+        ["volumes", "new"] => volumes::new(visit).boxed(),
+        ["volumes", volume] => volumes::show(visit, volume).boxed(),
+        ["images"] => images::list(visit).boxed(),
+        ["images", image] => images::show(visit, image).boxed(),
+        ["backups"] => backups::list(visit).boxed(),
+        ["backups", backup, "files"] => backup_browser::page(visit, backup).boxed(),
+        ["networks"] => networks::networks(visit).boxed(),
+        ["networks", "explain"] => networks::explain(visit).boxed(),
+        ["security-groups"] => networks::groups(visit).boxed(),
+        ["floating-ips"] => networks::floating_ips(visit).boxed(),
+        ["load-balancers"] => balancers::list(visit).boxed(),
+        ["load-balancers", "new"] => balancers::new(visit).boxed(),
+        ["load-balancers", balancer] => balancers::show(visit, balancer).boxed(),
+        ["tasks"] => tasks::page(visit).boxed(),
+        ["activity"] => people::activity(visit).boxed(),
+        ["bill"] if lacks_tenant => money::bills(visit).boxed(),
+        ["bill"] => money::bill(visit).boxed(),
+        ["bill", invoice] => money::invoice(visit, invoice).boxed(),
+        ["prices"] => prices::page(visit).boxed(),
+        ["ssh-keys"] => people::ssh_keys(visit).boxed(),
+        ["access"] => people::access(visit).boxed(),
+        ["terminal"] => ready(people::terminal(visit)).boxed(),
+        ["parameters"] => parameters::page(visit).boxed(),
+        ["api"] => ready(reference::page(visit, "vms")).boxed(),
+        ["api", noun] => ready(reference::page(visit, noun)).boxed(),
+        ["manual", folder, file] => ready(manual::page(visit, folder, file)).boxed(),
+        ["nodes"] => hosts::list(visit).boxed(),
+        ["nodes", "rebalance"] => hosts::rebalance(visit).boxed(),
+        ["nodes", node] => hosts::show(visit, node).boxed(),
+        ["storage-pools"] => pools::list(visit).boxed(),
+        ["storage-pools", pool] => pools::show(visit, pool).boxed(),
+        ["tenants"] => people::tenants(visit).boxed(),
+        ["recovery"] => cloud::recovery(visit).boxed(),
+        ["quarantine"] => quarantine::page(visit).boxed(),
+        ["quorum"] => cloud::quorum(visit).boxed(),
+        ["quorum", "check"] => cloud::check(visit).boxed(),
+        ["settings"] => cloud::settings(visit).boxed(),
+        _ => ready(Err(ApiError::not_found("there is no such page"))).boxed(),
+    }
 }
 
 /// Redirects the browser, but only to a path on this server.

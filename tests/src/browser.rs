@@ -122,6 +122,12 @@ impl Browser {
         self.until(name, || self.ask(&format!("{}/value", self.find(role, name)?), Some(json!({ "text": text }))));
     }
 
+    /// Replaces what a text field has.
+    pub fn retype(&self, name: &str, text: &str) {
+        self.until(name, || self.ask(&format!("{}/clear", self.find("textbox", name)?), Some(json!({}))));
+        self.keys("textbox", name, text);
+    }
+
     /// Returns a property of a control, such as `value`.
     pub fn property(&self, role: &str, name: &str, property: &str) -> String {
         let value = self.until(name, || self.ask(&format!("{}/property/{property}", self.find(role, name)?), None));
@@ -141,6 +147,22 @@ impl Browser {
     /// Returns the window as a PNG file, in base64.
     pub fn picture(&self) -> String {
         self.ask("/screenshot", None).expect("a picture").as_str().expect("base64").into()
+    }
+
+    /// Works like `picture`, for the page in its whole length.
+    pub fn whole_picture(&self) -> String {
+        let size = "const { scrollWidth, scrollHeight } = document.documentElement; \
+            return { x: 0, y: 0, width: scrollWidth, height: scrollHeight, scale: 1 }";
+        let parameters = json!({ "captureBeyondViewport": true, "clip": self.run(size) });
+        let made =
+            self.ask("/goog/cdp/execute", Some(json!({ "cmd": "Page.captureScreenshot", "params": parameters })));
+        made.expect("a picture")["data"].as_str().expect("base64").into()
+    }
+
+    /// Gives pages a window of this size, in CSS pixels.
+    pub fn resize(&self, width: u32, height: u32) {
+        let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.order("Emulation.setDeviceMetricsOverride", size);
     }
 
     fn find(&self, role: &str, name: &str) -> Result<String, String> {

@@ -1,107 +1,9 @@
-//! Forms. Each is one call of the API, and its fields are those of the call's message, so no form needs code of its own.
-//! A field that the form lacks is left out, and so is a blank number.
-//!
-//! | field | meaning |
-//! | --- | --- |
-//! | `_do` | the call and its fixed fields, on the button: `SetVmPower?wanted=stopped` |
-//! | `_each` | `ID NAME` of each selected VM; the call is made for each |
-//! | `_then` | the page to show afterwards; `{id}` is the id in the reply |
-//! | `_sure`, `_confirm` | the text that the user must type to confirm, and the text that was typed |
-//! | `_form` | which form of the page was sent |
-//! | `_request` | makes the request id, so that a form that is sent twice counts once |
+//! Draws forms. `submit.rs` says what their fields mean.
 
-use api::{RequestId, client::new_request_id, error::ApiError, quantity};
-use maud::{Markup, html};
-use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
+use api::client::new_request_id;
+use maud::{Markup, Render, html};
 
-use super::{Visit, visit::ROWS, widget::sentence};
-use crate::http::{self, Asked, Fields};
-
-/// Makes the API call of a submitted form. Returns the page to redirect to, or stores in `visit` what the current page must show.
-pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
-    let action = visit.sent("_do").unwrap_or_default().to_owned();
-    let (method, fixed) = action.split_once('?').unwrap_or((&action, ""));
-    visit.form.extend(http::pairs(fixed));
-    if let Some(sure) = visit.sent("_sure").filter(|sure| visit.sent("_confirm").map(str::trim) != Some(sure)) {
-        visit.refusals.push(ApiError::invalid(format!("nothing was changed: type '{sure}' to confirm")));
-        return None;
-    }
-    let then = visit.sent("_then").map_or_else(|| visit.here(), |then| visit.link(then));
-    if visit.sent("_form") == Some("ticked") {
-        visit.refusals = each_ticked(visit, method).await;
-        return visit.refusals.is_empty().then_some(then);
-    }
-    let reply = call(visit, method, visit.form.clone()).await.map_err(|error| visit.refusals.push(error)).ok()?;
-    let text = |name| reply.get_field_by_name(name).and_then(|value| value.as_str().map(str::to_owned));
-    let token = text("name").zip(text("token")).map(|(name, token)| (format!("Token of {name}"), token));
-    let password = text("user").zip(text("password")).map(|(user, password)| (format!("Password of {user}"), password));
-    (visit.secret, visit.form) = (token.or(password), Fields::new());
-    visit.secret.is_none().then(|| then.replace("{id}", &text("id").unwrap_or_default()))
-}
-
-async fn each_ticked(visit: &Visit<'_>, method: &str) -> Vec<ApiError> {
-    let ticked: Vec<_> =
-        visit.form.iter().filter(|pair| pair.0 == "_each").filter_map(|pair| pair.1.split_once(' ')).collect();
-    if !(1..=ROWS).contains(&ticked.len()) {
-        return vec![ApiError::invalid(format!("tick 1 to {ROWS} machines first"))];
-    }
-    let mut refusals = Vec::new();
-    for (id, name) in ticked {
-        let fields = [visit.form.clone(), vec![("vm".into(), id.into())]].concat();
-        if let Err(error) = call(visit, method, fields).await {
-            refusals.push(ApiError { message: format!("machine {name}: {}", error.message), ..error });
-        }
-    }
-    refusals
-}
-
-async fn call(visit: &Visit<'_>, method: &str, fields: Fields) -> Result<DynamicMessage, ApiError> {
-    let known = visit.api.method(method).ok_or_else(|| ApiError::invalid("the form names no call"))?;
-    let mut asked = Asked::new(known.input());
-    for (name, text) in fields.iter().filter(|(name, _)| !name.starts_with('_')) {
-        let refused = |why| ApiError::invalid(format!("{name}: {why}")).about(name);
-        if set(&mut asked.message, name, text).map_err(refused)? {
-            asked.given.insert(name.clone());
-        }
-    }
-    let mut id = [0; 16];
-    blake3::Hasher::new().update(format!("{fields:?}").as_bytes()).finalize_xof().fill(&mut id);
-    let id = RequestId(u128::from_le_bytes(id));
-    http::read(&known.output(), visit.submit(method, id, &asked).await?)
-}
-
-/// Sets a field from user input, and returns whether it counts as given. Accepts `4GiB` for bytes, `7d` for milliseconds, and lists
-/// separated by commas.
-fn set(message: &mut DynamicMessage, name: &str, text: &str) -> Result<bool, String> {
-    let (name, inner) = name.split_once('.').unwrap_or((name, ""));
-    let field = message.descriptor().get_field_by_name(name).ok_or("there is no such field")?;
-    let word = text.trim();
-    let is_number = matches!(field.kind(), Kind::Uint32 | Kind::Uint64);
-    if word.is_empty() && inner.is_empty() && (is_number || field.supports_presence()) {
-        return Ok(false);
-    }
-    let no_number = |_| format!("'{word}' is not a whole number");
-    let value = match (message.get_field_mut(&field), field.kind()) {
-        (Value::Message(message), _) => return set(message, inner, text),
-        (Value::List(items), Kind::String) => {
-            // The service splits a text of keys, and counts its lines in a refusal.
-            let parts = text.split(|c| c == ',' && name != "ssh_keys").map(str::trim);
-            items.extend(parts.filter(|part| !part.is_empty()).map(|part| Value::String(part.into())));
-            return Ok(true);
-        }
-        (Value::String(_), _) if name == "user_data" => Value::String(text.replace("\r\n", "\n")),
-        (Value::String(_), _) => Value::String(word.into()),
-        (Value::Bool(_), _) => Value::Bool(word == "true"),
-        (Value::U32(_), _) => Value::U32(word.parse().map_err(no_number)?),
-        (Value::U64(_), _) if word == "unlimited" => Value::U64(u64::MAX),
-        (Value::U64(_), _) if name.ends_with("_bytes") => Value::U64(quantity::size(word)?),
-        (Value::U64(_), _) if name.ends_with("_millis") => Value::U64(quantity::duration(word)?.as_millis() as u64),
-        (Value::U64(_), _) => Value::U64(word.parse().map_err(no_number)?),
-        _ => return Err("a form cannot have this field".into()),
-    };
-    message.set_field(&field, value);
-    Ok(true)
-}
+use super::{Visit, widget::sentence};
 
 /// Renders a form. After a refusal it keeps the user's input, and shows the API's error at the field that the error names.
 pub(super) struct Form<'a> {
@@ -130,7 +32,7 @@ impl<'a> Form<'a> {
     }
 
     /// Renders the form collapsed under `title`, with one button.
-    pub fn folded(&self, title: &str, fields: Markup, label: &str, action: &str) -> Markup {
+    pub fn folded(&self, title: impl Render, fields: Markup, label: &str, action: &str) -> Markup {
         html! {
             details.fold id={ (self.id) "-fold" } open[self.was_refused()] {
                 summary { (title) }
@@ -139,16 +41,35 @@ impl<'a> Form<'a> {
         }
     }
 
+    /// Renders a collapsed form that asks before a call whose effect is large.
+    pub fn asking(&self, title: impl Render, question: &str, label: &str, action: &str) -> Markup {
+        self.folded(title, html! { p.question { (question) } }, label, action)
+    }
+
     /// Renders a collapsed form for a call that destroys data. The user must type `name` to confirm.
     pub fn confirmed(&self, title: &str, name: &str, warning: &str, label: &str, action: &str) -> Markup {
-        let field = self.text("_confirm", &format!("Type {name} to confirm"), "", warning);
-        html! { .danger { (self.folded(title, field, label, &format!("{action}&_sure={name}"))) } }
+        html! { .danger { (self.folded(title, self.confirmation(name, warning), label, action)) } }
+    }
+
+    /// Renders the field in which the user must type `name`.
+    pub fn confirmation(&self, name: &str, warning: &str) -> Markup {
+        html! {
+            input type="hidden" name="_sure" value=(name);
+            (self.text("_confirm", &format!("Type {name} to confirm"), "", warning))
+        }
     }
 
     /// Renders a text input with the initial value `first`.
     pub fn text(&self, name: &str, label: &str, first: &str, hint: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
             input id=(id) name=(name) value=(self.value(name, first)) autocomplete="off" aria-describedby=(about) aria-invalid=(wrong);
+        })
+    }
+
+    /// Renders a text input that suggests the values of the page's [`suggestions`] with the id `list`.
+    pub fn suggesting(&self, name: &str, label: &str, first: &str, hint: &str, list: &str) -> Markup {
+        self.field(name, label, hint, |id, about, wrong| html! {
+            input id=(id) name=(name) value=(self.value(name, first)) list=(list) autocomplete="off" aria-describedby=(about) aria-invalid=(wrong);
         })
     }
 
@@ -175,10 +96,38 @@ impl<'a> Form<'a> {
         })
     }
 
-    /// Renders a field for the tenant, unless the page is already about one tenant.
+    /// Renders a checkbox. Unticked, it leaves its field out.
+    pub fn tick(&self, name: &str, label: &str, first: bool) -> Markup {
+        let is_ticked = if self.was_refused() { self.visit.sent(name) == Some("true") } else { first };
+        html! { .field { label.tick { input type="checkbox" name=(name) value="true" checked[is_ticked]; (label) } } }
+    }
+
+    /// Renders a checkbox for each pair of value and label. With none ticked the list is empty, and not left out.
+    pub fn ticks(&self, name: &str, label: &str, first: &[String], options: &[(String, String)], hint: &str) -> Markup {
+        let is_ticked = |value: &String| match self.was_refused() {
+            true => self.visit.form.iter().any(|pair| pair.0 == name && pair.1 == *value),
+            false => first.contains(value),
+        };
+        // What is in force stays, also where the options are only the first of many.
+        let others = first.iter().filter(|value| options.iter().all(|option| option.0 != **value));
+        let all = options.iter().map(|(value, text)| (value, text)).chain(others.map(|value| (value, value)));
+        html! {
+            fieldset.field {
+                legend { (label) }
+                input type="hidden" name=(name) value="";
+                .ticks { @for (value, text) in all {
+                    label.tick { input id={ (self.id) "-" (name) "-" (value) } type="checkbox" name=(name) value=(value) checked[is_ticked(value)]; (text) }
+                } }
+                small { (hint) }
+            }
+        }
+    }
+
+    /// Renders a field for the tenant, unless the page is already about one tenant, or the cloud has none yet.
     pub fn tenant(&self) -> Markup {
         match self.visit.tenant() {
             Some(tenant) => html! { input type="hidden" name="tenant" value=(tenant); },
+            None if self.visit.tenants.is_empty() => html! {},
             None => self.choice("tenant", "Tenant", "", self.visit.tenants.iter().map(|row| (&row.name, &row.name))),
         }
     }
@@ -221,4 +170,9 @@ pub(super) fn button(label: &str, of: &str, action: &str) -> Markup {
 pub(super) fn delete(visit: &Visit, id: &str, name: &str, action: &str) -> Markup {
     let form = Form::new(visit, &format!("delete-{id}"));
     html! { @if visit.may_change() { (form.confirmed("Delete", name, "This cannot be undone.", &format!("Delete {name}"), action)) } }
+}
+
+/// Draws the values that inputs of the page suggest.
+pub(super) fn suggestions(id: &str, values: &[(String, String)]) -> Markup {
+    html! { datalist id=(id) { @for (value, _) in values { option value=(value); } } }
 }

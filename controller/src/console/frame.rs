@@ -3,10 +3,13 @@
 use hyper::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
-use super::{Visit, manual, widget::sentence};
+use super::{
+    Visit, manual,
+    widget::{progress, sentence},
+};
 use crate::http::{self, Body};
 
-pub(super) const OF_TENANTS: [(&str, &str); 13] = [
+pub(super) const OF_TENANTS: [(&str, &str); 17] = [
     ("", "Overview"),
     ("vms", "Machines"),
     ("volumes", "Volumes"),
@@ -16,15 +19,21 @@ pub(super) const OF_TENANTS: [(&str, &str); 13] = [
     ("security-groups", "Security groups"),
     ("floating-ips", "Floating IPs"),
     ("load-balancers", "Load balancers"),
-    ("bill", "Bill"),
+    ("tasks", "Tasks"),
     ("activity", "Activity"),
+    ("bill", "Bill"),
+    ("prices", "Flavors and prices"),
+    ("ssh-keys", "SSH keys"),
     ("access", "Access"),
+    ("parameters", "Parameters"),
     ("api", "API"),
 ];
-pub(super) const OF_OPERATORS: [(&str, &str); 5] = [
+pub(super) const OF_OPERATORS: [(&str, &str); 7] = [
     ("nodes", "Nodes"),
     ("storage-pools", "Storage pools"),
     ("tenants", "Tenants"),
+    ("recovery", "Recovery"),
+    ("quarantine", "Quarantine"),
     ("quorum", "Quorum"),
     ("settings", "Settings"),
 ];
@@ -36,11 +45,17 @@ pub(super) struct Page {
     watched: String,
     /// The CLI command that shows the same information as the page.
     command: String,
+    /// It is not refreshed by time, because it is costly to make.
+    is_still: bool,
 }
 
 impl Page {
     pub fn new(title: &str, body: Markup) -> Self {
-        Self { title: title.into(), body, watched: String::new(), command: String::new() }
+        Self { title: title.into(), body, watched: String::new(), command: String::new(), is_still: false }
+    }
+
+    pub fn still(self) -> Self {
+        Self { is_still: true, ..self }
     }
 
     pub fn watching(self, watched: &str) -> Self {
@@ -65,6 +80,8 @@ pub(super) fn document(title: &str, body: &Markup) -> Markup {
                 title { (title) " · Trefoil" }
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/console.css";
+                link rel="stylesheet" href="/assets/graphs.css";
+                script type="module" src="/assets/graphs.js" {}
                 script defer src="/assets/idiomorph.js" {}
                 script type="module" src="/assets/console.js" {}
             }
@@ -84,16 +101,19 @@ pub(super) fn around(visit: &Visit, page: &Page) -> Markup {
     };
     let body = html! {
         .frame {
-            nav aria-label="Sections" {
-                a.skip href="#main" { "Skip to the content" }
-                p.brand { img src="/assets/icon.svg" alt=""; "Trefoil" }
-                (links(&OF_TENANTS))
-                @if visit.sees_all() { (links(&OF_OPERATORS)) }
+            (top(visit))
+            // A wide window shows the menu always. On a phone the browser opens it, without a script.
+            div #menu popover {
+                nav.sections aria-label="Sections" {
+                    p.brand { img src="/assets/icon.svg" alt=""; "Trefoil" }
+                    (links(&OF_TENANTS))
+                    @if visit.sees_all() { (links(&OF_OPERATORS)) }
+                }
+                (account(visit, section))
             }
-            (top(visit, section))
             main #main {
                 (outcome(visit))
-                div #page data-watched=(page.watched) {
+                div #page data-watched=(page.watched) data-still[page.is_still] {
                     h1 { (page.title) }
                     (page.body)
                     @if !page.command.is_empty() {
@@ -109,15 +129,25 @@ pub(super) fn around(visit: &Visit, page: &Page) -> Markup {
     document(&page.title, &body)
 }
 
-fn top(visit: &Visit, section: &str) -> Markup {
-    let is_known = OF_TENANTS.iter().chain(&OF_OPERATORS).any(|(place, _)| *place == section);
+fn top(visit: &Visit) -> Markup {
     html! {
-        header.row {
+        header {
+            a.skip href="#main" { "Skip to the content" }
+            button.menu popovertarget="menu" { "Menu" }
             form role="search" action="/vms" {
                 input #search type="search" name="text" value=(visit.asked("text")) aria-label="Find a machine"
                     placeholder="Find a machine by name or address";
                 input type="hidden" name="tenant" value=(visit.asked("tenant"));
             }
+            span #live .status.rest role="status" { "not live" }
+        }
+    }
+}
+
+fn account(visit: &Visit, section: &str) -> Markup {
+    let is_known = OF_TENANTS.iter().chain(&OF_OPERATORS).any(|(place, _)| *place == section);
+    html! {
+        aside.row aria-label="Account" {
             @if visit.tenants.len() > 1 {
                 form.row action={ "/" @if is_known { (section) } } {
                     select name="tenant" aria-label="Shown tenant" {
@@ -127,7 +157,6 @@ fn top(visit: &Visit, section: &str) -> Markup {
                     button { "Switch" }
                 }
             }
-            span #live .status.rest role="status" { "not live" }
             span.faint { (visit.user.name) @if visit.user.name != visit.user.role { ", " (visit.user.role) } @if !visit.sees_all() { " of " (visit.user.tenant) } }
             form method="post" action="/logout" { button { "Sign out" } }
         }
@@ -142,8 +171,15 @@ fn outcome(visit: &Visit) -> Markup {
         }
         @if let Some((label, secret)) = &visit.secret {
             .notice.good role="alert" {
-                .field { label for="secret" { (label) } input #secret readonly value=(secret); }
+                .field { label for="secret" { (label) } input #secret readonly value=(secret) data-page=(visit.here()); }
                 p { button #copy type="button" { "Copy" } " Save it now: the cloud does not keep it." }
+            }
+        }
+        @if let Some(unfinished) = &visit.unfinished {
+            form #again .notice method="post" {
+                @for (name, value) in &visit.form { input type="hidden" name=(name) value=(value); }
+                (progress(Some(unfinished)))
+                p { button { "Go on" } " Keep this page open until it has ended." }
             }
         }
     }

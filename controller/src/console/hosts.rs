@@ -1,4 +1,4 @@
-//! Pages for operators: hosts, the quorum, and settings.
+//! Pages of the hosts, for operators.
 
 use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};
@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::{
     Page, Visit,
     form::{self, Form},
-    pools,
+    graphs, pools,
     visit::ROWS,
     widget::{count, facts, pager, remedy, share, status, status_with, table},
 };
@@ -28,7 +28,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (share("Memory", node.reserved_memory_bytes, node.promisable_memory_bytes, size_text)) }
             td { (share("Disk", node.reserved_disk_bytes, node.promisable_disk_bytes, size_text)) }
             @if visit.is_operator() { td { .row {
-                @if !node.draining { (button(node, "Drain", "DrainNode?")) }
+                @if !node.draining { (draining(visit, node)) }
                 @if node.cordoned { (button(node, "Uncordon", UNCORDON)) }
             } } }
         }
@@ -40,14 +40,57 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let titles =
         ["Name", "State", ">Machines", ">CPU load", "vCPUs promised", "Memory promised", "Disk promised", "Actions"];
     let body = html! {
+        @if visit.is_operator() { (invitation(visit)) }
         (table("nodes", &titles[..7 + usize::from(visit.is_operator())], rows))
         (pager(visit, &next))
+        p { a href=(visit.link("/nodes/rebalance")) { "Even out the load" } }
         @for drain in &drains { @if let Some(node) = &drain.node {
             h2 { "Left on " (node.name) }
             (machines(node, &drain.left, MOST_LEFT))
         } }
     };
     Ok(Page::new("Nodes", body).watching("node").command("node list"))
+}
+
+fn invitation(visit: &Visit) -> Markup {
+    let form = Form::new(visit, "invite");
+    let fields = html! {
+        p.question { "You get a command to run as root on each new host, after its packages are installed. It has your rights: keep it secret." }
+        (form.choice("valid_millis", "The command works for", "", [("1h", "An hour"), ("1d", "A day"), ("7d", "A week")]))
+    };
+    form.folded("Add a host", fields, "Make the command", "CreateInvitation")
+}
+
+fn draining(visit: &Visit, node: &proto::Node) -> Markup {
+    let question = format!(
+        "Move {} machines and {} volumes away from {}, and give it no new ones?",
+        node.vms, node.volumes, node.name
+    );
+    let (label, action) = (format!("Yes, drain {}", node.name), format!("DrainNode?name={}", node.id));
+    Form::new(visit, &format!("drain-{}", node.id)).asking(
+        html! { "Drain" span.unseen { " " (node.name) } },
+        &question,
+        &label,
+        &action,
+    )
+}
+
+pub(super) async fn rebalance(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let reply: proto::SuggestMovesReply = visit.read("SuggestMoves", proto::ListRequest::default()).await?;
+    let rows = html! { @for it in reply.moves.iter().take(ROWS) {
+        tr id=(it.id) {
+            td { a href={ "/vms/" (it.id) } { (it.name) } small { (it.tenant) } }
+            td { (it.from) }
+            td { (it.to) }
+            td.number { (it.gain_permille / 10) "." (it.gain_permille % 10) " %" }
+            td { @if visit.is_operator() { (form::button("Migrate", &it.name, &format!("MigrateVm?vm={}&to={}", it.id, it.to))) } }
+        }
+    } };
+    let body = html! {
+        p { "The moves that would even out what the nodes are promised, best first." }
+        (table("moves worth their copying", &["Machine", "From", "To", ">Relief", "Actions"], rows))
+    };
+    Ok(Page::new("Even out the load", body).still().command("node rebalance --dry-run"))
 }
 
 fn button(node: &proto::Node, label: &str, action: &str) -> Markup {
@@ -91,12 +134,11 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
         @for problem in &node.problems { p.notice { (problem.what) " " small { (problem.remedy) } } }
         @if visit.is_operator() {
             .row {
-                @if !node.draining { (button("Drain", "DrainNode?")) }
                 @if node.cordoned { (button("Uncordon", UNCORDON)) } @else { (button("Cordon", "CordonNode?cordoned=true")) }
                 @if node.maintenance { (button("End maintenance", "MaintainNode?maintenance=false")) }
                 @else { (button("Begin maintenance", "MaintainNode?maintenance=true")) }
             }
-            p.faint { "A cordoned node gets no new machines. Draining also moves its machines and volumes away. In maintenance it may be off." }
+            p.faint { "A cordoned node gets no new machines. In maintenance it may be off." }
         }
         (facts(&[
             ("Address", node.address.clone()),
@@ -105,6 +147,10 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Memory", used(node.memory_used_bytes, node.memory_bytes)),
             ("Disk", used(node.disk_used_bytes, node.disk_bytes)),
             ("Watchdog", if node.watchdog { "yes" } else { "no" }.into()),
+            ("Labels", node.labels.join(", ")),
+            ("Uplink", if node.no_uplink { "none: its machines go out by gateways" } else if node.uplink_down { "down" } else { "" }.into()),
+            ("Kinds of hardware", node.hardware.join(", ")),
+            ("Free interfaces", node.interfaces.join(", ")),
             ("Bridges", node.bridges.join(", ")),
             ("Memory kept back", if node.kept_memory_bytes == 0 { String::new() } else { size_text(node.kept_memory_bytes) }),
             ("Unconfined guests", if node.unconfined_guests == 0 { String::new() } else { node.unconfined_guests.to_string() }),
@@ -112,6 +158,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("CPU models", node.cpu_models.join(", ")),
             ("Machine types", node.machine_types.join(", ")),
         ]))
+        (graphs::of_node(visit, &node).await)
+        @if visit.is_operator() { h2 { "Actions" } (changes(visit, &node)) }
         @if !node.storage_pools.is_empty() {
             h2 { "Storage pools" }
             (pools::access("Storage pool", &node.storage_pools, |row| (format!("/storage-pools/{}", row.storage_pool), row.storage_pool.clone())))
@@ -122,63 +170,27 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     Ok(Page::new(&node.name, body).watching(&node.id).command(&format!("node show {}", node.name)))
 }
 
-pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let quorum: proto::QuorumStatusReply = visit.read("QuorumStatus", proto::QuorumStatusRequest {}).await?;
-    let recovery: proto::RecoveryStatus = visit.read("GetRecovery", proto::RecoveryRequest { stale: true }).await?;
-    let rows = html! { @for row in &quorum.controllers {
-        tr {
-            td { (row.name) small { "controller-" (row.id) } }
-            td { (status_with(&row.role, row.health.as_ref())) }
-            td { (row.address) }
-            td.number { (row.applied_index) }
-            td { (row.version) }
-        }
-    } };
-    let (label, paused) = if recovery.automatic == "active" {
-        ("Pause automatic recovery", true)
-    } else {
-        ("Resume automatic recovery", false)
+fn changes(visit: &Visit, node: &proto::Node) -> Markup {
+    let [labels, uplink, reboot, removal] = ["labels", "uplink", "reboot", "remove"].map(|id| Form::new(visit, id));
+    let (it, name) = (format!("name={}", node.id), &node.name);
+    let of_labels = labels.text("labels", "Labels", &node.labels.join(", "), "By commas. A machine may ask for one.");
+    let ways = [("true", "It reaches the outside"), ("false", "None: its machines go out by gateways on other hosts")];
+    let of_uplink = uplink.choice("uplink", "Uplink", &(!node.no_uplink).to_string(), ways);
+    let of_reboot = html! {
+        p.question { "Its " (node.vms) " machines are shut down, and start again after it. Drain it first to keep them running." }
+        (reboot.text("grace_millis", "Time for machines to shut down", api::quantity::exact_duration_text(api::defaults::NODE_GRACE_MILLIS).as_str(), ""))
     };
-    let body = html! {
-        (table("controllers", &["Name", "Role", "Address", ">Applied", "Version"], rows))
-        (facts(&[
-            ("Cloud", quorum.cluster.clone()),
-            ("Answered by", format!("controller-{}", quorum.answered_by)),
-            ("Term", count(quorum.term)),
-            ("States", if quorum.hashes_agree { "agree" } else { "differ" }.into()),
-            ("Automatic recovery", recovery.automatic.clone()),
-        ]))
-        @if visit.is_operator() { (form::button(label, "", &format!("PauseRecovery?paused={paused}"))) }
+    let of_removal = html! {
+        (removal.tick("force", "It is gone for ever, with the disks and local volumes on it", false))
+        (removal.confirmation(name, "Without the tick it must have no machines and no volumes."))
     };
-    Ok(Page::new("Quorum", body).watching("controller").command("quorum status"))
-}
-
-pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let proto::ListSettingsReply { settings, text_settings } = visit.read("ListSettings", visit.listing()).await?;
-    let pools = pools::choices(&pools::all(visit).await?);
-    let rows = html! { @for row in &settings {
-        @let form = Form::new(visit, &row.name);
-        @let field = form.text("value", &row.name, &count(row.value), &format!("{} to {}", row.min, row.max));
-        tr {
-            td { code { (row.name) } small { (row.about) } }
-            td.number { (row.value) }
-            td.number { (row.default_value) }
-            td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetSetting?name={}", row.name))) } }
+    html! {
+        @if !node.draining { (draining(visit, node)) }
+        (labels.folded("Change labels", of_labels, "Save labels", &format!("LabelNode?{it}")))
+        (uplink.folded("Change uplink", of_uplink, "Save uplink", &format!("SetUplink?{it}")))
+        @if node.state == "up" {
+            .danger { (reboot.folded("Reboot", of_reboot, &format!("Reboot {name}"), &format!("RebootNode?{it}&incarnation={}", node.incarnation))) }
         }
-    } @for row in &text_settings {
-        @let form = Form::new(visit, &row.name);
-        @let field = if row.name == api::STORAGE_POOL {
-            form.choice("value", &row.name, &row.value, pools.clone())
-        } else {
-            form.text("value", &row.name, &row.value, "auto, or a name from a node's page")
-        };
-        tr {
-            td { code { (row.name) } small { (row.about) } }
-            td.number { (row.value) }
-            td.number { (row.default_value) }
-            td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetTextSetting?name={}", row.name))) } }
-        }
-    } };
-    let body = table("settings", &["Setting", ">Value", ">Default", "Actions"], rows);
-    Ok(Page::new("Settings", body).watching("setting").command("setting list"))
+        .danger { (removal.folded("Remove", of_removal, &format!("Remove {name}"), &format!("RemoveNode?{it}&_then=/nodes"))) }
+    }
 }

@@ -1,73 +1,147 @@
-//! Pages of images and backups.
+//! Pages of images: the list with the ways to import one, and one image with its settings and its sharing.
 
 use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit, form,
+    Page, Visit, backups,
+    form::{self, Form},
+    tasks,
     visit::{ROWS, Rows},
-    vm_settings, vms,
-    widget::{health, owner, pager, status, table, time},
+    vms::{FIRMWARE, HARDWARE},
+    widget::{facts, health, or, owner, pager, remedy, table, time},
 };
 
-/// Reads up to `most` images that match a filter. The API lists images and backups together.
+const NAME_HINT: &str = "Lower-case letters, digits, dots and dashes.";
+
+/// Reads a page of images that match a filter. The API lists images and backups together.
 pub(super) async fn fitting(
     visit: &Visit<'_>,
-    most: usize,
     fits: impl Fn(&proto::Image) -> bool,
 ) -> Result<Rows<proto::Image>, ApiError> {
     let ask = |after, _| proto::ListRequest { after, limit: 1000, ..visit.listing() };
     let split = |page: proto::ListImagesReply| (page.images.into_iter().filter(&fits).collect(), page.next);
-    let (mut images, mut next) = visit.rows("ListImages", most, ask, split).await?;
-    if images.len() > most {
-        images.truncate(most);
-        next = images[most - 1].id.clone();
+    let (mut images, mut next) = visit.rows("ListImages", ROWS, ask, split).await?;
+    if images.len() > ROWS {
+        images.truncate(ROWS);
+        next = images[ROWS - 1].id.clone();
     }
     Ok((images, next))
 }
 
-/// Returns whether the image is a backup or a snapshot of a machine, or a backup of a volume.
-pub(super) fn is_backup(image: &proto::Image) -> bool {
-    !image.backup_of.is_empty() || !image.backup_of_volume.is_empty()
-}
-
-pub(super) async fn images(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let (images, next) = fitting(visit, ROWS, |image| !is_backup(image)).await?;
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (images, next) = fitting(visit, |image| !backups::is_backup(image)).await?;
+    let imports = tasks::of_kinds(visit, &["import", "copy"]).await?;
     let rows = html! { @for image in &images {
         tr id=(image.id) {
-            td { (image.name) (owner(visit, &image.tenant)) }
+            td {
+                a href=(visit.link(&format!("/images/{}", image.id))) { (image.name) }
+                @if is_own(visit, image) { (owner(visit, &image.tenant)) } @else { small { "of " (image.tenant) } }
+            }
+            td { (kind(image)) small { (sharing(image)) } }
             td.number { (size_text(image.size_bytes)) }
-            td.number { (size_text(image.virtual_bytes)) }
+            td.number { @if image.format != "iso" { (size_text(image.virtual_bytes)) } }
             td { (health(&image.health)) }
-            td { (image.replicas.join(", ")) }
             td { (time(image.created_at_millis)) }
-            td { a href=(visit.link(&format!("/vms?image={}/{}", image.tenant, image.name))) { "Machines" span.unseen { " made from " (image.name) } } }
-            td { @if visit.may_change() && visit.tenant().is_none_or(|own| own == image.tenant) { .row {
-                (download(image))
-                (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}", image.id)))
-            } } }
+            td { @if visit.may_change() { (new_machine(visit, image)) } }
         }
     } };
+    let catalogue = visit.read::<proto::ListCatalogueReply>("ListCatalogue", proto::ListRequest::default()).await;
     let body = html! {
-        @if visit.may_change() { (upload(visit)) }
-        (table("images", &["Name", ">File", ">Disk", "Health", "Copies on", "Imported", "Used by", "Actions"], rows))
+        @if visit.may_change() {
+            @match catalogue {
+                Ok(catalogue) => (from_catalogue(visit, &catalogue.images)),
+                Err(error) => p.notice { "The catalogue cannot be read: " (error.message) "." },
+            }
+            (from_url(visit))
+            (upload(visit))
+        }
+        (imports)
+        (table("images", &["Name", "Kind", ">File", ">Disk", "Health", "Imported", "Actions"], rows))
         (pager(visit, &next))
     };
     Ok(Page::new("Images", body).watching("image").command("image list"))
 }
 
+fn is_own(visit: &Visit, image: &proto::Image) -> bool {
+    visit.tenant().is_none_or(|own| own == image.tenant)
+}
+
+/// Returns whether a machine can start from the image, which a CD of drivers cannot.
+pub(super) fn boots(image: &proto::Image) -> bool {
+    image.format != "iso" || image.needs.as_ref().is_some_and(|needs| !needs.boots.is_empty())
+}
+
+fn kind(image: &proto::Image) -> String {
+    let needs = image.needs.clone().unwrap_or_default();
+    match image.format.as_str() {
+        "iso" if !boots(image) => "ISO that does not boot".into(),
+        "iso" => "ISO".into(),
+        _ => format!("disk, {}, {}", or(&needs.firmware, "bios").to_uppercase(), or(&needs.hardware, "virtio")),
+    }
+}
+
+fn sharing(image: &proto::Image) -> String {
+    let named = (!image.shared_with.is_empty()).then(|| format!("shared with {}", image.shared_with.join(", ")));
+    image.shared_with_all.then(|| "public".to_owned()).into_iter().chain(named).collect::<Vec<_>>().join("; ")
+}
+
+fn new_machine(visit: &Visit, image: &proto::Image) -> Markup {
+    let from = if image.format == "iso" { "&from=iso" } else { "" };
+    let tenant = crate::core::url::encoded(visit.tenant().unwrap_or(&image.tenant));
+    html! { @if boots(image) {
+        a.button href={ "/vms/new?tenant=" (tenant) "&image=" (image.id) (from) } { "New machine" span.unseen { " from " (image.name) } }
+    } }
+}
+
+fn from_catalogue(visit: &Visit, catalogue: &[proto::CatalogueImage]) -> Markup {
+    let form = Form::new(visit, "catalogue");
+    let fields = html! {
+        (form.tenant())
+        (form.choice("source", "System", "", catalogue.iter().map(|row| (&row.name, format!("{}: {}", row.name, row.system)))))
+        p.question { "The controller downloads it from its vendor, and checks the vendor's checksum." }
+    };
+    form.folded("Import from the catalogue", fields, "Import system", "FetchImage")
+}
+
+fn from_url(visit: &Visit) -> Markup {
+    let form = Form::new(visit, "url");
+    let fields = html! {
+        (form.tenant())
+        (form.text("source", "URL", "", "Of a disk or an ISO, which may be compressed."))
+        (form.text("name", "Image name", "", "Empty: after the file."))
+        (form.text("digest", "Checksum", "", "As sha256:… or sha512:…. Empty: it is not checked."))
+        (needs(&form))
+    };
+    form.folded("Import from a URL", fields, "Import file", "FetchImage")
+}
+
+/// Draws the fields for what machines of a new image get.
+fn needs(form: &Form) -> Markup {
+    let usual = [("", "As the file says")];
+    html! {
+        (form.choice("hardware", "Kind of hardware", "", usual.into_iter().chain(HARDWARE)))
+        .pair {
+            (form.choice("firmware", "Firmware", "", usual.into_iter().chain(FIRMWARE)))
+            (form.text("login", "Login", "", "The user who gets the SSH keys."))
+        }
+        (form.tick("data", "It may be an ISO that does not boot, such as a CD of drivers", false))
+    }
+}
+
 /// Draws the form that `upload.js` sends.
 fn upload(visit: &Visit) -> Markup {
-    let form = form::Form::new(visit, "upload");
+    let form = Form::new(visit, "upload");
     html! {
         details.fold #upload-fold {
             summary { "Upload an image" }
-            p { "A qcow2 file or a raw disk. " code { "trefoil image import" } " also converts other formats, and needs no JavaScript." }
-            form #upload {
+            p.question { "An ISO, or a disk: qcow2, raw, VMDK, VHD, VHDX or VDI. " code { "trefoil vm import" } " takes a whole OVA." }
+            noscript { p.notice { "An upload needs JavaScript." } }
+            form #upload data-keep {
                 (form.tenant())
                 .field { label for="upload-file" { "File" } input #upload-file type="file" required; }
-                (form.text("name", "Name", "", "Lower-case letters, digits, dots and dashes."))
-                (form.choice("firmware", "Firmware", "", [("bios", "BIOS"), ("uefi", "UEFI")]))
+                (form.text("name", "Name", "", NAME_HINT))
+                (needs(&form))
                 p #upload-status role="status" {}
                 button.primary { "Upload" }
             }
@@ -77,75 +151,64 @@ fn upload(visit: &Visit) -> Markup {
     }
 }
 
-fn download(image: &proto::Image) -> Markup {
-    html! { a.button href={ "/v1/images/" (image.id) "/bytes" } { "Download" span.unseen { " " (image.name) } } }
-}
-
-pub(super) async fn backups(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let of = visit.asked("of");
-    let fits = |image: &proto::Image| is_backup(image) && ["", &image.backup_of, &image.backup_of_volume].contains(&of);
-    let (backups, next) = fitting(visit, ROWS, fits).await?;
-    // Backups outlive their machine.
-    let vm = if of.is_empty() { None } else { vms::get(visit, of).await.ok() };
-    // A machine with a root volume cannot be reverted.
-    let revertible = vm.as_ref().filter(|vm| vm.root_volume().is_none());
-    let rows = html! { @for backup in &backups {
-        tr id=(backup.id) {
-            td { (backup.name) (owner(visit, &backup.tenant)) }
-            td {
-                @if backup.snapshot { "snapshot" } @else { "backup" }
-                @if !backup.backup_of_name.is_empty() { " of " (backup.backup_of_name) }
-                @if !backup.backup_of_volume.is_empty() { " of volume " (backup.backup_of_volume_name) }
-                @if backup.has_memory { small { "with memory" } }
-            }
-            td { (time(backup.taken_at_millis)) }
-            td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
-            td { (health(&backup.health)) }
-            td { (backup.replicas.join(", ")) }
-            td {
-                @if backup.rehearsal.is_some() { (status("booting")) }
-                @else if let Some(last) = &backup.rehearsed { (status(&last.verdict)) small { (last.reason) } }
-                @else { "never" }
-            }
-            td { @if visit.may_change() { .row {
-                @let restore = if backup.backup_of.is_empty() {
-                    format!("/volumes/new?tenant={}&image={}", backup.tenant, backup.id)
-                } else {
-                    format!("/vms/new?tenant={}&image={}&like={}", backup.tenant, backup.name, backup.backup_of)
-                };
-                a.button href=(restore) { "Restore as new" span.unseen { " " (backup.name) } }
-                @if backup.parent.is_empty() { (download(backup)) }
-                @if !backup.backup_of.is_empty() { (form::button("Rehearse", &backup.name, &format!("RehearseBackup?name={}", backup.id))) }
-                @if backup.snapshot { (revert(visit, backup, revertible)) }
-                (form::delete(visit, &backup.id, &backup.name, &format!("DeleteImage?name={}", backup.id)))
-            } } }
-        }
-    } };
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let image: proto::Image = visit.read("GetImage", visit.named(name)).await?;
+    let (needs, is_iso) = (image.needs.clone().unwrap_or_default(), image.format == "iso");
+    let size = |bytes| if bytes == 0 { String::new() } else { size_text(bytes) };
     let body = html! {
-        p { "Back a machine or a volume up on its own page. A rehearsal boots a machine's backup without a network, to see that it works." }
-        @if let Some(vm) = revertible.filter(|_| visit.may_change() && backups.iter().any(|backup| backup.snapshot)) {
-            (vm_settings::power(vm, "A machine is reverted to a snapshot while it is stopped."))
+        p { (health(&image.health)) }
+        (remedy(image.health.as_ref()))
+        p.row {
+            @if visit.may_change() {
+                (new_machine(visit, &image))
+                a.button href={ "/v1/images/" (image.id) "/bytes" } { "Download" span.unseen { " " (image.name) } }
+                @if !is_iso && is_own(visit, &image) { (backups::files_link(visit, &image)) }
+            }
+            a href=(visit.link(&format!("/vms?image={}/{}", image.tenant, image.name))) { "Machines made from " (image.name) }
         }
-        (table("backups", &["Name", "Kind", "Taken", ">Size", "Health", "Copies on", "Rehearsed", "Actions"], rows))
-        (pager(visit, &next))
+        (facts(&[
+            ("Kind", kind(&image)),
+            ("File", format!("{} as {}", size_text(image.size_bytes), image.format)),
+            ("Disk", if is_iso { String::new() } else { size_text(image.virtual_bytes) }),
+            ("Data disks", proto::DataDisk::list_text(&image.data_disks)),
+            ("Least memory", size(needs.memory_bytes)),
+            ("Login", needs.login.clone()),
+            ("Sharing", sharing(&image)),
+            ("Copies on", image.replicas.join(", ")),
+            ("BLAKE3", image.digest.clone()),
+            ("Imported", format!("{} as {} of {}", time(image.created_at_millis), image.id, image.tenant)),
+        ]))
+        @if visit.may_change() && is_own(visit, &image) { (changes(visit, &image, &needs)) }
     };
-    let title = vm.as_ref().map_or_else(|| "Backups".into(), |vm| format!("{}: backups and snapshots", vm.name));
-    let watched = vm.map_or_else(|| "image".into(), |vm| format!("image {}", vm.id));
-    Ok(Page::new(&title, body).watching(&watched).command("backup list"))
+    Ok(Page::new(&image.name, body).watching(&image.id).command(&format!("image show {}", image.name)))
 }
 
-/// Renders the form that reverts a machine to a snapshot. The list of all backups instead links to the machine's own list, which
-/// has the machine's name and status.
-fn revert(visit: &Visit, snapshot: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
-    html! {
-        @if let Some(vm) = vm {
-            @let action = format!("RevertVm?vm={0}&snapshot={1}&discard_changes=true&_then=/vms/{0}", vm.id, snapshot.id);
-            @let warning = "What is on its disks now is lost, unless another snapshot or a backup has it. \
-                They count against the quota until you delete its former disks; the oldest of four is deleted.";
-            (form::Form::new(visit, &format!("revert-{}", snapshot.id))
-                .confirmed("Revert", &vm.name, warning, &format!("Revert to {}", snapshot.name), &action))
-        } @else if visit.asked("of").is_empty() {
-            a.button href=(visit.here_with("of", &snapshot.backup_of)) { "Revert" span.unseen { " to " (snapshot.name) } }
+fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Markup {
+    let it = format!("name={}&tenant={}", image.id, image.tenant);
+    let [set, share] = ["set", "share"].map(|id| Form::new(visit, id));
+    let of_set = html! {
+        (set.choice("hardware", "Kind of hardware", &needs.hardware, HARDWARE))
+        (set.choice("firmware", "Firmware", &needs.firmware, FIRMWARE))
+        (set.text("login", "Login", &needs.login, "The user who gets the SSH keys."))
+        .pair {
+            (set.text("memory_bytes", "Least memory", "", "Empty: as it is."))
+            (set.text("disk_bytes", "Least disk", "", "Empty: as it is."))
         }
+    };
+    let tenants = share.text("add", "Tenants", "", "Names, by commas. They may list, download and boot it.");
+    let button = |label: &str, action: String| form::button(label, "", &action);
+    html! {
+        .row.aside {
+            @for tenant in &image.shared_with { (button(&format!("Stop sharing with {tenant}"), format!("ShareImage?{it}&remove={tenant}"))) }
+            @if image.shared_with_all { (button("Make private", format!("ShareImage?{it}&all=false"))) }
+            @else if visit.is_operator() { (button("Make public", format!("ShareImage?{it}&all=true"))) }
+            @if visit.is_operator() && image.format != "iso" {
+                (button("Make default", format!("SetTextSetting?name=default-image&value={}&_then=/settings", image.id)))
+                (button("Use for new load balancers", format!("SetBalancerImage?{it}&_then=/load-balancers")))
+            }
+        }
+        (share.folded("Share", tenants, "Share image", &format!("ShareImage?{it}")))
+        (set.folded("Change what new machines get", of_set, "Save", &format!("SetImage?{it}&_clear=login")))
+        (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?{it}&_then=/images")))
     }
 }

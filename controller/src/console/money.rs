@@ -13,7 +13,9 @@ use maud::{Markup, html};
 
 use super::{
     Page, Visit,
+    form::Form,
     visit::ROWS,
+    vms,
     widget::{facts, money, pager, table, time},
     with,
 };
@@ -37,15 +39,52 @@ pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (downloads(visit, invoice)) }
         }
     } };
+    let vm = if visit.asked("of").starts_with("vm-") { vms::get(visit, visit.asked("of")).await.ok() } else { None };
     let body = html! {
+        @if let Some(vm) = &vm { (vms::tabs(visit, vm, "Cost")) }
         (months(visit))
         dl.cards { div { dt { "Use of " (bill.tenant) @if !month.is_empty() { " in " (month) } " that is not invoiced yet" } dd { (money(bill.total_nano)) " " (bill.currency) } } }
         @if bill.closed_until_millis > from_millis { p.faint { "Use before " (time(bill.closed_until_millis)) " is on the invoices below." } }
         (lines(visit, &bill.lines, &bill.credits))
         h2 { "Invoices" }
         (table("invoices", &["Invoice", "From", "To", ">Payable", "Download"], rows))
+        @if visit.is_operator() && vm.is_none() { (settlement(visit, &bill.tenant)) }
     };
-    Ok(Page::new("Bill", body).command("bill show"))
+    Ok(Page::new(vm.as_ref().map_or("Bill", |vm| &vm.name), body).command("bill show"))
+}
+
+fn settlement(visit: &Visit, tenant: &str) -> Markup {
+    let [credit, close] = ["credit", "close"].map(|id| Form::new(visit, id));
+    let of_credit = html! {
+        (credit.text("nano", "Amount", "", "Such as 12.50. It is taken off the next invoice."))
+        (credit.text("reason", "Reason", "", "It stands on the invoice."))
+    };
+    let of_close = html! {
+        (close.text("until_millis", "Up to", "", "A time such as 2027-01-01. Empty: now."))
+        (close.confirmation(tenant, "An invoice never changes after it is closed."))
+    };
+    html! {
+        (credit.folded("Give a credit", of_credit, "Give credit", &format!("CreateCredit?tenant={tenant}")))
+        (close.folded("Close an invoice", of_close, "Close invoice", &format!("CloseInvoice?tenant={tenant}&_then=/bill/{{id}}")))
+    }
+}
+
+/// The bills of all tenants.
+pub(super) async fn bills(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (bills, next) = visit.list("ListBills", ROWS, |page: proto::ListBillsReply| (page.bills, page.next)).await?;
+    let rows = html! { @for bill in &bills {
+        tr {
+            td { a href=(visit.here_with("tenant", &bill.tenant)) { (bill.tenant) } }
+            td { (time(bill.closed_until_millis)) }
+            td.number { (money(bill.credits.iter().map(|credit| i128::from(credit.nano)).sum::<i128>())) }
+            td.number { (money(bill.total_nano)) " " (bill.currency) }
+        }
+    } };
+    let body = html! {
+        (table("bills", &["Tenant", "Invoiced up to", ">Credits", ">Not invoiced yet"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Bills", body).still().command("bill list"))
 }
 
 /// Draws the choice among the last twelve months.

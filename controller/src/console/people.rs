@@ -7,8 +7,9 @@ use super::{
     Page, Visit,
     form::{self, Form},
     visit::ROWS,
-    widget::{count, health, owner, pager, share, table, time},
+    widget::{count, exact_size, health, owner, pager, share, table, time},
 };
+use crate::core::url::encoded;
 
 const LIFETIMES: [(&str, &str); 5] =
     [("1d", "In a day"), ("7d", "In a week"), ("90d", "In 90 days"), ("365d", "In a year"), ("", "Never")];
@@ -32,27 +33,33 @@ pub(super) async fn activity(visit: &Visit<'_>) -> Result<Page, ApiError> {
     Ok(Page::new("Activity", body).command("audit list"))
 }
 
-/// Draws the newest changes of one thing.
-pub(super) async fn recent(visit: &Visit<'_>, tenant: &str, id: &str) -> Result<Markup, ApiError> {
+/// Reads the newest changes of one thing.
+pub(super) async fn recent(visit: &Visit<'_>, tenant: &str, id: &str) -> Result<Vec<proto::AuditRecord>, ApiError> {
     let asked = proto::ListAuditRequest { tenant: tenant.into(), on: id.into(), limit: 10, ..Default::default() };
     let history: proto::ListAuditReply = visit.read("ListAudit", asked).await?;
-    Ok(records(visit, &history.records))
+    Ok(history.records)
 }
 
-fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
+pub(super) fn records(visit: &Visit, records: &[proto::AuditRecord]) -> Markup {
     let rows = html! { @for record in records {
-        tr id={ "record-" (record.index) } {
+        tr id=[(record.index > 0).then(|| format!("record-{}", record.index))] {
             td { (time(record.at_millis)) }
             td title={ "Token: " (record.token) } { (record.user) }
             td { (record.action) }
             td { (record.name) (owner(visit, &record.tenant)) }
             td {
-                @if record.refusal.is_empty() { "done" } @else { span.refusal { "refused: " (record.refusal) } }
+                @if record.refusal.is_empty() { (if is_begun(&record.action) { "begun" } else { "done" }) } @else { span.refusal { "refused: " (record.refusal) } }
                 small { (record.changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")) }
             }
         }
     } };
     table("changes", &["Time", "User", "Action", "On", "Result"], rows)
+}
+
+/// Returns whether a record of this action only says that long work was accepted.
+fn is_begun(action: &str) -> bool {
+    ["backup create", "snapshot create", "image create", "backup rehearse", "vm clone", "vm migrate", "node drain"]
+        .contains(&action)
 }
 
 pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
@@ -72,17 +79,30 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 @let form = Form::new(visit, &format!("revoke-{}/{}", user.name, token.name));
                 @let about = format!("{}{}: {}, expires {}", token.name, if token.in_use { " (in use)" } else { "" }, token.scope, time(token.expires_at_millis));
                 @if manages || is_self {
-                    (form.folded(&about, html! {}, &format!("Revoke {}", token.name), &format!("DeleteToken?user={}&name={}", user.name, token.name)))
+                    @let renewal = html! { @if is_self && token.expires_at_millis > 0 && !token.name.starts_with("session-") {
+                        button name="_do" value={ "RenewToken?name=" (token.name) } { "Renew " (token.name) } " "
+                    } };
+                    (form.folded(&about, renewal, &format!("Revoke {}", token.name), &format!("DeleteToken?user={}&name={}", user.name, token.name)))
                 } @else { p { (about) } }
             } }
             td { @if manages && !is_self { (form::delete(visit, &user.name, &user.name, &format!("DeleteUser?name={}", user.name))) } }
         }
     } };
-    let [user, token] = ["new-user", "new-token"].map(|id| Form::new(visit, id));
+    let body = html! {
+        (newcomers(visit, manages))
+        (table("users", &["User", "Role", "Expires", "Tokens", "Actions"], rows))
+        (pager(visit, next))
+    };
+    Ok(Page::new("Access", body).watching("user").command("token list"))
+}
+
+fn newcomers(visit: &Visit, manages: bool) -> Markup {
+    let [user, operator, token] = ["new-user", "new-operator", "new-token"].map(|id| Form::new(visit, id));
     let roles = [
         ("reader", "Reader: sees everything of the tenant"),
         ("member", "Member: also changes it"),
         ("admin", "Admin: also manages its users"),
+        ("scaler", "Scaler: a reader who also grows and shrinks load balancers"),
     ];
     let of_user = html! {
         (user.tenant())
@@ -90,18 +110,45 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (user.choice("role", "Role", "", roles))
         (user.choice("valid_millis", "Access ends", "", LIFETIMES))
     };
+    let of_operator = html! {
+        (operator.text("name", "Name", "", ""))
+        (operator.choice("role", "Rights", "", [("auditor", "Auditor: sees the whole cloud"), ("operator", "Operator: may do everything")]))
+        (operator.choice("valid_millis", "Rights end", "", LIFETIMES))
+    };
+    let metrics = visit.sees_all().then_some(("metrics", "Only /metrics, for Prometheus"));
     let of_token = html! {
         (token.text("name", "Token name", "", "What it is for, such as ci."))
-        (token.choice("scope", "Scope", "", [("read", "Read only"), ("all", "All my rights")]))
+        (token.choice("scope", "Scope", "", [("read", "Read only"), ("all", "All my rights")].into_iter().chain(metrics)))
         (token.choice("valid_millis", "Expires", "90d", LIFETIMES))
     };
-    let body = html! {
+    html! {
         @if manages { (user.folded("New user", of_user, "Create user", "CreateUser")) }
+        @if visit.is_operator() { (operator.folded("New operator or auditor", of_operator, "Create", "CreateUser")) }
         (token.folded("New token for myself", of_token, "Create token", "CreateToken"))
-        (table("users", &["User", "Role", "Expires", "Tokens", "Actions"], rows))
-        (pager(visit, next))
+    }
+}
+
+pub(super) async fn ssh_keys(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let reply: proto::ListSshKeysReply = visit.read("ListSshKeys", proto::Done {}).await?;
+    let rows = html! { @for key in &reply.ssh_keys {
+        tr {
+            td { (key.name) }
+            td.name { code { (key.fingerprint) } }
+            td { (time(key.created_at_millis)) }
+            td { @if visit.may_change() { (form::button("Delete", &key.name, &format!("DeleteSshKey?name={}", encoded(&key.name)))) } }
+        }
+    } };
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.lines("key", "Public key", "The one line of a file such as ~/.ssh/id_ed25519.pub."))
+        (form.text("name", "Name", "", "Empty: after the key's comment."))
     };
-    Ok(Page::new("Access", body).watching("user").command("token list"))
+    let body = html! {
+        p { "Machines that you create get these keys. Machines that exist keep those that they have." }
+        @if visit.may_change() { (form.folded("Add a key", fields, "Add key", "AddSshKey")) }
+        (table("keys", &["Name", "Fingerprint", "Added", "Actions"], rows))
+    };
+    Ok(Page::new("SSH keys", body).watching("user").command("ssh-key list"))
 }
 
 /// The page for `trefoil login`. It asks for confirmation, then redirects the browser to the command's port with a one-time token.
@@ -157,11 +204,9 @@ fn quota(form: &Form, limit: proto::Quota) -> Markup {
         ("networks", "Networks", limit.networks),
         ("image_bytes", "Images", limit.image_bytes),
     ];
-    // Shows exact sizes, because a rounded size would change the quota when the form is submitted unedited.
-    let exact = |name: &str, value| match size_text(value) {
-        _ if value == u64::MAX => "unlimited".into(),
-        text if name.ends_with("_bytes") && api::quantity::size(&text) == Ok(value) => text,
-        _ if name.ends_with("_bytes") => format!("{value}B"),
+    let exact = |name: &str, value| match value {
+        u64::MAX => "unlimited".into(),
+        _ if name.ends_with("_bytes") => exact_size(value),
         _ => count(value),
     };
     html! {

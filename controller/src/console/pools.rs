@@ -1,6 +1,6 @@
 //! Operators' pages for storage pools, and the choice of a pool in other pages' forms.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, proto, quantity::milli_text, size_text};
 use maud::{Markup, html};
 
 use super::{
@@ -37,9 +37,7 @@ fn marks(pool: &proto::StoragePool) -> String {
 }
 
 pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    if !visit.sees_all() {
-        return Err(ApiError::forbidden("this page needs the role operator or auditor"));
-    }
+    visit.must_see_all()?;
     let pools = all(visit).await?;
     let rows = html! { @for pool in &pools {
         tr id=(pool.id) {
@@ -57,7 +55,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (form.text("fsid", "Ceph's fsid", "", "As 'ceph fsid' prints it."))
         (form.text("ceph_pool", "Ceph pool", "", "The name of an RBD pool in that Ceph."))
         (form.text("size_bytes", "Size", "", "Such as 20TiB. It limits the sizes of all volumes and snapshots together."))
-        (form.text("weight_milli", WEIGHT, "", "In thousandths. Empty: that of the pool local."))
+        (form.text("weight_milli", WEIGHT, "", "Such as 0.05. Empty: that of the pool local."))
     };
     let body = html! {
         @if visit.is_operator() { (form.folded("New storage pool", fields, "Create storage pool", "CreateStoragePool?_then=/storage-pools/{id}")) }
@@ -84,7 +82,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Volumes", count(pool.volumes)),
             ("Promised", size_text(pool.promised_bytes) + &of_ceph(format!(" of {}", size_text(pool.size_bytes)))),
             ("Used in Ceph", of_ceph(used)),
-            (WEIGHT, format!("{} thousandths, which cost {} a month", pool.weight_milli, monthly(pool.nano_per_gib_hour))),
+            (WEIGHT, format!("{}, which costs {} a month", milli_text(pool.weight_milli), monthly(pool.nano_per_gib_hour))),
             ("Created", of_ceph(format!("{} as {}", time(pool.created_at_millis), pool.id))),
         ]))
         p { a href={ "/volumes?pool=" (pool.name) } { "Its volumes" } }
@@ -103,7 +101,7 @@ fn changes(visit: &Visit, pool: &proto::StoragePool) -> Markup {
     let (form, set) = (Form::new(visit, "set"), format!("SetStoragePool?name={}", pool.id));
     let fields = html! {
         (form.text("size_bytes", "Size", "", "Such as 20TiB. Empty: as it is."))
-        (form.text("weight_milli", WEIGHT, "", "In thousandths. Empty: as it is."))
+        (form.text("weight_milli", WEIGHT, "", "Such as 0.05. Empty: as it is."))
     };
     let deletion = Form::new(visit, "delete");
     let warning = "The cloud forgets the pool, which must have no volumes. Nothing is deleted in Ceph.";

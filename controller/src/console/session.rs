@@ -114,6 +114,8 @@ pub(super) fn page(visit: &Visit, error: Option<&ApiError>) -> Response<Body> {
             @if visit.api.sign_on.is_some() {
                 p { a.button.primary href={ "/login/sso?then=" (encoded(visit.asked("then"))) } { "Use single sign-on" } }
             }
+            // The script shows this instead of the field, when it has taken a token from the link.
+            p #by-link hidden { "Your link has brought a token, which signs you in once." }
             form #login method="post" action={ "/login?then=" (encoded(visit.asked("then"))) } {
                 .field {
                     label for="token" { "Token" }
@@ -124,6 +126,10 @@ pub(super) fn page(visit: &Visit, error: Option<&ApiError>) -> Response<Body> {
                     }
                 }
                 button.primary { "Sign in" }
+            }
+            p #no-token .faint {
+                code { "trefoil token create browser" } " prints a token for yourself. In a cloud of " code { "trefoil up" } ", "
+                code { "trefoil lab console" } " prints a new link."
             }
         }
     };

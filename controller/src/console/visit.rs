@@ -18,7 +18,7 @@ const MOST_CALLS: usize = 64;
 pub(super) struct Visit<'a> {
     pub api: &'a Api,
     pub token: Option<HeaderValue>,
-    pub path: &'a str,
+    pub path: String,
     query: Fields,
     pub user: proto::User,
     /// The tenants that the user sees.
@@ -28,16 +28,35 @@ pub(super) struct Visit<'a> {
     pub refusals: Vec<ApiError>,
     /// Label and text of a secret that the form has made.
     pub secret: Option<(String, String)>,
+    /// How far the form's call has come, if it must be made again to go on.
+    pub unfinished: Option<proto::Progress>,
 }
 
 /// One page of a list, and the cursor of the next page. The cursor is empty after the last page.
 pub(super) type Rows<T> = (Vec<T>, String);
 
 impl<'a> Visit<'a> {
-    pub fn new(api: &'a Api, uri: &'a Uri, token: Option<HeaderValue>) -> Self {
+    pub fn new(api: &'a Api, uri: &Uri, token: Option<HeaderValue>) -> Self {
         let query = http::pairs(uri.query().unwrap_or_default()).collect();
         let (user, tenants, form, refusals) = Default::default();
-        Self { api, token, path: uri.path(), query, user, tenants, form, refusals, secret: None }
+        Self {
+            api,
+            token,
+            path: uri.path().into(),
+            query,
+            user,
+            tenants,
+            form,
+            refusals,
+            secret: None,
+            unfinished: None,
+        }
+    }
+
+    /// Makes this a request for another page.
+    pub fn go_to(&mut self, place: &str) {
+        let (path, query) = place.split_once('?').unwrap_or((place, ""));
+        (self.path, self.query) = (path.into(), http::pairs(query).collect());
     }
 
     /// Returns a query parameter of the URL; empty if it is absent.
@@ -63,6 +82,11 @@ impl<'a> Visit<'a> {
         self.user.tenant.is_empty()
     }
 
+    /// Refuses a page that is about the whole cloud to a tenant's user.
+    pub fn must_see_all(&self) -> Result<(), ApiError> {
+        self.sees_all().then_some(()).ok_or_else(|| ApiError::forbidden("this page needs the role operator or auditor"))
+    }
+
     pub fn is_operator(&self) -> bool {
         self.user.role == "operator"
     }
@@ -76,6 +100,7 @@ impl<'a> Visit<'a> {
     pub fn link(&self, place: &str) -> String {
         match self.asked("tenant") {
             "" => place.into(),
+            _ if place.contains("tenant=") => place.into(),
             tenant => format!("{place}{}tenant={}", if place.contains('?') { '&' } else { '?' }, encoded(tenant)),
         }
     }
@@ -135,7 +160,19 @@ impl<'a> Visit<'a> {
         ask: impl Fn(String, u32) -> B,
         split: impl Fn(R) -> Rows<T>,
     ) -> Result<Rows<T>, ApiError> {
-        let (mut rows, mut next) = (Vec::new(), self.asked("after").to_owned());
+        self.rows_after(self.asked("after"), method, most, ask, split).await
+    }
+
+    /// Works like `rows`, from another cursor on.
+    pub async fn rows_after<B: Message, R: Message + Default, T>(
+        &self,
+        after: &str,
+        method: &str,
+        most: usize,
+        ask: impl Fn(String, u32) -> B,
+        split: impl Fn(R) -> Rows<T>,
+    ) -> Result<Rows<T>, ApiError> {
+        let (mut rows, mut next) = (Vec::new(), after.to_owned());
         for _ in 0..MOST_CALLS {
             let reply = self.read(method, ask(next, (most - rows.len()) as u32)).await?;
             let (more, after) = split(reply);

@@ -4,11 +4,12 @@ use api::{error::ApiError, proto, size_text};
 use maud::{Markup, html};
 
 use super::{
-    Page, Visit,
+    Page, Visit, backups,
+    choices::{self, CHOICES},
     form::{self, Form},
-    images, people, pools,
+    people, pools,
     visit::ROWS,
-    vms::{self, CHOICES},
+    vms,
     widget::{facts, filters, owner, pager, progress, remedy, status, status_with, table, time},
 };
 
@@ -61,14 +62,14 @@ fn state(volume: &proto::Volume) -> Markup {
 /// The form for a new volume. The query may have the id of an `image`, such as a backup, or of a `snapshot`.
 pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let (image, snapshot) = (visit.asked("image"), visit.asked("snapshot"));
-    let (images, _) = images::fitting(visit, CHOICES, |row| !images::is_backup(row) || row.id == image).await?;
+    let fits = |row: &proto::Image| row.id == image || (row.format != "iso" && !backups::is_backup(row));
+    let images = choices::images(visit, visit.asked("tenant"), fits).await?;
     let mut snapshots = match snapshot {
         "" => snapshots(visit, visit.asked("tenant"), "").await?,
         id => vec![visit.read::<proto::VolumeSnapshot>("GetVolumeSnapshot", visit.named(id)).await?],
     };
     snapshots.retain(|row| row.status == "ready");
     let pools = pools::all(visit).await?;
-    let or_none = |rows: Vec<(String, String)>| [(String::new(), "None".to_owned())].into_iter().chain(rows);
     let images = images.iter().map(|row| (row.id.clone(), format!("{} ({})", row.name, size_text(row.virtual_bytes))));
     let snapshots = snapshots.iter().map(|row| (row.id.clone(), format!("{}, of {}", row.name, row.volume)));
     let usual = pools.iter().find(|pool| pool.is_default).map_or("local", |pool| &pool.name);
@@ -78,8 +79,8 @@ pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (form.tenant())
         (form.text("name", "Name", "", NAME_HINT))
         (form.text("size_bytes", "Size", "", "Such as 100GiB. Empty: that of the image or the snapshot."))
-        (form.choice("from_image", "From an image", image, or_none(images.collect())))
-        (form.choice("from_snapshot", "From a snapshot", snapshot, or_none(snapshots.collect())))
+        (form.choice("from_image", "From an image", image, choices::or_else("None", images)))
+        (form.choice("from_snapshot", "From a snapshot", snapshot, choices::or_else("None", snapshots)))
         (form.choice("storage_pool", "Storage pool", "", [automatic].into_iter().chain(pools::choices(&pools))))
         p { button.primary name="_do" value=(CREATE) { "Create volume" } }
     };
@@ -99,8 +100,9 @@ async fn snapshots(visit: &Visit<'_>, tenant: &str, volume: &str) -> Result<Vec<
 pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
     let volume: proto::Volume = visit.read("GetVolume", visit.named(name)).await?;
     let snapshots = snapshots(visit, &volume.tenant, &volume.id).await?;
-    let history = people::recent(visit, &volume.tenant, &volume.id).await?;
+    let history = people::records(visit, &people::recent(visit, &volume.tenant, &volume.id).await?);
     let is_attached = !volume.vm_id.is_empty();
+    let machines = if is_attached { Vec::new() } else { choices::machines(visit, &volume.tenant, "").await? };
     let is_on_lost_node = is_attached && vms::get(visit, &volume.vm_id).await.is_ok_and(|vm| vm.status == "lost");
     let may_change = visit.may_change() && volume.status != "deleting";
     let is_whole = !["creating", "failed"].contains(&volume.status.as_str());
@@ -116,6 +118,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
         }
         @if may_change {
             @if is_whole { .row.aside { (form::button("Back up", &volume.name, &format!("BackUpVolume?name={}", volume.id))) } }
+            (form::suggestions("machines", &machines))
             (attachment(visit, &volume, is_on_lost_node))
             @if is_whole { (changes(visit, &volume)) }
             @if !is_attached && snapshots.iter().all(|row| row.status == "deleting") {
@@ -173,11 +176,11 @@ fn attachment(visit: &Visit, volume: &proto::Volume, is_on_lost_node: bool) -> M
     };
     html! {
         @if is_free && volume.status != "failed" {
-            @let field = attach.text("vm", "Machine", "", "Its name. It may be running.");
+            @let field = attach.suggesting("vm", "Machine", "", "It may be running.", "machines");
             (attach.folded("Attach to a machine", field, "Attach", &format!("AttachVolume?{it}")))
         } @else if !is_free && !volume.root && volume.status != "detaching" {
             @let advice = html! { p { "Unmount it in the guest first: the disk is taken away also while it is mounted." } };
-            (detach.folded(&format!("Detach from {}", volume.vm), advice, "Detach", &format!("DetachVolume?{it}")))
+            (detach.folded(format!("Detach from {}", volume.vm), advice, "Detach", &format!("DetachVolume?{it}")))
         }
         @if is_stuck && !volume.root {
             (force.confirmed("Detach by force", &volume.name, warning, "Force it", &format!("DetachVolume?{it}&force=true")))
@@ -225,7 +228,8 @@ fn snapshot_table(visit: &Visit, snapshots: &[proto::VolumeSnapshot]) -> Markup 
 }
 
 /// Draws a machine's volumes, and the form that gives it another.
-pub(super) fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
+pub(super) async fn of_machine(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError> {
+    let free = if visit.may_change() { choices::detached_volumes(visit, &vm.tenant).await? } else { Vec::new() };
     let rows = html! { @for volume in &vm.volumes {
         tr id=(volume.id) {
             td {
@@ -238,11 +242,14 @@ pub(super) fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
         }
     } };
     let form = Form::new(visit, "attach");
-    let field = form.text("name", "Volume", "", "The name of a detached volume. The machine may be running.");
-    html! {
-        h2 { "Volumes" }
-        (table("volumes", &["Name", "Status", ">Size", "Storage pool"], rows))
-        @if !vm.volumes.is_empty() { p.faint { "Volumes are billed apart from the machine. Of them only a root disk is in its backups." } }
-        @if visit.may_change() { (form.folded("Attach a volume", field, "Attach", &format!("AttachVolume?vm={}&tenant={}", vm.id, vm.tenant))) }
-    }
+    Ok(html! {
+        @if !vm.volumes.is_empty() || !free.is_empty() { h2 { "Volumes" } }
+        @if !vm.volumes.is_empty() {
+            (table("volumes", &["Name", "Status", ">Size", "Storage pool"], rows))
+            p.faint { "Volumes are billed apart from the machine. Of them only a root disk is in its backups." }
+        }
+        @if !free.is_empty() {
+            (form.folded("Attach a volume", form.choice("name", "Volume", "", free), "Attach", &format!("AttachVolume?vm={}&tenant={}", vm.id, vm.tenant)))
+        }
+    })
 }

@@ -71,7 +71,7 @@ pub(super) fn status_with(word: &str, health: Option<&proto::Health>) -> Markup 
 
 /// Draws how far a step has come. While a page has such a bar, its script refreshes it twice a second.
 pub(super) fn progress(of: Option<&proto::Progress>) -> Markup {
-    html! { @if let Some(of) = of { progress max="100" value=(of.percent) aria-label=(of.step) {} small { (of.step) } } }
+    html! { @if let Some(of) = of { progress max="100" value=(of.percent) aria-label=(of.step) {} small { (of.step) @if of.percent > 0 { ", " (of.percent) " %" } } } }
 }
 
 /// Draws what to do about a thing's health, if anything.
@@ -85,6 +85,32 @@ pub(super) fn share(what: &str, used: u64, limit: u64, text: fn(u64) -> String) 
         (text(used))
         @if limit != u64::MAX { span.faint { " of " (text(limit)) } meter value=(used) max=(limit) aria-label=(what) {} }
     }
+}
+
+/// Returns the address of the page that shows the thing with this id.
+pub(super) fn place_of(id: &str) -> Option<String> {
+    Some(match id.split_once('-')?.0 {
+        "vm" => format!("/vms/{id}"),
+        "node" => format!("/nodes/{id}"),
+        "vol" => format!("/volumes/{id}"),
+        "pool" => format!("/storage-pools/{id}"),
+        "lb" => format!("/load-balancers/{id}"),
+        "img" => format!("/images/{id}"),
+        "net" => "/networks".into(),
+        _ => return None,
+    })
+}
+
+/// Returns `text`, or `otherwise` if that is empty.
+pub(super) fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
+    if text.is_empty() { otherwise } else { text }
+}
+
+/// Writes a size so that a form which is sent unedited gives the same number of bytes.
+pub(super) fn exact_size(bytes: u64) -> String {
+    Some(api::size_text(bytes))
+        .filter(|text| api::quantity::size(text) == Ok(bytes))
+        .unwrap_or_else(|| format!("{bytes}B"))
 }
 
 pub(super) fn count(number: u64) -> String {

@@ -7,17 +7,23 @@ use std::{
 };
 
 use futures::FutureExt;
-use testkit::up::Up;
+use serde_json::Value;
+use testkit::{cloud::until, test_cloud::PATIENCE, up::Up};
 
 use super::{Line, Seen};
 use crate::browser::{Browser, ENTER};
 
+mod afternoon;
 mod judges;
+mod looks;
+mod operator;
 mod pages;
 mod sign_on;
 mod tasks;
 mod volumes;
 
+pub use afternoon::first_afternoon;
+pub use operator::operator_tasks;
 pub use tasks::twelve_tasks;
 pub use volumes::volume_tasks;
 
@@ -35,6 +41,16 @@ pub fn lines() -> Vec<Line> {
             what: "Volumes and storage pools in the web console",
             bar: "each form does what it says, and the pages follow by themselves",
             attempt: || async { volume_tasks() }.boxed_local(),
+        },
+        Line {
+            what: "A first afternoon in the web console",
+            bar: "from an empty cloud to machines, ISOs and backups, without the command line",
+            attempt: || async { first_afternoon() }.boxed_local(),
+        },
+        Line {
+            what: "An operator's work in the web console",
+            bar: "prices, networks, hosts, a lost machine and the quarantine, without the command line",
+            attempt: || async { operator_tasks() }.boxed_local(),
         },
         Line {
             what: "The web console with 20,000 machines",
@@ -57,9 +73,9 @@ pub fn lines() -> Vec<Line> {
             attempt: || async { sign_on::at_a_provider().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
         Line {
-            what: "axe-core on every page, light and dark",
-            bar: "no violation",
-            attempt: || async { judges::axe().unwrap_or_else(Seen::Skipped) }.boxed_local(),
+            what: "axe-core on every page, light and dark, wide and on a phone",
+            bar: "no violation, and no page wider than its window",
+            attempt: || async { looks::of_all_pages().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
         Line {
             what: "promtool on metrics, rules and their tests",
@@ -87,6 +103,18 @@ pub fn lines() -> Vec<Line> {
             attempt: || async { judges::schemathesis().unwrap_or_else(Seen::Skipped) }.boxed_local(),
         },
     ]
+}
+
+/// Plays the tasks on the pages for graphs, images, defaults, backups and operators, and has axe look at every page.
+pub fn new_pages() -> Seen {
+    let mut told = Vec::new();
+    for part in [first_afternoon, operator_tasks, || looks::of_all_pages().unwrap_or_else(Seen::Skipped)] {
+        match part() {
+            Seen::Reached(seen) => told.push(seen),
+            other => return other,
+        }
+    }
+    Seen::Reached(told.join("; "))
 }
 
 /// A browser connected to a cloud that has a tenant, an image and a network.
@@ -157,6 +185,11 @@ fn prepare(up: &Up) -> (String, String) {
     up.ok(&["image", "import", &file.display().to_string(), "--name", "debian-13", "--format", "raw"]);
     up.typed("network create blue --range 10.0.0.0/16");
     up.typed("flavor create vast --vcpus 1 --memory 1000GiB --disk 1GiB --weight 99");
+    addresses(up)
+}
+
+/// Returns the operator's sign-in link and the console's address.
+fn addresses(up: &Up) -> (String, String) {
     let link = up.typed("lab console")["link"].as_str().expect("a link").to_owned();
     let address = link.split_once("/login").expect("an address").0.to_owned();
     (link, address)
@@ -171,6 +204,32 @@ impl Desk {
         let browser = Browser::start(&up.dir)?;
         let (link, address) = prepare(&up);
         Some(Self { browser, up, link, address })
+    }
+
+    /// Signs in as the operator, by the link that `trefoil up` prints.
+    fn follow_link(&self) {
+        self.browser.open(&self.link);
+        self.browser.sees("Your link has brought a token");
+        assert!(!self.browser.text().contains("gives you one"), "the page does not ask for a token that it has");
+        self.browser.press(ENTER);
+        self.browser.sees("Needs attention");
+    }
+
+    fn go(&self, path: &str) {
+        self.browser.open(&format!("{}{path}", self.address));
+    }
+
+    /// Runs commands, which semicolons separate.
+    fn type_all(&self, lines: &str) {
+        lines.split("; ").for_each(|line| drop(self.up.typed(line)));
+    }
+
+    /// Waits until a field of what a command prints has a value.
+    fn expect(&self, line: &str, pointer: &str, value: impl Into<Value>) {
+        let value = value.into();
+        let is_so = || Ok((self.up.typed(line).pointer(pointer) == Some(&value)).then_some(()));
+        let seen = until(line, PATIENCE, is_so);
+        assert!(seen.is_ok(), "{pointer} is not {value} in {}; the page: {}", self.up.typed(line), self.browser.text());
     }
 
     fn user(&self, name: &str, role: &str) -> String {

@@ -1,22 +1,15 @@
-//! Validates the pages, API, metrics, invoices and packages with third-party tools. An error says why a tool is unavailable.
+//! Validates the API, metrics, invoices and packages with third-party tools. An error says why a tool is unavailable.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use serde_json::json;
-use testkit::{simulated_pool::SimulatedCeph, up::Up};
+use testkit::up::Up;
 
-use super::{Desk, MACHINE, NO_BROWSER, Seen};
+use super::{MACHINE, Seen};
 
 const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const PAGES: &str = "/login / /vms /vms/new /vms/web /vms/web/console /vms/web/screen /images /backups /networks /security-groups \
-    /floating-ips /load-balancers /load-balancers/shop /bill /bill/invoice-1 /activity /access /api/images /nodes /nodes/node-1 \
-    /tenants /quorum /settings /vms/spare /vms/spare/settings /backups?of=vm-1 /vms?text=web \
-    /volumes /volumes/new /volumes/db /volumes/scratch /storage-pools /storage-pools/fast /storage-pools/local /vms/pooled \
-    /vms/pooled/settings";
 
 /// Returns the folder of a tool, which is installed at its first use.
 pub(super) fn tool(name: &str) -> Result<PathBuf, String> {
@@ -24,42 +17,6 @@ pub(super) fn tool(name: &str) -> Result<PathBuf, String> {
     let why = String::from_utf8_lossy(&said.stderr);
     let folder = said.status.success().then(|| String::from_utf8_lossy(&said.stdout).trim().into());
     folder.ok_or_else(|| format!("{name} cannot be installed: {}", why.lines().last().unwrap_or_default()))
-}
-
-pub(super) fn axe() -> Result<Seen, String> {
-    let axe = fs::read_to_string(tool("axe-core")?.join("node_modules/axe-core/axe.min.js")).expect("axe-core has it");
-    let Desk { browser, up, link, address } = &Desk::new().ok_or(NO_BROWSER)?;
-    furnish(up);
-    super::volumes::ceph_of(up, 2);
-    let (fsid, pool) = (SimulatedCeph::FSID, SimulatedCeph::POOL);
-    let lines = format!(
-        "storage-pool create fast --fsid {fsid} --ceph-pool {pool} --size 1TiB --wait; volume create scratch 1G --wait; \
-         volume create db 1G --storage-pool fast --wait; vm create pooled {MACHINE} --storage-pool fast --volume db --wait; \
-         volume snapshot create db first --wait; volume backup db --wait; vm stop pooled --wait; \
-         snapshot create web before --wait; network create green --range 10.1.0.0/24; node label node-1 ssd; \
-         vm create spare {MACHINE} --node-label ssd --wait; vm stop spare --wait; vm add-disk spare logs 1G; node drain node-1 --no-wait"
-    );
-    lines.split("; ").for_each(|line| drop(up.typed(line)));
-    browser.open(link);
-    browser.click("button", "Sign in");
-    browser.sees("Needs attention");
-    let mut violations = Vec::new();
-    for page in PAGES.split(' ') {
-        browser.open(&format!("{address}{page}"));
-        assert_eq!(browser.run("return performance.getEntriesByType('navigation')[0].responseStatus"), 200, "{page}");
-        browser.run(&format!("{axe}; document.querySelectorAll('details').forEach((fold) => (fold.open = true))"));
-        for scheme in ["light", "dark"] {
-            browser.order(
-                "Emulation.setEmulatedMedia",
-                json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
-            );
-            let found = browser
-                .run("return axe.run().then((it) => it.violations.map((v) => `${v.id} at ${v.nodes[0].target}`))");
-            violations.extend(found.as_array().expect("a list").iter().map(|it| format!("{page}, {scheme}: {it};")));
-        }
-    }
-    let seen = format!("{} on {} pages {}", violations.len(), PAGES.split(' ').count(), violations.join(" "));
-    Ok(if violations.is_empty() { Seen::Reached(seen) } else { Seen::Missed(seen) })
 }
 
 pub(super) fn promtool() -> Result<Seen, String> {
@@ -120,7 +77,7 @@ fn on_the_packages(script: &str) -> Seen {
 }
 
 /// Adds one of every other resource, and an invoice, to a cloud that has a tenant, an image and a network.
-fn furnish(up: &Up) {
+pub(super) fn furnish(up: &Up) {
     let lines = format!(
         "invoice seller Example --currency EUR; vm create web {MACHINE} --wait; backup create web --wait; price set 900; \
          vm suspend web --wait; vm stop web --wait; vm recover web --from-image debian-13 --wait; vm start web --wait; \

@@ -12,9 +12,9 @@ use super::{Desk, MACHINE, NO_BROWSER, Seen};
 use crate::browser::{END, ENTER};
 
 /// Chromium's role of the line that unfolds a form.
-const FOLD: &str = "DisclosureTriangle";
+pub(super) const FOLD: &str = "DisclosureTriangle";
 /// The most steps that each task may take from the overview page.
-const MOST_STEPS: [usize; 12] = [2, 4, 2, 1, 7, 1, 4, 3, 4, 3, 2, 0];
+const MOST_STEPS: [usize; 12] = [2, 4, 2, 1, 7, 1, 4, 3, 4, 4, 2, 0];
 
 /// The steps that each task took; `None` for one that was not played.
 type Steps = [Option<usize>; 12];
@@ -165,8 +165,10 @@ impl Desk {
         browser.click("link", "Images");
         browser.click(FOLD, "Upload an image");
         browser.keys("button", "File", &file.display().to_string());
-        browser.keys("textbox", "Name", &format!("own{ENTER}"));
+        assert_eq!(browser.property("textbox", "Name", "value"), "own", "the name is taken from the file");
+        browser.click("button", "Upload");
         browser.sees("Uploaded own.");
+        browser.click("link", "own");
         let link = browser.property("link", "Download own", "href");
         let made = up.typed("token create curl");
         for (range, part) in
@@ -192,11 +194,15 @@ impl Desk {
         browser.click("button", "Remove icmp");
         browser.sees("default tcp/443");
         browser.click("link", "Floating IPs");
-        self.fill("New floating IP", &[("Machine", "web-1")], "Create floating IP");
+        browser.click(FOLD, "New floating IP");
+        browser.keys("combobox", "Machine", &format!("web-1{ENTER}"));
         browser.sees("203.0.113.10 web-1 tcp/443");
         browser.click("link", "Load balancers");
-        self.fill("New load balancer", &[("Name", "shop"), ("Network", "blue")], "Create load balancer");
-        self.fill("Add servers", &[("Machines", "web-1")], "Add");
+        browser.click("link", "New load balancer");
+        browser.keys("textbox", "Name", &format!("shop{ENTER}"));
+        browser.click(FOLD, "Add servers");
+        browser.click("checkbox", "web-1");
+        browser.click("button", "Add");
         browser.sees("web-1 10.0.0.2");
         browser.click("link", "Networks");
         browser.click(FOLD, "New network");
@@ -210,7 +216,7 @@ impl Desk {
         let Self { browser, up, .. } = self;
         up.typed("node label node-1 ssd");
         browser.open(&format!("{}/vms/new", self.address));
-        browser.click(FOLD, "More");
+        browser.click(FOLD, "Placement and recovery");
         browser.keys("combobox", "Recovery when its node is lost", "none");
         for (name, text) in
             [("Anti-affinity group", "apart"), ("Affinity group", "near"), ("Node label", "ssd"), ("Priority", "7")]
@@ -220,7 +226,7 @@ impl Desk {
         browser.keys("textbox", "Name", &format!("draft{ENTER}"));
         browser.sees("draft running");
         browser.sees("Node label ssd Affinity group near Anti-affinity group apart Recovery none, priority 7");
-        browser.click("link", "Its settings, disks and cards");
+        browser.click("link", "Settings of draft");
         self.fill("Rename", &[("New name", "shed")], "Save name");
         browser.click("button", "Stop shed");
         self.fill("Grow the root disk", &[("New size", "30GiB")], "Grow");
@@ -236,7 +242,7 @@ impl Desk {
         browser.sees("The first card stays. Add a network card");
         browser.click("button", "Protect shed");
         browser.sees("It is protected");
-        browser.click("link", "Back to shed");
+        browser.click("link", "Summary of shed");
     }
 
     fn a_member_reverts_and_deletes_it(&self) {
@@ -247,7 +253,7 @@ impl Desk {
         browser.sees("before snapshot");
         browser.click("link", "Revert to before");
         self.fill("Revert", &[("Type shed to confirm", "shed")], "Revert to before");
-        browser.sees("ann snapshot revert shed done");
+        browser.sees("ann backup restore shed done");
         browser.sees("Protection it cannot be deleted");
         browser.click("button", "Unprotect shed");
         self.fill("Delete", &[("Type shed to confirm", "shed")], "Delete shed");
@@ -302,8 +308,7 @@ impl Desk {
 
     fn an_operator_looks_around(&self) {
         let Self { browser, up, .. } = self;
-        browser.open(&self.link);
-        browser.click("button", "Sign in");
+        self.follow_link();
         for (page, text) in [
             ("Overview", "Leader c"),
             ("Images", "debian-13"),
@@ -332,7 +337,10 @@ impl Desk {
         let host = up.typed("vm show bound")["node"].as_str().expect("a host").to_owned();
         self.task(steps, 10, || {
             browser.click("link", "Nodes");
-            browser.click("button", &format!("Drain {host}"));
+            browser.click(FOLD, &format!("Drain {host}"));
+            browser.sees(&format!("away from {host}, and give it no new ones?"));
+            assert_eq!(up.typed(&format!("node show {host}"))["draining"], false, "the first click only asks");
+            browser.click("button", &format!("Yes, drain {host}"));
             browser.sees(&format!("Left on {host} Name Status bound acme running no node"));
             browser.sees("label");
             up.typed("vm delete bound --wait");

@@ -2,7 +2,7 @@
 
 use testkit::{cloud::until, simulated_pool::SimulatedCeph, test_cloud::PATIENCE, up::Up};
 
-use super::{Desk, NO_BROWSER, Seen};
+use super::{Desk, NO_BROWSER, Seen, tasks::FOLD};
 use crate::browser::ENTER;
 
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
@@ -64,9 +64,10 @@ impl Desk {
         install(up, ceph, "h3");
         browser.sees("h3 ok");
         browser.sees("No unknown images.");
-        self.fill("Change size or weight", &[("Size", "2TiB"), ("Weight of one GiB", "50")], "Save");
+        self.fill("Change size or weight", &[("Size", "2TiB"), ("Weight of one GiB", "0.05")], "Save");
         browser.sees("of 2 TiB");
-        browser.sees("50 thousandths");
+        browser.sees("Weight of one GiB 0.05,");
+        assert_eq!(up.typed("storage-pool show fast")["weight_milli"], 50);
         browser.click("button", "Close fast");
         browser.click("button", "Open fast");
         browser.click("button", "Make default fast");
@@ -93,7 +94,7 @@ impl Desk {
         {
             browser.sees(text);
         }
-        self.fill("Attach a volume", &[("Volume", "db")], "Attach");
+        self.fill("Attach a volume", &[], "Attach");
         browser.sees("virtio-db attached 1 GiB fast");
         browser.click("link", "db");
         self.fill("Change its size", &[("New size", "2GiB")], "Grow");
@@ -145,7 +146,8 @@ impl Desk {
         self.delete("before");
         browser.sees("No snapshots.");
         self.open_volume("twin");
-        self.fill("Attach to a machine", &[("Machine", "web")], "Attach");
+        browser.click(FOLD, "Attach to a machine");
+        browser.keys("combobox", "Machine", &format!("web{ENTER}"));
         browser.sees("twin attached");
         self.fill("Detach from web", &[], "Detach");
         browser.sees("twin ready");
@@ -159,10 +161,10 @@ impl Desk {
     fn a_member_leaves_ceph(&self) {
         let Self { browser, .. } = self;
         browser.click("link", "web");
-        browser.click("link", "Its settings, disks and cards");
+        browser.click("link", "Settings of web");
         browser.click("button", "Stop web");
         self.fill("Move the root disk", &[], "Move");
-        browser.click("link", "Back to web");
+        browser.click("link", "Summary of web");
         browser.sees("Root disk in storage pool local");
         browser.click("link", "Volumes");
         browser.sees("No volumes.");

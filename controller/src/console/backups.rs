@@ -1,0 +1,177 @@
+//! The page of backups and snapshots: of all machines or of one, with their schedule.
+
+use api::{error::ApiError, proto, quantity::exact_duration_text, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    images, tasks, vms,
+    widget::{health, or, owner, pager, status, table, time},
+};
+
+/// Returns whether the image is a backup or a snapshot of a machine, or a backup of a volume.
+pub(super) fn is_backup(image: &proto::Image) -> bool {
+    !image.backup_of.is_empty() || !image.backup_of_volume.is_empty()
+}
+
+pub(super) fn files_link(visit: &Visit, image: &proto::Image) -> Markup {
+    html! { a.button href=(visit.link(&format!("/backups/{}/files", image.id))) { "Files" span.unseen { " of " (image.name) } } }
+}
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let of = visit.asked("of");
+    let fits = |image: &proto::Image| is_backup(image) && ["", &image.backup_of, &image.backup_of_volume].contains(&of);
+    let (backups, next) = images::fitting(visit, fits).await?;
+    // Backups outlive their machine.
+    let vm = if of.is_empty() { None } else { vms::get(visit, of).await.ok() };
+    let schedule = match (&vm, visit.tenant()) {
+        (Some(vm), _) => of_machine(visit, vm),
+        (None, Some(tenant)) if of.is_empty() => of_tenant(visit, tenant).await?,
+        _ => html! {},
+    };
+    let rows = html! { @for backup in &backups {
+        tr id=(backup.id) {
+            td { (backup.name) (owner(visit, &backup.tenant)) small { (kind(backup)) } }
+            td { (time(backup.taken_at_millis)) }
+            td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
+            td { (health(&backup.health)) small { "on " (backup.replicas.join(", ")) } }
+            td {
+                @if backup.rehearsal.is_some() { (status("booting")) }
+                @else if let Some(last) = &backup.rehearsed { (status(&last.verdict)) small { (last.reason) } }
+                @else { "never" }
+            }
+            td { @if visit.may_change() { (actions(visit, backup, vm.as_ref())) } }
+        }
+    } };
+    let body = html! {
+        @if let Some(vm) = &vm {
+            (vms::tabs(visit, vm, "Backups"))
+            @if visit.may_change() { (vms::power(vm, "It goes back to a backup or a snapshot while it is stopped.")) }
+        } @else {
+            p { "Back a machine or a volume up on its own page. A rehearsal boots a machine's backup without a network, to see that it works." }
+        }
+        (schedule)
+        @if of.is_empty() { (tasks::of_kinds(visit, &["backup", "snapshot"]).await?) }
+        (table("backups", &["Name", "Taken", ">Size", "Health", "Rehearsed", "Actions"], rows))
+        (pager(visit, &next))
+    };
+    let watched = vm.as_ref().map_or_else(|| "image tenant".into(), |vm| format!("image {}", vm.id));
+    Ok(Page::new(vm.as_ref().map_or("Backups", |vm| &vm.name), body).watching(&watched).command("backup list"))
+}
+
+fn kind(backup: &proto::Image) -> String {
+    let kind = if backup.snapshot { "snapshot" } else { "backup" };
+    let of = match backup.backup_of_volume.is_empty() {
+        true => or(&backup.backup_of_name, "a deleted machine").to_owned(),
+        false => format!("volume {}", backup.backup_of_volume_name),
+    };
+    format!("{kind} of {of}{}", if backup.has_memory { ", with memory" } else { "" })
+}
+
+fn actions(visit: &Visit, backup: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
+    let (name, is_of_machine) = (&backup.name, !backup.backup_of.is_empty());
+    let section = if is_of_machine { "vms" } else { "volumes" };
+    html! { .row {
+        a.button href={ "/" (section) "/new?tenant=" (backup.tenant) "&image=" (backup.id) } { "Restore as new" span.unseen { " " (name) } }
+        (files_link(visit, backup))
+        a.button href={ "/v1/backups/" (backup.id) "/bytes" } { "Export" span.unseen { " " (name) } }
+        @if backup.rehearsal.is_some() { (form::button("End rehearsal", name, &format!("EndRehearsal?name={}", backup.id))) }
+        @else if is_of_machine { (form::button("Rehearse", name, &format!("RehearseBackup?name={}", backup.id))) }
+        @if !backup.backup_of_name.is_empty() { (in_place(visit, backup, vm)) }
+        (form::delete(visit, &backup.id, name, &format!("DeleteImage?name={}", backup.id)))
+    } }
+}
+
+/// Draws the form that takes a machine back. The list of all backups instead links to the machine's own list, which has its
+/// status.
+fn in_place(visit: &Visit, backup: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
+    let (title, name) = (if backup.snapshot { "Revert" } else { "Restore in place" }, &backup.name);
+    let Some(vm) = vm else {
+        return html! { a.button href=(visit.here_with("of", &backup.backup_of)) { (title) span.unseen { " to " (name) } } };
+    };
+    let action = format!("RestoreBackup?name={}&discard_changes=true&_then=/vms/{}", backup.id, vm.id);
+    let warning = "What is on its disks now is lost, unless another snapshot or a backup has it. \
+        They count against the quota until you delete its former disks; the oldest of four is deleted.";
+    Form::new(visit, &format!("revert-{}", backup.id)).confirmed(
+        title,
+        &vm.name,
+        warning,
+        &format!("{title} to {name}"),
+        &action,
+    )
+}
+
+async fn of_tenant(visit: &Visit<'_>, tenant: &str) -> Result<Markup, ApiError> {
+    let schedule: proto::BackupSchedule =
+        visit.read("GetBackupSchedule", proto::TenantRef { tenant: tenant.into() }).await?;
+    let action = format!("SetBackupSchedule?tenant={}", crate::core::url::encoded(tenant));
+    Ok(html! {
+        @if is_on(&schedule) { .row.aside {
+            span { "Schedule of each machine that has none of its own: " (schedule.text) "." }
+            @if visit.may_change() { (form::button("End the schedule", "", &format!("{action}&_clear=time_of_day"))) }
+        } }
+        @if visit.may_change() { (schedules(visit, "Back up all machines", &schedule, &action)) }
+    })
+}
+
+fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let backups = vm.backups.clone().unwrap_or_default();
+    let schedule = backups.schedule.clone().unwrap_or_default();
+    let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
+    let action = format!("SetVmBackup?{it}");
+    html! {
+        p {
+            "Schedule" @if schedule.of_tenant { " of all machines of " (vm.tenant) } ": " (schedule.text) "."
+            @if backups.asked != backups.answered { " A backup is being made." }
+            @else if is_on(&schedule) && backups.due_at_millis > 0 { " The next backup is due at " (time(backups.due_at_millis)) " UTC." }
+        }
+        @if !backups.reason.is_empty() { p.notice { "The last backup failed: " (backups.reason) } }
+        @if visit.may_change() {
+            .row.aside {
+                (form::button("Back up now", "", &format!("BackUpVm?{it}")))
+                (form::button("Make a full backup", "", &format!("BackUpVm?{it}&full=true")))
+                @if is_on(&schedule) { (form::button("End the schedule", "", &format!("{action}&every_millis=0s&_clear=time_of_day"))) }
+                @if !schedule.of_tenant { (form::button("Follow the tenant's schedule", "", &format!("{action}&follow_tenant=true"))) }
+            }
+            (schedules(visit, "Back up", &schedule, &action))
+        }
+    }
+}
+
+fn is_on(schedule: &proto::BackupSchedule) -> bool {
+    !schedule.time_of_day.is_empty() || schedule.every_millis > 0
+}
+
+/// Draws the forms for backups at a time of day, and at an interval. The script offers the browser's zone where there is none yet.
+fn schedules(visit: &Visit, title: &str, schedule: &proto::BackupSchedule, action: &str) -> Markup {
+    let [daily, interval] = ["daily", "interval"].map(|id| Form::new(visit, id));
+    let at = html! {
+        .pair data-own-zone[schedule.time_of_day.is_empty() && !daily.was_refused()] {
+            (daily.text("time_of_day", "At", or(&schedule.time_of_day, "02:30"), ""))
+            (daily.text("zone", "Time zone", or(&schedule.zone, "UTC"), "Such as Europe/Berlin."))
+            (daily.text("weekdays", "Days", &schedule.weekdays, "Such as mon-fri. Empty: all."))
+        }
+        (retention(&daily, schedule))
+    };
+    let every = if schedule.every_millis == 0 { "6h".into() } else { exact_duration_text(schedule.every_millis) };
+    let every = html! { (interval.text("every_millis", "Every", &every, "Such as 6h or 2d.")) (retention(&interval, schedule)) };
+    html! {
+        (daily.folded(format!("{title} at a time of day"), at, "Save schedule", &format!("{action}&_clear=weekdays")))
+        (interval.folded(format!("{title} at an interval"), every, "Save interval", action))
+    }
+}
+
+fn retention(form: &Form, schedule: &proto::BackupSchedule) -> Markup {
+    // A new schedule that kept everything would fill the quota.
+    let count = |present: u32, usual: u32| if is_on(schedule) { present } else { usual }.to_string();
+    html! {
+        .pair {
+            (form.text("keep", "Keep last", &schedule.keep.to_string(), ""))
+            (form.text("keep_daily", "Keep daily", &count(schedule.keep_daily, 7), ""))
+            (form.text("keep_weekly", "Keep weekly", &count(schedule.keep_weekly, 4), ""))
+            (form.text("keep_monthly", "Keep monthly", &count(schedule.keep_monthly, 6), ""))
+        }
+        p.question { "The last ones stay, and before them the newest of so many days, weeks and months. Other backups of the machine are deleted. All 0: all stay." }
+    }
+}

@@ -1,0 +1,217 @@
+//! Pages of load balancers.
+
+use api::{
+    error::ApiError,
+    proto,
+    quantity::{duration_text, exact_duration_text},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit, backups,
+    choices::{self, Choices, or_else},
+    form::{self, Form},
+    graphs,
+    visit::ROWS,
+    widget::{facts, health, owner, pager, remedy, status, status_with, table},
+};
+
+const PORTS_HINT: &str = "By commas; 80:8080 where the servers listen on another port.";
+const CHECK_HINT: &str = "tcp, or http:/PATH";
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let (balancers, next) =
+        visit.list("ListBalancers", ROWS, |page: proto::ListBalancersReply| (page.balancers, page.next)).await?;
+    let rows = html! { @for row in &balancers {
+        tr id=(row.id) {
+            td { a href=(visit.link(&format!("/load-balancers/{}", row.id))) { (row.name) } (owner(visit, &row.tenant)) }
+            td { (health(&row.health)) }
+            td { (row.address) small { (row.floating_ip) } }
+            td { (row.ports.join(", ")) }
+            td.number { (row.servers.len()) }
+        }
+    } };
+    let body = html! {
+        @if visit.may_change() { p { a.button.primary href=(visit.link("/load-balancers/new")) { "New load balancer" } } }
+        (table("load balancers", &["Name", "Health", "Address", "Ports", ">Servers"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Load balancers", body).watching("lb").command("lb list"))
+}
+
+pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let networks = choices::networks(visit, visit.asked("tenant")).await?;
+    let flavors: proto::ListFlavorsReply = visit.read("ListFlavors", visit.listing()).await?;
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.tenant())
+        (form.text("name", "Name", "", ""))
+        (form.choice("network", "Network of its servers", "", networks.clone()))
+        (form.text("ports", "Ports", "80", PORTS_HINT))
+        (form.text("check", "Health check", "tcp", CHECK_HINT))
+        (form.choice("flavor", "Flavor of the machine that spreads the connections", api::defaults::FLAVOR, choices::flavors(&flavors.flavors)))
+        (form.tick("pair", "Two such machines, so that one takes over in seconds", false))
+        p { button.primary name="_do" value="CreateBalancer?_then=/load-balancers/{id}" { "Create load balancer" } }
+    };
+    let body = html! {
+        @if networks.is_empty() { p.notice { "A load balancer needs a network. " a href=(visit.link("/networks")) { "Create one" } "." } }
+        @else { (form.around(fields)) }
+    };
+    Ok(Page::new("New load balancer", body).watching("network").command("lb create NAME --network NETWORK"))
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let lb: proto::Balancer = visit.read("GetBalancer", visit.named(name)).await?;
+    let it = format!("tenant={}&name={}", lb.tenant, lb.id);
+    let rows = html! { @for server in &lb.servers {
+        tr {
+            td { (server.vm) small { (server.address) } }
+            td { (status(&server.state)) small { (server.reason) } }
+            td.number { (server.weight) }
+            td.number { (server.connections) }
+            td { @if visit.may_change() { (removal(visit, server, &format!("LeaveBalancer?{it}&vms={}", server.vm))) } }
+        }
+    } };
+    let scaling = |by: &proto::Scaling| {
+        format!("{} to {} servers, at {}", by.min, by.max, model::Load::of(by.cpu_percent, by.connections))
+    };
+    let rule = lb.scaling.clone().unwrap_or_default();
+    let user_data = if rule.user_data_bytes > 0 { api::size_text(rule.user_data_bytes) } else { String::new() };
+    let body = html! {
+        p {
+            (status_with(&lb.status, lb.health.as_ref()))
+            @if lb.health.as_ref().is_none_or(|health| health.reason != lb.reason) { " " (lb.reason) }
+        }
+        (remedy(lb.health.as_ref()))
+        @for warning in &rule.warnings { p.notice { (warning) } }
+        (facts(&[
+            ("Address", format!("{} in {}", lb.address, lb.network)),
+            ("Floating IP", lb.floating_ip.clone()),
+            ("Ports", lb.ports.join(", ")),
+            ("Health check", lb.check.clone()),
+            ("Drain time", duration_text(lb.drain_millis)),
+            ("Scaling", lb.scaling.as_ref().map(scaling).unwrap_or_default()),
+            ("Scaling halted", rule.halted.clone()),
+            ("Cannot grow", rule.refusal.clone()),
+            ("Image of new servers", rule.image.clone()),
+            ("Their flavor", rule.flavor.clone()),
+            ("Their security groups", rule.security_groups.join(", ")),
+            ("Their keys", rule.ssh_keys.join(", ")),
+            ("Their user data", user_data),
+            ("Forwarding", lb.forwarding.clone()),
+            ("Directors", lb.directors.iter().map(|it| &*it.vm).collect::<Vec<_>>().join(", ")),
+        ]))
+        h2 { "Servers" }
+        (table("servers", &["Machine", "State", ">Weight", ">Connections", "Actions"], rows))
+        @if visit.may_change() { (changes(visit, &lb, &it).await?) }
+        (graphs::of_balancer(visit, &lb).await)
+    };
+    Ok(Page::new(&lb.name, body).watching(&lb.id).command(&format!("lb show {}", lb.name)))
+}
+
+async fn changes(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Markup, ApiError> {
+    let (mut machines, groups, images, flavors) = tokio::try_join!(
+        choices::machines(visit, &lb.tenant, &lb.network),
+        choices::groups(visit, &lb.tenant),
+        choices::images(visit, &lb.tenant, |image| image.format != "iso" && !backups::is_backup(image)),
+        visit.read::<proto::ListFlavorsReply>("ListFlavors", visit.listing()),
+    )?;
+    let is_cut = machines.len() >= choices::CHOICES;
+    machines.retain(|(name, _)| lb.directors.iter().all(|director| director.vm != *name));
+    let images = images.iter().map(|image| choices::image(image, &lb.tenant)).collect();
+    let offer = [images, choices::flavors(&flavors.flavors), groups];
+    let made: Vec<&str> = lb.servers.iter().filter(|server| server.made).map(|server| &*server.vm).collect();
+    let keep = format!("LeaveBalancer?{it}&keep=true&vms={}", made.join(","));
+    let deletion = Form::new(visit, &format!("delete-{}", lb.id));
+    let warning = match made.join(", ") {
+        names if names.is_empty() => "This cannot be undone.".into(),
+        names => format!("The servers that it created are deleted too, with their disks: {names}."),
+    };
+    let form = Form::new(visit, "join");
+    let servers = html! {
+        (form.ticks("vms", &format!("Machines in {}", lb.network), &[], &machines, "A server that is ticked again gets the new weight."))
+        @if is_cut { (form.text("vms.more", "More machines", "", "Names, by commas.")) }
+        (form.text("weight", "Weight", "", "Empty: 1, or unchanged."))
+    };
+    Ok(html! {
+        (form.folded("Add servers", servers, "Add", &format!("JoinBalancer?{it}")))
+        (listener(visit, lb, it))
+        (scaling_form(visit, lb.scaling.as_ref(), offer, &format!("ScaleBalancer?{it}")))
+        (deletion.confirmed("Delete", &lb.name, &warning, &format!("Delete {}", lb.name), &format!("DeleteBalancer?{it}&_then=/load-balancers")))
+        .row.aside {
+            @if lb.floating_ip.is_empty() { (form::button("Give it a floating IP", "", &format!("CreateFloatingIp?tenant={}&vm={}", lb.tenant, lb.directors.first().map_or(&lb.name, |it| &it.vm)))) }
+            @if lb.scaling.is_some() { (form::button("Turn autoscaling off", &lb.name, &format!("ScaleBalancer?{it}&off=true"))) }
+            @if !made.is_empty() { (form::button("Remove and keep the servers that it created", &lb.name, &keep)) }
+        }
+    })
+}
+
+fn listener(visit: &Visit, lb: &proto::Balancer, it: &str) -> Markup {
+    let form = Form::new(visit, "set");
+    let ways = [
+        ("host", "host: servers need no change, and see the caller's address"),
+        ("direct", "direct: servers have the balancer's address on their loopback device"),
+        ("nat", "nat: servers see the director's address"),
+    ];
+    let fields = html! {
+        (form.text("ports", "Ports", &lb.ports.join(", "), PORTS_HINT))
+        (form.choice("forwarding", "Forwarding", &lb.forwarding, ways))
+        .pair {
+            (form.text("check", "Health check", &lb.check, CHECK_HINT))
+            (form.text("check_port", "Port to check", &lb.check_port.to_string(), "0: each of the servers' ports."))
+        }
+        .pair {
+            (form.text("check_interval_millis", "Time between checks", &exact_duration_text(lb.check_interval_millis), ""))
+            (form.text("check_timeout_millis", "Time to answer", &exact_duration_text(lb.check_timeout_millis), ""))
+        }
+        .pair {
+            (form.text("rise", "Passes to come in", &lb.rise.to_string(), ""))
+            (form.text("fall", "Failures to go out", &lb.fall.to_string(), ""))
+        }
+        .pair {
+            (form.text("min_healthy", "Fewest healthy servers", &lb.min_healthy.to_string(), "With fewer, all are used."))
+            (form.text("drain_millis", "Drain time", &exact_duration_text(lb.drain_millis), "For a server that leaves."))
+        }
+    };
+    form.folded("Change ports and checks", fields, "Save changes", &format!("SetBalancer?{it}"))
+}
+
+/// Draws the ways to remove a server. Removing one that the load balancer created deletes it, unless it is kept.
+fn removal(visit: &Visit, server: &proto::BalancerServer, action: &str) -> Markup {
+    let (form, vm) = (Form::new(visit, &format!("remove-{}", server.vm)), &server.vm);
+    html! { @if server.made {
+        (form::button("Remove and keep", vm, &format!("{action}&keep=true")))
+        (form.confirmed("Remove and delete", vm, "Its disks are deleted too.", &format!("Delete {vm}"), action))
+    } @else {
+        (form::button("Remove", vm, action))
+    } }
+}
+
+/// Draws the form that sets up autoscaling, or changes it. A change has no fields for keys and user data, so they stay.
+fn scaling_form(
+    visit: &Visit,
+    rule: Option<&proto::Scaling>,
+    [images, flavors, groups]: [Choices; 3],
+    action: &str,
+) -> Markup {
+    let (form, old) = (Form::new(visit, "scale"), rule.cloned().unwrap_or_default());
+    let number = |number: u32| if number == 0 { String::new() } else { number.to_string() };
+    let fields = html! {
+        .pair {
+            (form.text("min", "Fewest servers", &number(old.min), ""))
+            (form.text("max", "Most servers", &number(old.max), ""))
+        }
+        .pair {
+            (form.text("cpu_percent", "CPU target", &number(old.cpu_percent), "In percent. Empty the connections target to use it."))
+            (form.text("connections", "Connections target", &number(old.connections), "For each server. It replaces the CPU target."))
+        }
+        (form.choice("image", "Image of new servers", "", if rule.is_some() { or_else(&format!("As it is: {}", old.image), images) } else { images }))
+        (form.choice("flavor", "Flavor of new servers", rule.map_or(api::defaults::FLAVOR, |rule| &rule.flavor), flavors))
+        @if !groups.is_empty() { (form.ticks("security_groups", "Security groups of new servers", &old.security_groups, &groups, "None ticked: the group 'default'.")) }
+        @if rule.is_none() {
+            (form.lines("ssh_keys", "SSH keys of new servers", "One a line."))
+            (form.lines("user_data", "User data of new servers", "For cloud-init."))
+        }
+    };
+    form.folded("Autoscaling", fields, "Save", action)
+}

@@ -1,0 +1,111 @@
+//! Reads what forms offer to choose from, as pairs of value and label.
+
+use api::{error::ApiError, proto, size_text};
+
+use super::{Visit, visit::Rows, widget::monthly};
+
+/// Limits the things of one kind that a form offers, so that its page stays small.
+pub(super) const CHOICES: usize = 500;
+
+pub(super) type Choices = Vec<(String, String)>;
+
+/// Puts the choice with the empty value in front of the others.
+pub(super) fn or_else(label: &str, others: impl IntoIterator<Item = (String, String)>) -> Choices {
+    [(String::new(), label.to_owned())].into_iter().chain(others).collect()
+}
+
+pub(super) async fn listed<R: prost::Message + Default, T>(
+    visit: &Visit<'_>,
+    method: &str,
+    tenant: &str,
+    split: impl Fn(R) -> Rows<T>,
+) -> Result<Vec<T>, ApiError> {
+    let ask = |after, limit| proto::ListRequest { tenant: tenant.into(), after, limit, consistency: None };
+    Ok(visit.rows_after("", method, CHOICES, ask, split).await?.0)
+}
+
+pub(super) async fn networks(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
+    let all =
+        listed(visit, "ListNetworks", tenant, |page: proto::ListNetworksReply| (page.networks, page.next)).await?;
+    Ok(all.into_iter().map(|row| (row.name.clone(), format!("{} ({})", row.name, row.range))).collect())
+}
+
+pub(super) async fn groups(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
+    let split = |page: proto::ListSecurityGroupsReply| (page.security_groups, page.next);
+    let text = |row: &proto::SecurityGroup| match &row.rules[..] {
+        [] => format!("{}: nothing", row.name),
+        [first, second, third, _, ..] => format!("{}: {first}, {second}, {third}, …", row.name),
+        rules => format!("{}: {}", row.name, rules.join(", ")),
+    };
+    Ok(listed(visit, "ListSecurityGroups", tenant, split)
+        .await?
+        .iter()
+        .map(|row| (row.name.clone(), text(row)))
+        .collect())
+}
+
+/// Reads the images that a tenant may use, as far as they fit.
+pub(super) async fn images(
+    visit: &Visit<'_>,
+    tenant: &str,
+    fits: impl Fn(&proto::Image) -> bool,
+) -> Result<Vec<proto::Image>, ApiError> {
+    let ask = |after, _| proto::ListRequest { tenant: tenant.into(), after, limit: 1000, consistency: None };
+    let split = |page: proto::ListImagesReply| (page.images.into_iter().filter(&fits).collect(), page.next);
+    Ok(visit.rows_after("", "ListImages", CHOICES, ask, split).await?.0)
+}
+
+/// Offers an image by its id, because another tenant's may have the same name.
+pub(super) fn image(image: &proto::Image, tenant: &str) -> (String, String) {
+    let text = if ["", &image.tenant].contains(&tenant) {
+        image.name.clone()
+    } else {
+        format!("{}/{}", image.tenant, image.name)
+    };
+    (image.id.clone(), text)
+}
+
+/// Reads a tenant's machines: those with a card in `network`, unless that is empty.
+pub(super) async fn machines(visit: &Visit<'_>, tenant: &str, network: &str) -> Result<Choices, ApiError> {
+    let asked = proto::ListVmsRequest { tenant: tenant.into(), network: network.into(), ..Default::default() };
+    let ask = |after, limit| proto::ListVmsRequest { after, limit, ..asked.clone() };
+    let (vms, _) =
+        visit.rows_after("", "ListVms", CHOICES, ask, |page: proto::ListVmsReply| (page.vms, page.next)).await?;
+    Ok(vms.into_iter().map(|vm| (vm.name.clone(), vm.name)).collect())
+}
+
+/// Reads a tenant's volumes that no machine has.
+pub(super) async fn detached_volumes(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
+    let ask = |after, limit| proto::ListVolumesRequest { tenant: tenant.into(), after, limit, ..Default::default() };
+    let split = |page: proto::ListVolumesReply| (page.volumes, page.next);
+    let (volumes, _) = visit.rows_after("", "ListVolumes", CHOICES, ask, split).await?;
+    let free =
+        volumes.into_iter().filter(|row| row.vm_id.is_empty() && !["failed", "deleting"].contains(&&*row.status));
+    Ok(free.map(|row| (row.name.clone(), format!("{} ({})", row.name, row.size_text()))).collect())
+}
+
+/// Reads the nodes that take machines.
+pub(super) async fn nodes(visit: &Visit<'_>) -> Result<Choices, ApiError> {
+    let all = listed(visit, "ListNodes", "", |page: proto::ListNodesReply| (page.nodes, page.next)).await?;
+    let text = |node: &proto::Node| {
+        let free = node.promisable_memory_bytes.saturating_sub(node.reserved_memory_bytes);
+        format!("{}: {} of memory free, {} % CPU load", node.name, size_text(free), node.cpu_permille / 10)
+    };
+    Ok(all
+        .iter()
+        .filter(|node| node.state == "up" && !node.cordoned)
+        .map(|node| (node.name.clone(), text(node)))
+        .collect())
+}
+
+/// Describes each flavor with its size and its price while it runs, the cheapest first.
+pub(super) fn flavors(all: &[proto::Flavor]) -> Choices {
+    let mut all: Vec<_> = all.iter().collect();
+    all.sort_by_key(|flavor| flavor.weight_milli);
+    let text = |row: &proto::Flavor| {
+        let (memory, disk, month) =
+            (size_text(row.memory_bytes), size_text(row.disk_bytes), monthly(row.nano_per_hour));
+        format!("{}: {} vCPU, {memory} memory, {disk} disk, {month} a month", row.name, row.vcpus)
+    };
+    all.into_iter().map(|row| (row.name.clone(), text(row))).collect()
+}

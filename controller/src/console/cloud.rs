@@ -1,0 +1,116 @@
+//! Pages about the whole cloud, for operators: the quorum, recovery, and the settings.
+
+use api::{error::ApiError, proto};
+use maud::html;
+
+use super::{
+    Page, Visit,
+    form::{self, Form},
+    pools,
+    visit::ROWS,
+    widget::{count, facts, or, status, status_with, table, time},
+};
+
+pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let quorum: proto::QuorumStatusReply = visit.read("QuorumStatus", proto::QuorumStatusRequest {}).await?;
+    let rows = html! { @for row in &quorum.controllers {
+        tr {
+            td { (row.name) small { "controller-" (row.id) } }
+            td { (status_with(&row.role, row.health.as_ref())) }
+            td { (row.address) }
+            td.number { (row.applied_index) }
+            td { (row.version) }
+        }
+    } };
+    let body = html! {
+        (table("controllers", &["Name", "Role", "Address", ">Applied", "Version"], rows))
+        (facts(&[
+            ("Cloud", quorum.cluster.clone()),
+            ("Answered by", format!("controller-{}", quorum.answered_by)),
+            ("Term", count(quorum.term)),
+            ("States", if quorum.hashes_agree { "agree" } else { "differ" }.into()),
+            ("Feature level", count(quorum.level.into())),
+        ]))
+        @if visit.is_operator() { p { a href="/quorum/check" { "Check the state against its rules" } } }
+        p.faint { "Controllers are added, removed, upgraded and backed up with " code { "trefoil quorum" } "." }
+    };
+    Ok(Page::new("Quorum", body).watching("controller").command("quorum status"))
+}
+
+pub(super) async fn check(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let checked: proto::QuorumCheckReply = visit.read("QuorumCheck", proto::QuorumCheckRequest {}).await?;
+    let body = html! {
+        @if checked.broken.is_empty() { p.notice.good { "All " (checked.rules) " rules hold." } }
+        @for broken in &checked.broken { p.notice.bad { code { (broken.rule) } ": " (broken.sentence) } }
+    };
+    Ok(Page::new("Check of the state", body).still().command("quorum check"))
+}
+
+pub(super) async fn recovery(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let recovery: proto::RecoveryStatus = visit.read("GetRecovery", proto::RecoveryRequest { stale: true }).await?;
+    let is_active = recovery.automatic == "active";
+    let unheard = html! { @for node in recovery.suspects.iter().take(ROWS) {
+        tr {
+            td { a href={ "/nodes/" (node.name) } { (node.name) } }
+            td { (status(&node.state)) small { (node.verdict) } }
+            td { @if let Some(lost) = recovery.lost.iter().find(|lost| lost.name == node.name) {
+                (time(lost.since_millis)) small { a href={ "/vms?node=" (node.name) } { (lost.vms) " machines" } }
+            } }
+        }
+    } };
+    let waiting = html! { @for vm in recovery.waiting.iter().take(ROWS) {
+        tr id=(vm.id) {
+            td { a href={ "/vms/" (vm.id) } { (vm.name) } small { (vm.tenant) } }
+            td { (status(&vm.status)) small { (vm.reason) } }
+            td.number { (vm.priority) }
+            td { @if !vm.next_try.is_empty() { (vm.next_try) } @else if vm.next_try_millis > 0 { (time(vm.next_try_millis)) } }
+        }
+    } };
+    let body = html! {
+        .row.aside {
+            span { "Automatic recovery: " (status(&recovery.automatic)) }
+            @if visit.is_operator() {
+                (form::button(if is_active { "Pause automatic recovery" } else { "Resume automatic recovery" }, "", &format!("PauseRecovery?paused={is_active}")))
+            }
+        }
+        h2 { "Nodes that are not heard" }
+        (table("silent or lost nodes", &["Node", "State", "Lost since"], unheard))
+        h2 { "Machines that wait" }
+        (table("waiting machines", &["Machine", "Status", ">Priority", "Next try"], waiting))
+        @if recovery.waiting.len() > ROWS { p { a href="/vms?status=pending" { "All pending machines" } } }
+    };
+    Ok(Page::new("Recovery", body).watching("node").command("recovery status"))
+}
+
+pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let proto::ListSettingsReply { settings, text_settings } = visit.read("ListSettings", visit.listing()).await?;
+    let pools = pools::choices(&pools::all(visit).await?);
+    let rows = html! { @for row in &settings {
+        @let form = Form::new(visit, &row.name);
+        @let field = form.text("value", &row.name, &count(row.value), &format!("{} to {}", row.min, row.max));
+        tr {
+            td { code { (row.name) } small { (row.about) } }
+            td.number { (row.value) }
+            td.number { (row.default_value) }
+            td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetSetting?name={}", row.name))) } }
+        }
+    } @for row in &text_settings {
+        @let form = Form::new(visit, &row.name);
+        @let field = if row.name == api::STORAGE_POOL {
+            form.choice("value", &row.name, &row.value, pools.clone())
+        } else {
+            form.text("value", &row.name, &row.value, &format!("A name, or {}.", or(&row.default_value, "nothing")))
+        };
+        tr {
+            td { code { (row.name) } small { (row.about) } }
+            td.number { (row.value) }
+            td.number { (row.default_value) }
+            td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetTextSetting?name={}", row.name))) } }
+        }
+    } };
+    let body = html! {
+        p { a href=(visit.link("/prices")) { "Flavors and prices" } " has the weights of the bill as plain numbers." }
+        (table("settings", &["Setting", ">Value", ">Default", "Actions"], rows))
+    };
+    Ok(Page::new("Settings", body).watching("setting").command("setting list"))
+}

@@ -1,0 +1,51 @@
+//! The page of the disks that nodes have set aside, for operators.
+
+use api::{error::ApiError, proto, size_text};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    form::Form,
+    visit::ROWS,
+    widget::{or, pager, table, time},
+};
+use crate::core::url::encoded;
+
+pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let reply: proto::ListSetAsideReply = visit.read("ListSetAside", proto::ListSetAsideRequest::default()).await?;
+    let skipped = visit.asked("after").parse().unwrap_or(0_usize);
+    let rows = html! { @for disk in reply.entries.iter().skip(skipped).take(ROWS) {
+        tr {
+            td { (or(&disk.name, &disk.vm)) small { (or(&disk.tenant, "a deleted machine")) } }
+            td { (disk.node) small { (disk.entry) } }
+            td.number { (size_text(disk.bytes)) }
+            td { (time(disk.since_millis)) }
+            td { @if visit.is_operator() { (actions(visit, disk)) } }
+        }
+    } };
+    let has_more = reply.entries.len().saturating_sub(skipped) > ROWS;
+    let body = html! {
+        p {
+            "A node sets a disk aside when its machine went on elsewhere, or was taken back to a backup. To use one, save it as an image. "
+            "Then make a new machine from that, or stop the machine and recover it from the image."
+        }
+        @for node in reply.unasked.iter().take(ROWS) { p.notice { "The disks of " (node.name) " are not listed: " (node.reason) "." } }
+        (table("disks set aside", &["Machine", "Node", ">Size", "Since", "Actions"], rows))
+        (pager(visit, &if has_more { (skipped + ROWS).to_string() } else { String::new() }))
+    };
+    Ok(Page::new("Quarantine", body).still().command("quarantine list"))
+}
+
+fn actions(visit: &Visit, disk: &proto::SetAside) -> Markup {
+    let (node, entry) = (encoded(&disk.node), encoded(&disk.entry));
+    let [save, delete] = ["save", "delete"].map(|verb| Form::new(visit, &format!("{verb}-{node}-{entry}")));
+    let name = or(&disk.name, &disk.vm);
+    let fields = html! {
+        @if disk.tenant.is_empty() { (save.tenant()) }
+        (save.text("name", "Image name", &format!("{name}-{}", disk.epoch), "The disk stays set aside."))
+    };
+    html! {
+        (save.folded("Save as an image", fields, "Save image", &format!("SaveSetAside?of.node={node}&of.entry={entry}&_then=/images")))
+        (delete.confirmed("Delete", name, "This cannot be undone.", "Delete the disk", &format!("DeleteSetAside?node={node}&entry={entry}")))
+    }
+}

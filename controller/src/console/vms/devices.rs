@@ -1,0 +1,157 @@
+//! The forms for a machine's disks, CD drives and network cards.
+
+use api::{proto, size_text};
+use maud::{Markup, html};
+
+use super::BOOT_ORDERS;
+use crate::console::{
+    Visit,
+    choices::{self, Choices},
+    form::{self, Form},
+    pools, volumes,
+    widget::{or, status, table},
+};
+
+const RATE_HINT: &str = "In Mbit/s. 0: no limit of its own. Empty: as it is.";
+
+pub(super) fn disk_limit(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
+    let form = Form::new(visit, "disk-limit");
+    let fields = html! {
+        (form.text("disk_iops", "Operations a second", "", "0: no limit of its own. Empty: as it is."))
+        (form.text("disk_bandwidth_bytes", "Bytes a second", "", "Such as 50MiB. A stricter limit of its flavor or of an operator stays."))
+        @if visit.is_operator() { (form.tick("enforce", "Enforce it, so that the tenant cannot lift it", false)) }
+    };
+    html! {
+        @if !vm.disk_limit().is_none() { p { "Its disks are limited to " (vm.disk_limit().to_string()) "." } }
+        (form.folded("Limit the disks", fields, "Save limit", &format!("SetVmDiskLimit?{it}")))
+    }
+}
+
+pub(super) fn disks(visit: &Visit, vm: &proto::Vm, it: &str, is_at_rest: bool) -> Markup {
+    let grow = |id: &str, name: &str, field, action: &str| {
+        let form = Form::new(visit, id);
+        let size = form.text(field, "New size", "", "Such as 40GiB. A disk never shrinks.");
+        form.folded(format!("Grow {name}"), size, "Grow", action)
+    };
+    let rows = html! {
+        tr #root-disk {
+            td {
+                "Root disk"
+                @if let Some(root) = vm.root_volume() { small { "volume " (volumes::link(visit, &root.id, &root.name)) " in " (root.storage_pool) } }
+            }
+            td.number { (size_text(vm.disk_bytes)) }
+            @if is_at_rest { td { (grow("root", "the root disk", "disk_bytes", &format!("SetVm?{it}"))) } }
+        }
+        @for proto::DataDisk { name, size_bytes, .. } in &vm.data_disks {
+            @let (remove, label) = (Form::new(visit, &format!("remove-{name}")), format!("Remove {name}"));
+            tr id={ "disk-" (name) } {
+                td { (name) @if !["compatible", "windows"].contains(&&*vm.hardware) { small { "/dev/disk/by-id/virtio-" (name) } } }
+                td.number { (size_text(*size_bytes)) }
+                @if is_at_rest { td {
+                    (grow(&format!("grow-{name}"), name, "size_bytes", &format!("GrowVmDisk?{it}&name={name}")))
+                    @if !vm.protected {
+                        (remove.confirmed(&label, name, "Its data is deleted. This cannot be undone.", &label, &format!("RemoveVmDisk?{it}&name={name}")))
+                    }
+                } }
+            }
+        }
+    };
+    let add = Form::new(visit, "add-disk");
+    let fields = html! {
+        (add.text("name", "Disk name", "", "At most 20 characters."))
+        (add.text("size_bytes", "Size", "", "Such as 100GiB."))
+    };
+    html! {
+        (table("disks", &["Disk", ">Size", "Actions"][..2 + usize::from(is_at_rest)], rows))
+        @if is_at_rest { (add.folded("Add a data disk", fields, "Add disk", &format!("AddVmDisk?{it}"))) }
+    }
+}
+
+/// Draws the form that moves the root disk, if the cloud has another storage pool.
+pub(super) fn move_disk(visit: &Visit, vm: &proto::Vm, it: &str, pools: &[proto::StoragePool]) -> Markup {
+    let mut others = pools::choices(pools);
+    others.retain(|(name, _)| *name != vm.storage_pool);
+    let form = Form::new(visit, "move-disk");
+    html! {
+        @if !vm.moves_disk_to.is_empty() {
+            p { "Its root disk is being moved to storage pool " (vm.moves_disk_to) "." }
+        } @else if !others.is_empty() && vm.status == "stopped" {
+            @let fields = html! {
+                (form.choice("storage_pool", "Storage pool", "", others))
+                p { "The disk is copied by way of a backup, which is billed, and cannot be deleted while the machine is made from it." }
+                @if vm.has_own_disks() { p { "Its present disks on the node are set aside, and count against the quota until you delete them." } }
+                @if vm.recovery == "available" && !vm.disposable { p { "In the pool local its recovery becomes restart-in-place." } }
+                @if vm.recovery == "restart-in-place" { p { "Its recovery becomes available if all its disks are then in Ceph." } }
+            };
+            (form.folded("Move the root disk", fields, "Move", &format!("MoveVmDisk?{it}")))
+        } @else if !others.is_empty() {
+            p.faint { "While it is stopped, its root disk can move to another storage pool." }
+        }
+    }
+}
+
+pub(super) fn cd_drives(visit: &Visit, vm: &proto::Vm, it: &str, isos: &[proto::Image]) -> Markup {
+    let rows = html! { @for cd in &vm.cdroms {
+        tr id={ "drive-" (cd.drive) } {
+            td { "Drive " (cd.drive) }
+            td { (or(&cd.image, "empty")) }
+            td { @if !cd.image.is_empty() { (form::button("Eject", &cd.image, &format!("EjectVmCdrom?{it}&drive={}", cd.drive))) } }
+        }
+    } };
+    let [insert, order] = ["insert", "boot-order"].map(|id| Form::new(visit, id));
+    let fields = html! {
+        (insert.choice("image", "ISO", "", isos.iter().map(|iso| choices::image(iso, &vm.tenant))))
+        (insert.choice("drive", "Drive", "", [("", "The first empty one"), ("1", "Drive 1"), ("2", "Drive 2")]))
+        p.question { "A drive that the running guest lacks comes with its next start." }
+    };
+    let present = vm.boot_order.join(",");
+    let other = BOOT_ORDERS.iter().all(|order| order.0 != present).then_some((&*present, &*present));
+    let orders = order.choice(
+        "boot_order",
+        "Boot order, from its next start",
+        &present,
+        BOOT_ORDERS.into_iter().chain(other.filter(|it| !it.0.is_empty())),
+    );
+    html! {
+        @if !vm.cdroms.is_empty() { (table("CD drives", &["Drive", "ISO", "Actions"], rows)) }
+        @if isos.is_empty() {
+            p.faint { "A CD drive takes an ISO. " a href={ "/images?tenant=" (vm.tenant) } { "Import one" } "." }
+        } @else { (insert.folded("Insert an ISO", fields, "Insert", &format!("InsertVmCdrom?{it}"))) }
+        @if !vm.cdroms.is_empty() { (order.folded("Change the boot order", orders, "Save boot order", &format!("SetVmBootOrder?{it}"))) }
+    }
+}
+
+pub(super) fn cards(visit: &Visit, vm: &proto::Vm, it: &str, mut networks: Choices) -> Markup {
+    let rate = |mbit: u32| if mbit == 0 { "none".into() } else { format!("{mbit} Mbit/s") };
+    let rows = html! { @for (number, nic) in vm.nics.iter().enumerate() {
+        tr id={ "card-" (nic.network) } {
+            td { (nic.network) @if !nic.state.is_empty() { small { (status(&nic.state)) } } }
+            td { (nic.ip) small { (nic.ip6) } }
+            td { (nic.mac) }
+            td { @if nic.rate_in_mbit + nic.rate_out_mbit == 0 { "none" } @else { "in " (rate(nic.rate_in_mbit)) ", out " (rate(nic.rate_out_mbit)) } }
+            td {
+                @if number == 0 { span.faint { "The first card stays." } }
+                @else if nic.state != "removing" {
+                    (form::button("Remove", &format!("the card in {}", nic.network), &format!("RemoveVmNic?{it}&network={}", nic.network)))
+                }
+            }
+        }
+    } };
+    networks.retain(|(name, _)| vm.nics.iter().all(|nic| nic.network != *name));
+    let [add, rates] = ["add-card", "rates"].map(|id| Form::new(visit, id));
+    let limits = html! {
+        (rates.choice("network", "Card", "", vm.nics.iter().map(|nic| (&nic.network, &nic.network))))
+        (rates.text("rate_in_mbit", "Receives at most", "", RATE_HINT))
+        (rates.text("rate_out_mbit", "Sends at most", "", RATE_HINT))
+    };
+    html! {
+        (table("network cards", &["Network", "Address", "MAC address", "Limit", "Actions"], rows))
+        @if networks.is_empty() {
+            p.faint { "Another card needs another " a href={ "/networks?tenant=" (vm.tenant) } { "network" } "." }
+        } @else {
+            @let fields = html! { (add.choice("nic.network", "Network", "", networks)) (add.text("nic.ip", "Address", "", "Empty: the lowest free one.")) };
+            (add.folded("Add a network card", fields, "Add card", &format!("AddVmNic?{it}")))
+        }
+        (rates.folded("Limit a card", limits, "Save rates", &format!("SetVmRates?{it}")))
+    }
+}

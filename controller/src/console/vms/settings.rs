@@ -1,0 +1,100 @@
+//! The page of a machine's rarely changed settings: name, size, hardware, recovery, cloud-init and devices.
+
+use api::{error::ApiError, proto};
+use maud::{Markup, html};
+
+use super::{DISPOSABLE, FIRMWARE, HARDWARE, PRIORITY_HINT, RECOVERIES, create::free_size_prices, devices};
+use crate::console::{Page, Visit, choices, form::Form, pools, widget::exact_size};
+
+pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> {
+    if !visit.may_change() {
+        return Err(ApiError::forbidden("settings need the role member, admin or operator"));
+    }
+    let vm = super::get(visit, vm).await?;
+    let asked = proto::GetVmDefaultsRequest { tenant: vm.tenant.clone(), ..Default::default() };
+    let (networks, groups, isos, pools, flavors, defaults) = tokio::try_join!(
+        choices::networks(visit, &vm.tenant),
+        choices::groups(visit, &vm.tenant),
+        choices::images(visit, &vm.tenant, |image| image.format == "iso"),
+        pools::all(visit),
+        visit.read::<proto::ListFlavorsReply>("ListFlavors", visit.listing()),
+        visit.read::<proto::VmDefaults>("GetVmDefaults", asked),
+    )?;
+    let it = super::it(&vm);
+    let is_at_rest = vm.node.is_empty() || ["stopped", "failed"].contains(&vm.status.as_str());
+    let [rename, membership] = ["rename", "groups"].map(|id| Form::new(visit, id));
+    let name = rename.text("name", "New name", "", "Lower-case letters, digits and dashes.");
+    let hint = "None ticked: the group 'default', if there is one.";
+    let groups = membership.ticks("security_groups", "Security groups", &vm.security_groups, &groups, hint);
+    let body = html! {
+        (super::tabs(visit, &vm, "Settings"))
+        (super::power(&vm, "Hardware and its own disks change while it is stopped; the rest at any time."))
+        @if vm.devices_pending { p.notice { "The guest has yet to follow a change of its cards or CDs." } }
+        @else if !vm.devices_problem.is_empty() { p.notice.bad { "The last change of cards or CDs was not made: " (vm.devices_problem) "." } }
+        (rename.folded("Rename", name, "Save name", &format!("SetVm?{it}")))
+        (size(visit, &vm, &it, &flavors.flavors, &defaults))
+        @if is_at_rest { (hardware(visit, &vm, &it)) }
+        (recovery(visit, &vm, &it))
+        (cloud_init(visit, &vm, &it))
+        (super::protection(&vm))
+        h2 { "Disks" }
+        (devices::disks(visit, &vm, &it, is_at_rest))
+        (devices::move_disk(visit, &vm, &it, &pools))
+        (devices::disk_limit(visit, &vm, &it))
+        h2 { "CD drives" }
+        (devices::cd_drives(visit, &vm, &it, &isos))
+        h2 { "Network cards" }
+        (devices::cards(visit, &vm, &it, networks))
+        (membership.folded("Change security groups", groups, "Save groups", &format!("SetVmSecurityGroups?{it}")))
+    };
+    Ok(Page::new(&vm.name, body).watching(&super::watched(&vm)).command("vm --help"))
+}
+
+fn size(visit: &Visit, vm: &proto::Vm, it: &str, flavors: &[proto::Flavor], defaults: &proto::VmDefaults) -> Markup {
+    let [flavor, free] = ["resize", "free-size"].map(|id| Form::new(visit, id));
+    let fields = html! {
+        (free.text("vcpus", "vCPUs", &vm.vcpus.to_string(), ""))
+        (free.text("memory_bytes", "Memory", &exact_size(vm.memory_bytes), &free_size_prices(defaults)))
+    };
+    let action = format!("ResizeVm?{it}");
+    html! {
+        (flavor.folded("Change flavor", flavor.choice("flavor", "Flavor", &vm.flavor, choices::flavors(flavors)), "Resize", &action))
+        @if defaults.free_sizes { (free.folded("Give it a size of its own", fields, "Save size", &action)) }
+    }
+}
+
+fn hardware(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
+    let form = Form::new(visit, "hardware");
+    let fields = html! {
+        (form.choice("hardware", "Kind of hardware", &vm.hardware, HARDWARE))
+        (form.choice("firmware", "Firmware", "", [("", "As it is, if it fits the kind")].into_iter().chain(FIRMWARE)))
+        (form.text("cpu_model", "CPU model", "", "Empty: as it is. Else auto, host-passthrough, or a model that its node offers."))
+        (form.text("machine_type", "Machine type", "", "Empty: as it is, if it fits the kind. Else auto, or a type that its node offers."))
+    };
+    form.folded("Change hardware", fields, "Save hardware", &format!("SetVmHardware?{it}"))
+}
+
+fn recovery(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
+    let form = Form::new(visit, "recovery");
+    let fields = html! {
+        (form.choice("recovery", "Recovery when its node is lost", &vm.recovery, RECOVERIES))
+        (form.text("priority", "Priority", &vm.priority.to_string(), PRIORITY_HINT))
+        (form.choice("disposable", "Its disk", &vm.disposable.to_string(), [("false", "Has data to keep"), ("true", DISPOSABLE)]))
+    };
+    form.folded("Change the recovery policy", fields, "Save policy", &format!("SetVmRecovery?{it}"))
+}
+
+fn cloud_init(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
+    let [keys, data] = ["keys", "user-data"].map(|id| Form::new(visit, id));
+    let effect = "At its next start cloud-init sets the guest up as at a first boot, with new SSH host keys.";
+    let action = format!("SetVmCloudInit?{it}");
+    let of_keys = keys.lines("ssh_keys", "SSH keys", &format!("Public keys, one a line. {effect}"));
+    html! {
+        (keys.folded("Replace the SSH keys", of_keys, "Save keys", &action))
+        (data.folded("Replace the user data", html! {
+            (data.lines("user_data", "User data", effect))
+            input type="hidden" name="_clear" value="user_data";
+        }, "Save user data", &action))
+        @for warning in &vm.warnings { p.notice { "Warning: " (warning) "." } }
+    }
+}

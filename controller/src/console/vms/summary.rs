@@ -1,0 +1,254 @@
+//! A machine's first page: its state, its buttons, how to get in, its graphs, and the forms that are often used.
+
+use api::{error::ApiError, proto, quantity::duration_text, size_text};
+use maud::{Markup, html};
+
+use super::{BACK_UP, REBOOT, START, STOP, records};
+use crate::console::{
+    Page, Visit, backups,
+    choices::{self, or_else},
+    form::{self, Form},
+    graphs, volumes,
+    widget::{facts, or, remedy, time},
+};
+
+pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page, ApiError> {
+    let vm = super::get(visit, vm).await?;
+    let (history, graphs, volumes, migration, recovery) = tokio::join!(
+        records::recent(visit, &vm),
+        graphs::of_vm(visit, &vm),
+        volumes::of_machine(visit, &vm),
+        migration(visit, &vm),
+        recovery(visit, &vm),
+    );
+    let is_in_trouble = vm.status == "lost" || vm.status == "pending";
+    let recovery = recovery?;
+    let body = html! {
+        (super::tabs(visit, &vm, "Summary"))
+        p { (super::state(&vm)) }
+        (remedy(vm.health.as_ref()))
+        @for warning in &vm.warnings { p.notice { "Warning: " (warning) "." } }
+        @if is_in_trouble { (recovery) }
+        @if visit.may_change() { (buttons(&vm)) }
+        .columns { (access(&vm)) (make(&vm)) }
+        (graphs)
+        @if visit.may_change() {
+            h2 { "Actions" }
+            (migration?)
+            (copies(visit, &vm))
+            @if !is_in_trouble { (recovery) }
+            (endings(visit, &vm))
+        }
+        (volumes?)
+        h2 { "Recent changes" }
+        (history?)
+    };
+    Ok(Page::new(&vm.name, body).watching(&super::watched(&vm)).command(&format!("vm show {}", vm.name)))
+}
+
+/// Draws where the machine is, how to get in, and how safe its data is.
+fn access(vm: &proto::Vm) -> Markup {
+    let (access, backups) = (vm.access.clone().unwrap_or_default(), vm.backups.clone().unwrap_or_default());
+    let safe = match backups.safe_at_millis {
+        0 if vm.loses_nothing => "none: its data is only in Ceph".into(),
+        0 if vm.volumes.iter().any(|volume| !volume.local) => "none: its local disks are on one host only".into(),
+        0 => "none: its data is on one host only".into(),
+        at => format!("of {}", time(at)),
+    };
+    let card = |nic: &proto::Nic| format!("{} {} in {}", nic.ip, nic.ip6, nic.network);
+    facts(&[
+        ("Address", vm.nics.iter().map(card).collect::<Vec<_>>().join(", ")),
+        ("Floating IP", vm.floating_ip.clone()),
+        ("Log in", access.log_in),
+        ("Lets in", or(&access.open.join(", "), "nothing").into()),
+        ("Security groups", vm.security_groups.join(", ")),
+        ("Node", vm.node.clone()),
+        ("Node label", vm.node_label.clone()),
+        ("Affinity group", vm.affinity_group.clone()),
+        ("Anti-affinity group", vm.anti_affinity_group.clone()),
+        (
+            "Recovery",
+            if vm.priority == 0 { vm.recovery.clone() } else { format!("{}, priority {}", vm.recovery, vm.priority) },
+        ),
+        ("Last move failed", vm.move_failure.clone()),
+        ("Data loss window", if vm.loses_nothing { "none: all its disks are in Ceph" } else { "" }.into()),
+        ("Protection", if vm.protected { "it cannot be deleted" } else { "" }.into()),
+        (
+            "Safe backup",
+            if backups.asked == backups.answered { safe } else { format!("{safe}; a backup is being made") },
+        ),
+        ("Last backup failed", backups.reason),
+    ])
+}
+
+/// Draws what the machine is made of.
+fn make(vm: &proto::Vm) -> Markup {
+    let usage = |used: &proto::VmUsage| {
+        let (memory, disk) = (size_text(used.memory_used_bytes), size_text(used.disk_used_bytes));
+        format!("{memory} of memory, {disk} of local disk, {} of CPU time", duration_text(used.cpu_time_millis))
+    };
+    let (memory, disk) = (size_text(vm.memory_bytes), size_text(vm.disk_bytes));
+    let moving = if vm.moves_disk_to.is_empty() {
+        String::new()
+    } else {
+        format!("; it is being moved to {}", vm.moves_disk_to)
+    };
+    let former = size_text(vm.set_aside.iter().map(|disk| disk.size_bytes).sum());
+    let unless = |is_absent: bool, text: String| if is_absent { String::new() } else { text };
+    facts(&[
+        ("Flavor", format!("{}: {} vCPU, {memory} of memory, {disk} of disk", vm.flavor, vm.vcpus)),
+        ("Image", vm.image.clone()),
+        ("Clone of", vm.cloned_from.clone()),
+        ("Root disk", format!("in storage pool {}{moving}", vm.storage_pool)),
+        ("Data disks", proto::DataDisk::list_text(&vm.data_disks)),
+        (
+            "Former disks",
+            unless(
+                vm.set_aside.is_empty(),
+                format!("{} set aside, which take {former} of the quota", vm.set_aside.len()),
+            ),
+        ),
+        ("Disk limit", vm.disk_limit().to_string()),
+        ("CD drives", vm.cdroms.iter().map(|cd| or(&cd.image, "empty")).collect::<Vec<_>>().join(", ")),
+        ("Boot order", unless(vm.cdroms.is_empty(), vm.boot_order.join(", "))),
+        ("Kind of hardware", format!("{}, {}", vm.hardware, vm.firmware.to_uppercase())),
+        ("Hardware", vm.hardware_text()),
+        ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
+        (
+            "Made by",
+            unless(
+                vm.made_by.is_empty(),
+                format!("load balancer {}, which deletes it with its disks when it leaves", vm.made_by),
+            ),
+        ),
+        ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
+    ])
+}
+
+/// Draws the buttons. Those that make no sense in the machine's status are disabled, with the reason below.
+fn buttons(vm: &proto::Vm) -> Markup {
+    let all = [
+        (if vm.status == "suspended" { "Resume" } else { "Start" }, START, &["stopped", "failed", "suspended"][..]),
+        ("Stop", STOP, &["running", "suspended", "interrupted"]),
+        ("Reboot", REBOOT, &["running"]),
+        ("Suspend", "SetVmPower?wanted=suspended", &["running"]),
+        ("Back up", BACK_UP, &["running", "stopped", "suspended"]),
+    ];
+    let link = |place, label| html! { a.button href={ "/vms/" (vm.id) "/" (place) } { (label) } };
+    let mut controls = vec![
+        ("Console", (!vm.node.is_empty() && vm.status != "lost").then(|| link("console", "Console"))),
+        ("Screen", (vm.status == "running").then(|| link("screen", "Screen"))),
+    ];
+    controls.extend(all.into_iter().map(|(label, action, statuses)| {
+        let button = || form::button(label, &vm.name, &format!("{action}&vm={}", vm.id));
+        (label, statuses.contains(&vm.status.as_str()).then(button))
+    }));
+    let disabled: Vec<_> = controls.iter().filter(|pair| pair.1.is_none()).map(|pair| pair.0).collect();
+    html! {
+        .row { @for (label, control) in &controls {
+            @if let Some(control) = control { (control) } @else { button disabled aria-describedby="why-not" { (label) } }
+        } }
+        p { small #why-not { (disabled.join(", ")) ": not while it is " (vm.status) "." } }
+    }
+}
+
+async fn migration(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError> {
+    let it = super::it(vm);
+    Ok(match vm.status.as_str() {
+        _ if !visit.is_operator() => html! {},
+        "migrating" => {
+            html! { .row.aside { (form::button("Cancel the migration", &vm.name, &format!("CancelMigration?{it}"))) } }
+        }
+        "running" | "stopped" if !vm.node.is_empty() => {
+            let others = choices::nodes(visit).await?.into_iter().filter(|(name, _)| *name != vm.node);
+            let form = Form::new(visit, "migrate");
+            let to = form.choice("to", "To node", "", or_else("The least loaded one with room", others));
+            form.folded("Migrate", to, &format!("Migrate {}", vm.name), &format!("MigrateVm?{it}"))
+        }
+        _ => html! {},
+    })
+}
+
+/// Draws the form that gives up the machine's disk and makes it anew.
+async fn recovery(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError> {
+    let is_advised =
+        vm.health.as_ref().is_some_and(|it| it.remedy.contains("vm recover") || it.reason.contains("vm recover"));
+    if !visit.may_change() || !(is_advised || ["lost", "stopped", "failed"].contains(&vm.status.as_str())) {
+        return Ok(html! {});
+    }
+    let fits = |image: &proto::Image| image.format != "iso" && (image.backup_of == vm.id || !backups::is_backup(image));
+    let images = choices::images(visit, &vm.tenant, fits).await?;
+    let named = |image: &proto::Image| match backups::is_backup(image) {
+        true => (image.id.clone(), format!("{} of {}", image.name, time(image.taken_at_millis))),
+        false => {
+            (image.id.clone(), format!("image {}: what the machine wrote is lost", choices::image(image, &vm.tenant).1))
+        }
+    };
+    let usual = match vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis) {
+        _ if vm.status == "lost" && vm.root_volume().is_some() => Some("Its root volume, with all its data".into()),
+        0 => None,
+        at => Some(format!("Its newest safe backup, of {}", time(at))),
+    };
+    let usual = usual.map(|text: String| (String::new(), text));
+    let form = Form::new(visit, "recover");
+    let warning = "What its local disks got since then is given up. A node that still has them sets them aside.";
+    let fields = html! {
+        (form.choice("from_image", "Recover from", "", usual.into_iter().chain(images.iter().rev().map(named))))
+        (form.confirmation(&vm.name, warning))
+    };
+    Ok(
+        html! { .danger { (form.folded("Recover", fields, &format!("Recover {}", vm.name), &format!("RecoverVm?{}", super::it(vm)))) } },
+    )
+}
+
+fn copies(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let it = super::it(vm);
+    let [login, snapshot, clone, image] = ["password", "snapshot", "clone", "image"].map(|id| Form::new(visit, id));
+    let user = login.text("user", "User", "root", "The guest agent sets a new password, which is shown once.");
+    let about = match vm.root_volume() {
+        Some(_) => "It stays until you delete it, and you can restore it as a new machine.",
+        None => "It stays until you delete it, and you can revert the machine to it.",
+    };
+    let of_snapshot = html! {
+        (snapshot.text("name", "Snapshot name", "", about))
+        (snapshot.choice("kind", "It holds", "", [("snapshot", "The disks"), ("memory-snapshot", "The disks and the memory")]))
+    };
+    let of_clone = html! {
+        (clone.text("name", "Name of the clone", "", "It gets copies of the disks, and addresses and an identity of its own."))
+        (clone.tick("stopped", "Do not start it", false))
+    };
+    let of_image = image.text("name", "Image name", "", "A copy of the root disk, for new machines.");
+    html! {
+        (snapshot.folded("Take a snapshot", of_snapshot, "Take snapshot", &format!("CopyVmDisk?{it}")))
+        (clone.folded("Clone", of_clone, "Create clone", &format!("CloneVm?{it}&_then=/vms/{{id}}")))
+        (image.folded("Make an image", of_image, "Make image", &format!("CopyVmDisk?{it}&kind=image&_then=/images")))
+        (login.folded("Set a password", user, "Make password", &format!("SetVmPassword?{it}")))
+    }
+}
+
+/// Draws the forms that may cost data.
+fn endings(visit: &Visit, vm: &proto::Vm) -> Markup {
+    let it = super::it(vm);
+    let loss = match vm.root_volume() {
+        Some(root) if root.ends_with_vm => "This cannot be undone. Its root volume is deleted too; other volumes stay.",
+        _ if vm.volumes.is_empty() => "This cannot be undone.",
+        _ => "This cannot be undone. Its volumes stay, and are still billed.",
+    };
+    let [off, aside, deletion] = ["off", "set-aside", "delete"].map(|id| Form::new(visit, id));
+    let of_deletion = html! {
+        @if ["lost", "deleting"].contains(&vm.status.as_str()) { (deletion.tick("force", "At once, without waiting for its node", false)) }
+        (deletion.confirmation(&vm.name, loss))
+    };
+    html! {
+        @if ["running", "stopping", "rebooting"].contains(&vm.status.as_str()) {
+            @let question = "The guest gets no time to shut down, and loses what it has not written yet.";
+            .danger { (off.asking("Switch off", question, &format!("Switch {} off", vm.name), &format!("{STOP}&{it}&grace_millis=0s"))) }
+        }
+        @if !vm.set_aside.is_empty() {
+            @let warning = "They are what reverts and recoveries have replaced, and cannot be brought back afterwards.";
+            (aside.confirmed("Delete former disks", &vm.name, warning, "Delete them", &format!("DeleteVmSetAside?{it}")))
+        }
+        @if vm.protected { (super::protection(vm)) }
+        @else { .danger { (deletion.folded("Delete", of_deletion, &format!("Delete {}", vm.name), &format!("DeleteVm?{it}&_then=/vms"))) } }
+    }
+}
