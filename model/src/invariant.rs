@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Capacity, Hardware, Mac, NodeId, Phase, Placement, Rule, Sender, State, Wanted};
 
+mod machine;
 mod volume;
 
 /// A rule's name and its check; `Err` is one sentence that names the row.
@@ -34,6 +35,12 @@ pub const INVARIANTS: &[Invariant] = &[
     ("no job deletes the file that a volume has", volume::files_are_kept),
     ("a job has its row, and the node that it needs", volume::jobs_have_rows),
     ("a volume is charged for its size exactly while it is ready", volume::meters_follow_stages),
+    ("a CD is an ISO image that exists", machine::media_exist),
+    ("a hidden image has a disk or an increment that stands on it", machine::hidden_images_are_needed),
+    ("a clone that waits has a source that is being copied for it", machine::clones_have_sources),
+    ("each card has a slot of its own, and a card that changes is there", machine::cards_have_slots),
+    ("a backup is due exactly for a machine with a schedule", machine::schedules_are_due),
+    ("a machine's type and firmware fit its kind of hardware", machine::hardware_fits_its_kind),
 ];
 
 /// Iterates over the violated invariants, each as its name and a description of the violation.

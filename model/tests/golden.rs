@@ -56,8 +56,8 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-const COMMANDS: usize = 133;
-const TABLES: u8 = 36;
+const COMMANDS: usize = 146;
+const TABLES: u8 = 37;
 /// The tables of feature level 1.
 const FIRST_TABLES: u8 = 28;
 
@@ -145,6 +145,8 @@ fn rows_of_level_2_are_encoded_as_ever() {
     level2::add(&mut state);
     let mut changes = state.drain_changes();
     volumes::add(&mut state);
+    changes.extend(state.drain_changes());
+    level2::add_everyday(&mut state);
     changes.extend(state.drain_changes());
     assert!(
         (FIRST_TABLES..TABLES).all(|table| changes.iter().any(|change| change.table == table)),

@@ -6,6 +6,8 @@ use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
 #[path = "property/charges.rs"]
 mod charges;
+#[path = "property/everyday.rs"]
+mod everyday;
 #[path = "property/hardware.rs"]
 mod hardware;
 #[path = "property/logs.rs"]
@@ -174,8 +176,8 @@ proptest! {
                 prop_assert!(ghost.placement.is_some() && ghost.wanted == Wanted::Deleted);
                 prop_assert!(after.named::<Vm>(ghost.tenant, &ghost.name).is_none_or(|vm| vm.id != ghost.id));
                 prop_assert!(after.vms_of_tenant(ghost.tenant).all(|vm| vm.id != ghost.id));
-                let nic = &ghost.nics[0];
-                let other = after.vms().values().find(|vm| vm.id != ghost.id && vm.nics[0].network == nic.network && vm.nics[0].ip == nic.ip);
+                let is_held = |nic: &Nic| ghost.nics.iter().any(|own| (own.network, own.ip) == (nic.network, nic.ip));
+                let other = after.vms().values().find(|vm| vm.id != ghost.id && vm.nics.iter().any(is_held));
                 prop_assert!(other.is_none(), "{other:?} has the address of {ghost:?}");
             }
             Ok(())
@@ -217,7 +219,7 @@ proptest! {
     #[test]
     fn a_disk_that_holds_something_is_given_up_for_a_backup_or_by_somebodys_word(dice in dice(ENTRIES)) {
         run(&dice, |before, _, entry, _, after| {
-            if matches!(entry.command, Command::Vm(VmCommand::ReplaceDisk { .. })) {
+            if matches!(entry.command, Command::Vm(VmCommand::ReplaceDisk { .. } | VmCommand::Revert { .. } | VmCommand::Restore { .. })) {
                 return Ok(());
             }
             let given_up = |vm: &&Vm| vm.existed && after.vms().get(&vm.id).is_some_and(|now| !now.existed);
@@ -316,6 +318,7 @@ fn the_logs_reach_every_status() {
         let looked = run(&dice, |_, _, entry, applied, after| {
             let mut see = |what: String| *seen.entry(what).or_default() += 1;
             after.vms().values().for_each(|vm| see(if vm.ghost { "ghost".into() } else { vm.status().to_string() }));
+            everyday::states(after).for_each(|what| see(what.into()));
             see(if applied.is_ok() { "accepted" } else { "rejected" }.into());
             match (&entry.command, applied) {
                 (command, Err(refusal)) if command.right() <= Right::Operator => see(refusal.code().into()),
@@ -353,6 +356,11 @@ fn the_logs_reach_every_status() {
         "version-mismatch",
         "stale",
         "no-address",
+        "changes devices",
+        "kept its devices",
+        "has a CD",
+        "waits for a copy",
+        "hidden image",
     ];
     let missing: Vec<_> = wanted.iter().filter(|what| !seen.contains_key(**what)).collect();
     assert!(missing.is_empty(), "never seen: {missing:?}; seen: {seen:?}");

@@ -19,6 +19,8 @@ mod bridges;
 mod careful;
 #[path = "refusals/chains.rs"]
 mod chains;
+#[path = "refusals/everyday.rs"]
+mod everyday;
 #[path = "refusals/floating.rs"]
 mod floating;
 #[path = "refusals/gateways.rs"]

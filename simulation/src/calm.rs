@@ -146,7 +146,7 @@ fn unsettled(cloud: &Cloud) -> Option<String> {
     state
         .vms()
         .values()
-        .find_map(|vm| unsettled_machine(cloud, vm))
+        .find_map(|vm| unsettled_machine(cloud, vm).or_else(|| crate::devices::unsettled(cloud, vm)))
         .or_else(|| left_over(cloud))
         .or_else(|| storage::unsettled(cloud))
         .or_else(|| crate::addresses::unsettled(cloud))

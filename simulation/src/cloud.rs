@@ -143,7 +143,12 @@ impl Cloud {
         let id = NodeId(number);
         // The first host is of an older generation than all that follow.
         let cpu_models = ["Westmere", "Haswell-noTSX"].into_iter().take(number as usize).map(Into::into).collect();
-        let offer = model::Offer { cpu_models, machine_types: vec!["pc-i440fx-7.2".into()], uuid: id.to_string() };
+        let offer = model::Offer {
+            cpu_models,
+            machine_types: vec!["pc-i440fx-7.2".into()],
+            uuid: id.to_string(),
+            ..Default::default()
+        };
         let survey = model::Survey { hypervisor: Some(model::HypervisorKind::Simulated), offer, problems: Vec::new() };
         self.write(Command::Host(model::HostCommand::Describe { node: id, survey }));
         let host = Host::new(id, &mut self.around);

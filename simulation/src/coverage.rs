@@ -13,6 +13,9 @@ pub const REQUIRED: &[&str] = &[
     AGENT_KILLED,
     ANSWER_LOST,
     BEAT_REPLAYED,
+    CARD_GIVEN_BACK,
+    CARD_PLUGGED,
+    CD_CHANGED,
     RECOVERY_PAUSED,
     CONTROLLER_RESTARTED,
     DEPOSED_GRANT,
@@ -85,6 +88,9 @@ pub const AGENT_AWAY: &str = "nodes whose guard alone was heard";
 pub const AGENT_KILLED: &str = "agents killed";
 pub const ANSWER_LOST: &str = "moves whose last answer was lost";
 pub const BEAT_REPLAYED: &str = "beats refused as replayed";
+pub const CARD_GIVEN_BACK: &str = "cards given back by a running guest";
+pub const CARD_PLUGGED: &str = "cards plugged into a running guest";
+pub const CD_CHANGED: &str = "CDs changed in a running guest";
 pub const RECOVERY_PAUSED: &str = "automatic recovery paused";
 pub const CONTROLLER_RESTARTED: &str = "controllers restarted";
 pub const DEPOSED_GRANT: &str = "leases granted by a deposed leader";

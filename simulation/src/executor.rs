@@ -87,7 +87,7 @@ impl Agent {
             images: host.images.iter().map(|digest| (*digest, 0)).collect(),
             expected: listeners.map(|((_, vm), epoch)| (*vm, *epoch)).collect(),
             storage: ScannedStorage { pools: self.pools.clone(), ..host.scan_storage(around) },
-            ..Scan::default()
+            ..host.scan_devices()
         };
         self.ledger.see(scan, Some(assignment), host.ledger_millis(around));
         if at_networks && is_swept(assignment, self.ledger.observed()) {

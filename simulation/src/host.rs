@@ -12,6 +12,7 @@ use model::{
 use crate::{
     agent::{Agent, Journal},
     coverage,
+    devices::Plugs,
     dice::{Clock, MILLI},
     standby_beats::StandbyBeats,
     storage::HostStorage,
@@ -32,6 +33,7 @@ pub struct Guest {
     pub at_rest: bool,
     /// Ticks that the guest has run on this disk. They stand for the data that it wrote. A recreated disk has 0.
     pub written: u64,
+    pub plugs: Plugs,
 }
 
 impl Guest {
@@ -50,6 +52,10 @@ struct Operation {
 }
 
 impl Operation {
+    fn desired(&self, vm: VmId) -> Result<&DesiredVm, ()> {
+        self.assignment.vms.iter().find(|desired| desired.vm == vm).ok_or(())
+    }
+
     /// Returns whether a guest waits for its destination to listen. Without that, few guests with volumes would ever arrive.
     fn awaits_destination(&self, around: &Surroundings) -> bool {
         let Step::Migrate { epoch, .. } = self.step else { return false };
@@ -258,10 +264,10 @@ impl Host {
             Step::BackUp { .. } | Step::Rehearse { .. } | Step::Report(_) | Step::RunJob(_) | Step::Lift(_) => {}
             Step::Plug { .. } | Step::Unplug { .. } | Step::Close { .. } => {}
             Step::FindClients(_) | Step::Release(_) | Step::SaveVariables(_) => {}
-            Step::PrepareMigration(vm) => {
-                let desired = operation.assignment.vms.iter().find(|desired| desired.vm == *vm).ok_or(())?;
-                around.listeners.insert((self.id, *vm), desired.epoch);
+            step @ (Step::PlugCard { vm, .. } | Step::UnplugCard { vm, .. } | Step::ChangeCdrom { vm, .. }) => {
+                self.change_device(around, step, operation.desired(*vm)?)?;
             }
+            Step::PrepareMigration(vm) => drop(around.listeners.insert((self.id, *vm), operation.desired(*vm)?.epoch)),
             Step::Migrate { vm, .. } => self.send(around, *vm, &operation.assignment)?,
             Step::FinishMigration { vm, run } => {
                 let at_rest = self.guests.get(vm).is_some_and(|guest| guest.at_rest);
@@ -275,7 +281,7 @@ impl Host {
                 }
             }
             Step::Start { vm, .. } => {
-                let desired = operation.assignment.vms.iter().find(|desired| desired.vm == *vm).ok_or(())?;
+                let desired = operation.desired(*vm)?;
                 let disk = self.guests.get(vm).filter(|guest| guest.epoch == desired.epoch);
                 let guest = Guest {
                     epoch: desired.epoch,
@@ -286,6 +292,7 @@ impl Host {
                     exclusive: model::permit::is_exclusive(desired),
                     size: desired.size,
                     address: address(&operation.assignment, desired),
+                    plugs: Plugs::at_start(desired),
                 };
                 self.guests.insert(*vm, guest);
             }

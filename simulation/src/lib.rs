@@ -24,6 +24,7 @@ mod addresses;
 mod agent;
 mod balancing;
 mod controller;
+mod devices;
 mod executor;
 mod faults;
 mod host;
@@ -69,6 +70,9 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     cloud.found();
     if seed % 4 == 3 {
         balancing::begin(&mut cloud, seed % 8 == 7);
+    }
+    if seed % 4 == 1 {
+        devices::begin(&mut cloud);
     }
     if has_volumes(seed) {
         storage::begin(&mut cloud);

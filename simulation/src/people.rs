@@ -79,6 +79,9 @@ fn choose(cloud: &mut Cloud) -> Option<Command> {
     if cloud.around.storage.is_used && cloud.around.dice.permille(600) {
         return (0..3).find_map(|_| storage::choose(cloud));
     }
+    if let Some(command) = crate::devices::choose(cloud) {
+        return Some(command);
+    }
     if cloud.around.dice.permille(200) {
         return crate::addresses::choose(cloud);
     }
@@ -163,7 +166,8 @@ fn create(cloud: &mut Cloud) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
-        extras: VmExtras { storage: storage::storage_of_new_machine(cloud), ..VmExtras::default() }.into(),
+        extras: VmExtras { storage: storage::storage_of_new_machine(cloud), peripherals: true, ..VmExtras::default() }
+            .into(),
     })
 }
 

@@ -102,10 +102,13 @@ impl State {
             vm.devices.pending.push(change);
         }
         vm.request = m.request;
+        // A guest that counts as stopped may have just been started, so its host looks at it too.
+        if vm.placement.is_some() && self.knows(level::EVERYDAY) {
+            vm.devices.revision = m.index;
+        }
         if vm.is_off() {
             return self.end_device_changes(vm, &Unchanged::default());
         }
-        vm.devices.revision = m.index;
         vm.devices.problem.clear();
         self.put_vm(vm);
     }

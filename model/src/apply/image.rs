@@ -122,15 +122,15 @@ impl State {
                 "uefi for the hardware windows; 'compatible' has both",
             ));
         }
-        if needs.firmware != former {
-            // Its machines have had the image's firmware so far, and may not boot with the other.
-            let made = self.index.vms_by_image.get(&id).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
-            for mut vm in made.filter(|vm| vm.base() == id).cloned().collect::<Vec<_>>() {
-                vm.hardware.firmware.get_or_insert(former);
-                self.put_vm(vm);
-            }
+        let made = self.index.vms_by_image.get(&id).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
+        let made: Vec<Vm> = made.filter(|vm| vm.base() == id).cloned().collect();
+        let has_other_firmware = needs.firmware != former;
+        let nodes: BTreeSet<NodeId> = made.iter().flat_map(Vm::hosts).chain(image.keepers()).collect();
+        // Its machines have had the image's firmware so far, and may not boot with the other.
+        for mut vm in made.into_iter().filter(|_| has_other_firmware) {
+            vm.hardware.firmware.get_or_insert(former);
+            self.put_vm(vm);
         }
-        let nodes: Vec<NodeId> = image.keepers().collect();
         self.put_image(image);
         self.renumber_fetchers(id);
         nodes.into_iter().for_each(|node| self.renumber_node(node));

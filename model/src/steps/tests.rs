@@ -10,6 +10,7 @@ use crate::{
 };
 
 mod backup;
+mod devices;
 mod held;
 mod host;
 mod jobs;

@@ -155,6 +155,7 @@ fn life() -> Vec<Command> {
                 firmware: Firmware::Uefi,
                 warm: true,
                 login: "debian".into(),
+                ..Default::default()
             },
             parts: Default::default(),
         }),

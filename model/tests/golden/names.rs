@@ -131,5 +131,18 @@ pub fn name(command: &Command) -> &'static str {
         Command::Host(H::Describe { .. }) => "host.describe",
         Command::Host(H::NoteFailedStarts { .. }) => "host.note-failed-starts",
         Command::Host(H::ShutDown { .. }) => "host.shut-down",
+        Command::Vm(V::SetCdrom { .. }) => "vm.set-cdrom",
+        Command::Vm(V::SetBootOrder { .. }) => "vm.set-boot-order",
+        Command::Vm(V::SetSize { .. }) => "vm.set-size",
+        Command::Vm(V::Clone { .. }) => "vm.clone",
+        Command::Vm(V::SetSchedule { .. }) => "vm.set-schedule",
+        Command::Vm(V::Restore { .. }) => "vm.restore",
+        Command::Image(I::Set { .. }) => "image.set",
+        Command::Tenant(T::SetSchedule { .. }) => "tenant.set-schedule",
+        Command::User(U::AddSshKey { .. }) => "user.add-ssh-key",
+        Command::User(U::DeleteSshKey { .. }) => "user.delete-ssh-key",
+        Command::User(U::ReadBackupFiles { .. }) => "user.read-backup-files",
+        Command::Cloud(C::SetDefaultFlavor { .. }) => "cloud.set-default-flavor",
+        Command::Cloud(C::SetDefaultImage { .. }) => "cloud.set-default-image",
     }
 }

@@ -5,8 +5,6 @@ use model::{
     *,
 };
 
-use crate::examples;
-
 const GIB: u64 = 1 << 30;
 const POOL: StoragePoolId = StoragePoolId(1);
 const CLIENT: ClientAddress =
@@ -111,8 +109,7 @@ pub fn add(state: &mut State) {
     done(state, Command::Node(NodeCommand::SetClock { node, drifts: false }));
     done(state, Command::Node(NodeCommand::Maintain { node, maintenance: false }));
     done(state, Command::Node(NodeCommand::Cordon { node, cordoned: false }));
-    let mut create =
-        examples::entries().into_iter().map(|it| it.command).rfind(|it| examples::name(it) == "vm.create").unwrap();
+    let mut create = crate::level2::example("vm.create");
     if let Command::Vm(VmCommand::Create { name, extras, anti_affinity_group, .. }) = &mut create {
         anti_affinity_group.clear();
         (*name, extras.storage.pool) = ("pooled".into(), Some(POOL));

@@ -14,11 +14,15 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
     let choice = HardwareChoice {
         cpu_model: ["auto", "Nehalem", "host-passthrough"][below(3)].into(),
         machine_type: String::new(),
+        kind: HardwareKind::ALL.get(below(6)).copied(),
+        firmware: [None, Some(Firmware::Bios), Some(Firmware::Uefi)][below(3)],
     };
     let setting = |name: &str, value| Command::Cloud(CloudCommand::SetSetting { name: name.into(), value });
     let command = match below(11) {
         0 => Command::Vm(VmCommand::SetHardware { vm: id, choice }),
-        1 => Command::Cloud(CloudCommand::SetHardware { choice }),
+        1 => Command::Cloud(CloudCommand::SetHardware {
+            choice: HardwareChoice { kind: None, firmware: None, ..choice },
+        }),
         2 => Command::Vm(VmCommand::SetDiskLimit {
             vm: id,
             operations: Some(below(3) as u64 * 5),
@@ -41,7 +45,9 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
         }
         _ => {
             let cpu_models = MODELS[..=below(MODELS.len())].iter().map(|name| (*name).into()).collect();
-            let offer = Offer { cpu_models, machine_types: vec!["pc-i440fx-7.2".into()], uuid: below(8).to_string() };
+            let machine_types = vec!["pc-i440fx-7.2".into(), "pc-q35-7.2".into()];
+            let offer =
+                Offer { cpu_models, machine_types, uuid: below(8).to_string(), tpm: below(3) > 0, secure_boot: true };
             let survey = Survey { hypervisor: Some(HypervisorKind::Simulated), offer, problems: Vec::new() };
             Command::Host(HostCommand::Describe { node, survey })
         }

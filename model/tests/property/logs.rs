@@ -98,14 +98,14 @@ impl Source {
             out.push(self.attach(NodeId(u64::from(n)), 0, 2));
         }
         out.push(self.operator(Command::Cloud(CloudCommand::RaiseLevel { level: level::LATEST })));
-        out.push(self.operator(Command::FloatingIp(FloatingIpCommand::SetPool {
-            ranges: vec![([192, 0, 2, 1].into(), [192, 0, 2, 3].into())],
-        })));
+        let ranges = vec![([192, 0, 2, 1].into(), [192, 0, 2, 3].into())];
+        out.push(self.operator(Command::FloatingIp(FloatingIpCommand::SetPool { ranges })));
         for tenant in [TenantId(1), TenantId(2)] {
             let range = "10.0.0.0/29".parse().unwrap();
             out.push(self.operator(create_network(tenant, "lan", range)));
             out.push(self.operator(import(tenant, "debian", 2 * GIB, 1, vec![NodeId(1)])));
         }
+        out.extend(super::everyday::opening().map(|command| self.operator(command)));
         out
     }
 
@@ -147,7 +147,7 @@ impl Source {
 
     pub fn next(&mut self, state: &State, dice: &Dice) -> Entry {
         let mut r = Reader { dice, at: 0 };
-        let kind = r.below(40);
+        let kind = r.below(48);
         self.step_clock(&mut r);
         match kind {
             0..=5 => self.create(state, &mut r),
@@ -160,6 +160,7 @@ impl Source {
             35 => self.image(state, &mut r),
             36 => self.parameter(state, &mut r),
             37 => self.network(state, &mut r),
+            40.. if state.knows_hardware() => super::everyday::entry(state, self.clock, |n| r.below(n)),
             _ if r.one_in(2) && state.knows_hardware() => super::hardware::entry(state, self.clock, |n| r.below(n)),
             _ => self.office(state, &mut r),
         }
@@ -233,8 +234,7 @@ impl Source {
                 return self.operator(Command::Vm(VmCommand::SetBackup { vm, every_millis, keep, full_every }));
             }
             9 => {
-                let (recovery, priority) = (recovery(r), r.below(3) as u8);
-                let disposable = r.one_in(3);
+                let (recovery, priority, disposable) = (recovery(r), r.below(3) as u8, r.one_in(3));
                 if r.one_in(2) {
                     let image = ImageId(1 + r.below(5) as u64);
                     let from = [

@@ -89,6 +89,6 @@ pub fn extras(which: u8) -> model::VmExtras {
     if which == 1 {
         model::VmExtras { disks, affinity_group: "near".into(), ..Default::default() }
     } else {
-        Default::default()
+        model::VmExtras { peripherals: which == 0, ..Default::default() }
     }
 }

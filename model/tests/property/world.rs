@@ -62,13 +62,16 @@ pub fn rows_besides_memory(state: &State) -> Vec<String> {
         lines,
         surveys
     );
+    rows.extend(state.ssh_keys_of("root").map(|key| format!("{key:?}")));
     rows.extend(setting::SETTINGS.iter().map(|setting| format!("{} {}", setting.name, state.setting(setting.name))));
     rows
 }
 
 /// An assignment without hints, and without the sources of images that the host needs no more.
 pub fn normalised(state: &State, mut assignment: Assignment) -> Assignment {
-    let of_vms = assignment.vms.iter_mut().map(|desired| &mut desired.image);
+    let of_vms = assignment.vms.iter_mut().flat_map(|DesiredVm { image, devices, disk_images, .. }| {
+        devices.cdroms.iter_mut().flatten().chain(disk_images.iter_mut().map(|(_, image)| image)).chain([image])
+    });
     let of_rehearsals = assignment.rehearsals.iter_mut().map(|desired| &mut desired.base);
     // The order of the sources is only a hint.
     for image in of_vms.chain(of_rehearsals).chain(&mut assignment.images) {
@@ -120,7 +123,7 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
     for vm in machines {
         // A backup schedule would keep the cloud from ever settling.
         index += 1;
-        let command = Command::Vm(VmCommand::SetBackup { vm, every_millis: 0, keep: 0, full_every: 0 });
+        let command = Command::Vm(VmCommand::SetSchedule { vm, schedule: Some(Schedule::default()) });
         let _ = state.apply(index, &Entry { at: state.now(), request: None, actor: Actor::System, command });
     }
     for _ in 0..ROUNDS {
@@ -174,7 +177,8 @@ fn reports(state: &State) -> Vec<(Actor, Command)> {
         let vms = assignment.vms.iter().filter_map(done).map(Report::Vm);
         let images =
             assignment.images.iter().map(|desired| Report::Image(ImageReport { digest: desired.digest, good: true }));
-        let reports = moves.chain(booted).chain(vms).chain(images).collect();
+        let answers = assignment.vms.iter().flat_map(|desired| crate::everyday::answers(state, desired));
+        let reports = moves.chain(booted).chain(vms).chain(answers).chain(images).collect();
         out.push((Actor::Node(id), Command::Host(HostCommand::Report { node: id, incarnation, reports })));
     }
     out

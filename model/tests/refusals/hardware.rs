@@ -11,12 +11,12 @@ const AMD: &str = "Nehalem Westmere EPYC pc-i440fx-7.2 pc-i440fx-10.0";
 
 fn survey(node: NodeId, offered: &str) -> Survey {
     let (machine_types, cpu_models) = offered.split(' ').map(String::from).partition(|name| name.starts_with("pc-"));
-    let offer = Offer { cpu_models, machine_types, uuid: node.to_string() };
+    let offer = Offer { cpu_models, machine_types, uuid: node.to_string(), ..Default::default() };
     Survey { hypervisor: Some(HypervisorKind::Simulated), offer, problems: Vec::new() }
 }
 
 fn choice(cpu_model: &str) -> HardwareChoice {
-    HardwareChoice { cpu_model: cpu_model.into(), machine_type: String::new() }
+    HardwareChoice { cpu_model: cpu_model.into(), machine_type: String::new(), ..Default::default() }
 }
 
 pub(super) fn create(name: &str, flavor: &str, extras: VmExtras) -> Command {
@@ -189,7 +189,10 @@ fn a_machine_that_waits_for_a_host_chooses_when_it_gets_one() {
     cloud.describe(BETA, survey(BETA, NEW));
     cloud.done(Command::Vm(VmCommand::Place { vm: VmId(2), node: BETA }));
     let (cpu_model, machine_type) = ("Haswell-noTSX".into(), "pc-i440fx-10.0".into());
-    assert_eq!(cloud.row(VmId(2)).hardware, Hardware { cpu_model, machine_type, io_thread: true, queues: 2 });
+    assert_eq!(
+        cloud.row(VmId(2)).hardware,
+        Hardware { cpu_model, machine_type, io_thread: true, queues: 2, ..Default::default() }
+    );
 }
 
 #[test]
@@ -213,7 +216,7 @@ fn an_older_host_that_joins_later_takes_a_machine_only_after_its_hardware_was_ch
     cloud.describe(BETA, survey(BETA, OLD));
     assert_eq!(cloud.checks(vm), ["", "cpu-model machine-type"]);
     assert!(cloud.apply(Command::Vm(VmCommand::Migrate { vm, to: BETA })).is_err());
-    let choice = HardwareChoice { cpu_model: "auto".into(), machine_type: "auto".into() };
+    let choice = HardwareChoice { cpu_model: "auto".into(), machine_type: "auto".into(), ..Default::default() };
     let change = Command::Vm(VmCommand::SetHardware { vm, choice });
     assert!(is_stale(&cloud.apply(change.clone())), "it runs");
     cloud.shows(vm, Phase::Stopped);

@@ -99,6 +99,7 @@ const CONDITIONS: &[Condition] = &[
         it.cloud.index += 60;
         it.done(Command::Vm(VmCommand::BackUpDue { vm }));
     }),
+    ("gamma's CPUs are all in use", |it| it.is_busy = true),
 ];
 
 #[test]
@@ -174,6 +175,8 @@ struct Scene {
     cloud: Cloud,
     /// What every director reports.
     report: Option<DirectorReport>,
+    /// True if gamma has had no CPU time to spare for long.
+    is_busy: bool,
 }
 
 /// Each thing's health, by its noun's place in `NOUNS` and by its noun and name.
@@ -181,7 +184,7 @@ type Table = BTreeMap<(usize, String), Health>;
 
 impl Scene {
     fn new() -> Self {
-        let mut it = Self { cloud: Cloud::new(), report: checks(2, 0) };
+        let mut it = Self { cloud: Cloud::new(), report: checks(2, 0), is_busy: false };
         let (token, role) = (Digest([3; 32]), JoinRole::Agent);
         it.done(Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: 60_000 }));
         it.done(Command::Node(NodeCommand::Join { token, name: "gamma".into() }));
@@ -392,6 +395,10 @@ impl Scene {
                 director: Some(director),
             };
             telemetry.nodes.entry(node).or_default().vms.insert(vm.id, status);
+        }
+        for clock in (0..=telemetry::SATURATED_NANOS).step_by(5_000_000_000).filter(|_| self.is_busy) {
+            telemetry.clock = clock;
+            telemetry.note_status(GAMMA, &telemetry::NodeStatus { cpu_permille: 1000, ..Default::default() });
         }
         self.walk(&telemetry, None)
     }

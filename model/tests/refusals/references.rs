@@ -87,9 +87,13 @@ fn group(name: &str, rules: Vec<Rule>) -> Command {
     Command::SecurityGroup(SecurityGroupCommand::Create { tenant: ACME, name: name.into(), rules })
 }
 
+fn make_at_level_2(reference: Reference, cloud: &mut Cloud) -> Option<(Command, &'static str)> {
+    volumes::make(reference, cloud).or_else(|| everyday::make(reference, cloud))
+}
+
 /// Makes the reference. Returns the command that deletes what it refers to, and the name of its user.
 fn make(reference: Reference, cloud: &mut Cloud) -> (Command, &'static str) {
-    if let Some(made) = volumes::make(reference, cloud) {
+    if let Some(made) = make_at_level_2(reference, cloud) {
         return made;
     }
     let (second, app, alpine) = (ImageId(2), SecurityGroupId(1), import(1 << 30, NodeId(2)));
@@ -163,8 +167,7 @@ fn make(reference: Reference, cloud: &mut Cloud) -> (Command, &'static str) {
 #[test]
 fn every_reference_is_guarded_as_the_list_says() {
     for (reference, level) in Reference::ALL.iter().flat_map(|reference| [(*reference, 1), (*reference, 2)]) {
-        // Volumes exist only from their level on.
-        if level < level::VOLUMES && volumes::make(reference, &mut cloud_at(level::VOLUMES)).is_some() {
+        if level == 1 && make_at_level_2(reference, &mut cloud_at(2)).is_some() {
             continue;
         }
         let mut cloud = cloud_at(level);

@@ -11,6 +11,7 @@ use crate::display;
 use names::{millis, request};
 
 mod creations;
+mod everyday;
 mod hosts;
 mod names;
 mod random;
@@ -101,8 +102,8 @@ impl Story {
             let rest = text.split_once(user).ok_or("who asks for what?")?.1.trim();
             return self.owner(actor, rest, &Line::of(rest));
         }
-        if let Some(told) = self.storage(&line)? {
-            return Ok(told);
+        if let Some(told) = self.storage(&line).transpose().or_else(|| self.everyday(&line).transpose()) {
+            return told;
         }
         match (line.word(0)?, line.words.get(1).copied()) {
             ("found", _) => self.found(&line),
@@ -470,7 +471,7 @@ impl Story {
                 Command::Vm(VmCommand::ReplaceDisk { vm: self.machine(noun)?, from })
             }
             "delete" => Command::Vm(VmCommand::Delete { vm: self.machine(noun)?, force: line.has("force") }),
-            other => return Err(format!("'{other}' is no command")),
+            _ => self.everyday_command(line)?,
         };
         Ok(self.said(actor, request(text, line)?, command))
     }

@@ -5,12 +5,21 @@ use model::*;
 use super::{GIB, Line, Story};
 
 impl Story {
-    /// `alpha offers Nehalem Westmere pc-i440fx-7.2`.
+    /// `alpha offers Nehalem Westmere pc-i440fx-7.2 tpm secure-boot`.
     pub(super) fn offer(&mut self, name: &str, line: &Line) -> Result<String, String> {
         let node = self.host(name)?.id;
-        let (machine_types, cpu_models) =
-            line.words[2..].iter().map(|word| (*word).to_owned()).partition(|it| it.starts_with("pc-"));
-        let offer = Offer { cpu_models, machine_types, uuid: name.into() };
+        let (machine_types, cpu_models) = line.words[2..]
+            .iter()
+            .filter(|it| !["tpm", "secure-boot"].contains(it))
+            .map(|word| (*word).to_owned())
+            .partition(|it| it.starts_with("pc-"));
+        let offer = Offer {
+            cpu_models,
+            machine_types,
+            uuid: name.into(),
+            tpm: line.has("tpm"),
+            secure_boot: line.has("secure-boot"),
+        };
         let survey = Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: Vec::new() };
         Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Describe { node, survey })))
     }
@@ -33,12 +42,13 @@ impl Story {
         }))
     }
 
-    /// `create acme/web normal debian lan`: flavor, image, network.
+    /// `create acme/web normal debian lan`: flavor (or `-`), image (or `blank`), network.
     pub(super) fn create(&self, line: &Line) -> Result<Command, String> {
         let (tenant, name) = self.owned(line.word(1)?)?;
-        let image = self.state.named::<Image>(tenant, line.word(3)?).ok_or("no such image")?.id;
+        let image = self.state.named::<Image>(tenant, line.word(3)?).map(|image| image.id);
+        let image = image.or(line.has("blank").then_some(ImageId::NONE)).ok_or("no such image")?;
         let network = self.state.named::<Network>(tenant, line.word(4)?).ok_or("no such network")?.id;
-        let (flavor, ssh_keys, user_data) = (line.word(2)?.into(), vec![], String::new());
+        let (flavor, ssh_keys, user_data) = (line.word(2)?.trim_matches('-').into(), vec![], String::new());
         let usual = if line.has("disposable") { Recovery::Available } else { Recovery::default() };
         let recovery = line.values.get("recovery").map_or(Ok(usual), |text| text.parse())?;
         Ok(Command::Vm(VmCommand::Create {
@@ -56,7 +66,7 @@ impl Story {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: line.values.contains_key("count").then_some(line.number("count", 0)? as u32),
-            extras: Box::new(VmExtras { storage: self.vm_storage(line)?, ..VmExtras::default() }),
+            extras: Box::new(VmExtras { storage: self.vm_storage(line)?, ..self.extras(line)? }),
         }))
     }
 }

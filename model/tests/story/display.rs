@@ -36,6 +36,7 @@ pub fn picture(state: &State) -> Picture {
         if let Some(parent) = image.backup.and_then(|of| of.parent) {
             line += &format!("; stands on {parent}");
         }
+        line.extend(image.hidden.then_some("; hidden"));
         if let Some(rehearsal) = &image.rehearsal {
             let place = rehearsal.placement.map_or("waits".into(), |place| format!("on {}", name(&place.node)));
             let left = seconds(rehearsal.deadline.millis_since(state.now()));
@@ -113,6 +114,12 @@ fn machine(state: &State, vm: &Vm) -> String {
     if let Some(image) = vm.restored_from {
         line += &format!(", made from {image}");
     }
+    line.extend(vm.devices.pending.iter().map(|change| match change {
+        DeviceChange::AddCard(_) => ", gets a card".into(),
+        DeviceChange::RemoveCard(_) => ", gives a card back".into(),
+        DeviceChange::Cdrom { drive, .. } => format!(", changes CD {}", drive + 1),
+    }));
+    line.extend((!vm.devices.problem.is_empty()).then(|| format!(", kept its devices ({})", vm.devices.problem)));
     if !vm.reason.is_empty() {
         line += &format!(": {}", vm.reason);
     }

@@ -236,6 +236,9 @@ impl Story {
             reports.push(Report::Move(MoveReport { vm: vm.vm, epoch: end.epoch, outcome }));
             return Ok(());
         }
+        let (epoch, revision) = (vm.epoch, vm.devices.revision);
+        let devices = Report::Devices(DevicesReport { vm: vm.vm, epoch, revision, unchanged: None });
+        reports.extend(vm.devices.is_asked.then_some(devices));
         if let Some(backup) = vm.backup {
             let consistency = if guest.on { Consistency::Frozen } else { Consistency::Off };
             let mut made = made(format_args!("{} {}", vm.vm, backup.number), self.state.root_bytes(row), consistency);
