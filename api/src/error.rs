@@ -229,6 +229,9 @@ fn from_transport(status: &Status) -> ApiError {
         | Code::ResourceExhausted
         | Code::Aborted => ApiError::timeout(message),
         Code::OutOfRange => ApiError::new("too-large", message),
+        Code::Unimplemented if message.is_empty() => {
+            ApiError::new("unimplemented", "the controller is of an older version, which cannot do this; upgrade the cloud first")
+        }
         Code::Unimplemented => ApiError::new("unimplemented", message),
         Code::Unauthenticated => ApiError::unauthenticated(message),
         Code::PermissionDenied => ApiError::forbidden(message),

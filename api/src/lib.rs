@@ -124,6 +124,8 @@ impl proto::Vm {
     pub fn hardware_text(&self) -> String {
         let named = |name: &str, otherwise: &str| Some(if name.is_empty() { otherwise } else { name }.to_owned());
         let parts = [
+            Some(self.hardware.clone()).filter(|kind| !["", "virtio"].contains(&kind.as_str())),
+            (self.firmware == "uefi").then(|| "UEFI".into()),
             named(&self.cpu_model, "its node's CPU"),
             named(&self.machine_type, "its node's newest machine type"),
             self.io_thread.then(|| "I/O thread".into()),

@@ -141,11 +141,13 @@ pub(crate) fn start(core: &Arc<Core>, order: Order) -> Result<proto::Task, ApiEr
     if !core.imports.add(request.id, row) {
         return Ok(task);
     }
-    let (core, id) = (core.clone(), request.id);
+    let (core, id, name) = (core.clone(), request.id, task.name.clone());
     tokio::spawn(async move {
         let told = core.clone();
         let progress = move |progress| told.imports.change(id, |row| row.task.progress = Some(progress));
-        let outcome = confined::run(folder, arguments, file, progress).await;
+        // The tenant's readers see the reason, and a URL may hold a password.
+        let source = arguments.last().filter(|source| source.contains('/')).unwrap_or(&name).clone();
+        let outcome = confined::run(folder, arguments, file, progress).await.map_err(|why| why.replace(&source, &name));
         drop(place);
         tracing::info!(request = %id, user = caller.name, error = outcome.as_ref().err(), "an import has ended");
         core.imports.change(id, |row| {

@@ -181,7 +181,8 @@ async fn a_member_is_refused_the_operators_calls_that_have_no_path() {
         }
     }
     let former = ["SetTag", "GetTag", "ListTags", "DeleteTag", "ListTemplates"];
-    assert_eq!(reached, [&["StreamVms", "ImportImage", "ExportImage", "OpenScreen"][..], &former].concat());
+    let of_bytes = ["ImportImage", "ConvertImage", "ExportImage", "ReadBackupFile", "ExportBackup", "OpenScreen"];
+    assert_eq!(reached, [&["StreamVms"][..], &of_bytes, &former].concat());
 }
 
 #[tokio::test]

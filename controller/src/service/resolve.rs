@@ -178,11 +178,13 @@ pub(crate) fn own_image<'a>(
         return Some(image).filter(|image| image.is_listed()).ok_or_else(|| missing(Noun::Image, name));
     }
     let tenant = tenant(state, caller, tenant_name)?.id;
-    let found = match name.split_once('/') {
-        Some((vm, name)) => state.named::<Vm>(tenant, vm).and_then(|vm| state.snapshot_named(vm.id, name)),
-        None => state.named::<Image>(tenant, name),
-    };
-    if let Some(image) = found.filter(|image| image.is_listed()) {
+    if let Some((vm, snapshot)) = name.split_once('/')
+        && let Some(vm) = state.named::<Vm>(tenant, vm)
+    {
+        let valid = state.backups_of(vm.id).filter(|it| it.is_snapshot()).map(|it| format!("{}/{}", vm.name, it.name));
+        return state.snapshot_named(vm.id, snapshot).ok_or_else(|| unknown(Noun::Image, name, valid));
+    }
+    if let Some(image) = state.named::<Image>(tenant, name).filter(|image| image.is_listed()) {
         return Ok(image);
     }
     let with_machine =
@@ -216,6 +218,14 @@ pub(crate) fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: 
     match (vm.map(|vm| state.backups_of(vm).rev().find(is_own)), image) {
         (Some(Some(newest)), _) => Ok(newest),
         (Some(None), Err(_)) => Err(ApiError::not_found(format!("{name} has no backup")).about("name")),
+        (None, Err(refusal)) if refusal.code == "not-found" && !name.contains('/') && !name.starts_with("backup") => {
+            let owner = self::tenant(state, caller, tenant).map_err(|_| refusal)?.id;
+            let backed_up =
+                state.owned::<Vm>(owner).take(MOST_COMPARED).filter(|vm| state.backups_of(vm.id).next().is_some());
+            let names = Some(choices(name, backed_up.map(Owned::name))).filter(|names| !names.is_empty());
+            let valid = names.map(|names| format!(" (machines with backups: {names})")).unwrap_or_default();
+            Err(ApiError::not_found(format!("'{name}' is neither a backup nor a machine{valid}")).about("name"))
+        }
         (_, image) => image,
     }
 }

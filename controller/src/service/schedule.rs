@@ -27,7 +27,12 @@ impl Service {
             if body.follow_tenant {
                 return Ok(Command::Vm(VmCommand::SetSchedule { vm: vm.id, schedule: None }));
             }
-            Ok(Command::Vm(match amended(state.schedule_of(vm), &asked, zone.as_ref())? {
+            let old = state.schedule_of(vm);
+            // A machine's first time of day is in the zone of its tenant's schedule.
+            let of_tenant =
+                state.tenants().get(&vm.tenant).and_then(|tenant| Some(&tenant.backups.as_ref()?.at.as_ref()?.zone));
+            let zone = zone.as_ref().or(of_tenant.filter(|_| old.at.is_none() && asked.time_of_day.is_some()));
+            Ok(Command::Vm(match amended(old, &asked, zone)? {
                 Schedule { every_millis, keep, full_every, at: None, retention }
                     if retention == Retention::default() && !state.knows(level::EVERYDAY) =>
                 {

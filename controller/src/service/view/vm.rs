@@ -165,11 +165,10 @@ pub(crate) fn vm_progress(state: &State, telemetry: &Telemetry, vm: &Vm) -> Opti
     let unmade_root = state.root_volume(vm.id).filter(|root| root.stage == model::Stage::Creating);
     unmade_root.and_then(|root| volume::progress(state, telemetry, root.id)).or_else(|| {
         let vm = vm.copy_of.and_then(|source| state.vms().get(&source)).unwrap_or(vm);
-        let told = heard(state, telemetry, vm)?
-            .progress
-            .as_ref()
-            .filter(|_| vm.in_transition() || vm.backups.pending().is_some())?;
-        Some(proto::Progress { step: told.step.clone(), percent: told.percent.into() })
+        let told = heard(state, telemetry, vm)?.progress.as_ref()?;
+        // The last heartbeat may still tell of work that has ended.
+        let is_due = if told.step == "back up" { vm.backups.pending().is_some() } else { vm.in_transition() };
+        is_due.then(|| proto::Progress { step: told.step.clone(), percent: told.percent.into() })
     })
 }
 
