@@ -77,7 +77,7 @@ const MAKE_SEEDS: &str = r#"
     make ext2 -t ext2 -O ^resize_inode; make inline -t ext4 -O inline_data,meta_bg,^resize_inode,^has_journal
     make journal -t ext4 -O ^resize_inode; printf 'jo -c\njw -b 2000 tree/short\njw -r 2001\njc\n' | debugfs -w journal
     for table in gpt dos; do truncate -s 4M $table; done
-    printf 'label: gpt\n1M,2M\n' | sfdisk -q gpt; printf 'label: dos\n1,6000,E\n1M,2M\n' | sfdisk -q dos
+    printf 'label: gpt\n1M,2M\n' | sfdisk -q gpt; printf 'label: dos\n1,7000,E\n1M,2M\n' | sfdisk -q dos
     for disk in gpt dos lvm; do dd if=inline of=$disk bs=1M seek=1 conv=notrunc status=none; done
     qemu-img convert -O qcow2 -o cluster_size=512 inline plain; qemu-img convert -c -O qcow2 -o cluster_size=4096 ext2 packed
 "#;

@@ -135,9 +135,12 @@ async fn an_increment_is_exported_imported_and_deleted_and_a_machine_means_its_n
     assert_eq!((listing["backup"].as_str(), names(&listing["filesystems"])), (Some(&*increment), vec!["root", "logs"]));
     sh(&cloud, &format!(
         "trefoil backup export web all.qcow2; trefoil image export {increment} same.qcow2; cmp all.qcow2 same.qcow2
-         qemu-img check all.qcow2; python3 -m zipfile -e all.qcow2 parts; trefoil image import all.qcow2 --name again
-         trefoil backup export web logs.qcow2 --disk logs; cmp logs.qcow2 parts/logs.qcow2; trefoil backup export {full} ."
+         qemu-img check all.qcow2; python3 -m zipfile -e all.qcow2 parts; trefoil vm import all.qcow2 --name again --wait
+         trefoil backup export web logs.qcow2 --disk logs; cmp logs.qcow2 parts/logs.qcow2; trefoil backup export {full} .
+         trefoil backup export web root.qcow2 --disk root; trefoil image import root.qcow2 --name root"
     ));
+    assert_eq!(names(&cloud.typed("vm show again")["data_disks"]), ["logs"]);
+    cloud.refuses("backup files web /etc", "it holds no known file system [precondition]");
     cloud.refuses("backup export web - --disk db", "there is no disk 'db', only root, logs");
     assert_eq!(cloud.typed("backup restore web second --wait")["image"], increment);
     cloud.refuses("backup restore web --in-place --flavor large", "cannot be used with");

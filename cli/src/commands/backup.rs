@@ -77,7 +77,8 @@ pub enum BackupCommand {
     Files(files::FilesArgs),
     /// Downloads a backup as one qcow2 file that needs no other, also an increment
     ///
-    /// 'image import' takes its root disk. Data disks are in a ZIP archive at the end of the file; --disk exports one disk alone.
+    /// Data disks are in a ZIP archive at the end of the file; --disk exports one disk alone. 'image import' takes the file again,
+    /// or 'vm import' if it has data disks.
     #[command(
         after_help = "Examples:\n  trefoil backup export backup-vm-3-12 web.qcow2\n  trefoil backup export web logs.qcow2 --disk logs"
     )]

@@ -184,7 +184,7 @@ impl Reader {
 }
 
 fn unreadable(why: String) -> ApiError {
-    ApiError::wrong_state("name", "unreadable", why)
+    ApiError::new("precondition", why)
 }
 
 fn broke_down() -> ApiError {

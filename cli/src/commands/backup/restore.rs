@@ -46,11 +46,12 @@ fn options_of_a_new_machine() -> Vec<Id> {
 pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
     let RestoreArgs { backup, name, discard_changes, set_aside, machine, .. } = args;
     let image = find(&backup, context).await?;
-    // The name as it was typed keeps a retry the same request.
-    let meant = if image.backup_of_name == backup || image.backup_of == backup { image.id.clone() } else { backup };
-    if meant == image.id && !image.backup_of.is_empty() {
-        note(context, &format!("restoring {}, taken at {}", image.name, moment_text(image.taken_at_millis)));
+    let is_machine = image.backup_of_name == backup || image.backup_of == backup;
+    if is_machine {
+        let taken = moment_text(image.taken_at_millis);
+        note(context, &format!("the newest backup of {backup} is {}, taken at {taken}", image.name));
     }
+    let meant = if is_machine { image.id.clone() } else { backup };
     if let Some(name) = name {
         return create(meant, CreateArgs { name, machine: *machine }, context).await;
     }

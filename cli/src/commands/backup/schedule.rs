@@ -37,7 +37,7 @@ pub struct ScheduleArgs {
     /// Time of day, such as 02:30
     #[arg(long, value_name = "HH:MM", value_parser = of_day, conflicts_with_all = ["every", "off"])]
     at: Option<When>,
-    /// Time zone of --at and of the days, weeks and months that are kept, such as Europe/Berlin [default: UTC]
+    /// Time zone of --at, such as Europe/Berlin [default: UTC]
     #[arg(long)]
     zone: Option<String>,
     /// Days on which --at holds, such as mon-fri or sat,sun [default: all]

@@ -21,7 +21,7 @@ use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::{
     StatusCode,
-    header::{CONTENT_LENGTH, ETAG, HeaderValue},
+    header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderValue},
 };
 use object_store::{
     ClientOptions,
@@ -89,7 +89,8 @@ impl Transport {
         Ok(lock(&self.client).insert(client).clone())
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, Vec<u8>)> {
+    /// Returns the status, the range of an answer that has only a part, and the body.
+    async fn exchange(&self, request: HttpRequest) -> Result<(StatusCode, Option<HeaderValue>, Vec<u8>)> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let mut request = self.client().await?.request(head.method, head.uri.to_string()).headers(head.headers);
@@ -122,7 +123,7 @@ impl Transport {
             bytes.extend_from_slice(&chunk);
             ensure!(bytes.len() as u64 <= 2 * OBJECT_BYTES, "the answer is larger than any object");
         }
-        Ok((response.status(), bytes))
+        Ok((response.status(), response.headers().get(CONTENT_RANGE).cloned(), bytes))
     }
 }
 
@@ -135,7 +136,8 @@ impl HttpService for Transport {
             let kind = if again { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
             HttpError::new(kind, Failure { text: format!("{what}: {why}"), code: code.into() })
         };
-        let (status, body) = self.exchange(request).await.map_err(|error| failed(true, format!("{error:#}"), ""))?;
+        let (status, range, body) =
+            self.exchange(request).await.map_err(|error| failed(true, format!("{error:#}"), ""))?;
         if !status.is_success() {
             let xml = String::from_utf8_lossy(&body);
             let code = xml.split("<Code>").nth(1).and_then(|rest| rest.split('<').next()).unwrap_or_default();
@@ -147,6 +149,10 @@ impl HttpService for Transport {
         let length = body.len();
         let mut response = HttpResponse::new(Bytes::from(body).into());
         response.headers_mut().extend([(CONTENT_LENGTH, length.into()), (ETAG, HeaderValue::from_static("\"\""))]);
+        if let Some(range) = range {
+            *response.status_mut() = status;
+            response.headers_mut().insert(CONTENT_RANGE, range);
+        }
         Ok(response)
     }
 }
