@@ -16,7 +16,7 @@ use tests::accept::{
     hosts::generations::{offers, start_cloud},
 };
 
-const ANN: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGFubmFubmFubmFubmFubmFubmFubmFubmFubmFubmFubmFu ann";
+const ANN: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGFubmFubmFubmFubmFubmFubmFubmFubmFubmFubmFu ann";
 
 /// Calls the first controller over HTTP, as `VERB PATH`; returns the status and the answer.
 fn http(cloud: &TestCloud, token: &str, call: &str, body: &Value) -> (u16, Value) {
@@ -71,11 +71,13 @@ fn host_of(vm: &Value) -> usize {
     usize::from(vm["node"] == "host-2")
 }
 
-/// Returns what the simulated hypervisor has given the guest.
-fn guest(cloud: &TestCloud, name: &str) -> Value {
+/// Returns the MAC addresses of the cards that the simulated hypervisor has given the guest.
+fn cards_of_guest(cloud: &TestCloud, name: &str) -> Value {
     let vm = cloud.typed(&format!("vm show {name}"));
     let folder = cloud.cluster.agent_data(host_of(&vm)).join("vms").join(vm["id"].as_str().unwrap());
-    serde_json::from_slice(&std::fs::read(folder.join("guest.json")).unwrap()).unwrap()
+    let guest: Value = serde_json::from_slice(&std::fs::read(folder.join("guest.json")).unwrap()).unwrap();
+    let macs: Vec<model::Mac> = serde_json::from_value(guest["macs"].clone()).unwrap();
+    macs.iter().map(ToString::to_string).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,10 +105,10 @@ fn an_image_and_a_name_make_the_first_machine_and_scripts_go_on_working() {
     let disk = up.dir.join("linux.raw");
     std::fs::write(&disk, vec![7; 1 << 20]).unwrap();
     says(&format!("image import {} --format raw", disk.display()), true, &["linux"]);
-    says("vm create web", true, &["running", "log in", "open", "tcp/22"]);
+    says("vm create web --wait", true, &["running", "log in", "open", "tcp/22"]);
     says("vm create web", false, &["already-exists"]);
     says("vm create db --image linus --flavor tin", false, &["linux", "tiny"]);
-    says("vm create db --cpus 2 --memory 512M --disk 3G", true, &["running"]);
+    says("vm create db --cpus 2 --memory 512M --disk 3G --wait", true, &["running"]);
     says("vm restart db", true, &[]);
     says("vm rm db", true, &[]);
     says("vm ls", true, &["web"]);
@@ -195,11 +197,11 @@ async fn cds_cards_and_hardware_follow_a_machine_and_wait_for_its_lost_host() {
     migrate(&cloud, "web").await;
     let web = cloud.typed("vm show web");
     assert_eq!(column(&web["cdroms"], "image"), json!(["setup", "drivers"]));
-    assert_eq!(guest(&cloud, "web")["macs"], column(&web["nics"], "mac"));
+    assert_eq!(cards_of_guest(&cloud, "web"), column(&web["nics"], "mac"));
     cloud.typed("vm cdrom eject web --drive 2");
     cloud.typed("vm cdrom eject web --drive 2");
     cloud.typed("vm remove-nic web data --wait");
-    assert_eq!(guest(&cloud, "web")["macs"], json!([web["nics"][0]["mac"]]));
+    assert_eq!(cards_of_guest(&cloud, "web"), json!([web["nics"][0]["mac"]]));
     cloud.typed("image delete drivers");
 
     cloud.typed("vm add-nic web data,ip=10.1.0.9 --wait");
@@ -269,5 +271,35 @@ async fn an_imported_machine_comes_back_from_its_backup_as_it_was() {
     cloud.typed("vm delete app --wait");
     cloud.typed(&format!("backup delete {backup}"));
     cloud.refuses(&format!("backup delete {backup}"), "not-found");
+    cloud.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_installed_into_ceph_is_cloned_restored_and_recovered_with_its_devices() {
+    let mut cloud = start_cloud(2).await;
+    cloud.add_pool("fast");
+    cloud.typed(&format!("image import {}", iso(cloud.folder(), "setup.iso", true)));
+    cloud.typed("vm create web --cdrom setup --disk 1G --hardware compatible --storage-pool fast --wait");
+    let before = cloud.typed("vm show web")["read_at"]["index"].clone();
+    cloud.typed("network create data --range 10.1.0.0/24");
+    cloud.typed("vm add-nic web data --wait");
+    let devices =
+        |vm: &Value| json!([vm["hardware"], vm["cdroms"], column(&vm["nics"], "network"), vm["storage_pool"]]);
+    let web = cloud.typed("vm show web");
+    assert_eq!(column(&cloud.typed(&format!("vm show web --at {before}"))["nics"], "network"), json!(["blue"]));
+    assert_eq!(devices(&cloud.typed("vm clone web copy --wait")), devices(&web));
+    cloud.typed("vm delete copy --wait");
+
+    cloud.typed("backup create web --wait");
+    cloud.typed("vm stop web --wait");
+    cloud.typed("backup restore web --in-place --discard-changes --wait");
+    let restored = cloud.typed("vm start web --wait");
+    assert_eq!(devices(&restored), devices(&web));
+
+    assert!(cloud.cluster.cut_power(host_of(&restored)).unwrap());
+    let recovered =
+        comes_to(&cloud, "vm show web", |vm| vm["status"] == "running" && vm["node"] != restored["node"]).await;
+    assert_eq!(devices(&recovered), devices(&web));
+    assert_eq!(cards_of_guest(&cloud, "web"), column(&web["nics"], "mac"));
     cloud.stop().await;
 }

@@ -27,7 +27,7 @@ pub fn one_file() -> Seen {
         let took = began.elapsed();
         let report = |backup| lab.0.run(&["backup", "files", backup, "/data/report.txt", "--to", "-"]).unwrap();
         assert_eq!([full, increment, "web"].map(report), ["draft\n", "final\n", "final\n"]);
-        let blocks = follows_the_page(lab);
+        follows_the_page(lab);
 
         lab.sh(r#""$0" backup export "$1" alone.qcow2"#, increment);
         // The small guest's root file system begins at 21 MiB.
@@ -40,13 +40,13 @@ pub fn one_file() -> Seen {
         web.types("echo $(cat /data/report.txt; wc -l </data/numbers).", "final 300000.");
         // Debian's busybox alone would crash on this option.
         web.types("echo $(wget -T 4 -q -O - 127.0.0.1).", "ok.");
-        format!("all of it, with {blocks} blocks of the page; a file of 2 MB came in {took:.1?}")
+        format!("all of it; a file of 2 MB came in {took:.1?}")
     })
 }
 
-fn follows_the_page(lab: &Lab) -> usize {
+fn follows_the_page(lab: &Lab) {
     let folder = tempfile::tempdir().expect("a folder");
     let mut trefoil = Command::new(lab.0.binary());
     trefoil.env("TREFOIL_CONFIG", lab.0.config());
-    Reader { folder: folder.path(), trefoil }.follows("backup-files.md").len()
+    Reader { folder: folder.path(), trefoil }.follows("backup-files.md");
 }
