@@ -117,9 +117,9 @@ fn totals(hosts: &[Node], leader: Option<&str>, link: impl Fn(&str) -> String) -
         html! { div { dt { (title) } dd {
             (text(has))
             span.faint { (text(used)) " used" }
-            meter value=(used) max=(has) aria-label={ (title) " used" } {}
+            meter value=(used) max=(has) high=(has / 10 * 9) optimum="0" aria-label={ (title) " used" } {}
             span.faint { (text(promised)) " of " (text(most)) " promised" }
-            meter value=(promised) max=(most) aria-label={ (title) " promised" } {}
+            meter value=(promised) max=(most) high=(most / 10 * 9) optimum="0" aria-label={ (title) " promised" } {}
         } } }
     };
     let machines: u64 = there().map(|node| node.vms).sum();

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{self, Series, Stats},
+    proto::{self, Stats},
     stats::PERIODS,
 };
 use maud::{Markup, html};
@@ -29,13 +29,7 @@ const OF_BALANCER: [usize; 4] = [6, 5, 0, 1];
 pub(super) async fn of_vm(visit: &Visit<'_>, vm: &proto::Vm) -> Markup {
     let asked =
         proto::VmStatsRequest { vm: vm.id.clone(), period: period(visit).into(), stale: true, ..Default::default() };
-    // The busiest of one vCPU is that vCPU.
-    let is_shown = |series: &Series| vm.vcpus > 1 || series.metric != "cpu-busiest";
-    let stats = visit.read("GetVmStats", asked).await.map(|mut stats: Stats| {
-        stats.series.retain(is_shown);
-        stats
-    });
-    section(visit, stats, &GRAPHS)
+    section(visit, visit.read("GetVmStats", asked).await, &GRAPHS)
 }
 
 pub(super) async fn of_node(visit: &Visit<'_>, node: &proto::Node) -> Markup {

@@ -66,7 +66,8 @@ impl Counters {
             let (ran, waited) = (shares(|vcpu| Some(vcpu.ran_nanos)), shares(|vcpu| vcpu.waited_nanos));
             values.set(Metric::Cpu, ran.as_ref().and_then(mean));
             values.set(Metric::CpuWait, waited.as_ref().and_then(mean));
-            values.set(Metric::CpuBusiest, waited.and(ran).and_then(|ran| ran.into_iter().max()));
+            let apart = waited.and(ran).filter(|ran| ran.len() > 1);
+            values.set(Metric::CpuBusiest, apart.and_then(|ran| ran.into_iter().max()));
         }
         values.set(Metric::MemoryAvailable, self.memory_available_bytes);
         if let Some((now, before)) = self.disks.zip(before.disks) {

@@ -1,4 +1,4 @@
-//! Three real guests that are slow for three reasons.
+//! Three real guests that are slow for three reasons. This machine needs a CPU to spare, or the first of them truly has a busy host.
 
 use std::{fs, process::Command, time::Duration};
 

@@ -2,13 +2,17 @@
 //!
 //! The controllers' CPU time is taken without samples in the heartbeats, then with them. Nobody waits a day for graphs: the
 //! machines whose pages are fetched get their past written into the controllers' files.
+//!
+//! `TREFOIL_MACHINES=1000` tries the measurement on a smaller cloud, which reaches no bar.
 
 use std::{
     os::unix::fs::MetadataExt,
+    panic::AssertUnwindSafe,
     path::Path,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use futures::FutureExt;
 use model::{
     Capacity, VmId,
     telemetry::{Metric, SAMPLE_MILLIS, Subject, Values},
@@ -32,8 +36,8 @@ use crate::{
 };
 
 const MACHINES: u64 = 20_000;
-const HOSTS: usize = 200;
-const BATCH: u64 = 1000;
+/// Machines on a host, and in a network.
+const BATCH: u64 = 100;
 /// Machines whose page is fetched, each once.
 const PAGES: u64 = 300;
 /// Time for which the CPU is measured: whole rounds of samples, and long against the kernel's ticks of 10 ms.
@@ -47,33 +51,50 @@ struct Figures {
     pages: Vec<Duration>,
 }
 
-/// Both lines share one measurement.
-static FIGURES: OnceCell<Figures> = OnceCell::const_new();
+/// Both lines share one measurement, and its failure.
+static FIGURES: OnceCell<Option<Figures>> = OnceCell::const_new();
 
 pub(super) async fn page() -> Seen {
-    let pages = &FIGURES.get_or_init(measure).await.pages;
+    let pages = &figures().await.pages;
     let [p50, p99] = [50, 99].map(|percent| pages[(pages.len() * percent).div_ceil(100) - 1].as_secs_f64() * 1000.0);
-    judged(p99 <= 100.0, format!("p99 {p99:.1} ms, p50 {p50:.1} ms, of {PAGES} machines' pages"))
+    verdict(p99 <= 100.0, format!("p99 {p99:.1} ms, p50 {p50:.1} ms, of {PAGES} machines' pages"))
 }
 
 pub(super) async fn keeping() -> Seen {
-    let Figures { cpu: (without, with), disk_bytes, .. } = *FIGURES.get_or_init(measure).await;
+    let Figures { cpu: (without, with), disk_bytes, .. } = *figures().await;
     let seen =
         format!("{:.1} % more ({without:.1} % to {with:.1} %); {} KiB", with - without, disk_bytes.div_ceil(1024));
-    judged(with - without <= 3.0 && disk_bytes <= 256 << 10, seen)
+    verdict(with - without <= 3.0 && disk_bytes <= 256 << 10, seen)
+}
+
+fn verdict(is_reached: bool, seen: String) -> Seen {
+    match machines() {
+        MACHINES.. => judged(is_reached, seen),
+        fewer => Seen::Skipped(format!("only {fewer} machines: {seen}")),
+    }
+}
+
+fn machines() -> u64 {
+    let asked = std::env::var("TREFOIL_MACHINES").map_or(MACHINES, |text| text.parse().expect("a number of machines"));
+    asked.max(3 * PAGES).next_multiple_of(BATCH)
+}
+
+async fn figures() -> &'static Figures {
+    let measured = FIGURES.get_or_init(async || AssertUnwindSafe(measure()).catch_unwind().await.ok());
+    measured.await.as_ref().expect("the measurement has failed, as printed above")
 }
 
 async fn measure() -> Figures {
     let cloud =
         TestCloud::of(Options { controllers: 3, agents: 1, offer: None, isolated: false, snapshot_every: None }).await;
     let fleet = populate(&cloud).await;
-    let shown = (1..=PAGES).map(|number| VmId(number * (MACHINES / PAGES)));
+    let shown = (1..=PAGES).map(|number| VmId(number * (machines() / PAGES)));
     block_in_place(|| (0..3).for_each(|controller| write_past(cloud.cluster.data(controller), shown.clone())));
 
     let without = cpu(&cloud).await;
     fleet.send_samples();
     let all_are_measured = async || match cloud.typed("vm top --limit 1")["measured"].as_u64() {
-        Some(MACHINES) => Ok(()),
+        Some(measured) if measured == machines() => Ok(()),
         measured => Err(format!("{measured:?} are")),
     };
     // Ranking takes CPU time too, so it is not asked for before a round of samples has passed.
@@ -105,11 +126,12 @@ async fn populate(cloud: &TestCloud) -> Fleet {
     cloud.typed(&format!("image import {file} --name disk --format raw"));
     cloud.typed("node cordon node-1");
     let capacity = Capacity { vcpus: 128, memory_bytes: 512 << 30, disk_bytes: 8 << 40 };
-    let mut fleet = Fleet::attach(&cloud.cluster, HOSTS, capacity).await.expect("the hosts join");
+    let mut fleet =
+        Fleet::attach(&cloud.cluster, (machines() / BATCH) as usize, capacity).await.expect("the hosts join");
     fleet.beat(&cloud.cluster).expect("the hosts send heartbeats");
     fleet.obey();
-    for batch in 1..=MACHINES / BATCH {
-        cloud.typed(&format!("network create net{batch} --range 10.{batch}.0.0/16"));
+    for batch in 1..=machines() / BATCH {
+        cloud.typed(&format!("network create net{batch} --range 10.{}.{}.0/24", batch / 256, batch % 256));
         cloud.typed(&format!(
             "vm create many{batch} --image disk --flavor tiny --network net{batch} --count {BATCH} --no-wait"
         ));
