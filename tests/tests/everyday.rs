@@ -11,7 +11,7 @@ use testkit::{
 use tests::accept::{
     everyday::{
         bad_input, questions,
-        samples::{Appliance, iso},
+        samples::{Appliance, Mirror, iso},
     },
     hosts::generations::{offers, start_cloud},
 };
@@ -301,5 +301,26 @@ async fn a_machine_installed_into_ceph_is_cloned_restored_and_recovered_with_its
         comes_to(&cloud, "vm show web", |vm| vm["status"] == "running" && vm["node"] != restored["node"]).await;
     assert_eq!(devices(&recovered), devices(&web));
     assert_eq!(cards_of_guest(&cloud, "web"), column(&web["nics"], "mac"));
+    cloud.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_controller_fetches_from_a_private_address_only_when_the_operator_allows_it() {
+    let cloud = start_cloud(1).await;
+    let ann = token(&cloud, "ann", "member", "acme");
+    let mirror = Mirror::of(cloud.folder(), "disk.raw");
+    let sums = std::fs::read_to_string(cloud.folder().join("mirror").join(Mirror::PLACE).join("SHA512SUMS")).unwrap();
+    let (digest, file) = sums.trim().split_once("  ").unwrap();
+    let fetch = |name: &str| {
+        let source = format!("{}/{}/{file}", mirror.url, Mirror::PLACE);
+        let body = json!({ "source": source, "name": name, "digest": format!("sha512:{digest}") });
+        let (status, answer) = http(&cloud, &ann, "POST /v1/image-imports", &body);
+        assert!(status < 300, "{answer}");
+    };
+    fetch("refused");
+    comes_to(&cloud, "task list", |tasks| tasks.to_string().contains("no public address")).await;
+    cloud.typed("setting set import-private-urls 1");
+    fetch("allowed");
+    comes_to(&cloud, "image list", |list| column(&list["images"], "name") == json!(["disk", "allowed"])).await;
     cloud.stop().await;
 }

@@ -5,9 +5,10 @@ use serde_json::json;
 use super::{hardware::FOREIGN, samples::Appliance};
 use crate::accept::{Seen, guests::booted::with_image};
 
-/// Shell code that prints the guest's CPUs, its cards' drivers, the word on its second disk, and its drivers named virtio.
+/// Shell code that prints the guest's CPUs, its cards' drivers, the word on its data disk, and its drivers named virtio.
 const SHOW: &str = "echo $(nproc; for n in 0 1; do basename $(readlink /sys/class/net/eth$n/device/driver); done; \
-    dd if=/dev/sdb count=1 iflag=direct 2>/dev/null | tr -d '\\0'; ls /sys/bus /sys/module | grep -c virtio).";
+    for d in /dev/sd?; do dd if=$d count=1 iflag=direct 2>/dev/null | tr -d '\\0' | grep -o ledger; done; \
+    ls /sys/bus /sys/module | grep -c virtio).";
 
 pub fn appliance() -> Seen {
     with_image(&format!(r#"cp "$({FOREIGN})" image; echo ledger >data; truncate -s 16M data"#), |lab| {

@@ -126,8 +126,11 @@ pub struct Mirror {
 }
 
 impl Mirror {
+    /// The folder of the disk and of `SHA512SUMS`, below the server's URL.
+    pub const PLACE: &str = "cloud.debian.org/images/cloud/trixie/latest";
+
     pub fn of(folder: &Path, disk: &str) -> Self {
-        let place = "mirror/cloud.debian.org/images/cloud/trixie/latest";
+        let place = format!("mirror/{}", Self::PLACE);
         let convert = format!("qemu-img convert -O qcow2 '{disk}' {place}/debian-13-generic-amd64.qcow2");
         sh(folder, &format!("mkdir -p {place}; {convert}; cd {place}; sha512sum *.qcow2 >SHA512SUMS"));
         let address = format!("127.0.0.1:{}", free_port().expect("a port is free"));
