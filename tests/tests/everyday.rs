@@ -207,7 +207,8 @@ async fn cds_cards_and_hardware_follow_a_machine_and_wait_for_its_lost_host() {
     cloud.typed("vm add-nic web data,ip=10.1.0.9 --wait");
     let (own, other) = (host_of(&web), 1 - host_of(&web));
     offers(&mut cloud, other, &json!({ "tpm": false })).await;
-    let windows = cloud.typed("vm create win --image disk --flavor normal --network blue --hardware windows --wait");
+    let windows = cloud
+        .typed("vm create win --image disk --flavor normal --network blue --hardware windows --firmware uefi --wait");
     assert_eq!((&windows["node"], &windows["firmware"]), (&web["node"], &json!("uefi")));
     cloud.refuses("vm migrate win --wait", "TPM");
 
