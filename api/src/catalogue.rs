@@ -135,8 +135,12 @@ impl Entry {
     }
 
     fn check(&self) -> Result<(), String> {
-        if self.name.is_empty() || !self.name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
-            return Err("a name has letters, digits, '-', '.' and '_'".into());
+        let is_word = |text: &str| text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
+        if self.name.is_empty() || !is_word(&self.name) {
+            return Err("a name has a-z, 0-9, '-', '.' and '_'".into());
+        }
+        if !is_word(&self.login) {
+            return Err(format!("login is '{}', but must be the name of a user", self.login));
         }
         check_place("url", &self.url)?;
         match (&self.checksums, &self.digest) {
@@ -207,6 +211,7 @@ mod tests {
             (format!("{OWN}mirror = '/m'"), "before the first [[image]]"),
             (format!("{OWN}login = “ann”"), "curly quote"),
             (format!("{OWN}digest = 'sha256:00'"), "image 'ours': it must have either"),
+            (format!("{OWN}login = 'ａｎｎ'"), "must be the name of a user"),
             (OWN.repeat(2), "image 'ours': another image"),
             (OWN.replace("https", "ftp"), "url is 'ftp://"),
         ] {

@@ -20,6 +20,7 @@ pub use vendor::VendorDigest;
 mod appliance;
 mod declared;
 mod download;
+mod exported;
 mod foreign;
 mod iso;
 mod ova;

@@ -132,6 +132,10 @@ fn plain(width: Option<u16>) -> Table {
     if let Some(width) = width {
         table.set_width(width);
     }
+    // A terminal that nobody has given a size, as in some containers, says that it has no columns.
+    if table.width() == Some(0) {
+        table.set_content_arrangement(ContentArrangement::Disabled);
+    }
     table
 }
 
@@ -171,6 +175,7 @@ mod tests {
         let long = Rows::new(&["NAME", "REASON"], [vec!["web".into(), "no node has room for it ".repeat(10)]]);
         let text = long.render(Some(60));
         assert!(text.lines().count() > 3 && text.lines().all(|line| line.chars().count() <= 60), "{text}");
+        assert_eq!(machines().render(Some(0)), machines().render(None));
     }
 
     #[test]

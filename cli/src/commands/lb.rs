@@ -31,9 +31,9 @@ pub enum LbCommand {
     Create {
         /// Name
         name: String,
-        /// Network of its servers
+        /// Network of its servers [default: the tenant's only network, or 'default']
         #[arg(long)]
-        network: String,
+        network: Option<String>,
         #[command(flatten)]
         options: Options,
         /// Flavor of the machine that spreads the connections
@@ -195,6 +195,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
     let tenant = context.tenant.clone();
     match command {
         LbCommand::Create { name, network, options, flavor, pair } => {
+            let network = network_or_default(network, context).await?;
             let body = BalancerRequest { network, flavor, pair, ..options.request(tenant, name) };
             print(context, &create(body, context).await?)
         }
@@ -235,6 +236,19 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
             context.print(&json!({ "image": image }), || format!("load balancers are made from '{image}'"))
         }
     }
+}
+
+/// Returns the given network, or the one that the tenant's machines get.
+async fn network_or_default(given: Option<String>, context: &Context) -> Result<String, ApiError> {
+    if let Some(network) = given {
+        return Ok(network);
+    }
+    let body = api::proto::GetVmDefaultsRequest { tenant: context.tenant.clone(), image: String::new() };
+    let defaults = read!(context, get_vm_defaults, body)?;
+    if defaults.network.is_empty() || defaults.makes_network {
+        return Err(ApiError::invalid("the tenant has no default network; give --network").about("network"));
+    }
+    Ok(defaults.network)
 }
 
 /// Creates a load balancer. If the cloud has no image for it yet, an operator's command imports the packaged one first.

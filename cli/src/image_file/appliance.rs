@@ -1,12 +1,13 @@
-//! A whole machine that another hypervisor has exported, for `vm import`: what it is, and each of its disks as an image.
+//! A whole machine that another hypervisor or `backup export` has exported, for `vm import`: what it is, and each of its disks as an image.
 
 use api::error::ApiError;
 
 use super::{
     Prepared, Source, Step, ends,
+    exported::{Exported, LEFT_OUT},
     foreign::{self, Kind},
     ova::Export,
-    ovf::Descriptor,
+    ovf::{self, Descriptor},
     prepare::{convert, unpack},
     tool::unreadable,
 };
@@ -16,7 +17,12 @@ const NO_MACHINE: &str =
 
 pub struct Appliance<'a> {
     source: Source<'a>,
-    export: Export,
+    origin: Origin,
+}
+
+enum Origin {
+    Foreign(Export),
+    Backup(Exported, Descriptor),
 }
 
 impl<'a> Appliance<'a> {
@@ -25,13 +31,29 @@ impl<'a> Appliance<'a> {
     /// # Errors
     /// Names the source, and why it is not one whole machine.
     pub fn open(source: Source<'a>, progress: &dyn Fn(Step)) -> Result<Self, ApiError> {
-        let export = export_of(&source, progress).map_err(|reason| source.refusal(&reason))?;
-        Ok(Self { source, export })
+        let origin = origin_of(&source, progress).map_err(|reason| source.refusal(&reason))?;
+        Ok(Self { source, origin })
     }
 
     /// Returns what the export says of its machine, which has at least one disk.
     pub fn descriptor(&self) -> &Descriptor {
-        &self.export.descriptor
+        match &self.origin {
+            Origin::Foreign(export) => &export.descriptor,
+            Origin::Backup(_, descriptor) => descriptor,
+        }
+    }
+
+    /// Names one of the descriptor's disks as a data disk.
+    pub fn disk_name(&self, index: usize) -> String {
+        match &self.origin {
+            Origin::Foreign(_) => format!("disk{}", index + 1),
+            Origin::Backup(_, descriptor) => descriptor.disks[index].href.clone(),
+        }
+    }
+
+    /// Says what of a backup does not come along, as the rest of a sentence about its file.
+    pub fn left_out(&self) -> Option<&str> {
+        matches!(&self.origin, Origin::Backup(backup, _) if backup.has_more).then_some(LEFT_OUT)
     }
 
     /// Extracts and converts one of the descriptor's disks.
@@ -41,17 +63,26 @@ impl<'a> Appliance<'a> {
     pub fn disk(&self, index: usize, progress: &dyn Fn(Step)) -> Result<Prepared, ApiError> {
         progress("unpacking".into());
         let disk = &self.descriptor().disks[index];
-        let file = self.export.disk(disk).map_err(|reason| self.source.refusal(&reason))?;
+        let file = match &self.origin {
+            Origin::Foreign(export) => export.disk(disk),
+            Origin::Backup(backup, _) => backup.disk(index),
+        };
+        let file = file.map_err(|reason| self.source.refusal(&reason))?;
         let prepared = convert(file, None, progress);
         prepared.map_err(|reason| self.source.refusal(&format!("has the disk {:?}, which {reason}", disk.href)))
     }
 }
 
-fn export_of(source: &Source, progress: &dyn Fn(Step)) -> Result<Export, String> {
+fn origin_of(source: &Source, progress: &dyn Fn(Step)) -> Result<Origin, String> {
     let kind = |file: &_| ends(file).map(|(head, tail, _)| foreign::kind(&head, &tail)).map_err(unreadable);
     let mut file = source.fetch(progress)?;
     if let Some(Kind::Packed(program)) = kind(&file)? {
         file = unpack(program, &file, progress)?;
+    }
+    if ends(&file).is_ok_and(|(head, tail, _)| Exported::is_one(&head, &tail)) {
+        let backup = Exported::open(file)?;
+        let disks = backup.names().map(|name| ovf::Disk { href: name.into(), ..ovf::Disk::default() }).collect();
+        return Ok(Origin::Backup(backup, Descriptor { disks, has_only_virtio: true, ..Descriptor::default() }));
     }
     let export = match kind(&file)? {
         Some(Kind::Archive) => Export::of_archive(file)?,
@@ -66,6 +97,6 @@ fn export_of(source: &Source, progress: &dyn Fn(Step)) -> Result<Export, String>
         (0, 0) => Err(NO_MACHINE.into()),
         (_, 0) => Err("has no disk with data; export it again, with its disks".into()),
         (many @ 2.., _) => Err(format!("has {many} machines; export each by itself")),
-        _ => export.must_have_its_disks().map(|()| export),
+        _ => export.must_have_its_disks().map(|()| Origin::Foreign(export)),
     }
 }

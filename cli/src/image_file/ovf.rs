@@ -43,9 +43,9 @@ pub struct Descriptor {
     pub has_only_virtio: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Disk {
-    id: String,
+    pub(super) id: String,
     /// A URL, relative to the descriptor.
     pub href: String,
     pub file_bytes: Option<u64>,

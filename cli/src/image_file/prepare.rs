@@ -10,6 +10,7 @@ use api::{Firmware, error::ApiError, size_text};
 
 use super::{
     ImageFile, ImageFormat, Source, Step, ends,
+    exported::{Exported, LEFT_OUT},
     foreign::{self, Kind},
     iso::Disc,
     judge,
@@ -25,8 +26,8 @@ const MOST_STEPS: usize = 4;
 /// A raw disk with more zero bytes than this is smaller as qcow2, whose tables take a third of a mebibyte.
 const ZEROS_WORTH_SAVING: usize = 1 << 20;
 
-const HAS_PARTS: &str = "is a backup with more than a root disk, but an image has only that; 'qemu-img convert -O qcow2' takes \
-    the root disk out, and 'unzip' the rest";
+const HAS_DISKS: &str = "is a backup with more than a root disk, but an image has only that; 'trefoil vm import' makes a \
+    machine of it";
 const DESCRIPTOR: &str = "is the descriptor of an export, not its disk; 'trefoil vm import' makes a machine of it and the disks \
     beside it";
 
@@ -60,17 +61,12 @@ pub fn prepare(source: &Source, asked: Option<ImageFormat>, progress: &dyn Fn(St
     source.fetch(progress).and_then(|file| convert(file, asked, progress)).map_err(|reason| source.refusal(&reason))
 }
 
-/// Returns whether a qcow2 file ends with the end record of a ZIP archive (ADR 0075).
-fn has_parts(head: &[u8], tail: &[u8]) -> bool {
-    head.starts_with(b"QFI\xfb") && tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06"))
-}
-
 pub(super) fn convert(
     mut file: File,
     mut asked: Option<ImageFormat>,
     progress: &dyn Fn(Step),
 ) -> Result<Prepared, String> {
-    let mut descriptor = ovf::Descriptor::default();
+    let (mut descriptor, mut left_out) = (ovf::Descriptor::default(), None);
     for _ in 0..=MOST_STEPS {
         let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
         let format = match foreign::kind(&head, &tail) {
@@ -89,7 +85,14 @@ pub(super) fn convert(
                 continue;
             }
             Some(Kind::Disk(format)) => format,
-            None if has_parts(&head, &tail) => return Err(HAS_PARTS.into()),
+            None if Exported::is_one(&head, &tail) => {
+                let backup = Exported::open(file)?;
+                if backup.names().count() > 1 {
+                    return Err(HAS_DISKS.into());
+                }
+                (file, left_out) = (backup.disk(0)?, Some(LEFT_OUT.to_owned()));
+                continue;
+            }
             None => {
                 let found = judge(&head, &tail, &file, size_bytes, asked)?;
                 if found.format == ImageFormat::Qcow2 || !has_many_zeros(&file)? {
@@ -100,7 +103,7 @@ pub(super) fn convert(
                         file,
                         found,
                         memory_bytes: descriptor.memory_bytes,
-                        warnings: warnings(&descriptor, found),
+                        warnings: warnings(&descriptor, found).into_iter().chain(left_out).collect(),
                     });
                 }
                 "raw"

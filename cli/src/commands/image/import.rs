@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     commands::vm::Hardware,
-    context::{Context, read},
+    context::{Context, all_pages, read},
     image_file::{self, ImageFile, ImageFormat, Prepared, Source, Step, VendorDigest},
     quantity::{size, size_text},
 };
@@ -78,10 +78,8 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
     let place = entry.as_ref().map_or(args.file.as_path(), |entry| Path::new(&entry.url));
     // The catalogue is the operator's, and may name a mirror in a private network.
     let source = Source { public_only: args.public_only && entry.is_none(), ..Source::at(place) };
-    // A download may take an hour, so what would refuse it afterwards is asked first.
-    if source.is_url() && !context.may_repeat && own_image(&name, context).await?.is_some() {
-        let message = format!("image '{name}' exists already; delete it, or give another --name");
-        return Err(ApiError::new("already-exists", message).about("name"));
+    if source.is_url() {
+        must_be_free(&name, context).await?;
     }
     let vendor = match (&args.digest, &entry) {
         (None, Some(entry)) => Some(digest_of(entry)?),
@@ -156,16 +154,42 @@ impl ImportArgs {
     }
 }
 
+/// Refuses a name before the download, which may take an hour, as the cloud would after it.
+async fn must_be_free(name: &str, context: &Context) -> Result<(), ApiError> {
+    must_be_plain(name, "-._", MOST_NAME_BYTES)?;
+    if !context.may_repeat && own_image(name, context).await?.is_some() {
+        let message = format!("image '{name}' exists already; delete it, or give another --name");
+        return Err(ApiError::new("already-exists", message).about("name"));
+    }
+    Ok(())
+}
+
+/// Refuses a name that [`plain_name`] would change.
+pub fn must_be_plain(name: &str, kept: &str, most_bytes: usize) -> Result<(), ApiError> {
+    if plain_name(name, kept, most_bytes).as_deref() == Some(name) {
+        return Ok(());
+    }
+    let allowed = format!("1 to {most_bytes} of a-z, 0-9 and '{kept}', with a letter or digit first and last");
+    Err(ApiError::invalid(format!("name is '{name}', but must be {allowed}")).about("name"))
+}
+
 /// Returns the tenant's own image of this name. One that another tenant shares is in nobody's way.
 pub async fn own_image(name: &str, context: &Context) -> Result<Option<Image>, ApiError> {
     // Any other refusal comes again with the upload, which for an operator's first image also makes the tenant.
     let Ok(image) = read!(context, get_image, context.named(name.into())) else { return Ok(None) };
-    let is_shared = image.shared_with_all || !image.shared_with.is_empty();
     let tenant = match context.tenant.as_str() {
         "" => read!(context, get_caller, Done {})?.tenant,
-        given => given.into(),
+        given if given == image.tenant => given.into(),
+        given => {
+            let tenants = all_pages(async |after| {
+                let page = read!(context, list_tenants, context.page(after))?;
+                Ok((page.tenants, page.next))
+            });
+            tenants.await?.into_iter().find(|tenant| tenant.id == given).map_or(given.into(), |tenant| tenant.name)
+        }
     };
-    let is_own = image.tenant == tenant || (tenant.is_empty() && !is_shared);
+    // An operator who names no tenant gets an answer only while there is one.
+    let is_own = tenant.is_empty() || image.tenant == tenant;
     Ok((is_own && image.name == name).then_some(image))
 }
 

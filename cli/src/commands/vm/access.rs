@@ -4,6 +4,8 @@ use api::proto::{Choice, Vm};
 
 use crate::{context::Context, output::details, wait::note};
 
+const CLOSED: &str = "nothing is let in, not even SSH, until a security group allows it";
+
 /// Writes to the error stream: the output has only the machine, which scripts read.
 pub(super) fn tell(vm: &Vm, context: &Context) {
     let text = text(vm);
@@ -25,8 +27,12 @@ pub(super) fn log_in_text(vm: &Vm) -> String {
 
 pub(super) fn open_text(vm: &Vm) -> String {
     let Some(access) = &vm.access else { return String::new() };
-    let open = if access.open.is_empty() { "nothing is let in".into() } else { access.open.join(", ") };
-    if access.opens_ssh.is_empty() { open } else { format!("{open}\nto let SSH in: {}", access.opens_ssh) }
+    let open = if access.open.is_empty() { CLOSED.into() } else { access.open.join(", ") };
+    // The way to log in may name the same command.
+    match access.log_in.contains(&access.opens_ssh) {
+        true => open,
+        false => format!("{open}\nnext step for SSH from outside: {}", access.opens_ssh),
+    }
 }
 
 #[cfg(test)]
@@ -40,8 +46,10 @@ mod tests {
         let chosen = vec![Choice { field: "network".into(), value: "default".into(), made: true }];
         let access = Some(VmAccess { log_in: "ssh a@b".into(), opens_ssh: "trefoil x".into(), ..VmAccess::default() });
         assert_eq!(
-            text(&Vm { chosen, access, ..Vm::default() }),
-            "chosen  network default (new)\nopen    nothing is let in\n        to let SSH in: trefoil x\nlog in  ssh a@b"
+            text(&Vm { chosen, access, ..Vm::default() }).split_whitespace().collect::<Vec<_>>().join(" "),
+            format!(
+                "chosen network default (new) open {CLOSED} next step for SSH from outside: trefoil x log in ssh a@b"
+            )
         );
         assert_eq!(text(&Vm::default()), "", "an older controller says none of it");
     }

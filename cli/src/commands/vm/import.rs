@@ -21,7 +21,7 @@ use clap::Args;
 use super::{Hardware, MachineArgs, get};
 use crate::{
     commands::image::{
-        import::{header, name_of, own_image, plain_name, upload},
+        import::{header, must_be_plain, name_of, own_image, plain_name, upload},
         progress::Progress,
     },
     context::{Context, list, read, step},
@@ -39,7 +39,7 @@ const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// File or URL of an OVA, or an .ovf file with its disks beside it
+    /// File or URL of an OVA or of an exported backup with data disks, or an .ovf file with its disks beside it
     file: PathBuf,
     /// Name of the machine [default: the one in the export]
     #[arg(long)]
@@ -73,7 +73,7 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
     let context = &context.for_tenant(&root.tenant);
     let mut disks = Vec::new();
     for index in (0..machine.disks.len()).filter(|index| *index != args.boot_disk - 1) {
-        let (name, disk) = (format!("disk{}", index + 1), appliance.disk(index, &|step| progress.show(step))?);
+        let (name, disk) = (appliance.disk_name(index), appliance.disk(index, &|step| progress.show(step))?);
         let image = image_of(disk, format!("{}-{name}", body.name), ImageNeeds::default(), &progress, context).await?;
         disks.push(DataDisk { name, size_bytes: image.virtual_bytes.next_multiple_of(MIB), image: image.name });
     }
@@ -87,9 +87,6 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
         });
     }
     body.data_disks.splice(0..0, disks);
-    if body.nics.is_empty() && machine.cards.len() > 1 {
-        body.nics = make_networks(&machine.cards, context).await?;
-    }
     if body.flavor.is_empty() && body.disk_bytes == 0 && body.vcpus + body.memory_bytes > 0 {
         body.disk_bytes = root.virtual_bytes.next_multiple_of(MIB);
     }
@@ -97,11 +94,36 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
     if !copied.is_empty() {
         note(context, &format!("once it runs, it no longer needs the images of its data disks: {}", copied.join(", ")));
     }
+    if let Some(what) = appliance.left_out() {
+        note(context, &format!("the backup {what}"));
+    }
     if machine.has_tpm {
         note(context, "the contents of its TPM are not in the export: an encrypted disk asks for its recovery key");
     }
     let body = CreateVmRequest { tenant: root.tenant, image: root.id, firmware: String::new(), ..body };
-    args.machine.send(body, context).await
+    create(body, &machine.cards, &args.machine, context).await
+}
+
+/// Creates the machine with the networks of its cards. If it is refused, those that were made for it are deleted again.
+async fn create(
+    mut body: CreateVmRequest,
+    cards: &[String],
+    args: &MachineArgs,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let mut made = Vec::new();
+    let created = async {
+        if body.nics.is_empty() && cards.len() > 1 {
+            body.nics = make_networks(cards, &mut made, context).await?;
+        }
+        args.send(body, context).await
+    };
+    let Err(error) = created.await else { return Ok(()) };
+    for network in made {
+        // This is refused when the machine exists, and only the wait for it has failed.
+        drop(step!(context, delete_network, context.named(network)));
+    }
+    Err(ApiError { message: format!("{error}; the uploaded images stay for another try"), ..error })
 }
 
 /// Refuses an export that no machine can be like. An error continues a sentence that begins with the file's name.
@@ -133,10 +155,7 @@ fn must_fit(machine: &Descriptor, boot_disk: usize, body: &CreateVmRequest) -> R
 /// Finds the usual causes of a refusal before the upload, which may take hours.
 async fn must_be_possible(body: &CreateVmRequest, context: &Context) -> Result<(), ApiError> {
     let name = &body.name;
-    if plain_name(name, "-", MOST_NAME_BYTES).as_ref() != Some(name) {
-        let allowed = format!("at most {MOST_NAME_BYTES} lower-case letters, digits and dashes");
-        return Err(ApiError::invalid(format!("name is '{name}', but must be {allowed}")).about("name"));
-    }
+    must_be_plain(name, "-", MOST_NAME_BYTES)?;
     if !context.may_repeat && get(name.clone(), false, context).await.is_ok() {
         return Err(ApiError::new("already-exists", format!("vm '{name}' exists already; give another --name")));
     }
@@ -224,8 +243,8 @@ async fn image_of(
     }
 }
 
-/// Returns a card in the tenant's network of each name, and creates the networks that are missing.
-async fn make_networks(cards: &[String], context: &Context) -> Result<Vec<NewNic>, ApiError> {
+/// Returns a card in the tenant's network of each name, and creates the networks that are missing. `made` gets their ids.
+async fn make_networks(cards: &[String], made: &mut Vec<String>, context: &Context) -> Result<Vec<NewNic>, ApiError> {
     let mut networks = list!(context, list_networks, networks).networks;
     let names = network_names(cards);
     for name in &names {
@@ -239,6 +258,7 @@ async fn make_networks(cards: &[String], context: &Context) -> Result<Vec<NewNic
             CreateNetworkRequest { tenant: context.tenant.clone(), name: name.clone(), range, ..Default::default() };
         let network = step!(context, create_network, body)?;
         note(context, &format!("created the network {name}, {}", network.range));
+        made.push(network.id.clone());
         networks.push(network);
     }
     Ok(names.into_iter().map(|network| NewNic { network, ..NewNic::default() }).collect())

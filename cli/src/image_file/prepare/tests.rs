@@ -197,6 +197,13 @@ fn a_url_is_fetched_and_compared_with_its_vendors_digest() {
 
 #[test]
 fn a_backup_with_data_disks_is_not_taken_for_its_root_disk() {
-    let said = Folder::new().made_by("qemu-img convert -O qcow2 disk x; python3 -m zipfile -c parts x; cat parts >>x");
+    let with_part = |name| {
+        format!("qemu-img convert -O qcow2 disk x; cp x {name}; python3 -m zipfile -c parts {name}; cat parts >>x")
+    };
+    let said = Folder::new().made_by(&with_part("db.qcow2"));
     assert!(said.unwrap_err().contains("more than a root disk"));
+    let folder = Folder::new();
+    let root = folder.made_by(&with_part("variables.fd")).unwrap();
+    folder.assert_is_the_disk(&root, "a backup with UEFI variables");
+    assert_eq!(root.warnings, [LEFT_OUT]);
 }
