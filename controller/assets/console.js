@@ -28,7 +28,7 @@ const callbacks = {
 
 // On a phone a table has no head, so each cell gets the title of its column.
 function prepare(page) {
-  for (const table of page.querySelectorAll("table:has(thead)")) {
+  for (const table of page.querySelectorAll(".scroll > table:has(thead)")) {
     const titles = table.tHead.rows[0].cells;
     for (const cell of table.querySelectorAll("td")) cell.dataset.label = titles[cell.cellIndex]?.textContent ?? "";
   }
@@ -37,8 +37,8 @@ function prepare(page) {
   return page;
 }
 
-// A still page is costly to make, so only an event fetches it again.
-const isStill = () => byId("page").hasAttribute("data-still");
+// A still page is costly to make, so only an event or running work fetches it again.
+const isStill = () => byId("page").hasAttribute("data-still") && !document.querySelector("progress");
 
 async function renew() {
   isWanted = true;
@@ -75,7 +75,7 @@ function watch() {
   };
   giveUpAfter(SILENCE_MILLIS);
   events = new EventSource(watchAddress());
-  events.onopen = () => (isStill() ? tell(true) : renew());
+  events.onopen = () => (isStill() && !byId("page").dataset.watched ? tell(true) : renew());
   events.onerror = () => { events.close(); tell(false); giveUpAfter(1000); };
   events.onmessage = ({ data }) => {
     giveUpAfter(SILENCE_MILLIS);

@@ -47,6 +47,7 @@ impl Browser {
         let mut args = vec!["--headless", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,860"];
         args.extend([
             "--disable-component-update",
+            "--hide-scrollbars",
             "--no-proxy-server",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.*",
         ]);

@@ -32,10 +32,10 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     };
     let rows = html! { @for backup in &backups {
         tr id=(backup.id) {
-            td { (backup.name) (owner(visit, &backup.tenant)) small { (kind(backup)) } }
+            td.whole { (backup.name) (owner(visit, &backup.tenant)) small { (kind(backup)) } }
             td { (time(backup.taken_at_millis)) }
             td.number { (size_text(backup.size_bytes)) small { @if backup.parent.is_empty() { "full" } @else { "incremental" } } }
-            td { (health(&backup.health)) small { "on " (backup.replicas.join(", ")) } }
+            td { (health(&backup.health)) small.whole { "on " (backup.replicas.join(", ")) } }
             td {
                 @if backup.rehearsal.is_some() { (status("booting")) }
                 @else if let Some(last) = &backup.rehearsed { (status(&last.verdict)) small { (last.reason) } }
@@ -131,7 +131,8 @@ fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
             .row.aside {
                 (form::button("Back up now", "", &format!("BackUpVm?{it}")))
                 (form::button("Make a full backup", "", &format!("BackUpVm?{it}&full=true")))
-                @if is_on(&schedule) { (form::button("End the schedule", "", &format!("{action}&every_millis=0s&_clear=time_of_day"))) }
+                @let ending = if schedule.of_tenant { "Leave it out of the schedule" } else { "End the schedule" };
+                @if is_on(&schedule) { (form::button(ending, "", &format!("{action}&every_millis=0s&_clear=time_of_day"))) }
                 @if !schedule.of_tenant { (form::button("Follow the tenant's schedule", "", &format!("{action}&follow_tenant=true"))) }
             }
             (schedules(visit, "Back up", &schedule, &action))

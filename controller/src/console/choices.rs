@@ -103,8 +103,8 @@ pub(super) fn flavors(all: &[proto::Flavor]) -> Choices {
     let mut all: Vec<_> = all.iter().collect();
     all.sort_by_key(|flavor| flavor.weight_milli);
     let text = |row: &proto::Flavor| {
-        let (memory, disk, month) =
-            (size_text(row.memory_bytes), size_text(row.disk_bytes), monthly(row.nano_per_hour));
+        let (memory, month) = (size_text(row.memory_bytes), monthly(row.nano_per_hour));
+        let disk = if row.disk_bytes == 0 { "the image's".into() } else { size_text(row.disk_bytes) };
         format!("{}: {} vCPU, {memory} memory, {disk} disk, {month} a month", row.name, row.vcpus)
     };
     all.into_iter().map(|row| (row.name.clone(), text(row))).collect()

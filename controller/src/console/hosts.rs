@@ -62,10 +62,8 @@ fn invitation(visit: &Visit) -> Markup {
 }
 
 fn draining(visit: &Visit, node: &proto::Node) -> Markup {
-    let question = format!(
-        "Move {} machines and {} volumes away from {}, and give it no new ones?",
-        node.vms, node.volumes, node.name
-    );
+    let volumes = if node.volumes > 0 { " and local volumes" } else { "" };
+    let question = format!("Move all machines{volumes} away from {}, and give it no new ones?", node.name);
     let (label, action) = (format!("Yes, drain {}", node.name), format!("DrainNode?name={}", node.id));
     Form::new(visit, &format!("drain-{}", node.id)).asking(
         html! { "Drain" span.unseen { " " (node.name) } },
@@ -158,8 +156,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("CPU models", node.cpu_models.join(", ")),
             ("Machine types", node.machine_types.join(", ")),
         ]))
+        @if visit.is_operator() { .folds { (changes(visit, &node)) } }
         (graphs::of_node(visit, &node).await)
-        @if visit.is_operator() { h2 { "Actions" } (changes(visit, &node)) }
         @if !node.storage_pools.is_empty() {
             h2 { "Storage pools" }
             (pools::access("Storage pool", &node.storage_pools, |row| (format!("/storage-pools/{}", row.storage_pool), row.storage_pool.clone())))
@@ -177,7 +175,7 @@ fn changes(visit: &Visit, node: &proto::Node) -> Markup {
     let ways = [("true", "It reaches the outside"), ("false", "None: its machines go out by gateways on other hosts")];
     let of_uplink = uplink.choice("uplink", "Uplink", &(!node.no_uplink).to_string(), ways);
     let of_reboot = html! {
-        p.question { "Its " (node.vms) " machines are shut down, and start again after it. Drain it first to keep them running." }
+        p.question { "Its machines are shut down, and start again after it. Drain it first to keep them running." }
         (reboot.text("grace_millis", "Time for machines to shut down", api::quantity::exact_duration_text(api::defaults::NODE_GRACE_MILLIS).as_str(), ""))
     };
     let of_removal = html! {

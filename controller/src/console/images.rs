@@ -110,7 +110,7 @@ fn from_url(visit: &Visit) -> Markup {
         (form.tenant())
         (form.text("source", "URL", "", "Of a disk or an ISO, which may be compressed."))
         (form.text("name", "Image name", "", "Empty: after the file."))
-        (form.text("digest", "Checksum", "", "As sha256:… or sha512:…. Empty: it is not checked."))
+        (form.text("digest", "Checksum", "", "sha256:HEX or sha512:HEX. A URL with http needs one."))
         (needs(&form))
     };
     form.folded("Import from a URL", fields, "Import file", "FetchImage")

@@ -79,7 +79,7 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 @let form = Form::new(visit, &format!("revoke-{}/{}", user.name, token.name));
                 @let about = format!("{}{}: {}, expires {}", token.name, if token.in_use { " (in use)" } else { "" }, token.scope, time(token.expires_at_millis));
                 @if manages || is_self {
-                    @let renewal = html! { @if is_self && token.expires_at_millis > 0 && !token.name.starts_with("session-") {
+                    @let renewal = html! { @if is_self && token.expires_at_millis > 0 && token.scope != "link" && !token.name.starts_with("session-") {
                         button name="_do" value={ "RenewToken?name=" (token.name) } { "Renew " (token.name) } " "
                     } };
                     (form.folded(&about, renewal, &format!("Revoke {}", token.name), &format!("DeleteToken?user={}&name={}", user.name, token.name)))

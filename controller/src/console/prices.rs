@@ -62,7 +62,7 @@ fn flavor_table(visit: &Visit, mut flavors: Vec<proto::Flavor>, settings: &proto
             td { (row.name) @if row.name == usual { small { "default" } } }
             td.number { (row.vcpus) }
             td.number { (size_text(row.memory_bytes)) }
-            td.number { (size_text(row.disk_bytes)) @if !row.disk_limit().is_none() { small { (row.disk_limit().to_string()) } } }
+            td.number { @if row.disk_bytes == 0 { "the image's" } @else { (size_text(row.disk_bytes)) } @if !row.disk_limit().is_none() { small { (row.disk_limit().to_string()) } } }
             td.number { (milli_text(row.weight_milli)) }
             td.number { (monthly(row.nano_per_hour)) }
             @if visit.is_operator() { td { .row {
@@ -120,7 +120,7 @@ fn weights(visit: &Visit, settings: &[proto::Setting]) -> Markup {
             td { (what) }
             td.number { (milli_text(row.value)) }
             @if visit.is_operator() { td {
-                (form.folded(html! { "Change" span.unseen { ": " (what) } }, field, "Save weight", &format!("SetSetting?name={}&_weight=true", row.name)))
+                (form.folded(html! { "Change" span.unseen { " the weight: " (what) } }, field, "Save weight", &format!("SetSetting?name={}&_weight=true", row.name)))
             } }
         }
     } };

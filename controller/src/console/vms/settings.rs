@@ -47,7 +47,7 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
         (devices::cards(visit, &vm, &it, networks))
         (membership.folded("Change security groups", groups, "Save groups", &format!("SetVmSecurityGroups?{it}")))
     };
-    Ok(Page::new(&vm.name, body).watching(&super::watched(&vm)).command("vm --help"))
+    Ok(Page::new(&vm.name, body).still().watching(&super::watched(&vm)).command("vm --help"))
 }
 
 fn size(visit: &Visit, vm: &proto::Vm, it: &str, flavors: &[proto::Flavor], defaults: &proto::VmDefaults) -> Markup {
@@ -57,8 +57,9 @@ fn size(visit: &Visit, vm: &proto::Vm, it: &str, flavors: &[proto::Flavor], defa
         (free.text("memory_bytes", "Memory", &exact_size(vm.memory_bytes), &free_size_prices(defaults)))
     };
     let action = format!("ResizeVm?{it}");
+    let first = if flavors.iter().any(|row| row.name == vm.flavor) { &vm.flavor } else { &defaults.flavor };
     html! {
-        (flavor.folded("Change flavor", flavor.choice("flavor", "Flavor", &vm.flavor, choices::flavors(flavors)), "Resize", &action))
+        (flavor.folded("Change flavor", flavor.choice("flavor", "Flavor", first, choices::flavors(flavors)), "Resize", &action))
         @if defaults.free_sizes { (free.folded("Give it a size of its own", fields, "Save size", &action)) }
     }
 }

@@ -1,4 +1,4 @@
-//! A machine's first page: its state, its buttons, how to get in, its graphs, and the forms that are often used.
+//! A machine's first page: its state, its buttons, how to get in, the forms that are often used, and its graphs.
 
 use api::{error::ApiError, proto, quantity::duration_text, size_text};
 use maud::{Markup, html};
@@ -21,24 +21,16 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
         migration(visit, &vm),
         recovery(visit, &vm),
     );
-    let is_in_trouble = vm.status == "lost" || vm.status == "pending";
-    let recovery = recovery?;
     let body = html! {
         (super::tabs(visit, &vm, "Summary"))
         p { (super::state(&vm)) }
         (remedy(vm.health.as_ref()))
         @for warning in &vm.warnings { p.notice { "Warning: " (warning) "." } }
-        @if is_in_trouble { (recovery) }
+        (recovery?)
         @if visit.may_change() { (buttons(&vm)) }
         .columns { (access(&vm)) (make(&vm)) }
+        @if visit.may_change() { .folds { (migration?) (copies(visit, &vm)) (endings(visit, &vm)) } }
         (graphs)
-        @if visit.may_change() {
-            h2 { "Actions" }
-            (migration?)
-            (copies(visit, &vm))
-            @if !is_in_trouble { (recovery) }
-            (endings(visit, &vm))
-        }
         (volumes?)
         h2 { "Recent changes" }
         (history?)
@@ -94,6 +86,7 @@ fn make(vm: &proto::Vm) -> Markup {
         format!("; it is being moved to {}", vm.moves_disk_to)
     };
     let former = size_text(vm.set_aside.iter().map(|disk| disk.size_bytes).sum());
+    let has_no_cd = vm.cdroms.iter().all(|cd| cd.image.is_empty());
     let unless = |is_absent: bool, text: String| if is_absent { String::new() } else { text };
     facts(&[
         ("Flavor", format!("{}: {} vCPU, {memory} of memory, {disk} of disk", vm.flavor, vm.vcpus)),
@@ -109,8 +102,11 @@ fn make(vm: &proto::Vm) -> Markup {
             ),
         ),
         ("Disk limit", vm.disk_limit().to_string()),
-        ("CD drives", vm.cdroms.iter().map(|cd| or(&cd.image, "empty")).collect::<Vec<_>>().join(", ")),
-        ("Boot order", unless(vm.cdroms.is_empty(), vm.boot_order.join(", "))),
+        (
+            "CD drives",
+            unless(has_no_cd, vm.cdroms.iter().map(|cd| or(&cd.image, "empty")).collect::<Vec<_>>().join(", ")),
+        ),
+        ("Boot order", unless(has_no_cd, vm.boot_order.join(", "))),
         ("Kind of hardware", format!("{}, {}", vm.hardware, vm.firmware.to_uppercase())),
         ("Hardware", vm.hardware_text()),
         ("In use", vm.usage.as_ref().map(usage).unwrap_or_default()),
@@ -173,11 +169,15 @@ async fn migration(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError
 async fn recovery(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError> {
     let is_advised =
         vm.health.as_ref().is_some_and(|it| it.remedy.contains("vm recover") || it.reason.contains("vm recover"));
-    if !visit.may_change() || !(is_advised || ["lost", "stopped", "failed"].contains(&vm.status.as_str())) {
+    // The form's choices take a look at every image of the tenant, so a machine that is only stopped shows it on request.
+    let is_wanted = is_advised || ["lost", "failed"].contains(&vm.status.as_str()) || visit.asked("recover") == "true";
+    if !visit.may_change() || !is_wanted {
         return Ok(html! {});
     }
     let fits = |image: &proto::Image| image.format != "iso" && (image.backup_of == vm.id || !backups::is_backup(image));
-    let images = choices::images(visit, &vm.tenant, fits).await?;
+    let mut images = choices::images(visit, &vm.tenant, fits).await?;
+    let is_first = |image: &proto::Image| choices::image(image, &vm.tenant).1 == vm.image;
+    images.sort_by_key(|image| (image.taken_at_millis, is_first(image)));
     let named = |image: &proto::Image| match backups::is_backup(image) {
         true => (image.id.clone(), format!("{} of {}", image.name, time(image.taken_at_millis))),
         false => {
@@ -197,7 +197,7 @@ async fn recovery(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError>
         (form.confirmation(&vm.name, warning))
     };
     Ok(
-        html! { .danger { (form.folded("Recover", fields, &format!("Recover {}", vm.name), &format!("RecoverVm?{}", super::it(vm)))) } },
+        html! { .danger { (form.folded("Recover", fields, &format!("Recover {}", vm.name), &format!("RecoverVm?{}&_then=/vms/{}", super::it(vm), vm.id))) } },
     )
 }
 
@@ -243,6 +243,9 @@ fn endings(visit: &Visit, vm: &proto::Vm) -> Markup {
         @if ["running", "stopping", "rebooting"].contains(&vm.status.as_str()) {
             @let question = "The guest gets no time to shut down, and loses what it has not written yet.";
             .danger { (off.asking("Switch off", question, &format!("Switch {} off", vm.name), &format!("{STOP}&{it}&grace_millis=0s"))) }
+        }
+        @if vm.status == "stopped" && visit.asked("recover").is_empty() {
+            a.button href=(visit.here_with("recover", "true")) { "Recover from an image" }
         }
         @if !vm.set_aside.is_empty() {
             @let warning = "They are what reverts and recoveries have replaced, and cannot be brought back afterwards.";

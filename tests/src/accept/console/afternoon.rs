@@ -28,7 +28,7 @@ pub fn first_afternoon() -> Seen {
     let (link, address) = addresses(&up);
     let desk = Desk { browser, up, link, address };
     desk.follow_link();
-    desk.gets_images(&mirror);
+    desk.gets_images(&mirror, folder);
     desk.uploads(folder);
     desk.makes_the_first_machine();
     desk.changes_it_while_it_runs();
@@ -51,7 +51,7 @@ impl Desk {
         self.browser.click("link", name);
     }
 
-    fn gets_images(&self, mirror: &Mirror) {
+    fn gets_images(&self, mirror: &Mirror, folder: &Path) {
         let Self { browser, up, .. } = self;
         browser.click("link", "New machine");
         browser.click("link", "Import one");
@@ -68,7 +68,12 @@ impl Desk {
         browser.click("link", "Tasks");
         browser.sees("import forged failed");
         browser.click("link", "Images");
-        self.fill("Import from a URL", &[("URL", &url), ("Image name", "fetched")], "Import file");
+        let right = format!("sha256:{:.64}", samples::sh(folder, "find mirror -name '*.qcow2' -exec sha256sum {} +"));
+        self.fill(
+            "Import from a URL",
+            &[("URL", &url), ("Image name", "fetched"), ("Checksum", &right)],
+            "Import file",
+        );
         browser.click("link", "fetched");
         self.fill("Delete", &[("Type fetched to confirm", "fetched")], "Delete fetched");
         browser.sees("Upload an image");
@@ -194,20 +199,20 @@ impl Desk {
         self.open_machine("web");
         browser.click("link", "Backups of web");
         browser.sees("Schedule of all machines of default:");
-        browser.click("button", "End the schedule");
+        browser.click("button", "Leave it out of the schedule");
         browser.sees("Schedule: on demand");
         self.fill("Back up at an interval", &[], "Save interval");
         browser.sees("Schedule: every 6h");
         browser.click("button", "Follow the tenant's schedule");
         browser.sees("Schedule of all machines of default:");
         browser.click("button", "Back up now");
-        let made = || Ok(up.typed("backup list web --tenant default")[0]["name"].as_str().map(str::to_owned));
+        let made = || Ok(up.typed("backup list --vm web --tenant default")[0]["name"].as_str().map(str::to_owned));
         let backup = until("a backup", PATIENCE, made).expect("it is made");
         browser.sees(&format!("Export {backup}"));
         browser.click("button", "Stop web");
         browser.sees("stopped Start web");
         self.fill("Restore in place", &[("Type web to confirm", "web")], &format!("Restore in place to {backup}"));
-        browser.sees("backup restore web done");
+        browser.sees("backup restore --in-place web done");
         browser.click("link", "Backups of web");
         browser.click("link", &format!("Restore as new {backup}"));
         browser.click("button", "Create machine");

@@ -12,7 +12,7 @@ use super::{Desk, MACHINE, NO_BROWSER, Seen, judges};
 use crate::accept::everyday::samples;
 
 const PAGES: &str = "/login / /vms /vms/new /vms/new?from=iso /vms/web /vms/web?period=day /vms/web/console /vms/web/screen \
-    /vms/web/settings /vms/web/details /vms/web/history /vms/spare /vms/spare/settings /vms/pooled /vms/pooled/settings \
+    /vms/web/settings /vms/web/details /vms/web/history /vms/spare?recover=true /vms/spare/settings /vms/pooled /vms/pooled/settings \
     /vms/fresh/settings /vms?text=web /top /images /images/debian-13 /backups /backups?of=vm-1 /backups/files/files?path=/etc \
     /networks /networks/explain?from=spare&to=web&traffic=tcp/80 /security-groups /floating-ips /load-balancers \
     /load-balancers/new /load-balancers/shop /tasks /activity /bill /bill/invoice-1 /prices /ssh-keys /access /parameters \
@@ -86,7 +86,7 @@ impl Desk {
 
     fn keep_picture(&self, name: &str) {
         let Some(folder) = std::env::var_os("TREFOIL_PICTURES") else { return };
-        let name = name.trim_start_matches('/').replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let name = name.replace("/-", "/overview-").replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         let picture = BASE64_STANDARD.decode(self.browser.whole_picture()).expect("it is base64");
         fs::write(Path::new(&folder).join(format!("{}.png", name.trim_start_matches('-'))), picture)
             .expect("the disk takes a file");

@@ -47,7 +47,7 @@ impl Desk {
         browser.sees("roomy 2 4 GiB 40 GiB 2.5 36.50");
         browser.click("button", "Make default roomy");
         browser.sees("roomy default");
-        self.fill("Change : A floating IP", &[("New weight", "0.25")], "Save weight");
+        self.fill("Change the weight: A floating IP", &[("New weight", "0.25")], "Save weight");
         browser.sees("A floating IP 0.25");
         self.fill("Set the seller", &[("Company", "Example"), ("Currency", "EUR")], "Save seller");
         browser.sees("Example issues invoices in EUR.");
@@ -160,9 +160,9 @@ impl Desk {
         self.fill("Change labels", &[("Labels", "ssd, fast")], "Save labels");
         browser.sees("Labels fast, ssd");
         let node = format!("node show {host}");
-        let incarnation = up.typed(&node)["incarnation"].as_u64().expect("a number");
         self.fill("Reboot", &[], &format!("Reboot {host}"));
-        self.expect(&node, "/incarnation", incarnation + 1);
+        // The call reaches the agent, but a simulated host cannot reboot.
+        browser.sees("Its agent knows no command that reboots this host");
         self.fill(&format!("Drain {host}"), &[], &format!("Yes, drain {host}"));
         self.expect(&node, "/vms", 0);
         self.fill("Remove", &[(&format!("Type {host} to confirm"), host)], &format!("Remove {host}"));

@@ -253,7 +253,7 @@ impl Desk {
         browser.sees("before snapshot");
         browser.click("link", "Revert to before");
         self.fill("Revert", &[("Type shed to confirm", "shed")], "Revert to before");
-        browser.sees("ann backup restore shed done");
+        browser.sees("ann backup restore --in-place shed done");
         browser.sees("Protection it cannot be deleted");
         browser.click("button", "Unprotect shed");
         self.fill("Delete", &[("Type shed to confirm", "shed")], "Delete shed");
