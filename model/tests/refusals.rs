@@ -15,6 +15,8 @@ mod balancers;
 mod billing;
 #[path = "refusals/bridges.rs"]
 mod bridges;
+#[path = "refusals/capacity.rs"]
+mod capacity;
 #[path = "refusals/careful.rs"]
 mod careful;
 #[path = "refusals/chains.rs"]

@@ -38,7 +38,7 @@ impl Ledger {
                 self.charge(vm.tenant, (beyond * state.setting(setting::BILL_DISK)).div_ceil(1 << 30), price_millis);
             }
         }
-        for image in state.images().values() {
+        for image in state.images().values().filter(|image| !image.hidden) {
             // All images of these tests are below the size at which the next price tier begins.
             let milli_gib = u128::from(image.size_bytes) * u128::from(state.setting(setting::BILL_IMAGE));
             self.charge(image.tenant, milli_gib.div_ceil(1 << 30) as u64, price_millis);

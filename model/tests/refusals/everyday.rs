@@ -103,28 +103,29 @@ fn a_backup_remembers_its_machine_from_level_2_on() {
 }
 
 #[test]
-fn at_level_1_cards_change_only_in_a_stopped_machine_and_leave_no_trace() {
-    let mut cloud = cloud_at(1);
-    let add = Command::Vm(VmCommand::AddNic { vm: VM, nic: NetworkId(2).into() });
-    assert!(is_stale(&cloud.apply(add.clone())));
-    cloud.done(power(Wanted::Stopped));
-    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
-    cloud.done(add);
-    cloud.done(Command::Vm(VmCommand::RemoveNic { vm: VM, network: NetworkId(1) }));
-    assert_eq!((&cloud.vm().devices, cloud.vm().nics[0].slot), (&Devices::default(), 0));
-}
-
-#[test]
-fn a_card_keeps_its_slot_when_an_earlier_one_goes() {
-    let mut cloud = cloud_at(2);
-    cloud.done(power(Wanted::Stopped));
-    cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+fn a_card_keeps_its_slot_when_an_earlier_one_goes_but_level_1_stays_as_released() {
     let add = |network| Command::Vm(VmCommand::AddNic { vm: VM, nic: NetworkId(network).into() });
-    let steps = [add(2), Command::Vm(VmCommand::RemoveNic { vm: VM, network: NetworkId(1) }), add(1)];
-    steps.into_iter().for_each(|step| cloud.done(step));
-    let assignment = cloud.state.assignment(NODE).unwrap();
-    let cards: Vec<_> = assignment.vms[0].cards().map(|(slot, nic)| (nic.network.0, slot)).collect();
-    assert!(cards.contains(&(2, 1)) && cards.len() == 2 && cards[0].1 != cards[1].1, "{cards:?}");
+    for (level, slots) in [(1, [(1, 0), (3, 1), (2, 2)]), (2, [(1, 0), (3, 2), (2, 1)])] {
+        let mut cloud = cloud_at(level);
+        let quota = Quota { networks: 3, ..cloud.state.tenants().get(&TenantId(1)).unwrap().quota };
+        cloud.done(Command::Tenant(TenantCommand::SetQuota { tenant: TenantId(1), quota }));
+        let (name, range, outside) = ("third".into(), "10.3.0.0/24".parse().unwrap(), Outside::Nat);
+        cloud.done(Command::Network(NetworkCommand::Create {
+            tenant: TenantId(1),
+            name,
+            range,
+            outside,
+            range6: None,
+        }));
+        assert!(level == 2 || is_stale(&cloud.apply(add(2))), "it runs");
+        cloud.done(power(Wanted::Stopped));
+        cloud.report(1, cloud.epoch(), Phase::Stopped).unwrap();
+        let remove = Command::Vm(VmCommand::RemoveNic { vm: VM, network: NetworkId(2) });
+        [add(2), add(3), remove, add(2)].into_iter().for_each(|step| cloud.done(step));
+        let assignment = cloud.state.assignment(NODE).unwrap();
+        assert_eq!(assignment.vms[0].cards().map(|(slot, nic)| (nic.network.0, slot)).collect::<Vec<_>>(), slots);
+        assert_eq!(cloud.vm().devices == Devices::default(), level == 1);
+    }
 }
 
 impl Cloud {
@@ -169,10 +170,12 @@ fn keys_of_single_sign_on_outlast_the_session_and_belong_to_the_person() {
         cloud.index += 30 * 86_400;
         let (identity, role, token) =
             (Digest([person; 32]), Role::Member(TenantId(1)), Digest([cloud.index as u8; 32]));
-        cloud.done(Command::User(UserCommand::SignOn { identity, name: "ann".into(), role, token }));
+        let name = if person == 0 { "bob" } else { "ann" }.into();
+        cloud.done(Command::User(UserCommand::SignOn { identity, name, role, token }));
         cloud.state.ssh_keys_of("ann").count()
     };
     sign_on(&mut cloud, 1);
     cloud.as_ann(add_key("laptop", LAPTOP)).unwrap();
-    assert_eq!([2, 1].map(|person| sign_on(&mut cloud, person)), [0, 1]);
+    // Each sign-on of bob removes the expired user ann, which frees the name.
+    assert_eq!([0, 2, 0, 1].map(|person| sign_on(&mut cloud, person)), [0, 0, 0, 1]);
 }

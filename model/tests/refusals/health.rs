@@ -400,6 +400,8 @@ impl Scene {
             telemetry.clock = clock;
             telemetry.note_status(GAMMA, &telemetry::NodeStatus { cpu_permille: 1000, ..Default::default() });
         }
+        // The directors have just reported.
+        telemetry.clock = 0;
         self.walk(&telemetry, None)
     }
 
