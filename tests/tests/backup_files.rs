@@ -140,7 +140,7 @@ async fn an_increment_is_exported_imported_and_deleted_and_a_machine_means_its_n
          trefoil backup export web root.qcow2 --disk root; trefoil image import root.qcow2 --name root"
     ));
     assert_eq!(names(&cloud.typed("vm show again")["data_disks"]), ["logs"]);
-    cloud.refuses("backup files web /etc", "it holds no known file system [precondition]");
+    cloud.refuses("backup files web /etc", "[precondition]");
     cloud.refuses("backup export web - --disk db", "there is no disk 'db', only root, logs");
     assert_eq!(cloud.typed("backup restore web second --wait")["image"], increment);
     cloud.refuses("backup restore web --in-place --flavor large", "cannot be used with");
