@@ -31,8 +31,9 @@
       <boot order="1"/>
       <address type="drive" controller="0" unit="0"/>
     </disk>
-    <disk type="file" device="disk">
-      <driver name="qemu" type="raw" cache="writeback" discard="unmap"/>
+    <disk type="file" device="cdrom">
+      <driver name="qemu" type="raw"/>
+      <readonly/>
       <source file="/srv/trefoil/vms/vm-17/seed.img"/>
       <target dev="vdb" bus="sata"/>
       <address type="drive" controller="1" unit="0"/>

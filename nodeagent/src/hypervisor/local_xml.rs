@@ -22,7 +22,7 @@ use super::{
     devices::DRIVES,
     domain_xml::{CDROMS, DISK, OVMF, OVMF_SECURE},
     moved_xml::{changed, unfit},
-    volume_xml::{value, with_sources},
+    volume_xml::{with_sources, without_discs},
     volumes::GuestVolume,
 };
 
@@ -120,20 +120,20 @@ fn disk_name(element: &BytesStart) -> Option<String> {
 }
 
 fn rewrite(xml: &str, local: Option<&Local>) -> Result<String> {
-    let (mut reader, mut writer) = (Reader::from_str(xml), Writer::new(Vec::new()));
-    let is_dropped = |element: &BytesStart, in_cdrom: bool| match element.name().as_ref() {
+    let xml = without_discs(xml);
+    let (mut reader, mut writer) = (Reader::from_str(&xml), Writer::new(Vec::new()));
+    let is_dropped = |element: &BytesStart| match element.name().as_ref() {
         "iotune" => local.is_some(),
-        "source" => in_cdrom,
         name => OF_ONE_HOST.contains(&name),
     };
-    let (mut target, mut in_cdrom, firmware) = (String::new(), false, local.and_then(|local| local.firmware));
+    let (mut target, firmware) = (String::new(), local.and_then(|local| local.firmware));
     loop {
         let mut event = reader.read_event().map_err(|e| unfit(&e.to_string()))?;
         let mut added = String::new();
         match (&event, local) {
             (Event::Eof, _) => return String::from_utf8(writer.into_inner()).map_err(|e| unfit(&e.to_string())),
-            (Event::Empty(element), _) if is_dropped(element, in_cdrom) => continue,
-            (Event::Start(element), _) if is_dropped(element, in_cdrom) => {
+            (Event::Empty(element), _) if is_dropped(element) => continue,
+            (Event::Start(element), _) if is_dropped(element) => {
                 reader.read_to_end(element.name()).map_err(|e| unfit(&e.to_string()))?;
                 continue;
             }
@@ -144,13 +144,12 @@ fn rewrite(xml: &str, local: Option<&Local>) -> Result<String> {
                     added = format!("<{}>{code}", &**element);
                     event = Event::End(element.to_end().into_owned());
                 }
-                ("disk", _) => in_cdrom = value(element, "device") == "cdrom",
                 ("nvram", Some((_, template))) => event = Event::Start(changed(element, "template", template)?),
                 _ => {}
             },
             (Event::End(element), _) if element.name().as_ref() == "disk" => {
                 added = local.map(|local| of_disk(local, &target)).unwrap_or_default();
-                (target, in_cdrom) = (String::new(), false);
+                target.clear();
             }
             (Event::End(element), Some(Local { runs_as: RunsAs::Own(User { uid, gid }), .. }))
                 if element.name().as_ref() == "domain" =>

@@ -3,12 +3,17 @@
 //! The seed is a FAT volume labelled `CIDATA` with `meta-data` and `user-data`. SSH keys are in `meta-data`, so that they reach
 //! the guest whatever its owner wrote as `user-data`. Only a guest with several NICs gets a `network-config`. A password is in
 //! `vendor-data`, which the owner's user data overrides. The same guest always gives the same bytes.
+//!
+//! A guest without virtio gets the same files on a CD. A SATA disk could take the name `sda` from its root disk.
 
 use std::io::{Cursor, Write};
 
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
+use model::HardwareKind;
 
 use super::{GuestSpec, HypervisorError, Result, WakeAddress, domain_xml::domain_name};
+
+mod iso;
 
 /// Room for the FAT's own tables and the directory.
 const OVERHEAD_BYTES: usize = 128 << 10;
@@ -39,6 +44,9 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
     files.extend(vendor_data.as_deref().map(|text| ("vendor-data", text)));
     let network_config = network_config(spec);
     files.extend(network_config.as_deref().map(|text| ("network-config", text)));
+    if spec.hardware.kind != HardwareKind::Virtio {
+        return Ok(iso::write("CIDATA", &files, STEP_BYTES));
+    }
     write_volume(&files, text_bytes).map_err(|e| HypervisorError::Permanent(format!("cannot make the seed disk: {e}")))
 }
 

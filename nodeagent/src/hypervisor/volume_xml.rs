@@ -13,7 +13,7 @@ use quick_xml::{
 
 use super::{
     HypervisorError, Result,
-    domain_xml::{CARD_PORTS, Connection, DISK, Xml, document, element, in_port, leaf, text, uuid_of},
+    domain_xml::{CARD_PORTS, CDROMS, Connection, DISK, Xml, document, element, in_port, leaf, text, uuid_of},
     local_xml::format_name,
     moved_xml::unfit,
     volumes::GuestVolume,
@@ -34,6 +34,7 @@ pub struct Disk {
     pub volume: Option<VolumeId>,
     pub is_in_ceph: bool,
     pub is_read_only: bool,
+    /// True for a drive whose disc the owner chooses. A seed on a CD does not count.
     pub is_cdrom: bool,
     /// The file with its data; `None` in Ceph, and for an empty drive.
     pub file: Option<PathBuf>,
@@ -120,6 +121,15 @@ pub fn with_sources(xml: &str, volumes: &[GuestVolume]) -> Result<String> {
     if found == volumes.len() { Ok(xml) } else { Err(unfit("it lacks one of its volumes")) }
 }
 
+/// Empties the CD drives in a domain's XML.
+pub fn without_discs(xml: &str) -> String {
+    let mut emptied = xml.to_owned();
+    for drive in disks(xml).into_iter().rev().filter(|disk| disk.is_cdrom) {
+        emptied.replace_range(drive.source, "");
+    }
+    emptied
+}
+
 /// Describes the secret with a pool's key. libvirt keeps it in memory only, and shows it to nobody.
 pub fn secret_xml(access: &RbdAccess) -> String {
     let uuid = secret_uuid(access);
@@ -156,15 +166,17 @@ pub fn disks(xml: &str) -> Vec<Disk> {
         }
         match name.as_ref() {
             "disk" => {
-                let (is_in_ceph, is_cdrom) =
-                    (value(&element, "type") == "network", value(&element, "device") == "cdrom");
-                disk = Disk { is_in_ceph, is_cdrom, element: from..from, ..Disk::default() };
+                disk =
+                    Disk { is_in_ceph: value(&element, "type") == "network", element: from..from, ..Disk::default() };
             }
             "source" => {
                 disk.source = from..reader.buffer_position() as usize;
                 disk.file = Some(value(&element, "file")).filter(|file| !file.is_empty()).map(PathBuf::from);
             }
-            "target" => disk.target = value(&element, "dev"),
+            "target" => {
+                disk.target = value(&element, "dev");
+                disk.is_cdrom = CDROMS.contains(&disk.target.as_str());
+            }
             "alias" => disk.volume = value(&element, "name").strip_prefix(ALIAS).and_then(|id| id.parse().ok()),
             "readonly" => disk.is_read_only = true,
             _ => {}
@@ -191,7 +203,7 @@ pub fn cards(xml: &str) -> Vec<Card> {
 }
 
 /// Returns an attribute's value; empty if there is none.
-pub(super) fn value(element: &BytesStart, name: &str) -> String {
+fn value(element: &BytesStart, name: &str) -> String {
     let found = element.try_get_attribute(name).ok().flatten();
     found.and_then(|found| Some(found.normalized_value(XmlVersion::Implicit1_0).ok()?.into_owned())).unwrap_or_default()
 }

@@ -2,7 +2,8 @@
 //!
 //! | | `virtio` | `compatible` | `windows` |
 //! | --- | --- | --- | --- |
-//! | root disk, data disks, seed | virtio | SATA | SATA |
+//! | root disk, data disks | virtio | SATA | SATA |
+//! | seed | a virtio disk | a third CD drive | a third CD drive |
 //! | CD drives | IDE | SATA | SATA |
 //! | cards | virtio | e1000e | e1000e |
 //! | tablet on | UHCI | UHCI | xHCI |
@@ -57,7 +58,7 @@ impl Connection {
         Self { sata_port: (spec.hardware.kind != HardwareKind::Virtio).then_some(port), boots: None }
     }
 
-    /// Only a virtio disk can have an I/O thread, or be read-only.
+    /// Only a virtio disk can have an I/O thread.
     pub fn is_virtio(self) -> bool {
         self.sata_port.is_none()
     }
@@ -166,11 +167,15 @@ fn disks(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     if spec.root_volume().is_none() {
         file_disk(w, qcow2, &paths.disk, (DISK, Connection::of_root(spec)), |_| Ok(()))?;
     }
-    // On SATA the seed comes last, so that the disks of an imported machine keep their names.
     let seed = Connection::at(spec, FIRST_DATA_PORT + spec.disks.list.len());
-    file_disk(w, ("raw", false), &paths.seed, (SEED, seed), |w| {
-        if seed.is_virtio() { leaf(w, "readonly", &[]) } else { Ok(()) }
-    })?;
+    if seed.is_virtio() {
+        file_disk(w, ("raw", false), &paths.seed, (SEED, seed), |w| leaf(w, "readonly", &[]))?;
+    } else {
+        cd_drive(w, |w| {
+            leaf(w, "source", &[("file", &paths.seed.to_string_lossy())])?;
+            seed.write(w, SEED)
+        })?;
+    }
     for (at, ((number, disk), target)) in spec.disks.list.iter().zip(&DISKS[1..]).enumerate() {
         let connection = Connection::at(spec, FIRST_DATA_PORT + at);
         file_disk(w, qcow2, &data_disk(&paths.disk, *number), (target, connection), |w| {
@@ -185,9 +190,7 @@ fn disks(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
 fn cdrom(w: &mut Xml, spec: &GuestSpec, drive: usize) -> io::Result<()> {
     let boots = boot_place(spec, BootDevice::Cdrom).map(|first| first + drive);
     let connection = Connection { boots, ..Connection::at(spec, 1 + drive) };
-    element(w, "disk", &[("type", "file"), ("device", "cdrom")], |w| {
-        leaf(w, "driver", &[("name", "qemu"), ("type", "raw")])?;
-        leaf(w, "readonly", &[])?;
+    cd_drive(w, |w| {
         if !connection.is_virtio() {
             return connection.write(w, CDROMS[drive]);
         }
@@ -195,6 +198,14 @@ fn cdrom(w: &mut Xml, spec: &GuestSpec, drive: usize) -> io::Result<()> {
         leaf(w, "target", &[("dev", CDROMS[drive]), ("bus", "ide")])?;
         boot(w, boots)?;
         leaf(w, "address", &[("type", "drive"), ("bus", &drive.to_string()), ("unit", "0")])
+    })
+}
+
+fn cd_drive(w: &mut Xml, more: impl FnOnce(&mut Xml) -> io::Result<()>) -> io::Result<()> {
+    element(w, "disk", &[("type", "file"), ("device", "cdrom")], |w| {
+        leaf(w, "driver", &[("name", "qemu"), ("type", "raw")])?;
+        leaf(w, "readonly", &[])?;
+        more(w)
     })
 }
 

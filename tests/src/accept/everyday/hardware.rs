@@ -26,7 +26,7 @@ pub fn installation() -> Seen {
         lab.run("vm cdrom insert web drivers --drive 2; vm migrate web --wait");
         web.finds("mount -r /dev/sr0 /mnt && grep -q installer /mnt/.disk/info && umount /mnt");
         web.finds("mount -r /dev/sr1 /mnt && grep -q drivers.iso /mnt/name.txt && umount /mnt");
-        lab.run("vm cdrom eject web");
+        lab.run("vm cdrom eject web --drive 2; vm cdrom eject web");
         web.finds("! head -c 1 /dev/sr0 && ! head -c 1 /dev/sr1");
         lab.run("vm stop web --wait; vm start web --wait");
         web.says("boots=2", 0);
@@ -51,11 +51,13 @@ pub fn tpm_and_secure_boot() -> Seen {
     with_image(&format!(r#"cp "$({FOREIGN})" image"#), |lab| {
         let web = lab.console("web");
         lab.ask("flavor create large --vcpus 1 --memory 512M --disk 1G");
-        lab.ask("vm create web --image it --flavor large --hardware windows --wait");
+        lab.ask("vm create web --image it --flavor large --hardware windows --firmware uefi --wait");
         web.says("TREFOIL-READY host=web ip=10.0.0.2", 0);
         web.types(SHOW, "on no word.");
         web.types("echo $(tpm-word first; sync).", "first.");
-        lab.run("backup create web --wait; vm migrate web --wait");
+        lab.run("backup create web --wait; network create data --range 10.1.0.0/24; vm add-nic web data --wait");
+        web.finds("ping -c 1 -W 2 10.1.0.1");
+        lab.run("vm migrate web --wait; vm remove-nic web data --wait");
         let backup = lab.ask("backup list")[0]["name"].as_str().expect("a name").to_owned();
         web.types(SHOW, "on first.");
         web.types("echo $(tpm-word second).", "second.");
