@@ -101,7 +101,9 @@ fn is_on(vm: &Vm) -> bool {
 }
 
 fn of_vm(core: &Core, state: &State, vm: &Vm, now_millis: u64) -> Found {
-    let (limits, present) = (Limits::of(state, vm), present_use(core, vm, now_millis));
+    let host = vm.placement.and_then(|place| state.nodes().get(&place.node));
+    let is_heard = host.is_some_and(|node| node.state == NodeState::Up);
+    let (limits, present) = (Limits::of(state, vm), present_use(core, vm, now_millis).filter(|_| is_heard));
     let limit = |metric| match metric {
         Metric::Memory => Some(limits.memory_bytes),
         Metric::DiskRead | Metric::DiskWrite => Some(limits.disk.bytes),
@@ -110,8 +112,6 @@ fn of_vm(core: &Core, state: &State, vm: &Vm, now_millis: u64) -> Found {
         Metric::NetworkOut => limits.network_bytes(|rates| rates.out_mbit),
         _ => None,
     };
-    let is_up =
-        |place: model::Placement| state.nodes().get(&place.node).is_some_and(|node| node.state == NodeState::Up);
     Found {
         id: vm.id.to_string(),
         name: vm.name.clone(),
@@ -120,7 +120,7 @@ fn of_vm(core: &Core, state: &State, vm: &Vm, now_millis: u64) -> Found {
         bottlenecks: present.iter().flat_map(|used| Bottleneck::of_vm(&vm.name, &limits, used)).collect(),
         parts: vec![(Subject::Vm(vm.id), present)],
         silence: match vm.status() {
-            Status::Running | Status::Migrating if vm.placement.is_some_and(is_up) => NOT_YET.into(),
+            Status::Running | Status::Migrating if is_heard => NOT_YET.into(),
             Status::Running => "its host is not heard".into(),
             status => format!("it is {status}"),
         },
@@ -129,7 +129,9 @@ fn of_vm(core: &Core, state: &State, vm: &Vm, now_millis: u64) -> Found {
 
 fn of_node(core: &Core, node: &model::Node, now_millis: u64) -> Found {
     let status = core.with_telemetry(|telemetry| telemetry.nodes.get(&node.id).map(|heard| heard.status.clone()));
-    let (status, present) = (status.unwrap_or_default(), core.series.present(Subject::Node(node.id), now_millis));
+    let status = status.unwrap_or_default();
+    // The last samples of a host that has just fallen silent do not tell its present.
+    let present = core.series.present(Subject::Node(node.id), now_millis).filter(|_| node.state == NodeState::Up);
     let limit = |metric| match metric {
         Metric::Memory => Some(status.memory_total_bytes),
         Metric::DiskSpace => Some(status.disk_total_bytes),
