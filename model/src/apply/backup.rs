@@ -16,10 +16,19 @@ use crate::{
 impl State {
     pub(super) fn back_up_vm(&mut self, m: EntryContext, id: VmId, full: bool) -> Applied {
         let mut vm = self.owned_vm(m, id)?.clone();
+        self.must_have_its_disk(&vm)?;
         self.request_backup(&mut vm, full, None)?;
         vm.request = m.request;
         self.put_vm(vm);
         Ok(Reply::Vm(id))
+    }
+
+    /// Refuses to copy a VM that has not run since it was created or restored. Its host has not made its disk yet.
+    pub(super) fn must_have_its_disk(&self, vm: &Vm) -> Result<(), Rejection> {
+        if vm.never_ran && !self.has_only_volumes(vm) && self.knows(level::EVERYDAY) {
+            return Err(Rejection::Stale(format!("{} gets its disk at its next start; start it first", vm.name)));
+        }
+        Ok(())
     }
 
     /// Returns whether nothing was written to the disk since the newest backup.

@@ -8,9 +8,18 @@
 
 use super::{Applied, EntryContext, check, create::Order, snapshot::must_not_be_copied, vm::AfterLoss};
 use crate::{
-    Capacity, CopyKind, DiskLimits, Hardware, Image, ImageId, NewNic, Phase, Rejection, Reply, Sizing, State, Vm,
-    VmExtras, VmId, Wanted,
+    Capacity, CopyKind, DiskLimits, Hardware, Image, ImageId, NewNic, NodeId, NodeState, Phase, Rejection, Reply,
+    Sizing, State, Vm, VmExtras, VmId, Wanted,
 };
+
+/// Begins the reason of a clone whose copy has failed.
+const NOT_CLONED: &str = "it was not cloned from";
+
+impl Vm {
+    pub(crate) fn is_failed_clone(&self) -> bool {
+        self.lacks_disk() && self.reason.starts_with(NOT_CLONED)
+    }
+}
 
 impl State {
     pub(super) fn clone_vm(
@@ -79,11 +88,14 @@ impl State {
                 "{name} is {status}; it can be cloned while it runs, or is suspended or stopped"
             )));
         }
-        if source.never_ran && !self.has_only_volumes(source) {
+        let host = source.placement.and_then(|placement| self.nodes.get(&placement.node));
+        if let Some(node) = host.filter(|node| node.state == NodeState::Lost) {
             return Err(Rejection::Stale(format!(
-                "{name} gets its disk at its next start; it can be cloned afterwards"
+                "{name} is on {}, which is lost; clone it when that is back",
+                node.name
             )));
         }
+        self.must_have_its_disk(source)?;
         self.has_room_for_root_like(m, source)
     }
 
@@ -134,10 +146,21 @@ impl State {
         Ok(())
     }
 
+    /// Gives up the copies that a lost host was making for clones, and fails those.
+    pub(super) fn fail_clones_of_host(&mut self, node: NodeId) {
+        let why = format!("its host {} was lost", self.nodes.get(&node).map_or("", |node| &node.name));
+        let copied = self.vms_on_node(node).filter_map(|vm| Some((vm.copies_for()?, vm.clone())));
+        for (clone, mut source) in copied.collect::<Vec<_>>() {
+            self.fail_clone(clone, &source, &why);
+            source.backups.answered = source.backups.asked;
+            self.put_vm(source);
+        }
+    }
+
     /// Fails a clone that waits for a copy of this VM. It counts as a VM that has lost its disk, so it never boots a blank one.
     pub(crate) fn fail_clone(&mut self, clone: VmId, source: &Vm, why: &str) {
         let Some(clone) = self.clone_of(source.id, clone) else { return };
-        let reason = format!("it was not cloned from {}: {}", source.name, check::printable(why));
+        let reason = format!("{NOT_CLONED} {}: {}", source.name, check::printable(why));
         let failed = Vm { copy_of: None, phase: Some(Phase::Failed), existed: true, reason, ..clone.clone() };
         self.put_vm(Vm { changed_at: self.now(), ..failed });
     }

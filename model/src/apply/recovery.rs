@@ -18,6 +18,7 @@ impl State {
         self.put_node(Node { state: NodeState::Lost, changed_at: m.now, ..node.clone() });
         self.renumber_neighbours(id);
         self.forget_moves(m.now, id);
+        self.fail_clones_of_host(id);
         self.pause_when_many_are_lost(m);
         Ok(Reply::Done)
     }

@@ -31,6 +31,7 @@ impl State {
         }
         // A copy that is in progress would hold the disk's contents from before this request.
         must_not_be_copied(&vm)?;
+        self.must_have_its_disk(&vm)?;
         self.request_backup(&mut vm, true, Some((kind, name.into())))?;
         vm.request = m.request;
         self.put_vm(vm);
@@ -41,7 +42,13 @@ impl State {
     pub(super) fn may_name_copy(&self, vm: &Vm, is_snapshot: bool, name: &str) -> Result<(), Rejection> {
         let may_share = is_snapshot && self.knows(level::EVERYDAY);
         let clashes = |other: &Image| !(may_share && other.backup.is_some_and(|of| of.snapshot && of.vm != vm.id));
-        if self.images_named(vm.tenant, name).any(clashes) { Err(check::exists(Noun::Image, name)) } else { Ok(()) }
+        let how = match self.images_named(vm.tenant, name).find(|other| clashes(other)) {
+            None => return Ok(()),
+            Some(_) if !may_share => return Err(check::exists(Noun::Image, name)),
+            Some(other) if other.is_snapshot() => format!("as a snapshot of machine '{}'", vm.name),
+            Some(_) => "and a snapshot cannot have the name of an image or a backup".into(),
+        };
+        Err(Rejection::ExistsAs { noun: Noun::Image, name: name.into(), how })
     }
 
     pub(super) fn revert_vm(&mut self, m: EntryContext, id: VmId, snapshot: ImageId, discard: bool) -> Applied {
@@ -108,11 +115,13 @@ impl State {
         let is_away = |it: &&Image| !it.replicas.iter().any(|(node, copy)| *copy == ReplicaState::Good && is_up(node));
         let away = self.chain(image).find(is_away);
         all.extend(away.map(|link| Rejection::Stale(format!("no node that is up has a copy of {}", link.name))));
-        // A former root volume stays, and a disk that is gone has nothing to lose.
-        let loses_nothing = self.knows(level::EVERYDAY) && (self.has_only_volumes(vm) || vm.lacks_disk());
+        // A former root volume stays, and a disk that is gone or has never run has nothing to lose.
+        let loses_nothing =
+            self.knows(level::EVERYDAY) && (self.has_only_volumes(vm) || vm.lacks_disk() || vm.never_ran);
+        // The advice is a snapshot, because a further backup could push the wanted one out of the retention.
         if !discard && !loses_nothing && !self.is_backed_up(vm) {
             let why =
-                format!("no {noun} has its present disk; '{noun} create' keeps it, --discard-changes gives it up");
+                format!("no {noun} has its present disk; 'snapshot create' keeps it, --discard-changes gives it up");
             all.push(check::in_use(Noun::Vm, &vm.name, why));
         }
         all

@@ -119,6 +119,12 @@ impl State {
             return Err(check::invalid("wanted", "deleted", "running, suspended or stopped"));
         }
         let mut vm = self.owned_vm(m, id)?.clone();
+        if vm.is_failed_clone() {
+            return Err(Rejection::Stale(format!(
+                "{} has no disk: {}; delete it, and clone again",
+                vm.name, vm.reason
+            )));
+        }
         if vm.lacks_disk() {
             return Err(Rejection::Stale(format!(
                 "{} has no disk any more: {}; 'vm recover' makes it anew",

@@ -97,6 +97,9 @@ fn of_status(state: &State, vm: &Vm) -> Health {
         Status::Running => Health::default(),
         Status::Migrating if vm.phase == Some(Phase::Running) => Health::default(),
         Status::Stopped | Status::Suspended => Health::new(Grade::Off, reason),
+        Status::Failed if vm.is_failed_clone() => {
+            down(vm, "vm-failed", "has failed", reason, "Delete it, and clone again.")
+        }
         Status::Failed => down(vm, "vm-failed", "has failed", reason, "Remove the cause, then start it again."),
         Status::Interrupted => {
             let remedy = match reason.contains("storage pool") {

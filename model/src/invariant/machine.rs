@@ -41,7 +41,8 @@ pub(super) fn cards_have_slots(state: &State) -> Result<(), String> {
 
 pub(super) fn schedules_are_due(state: &State) -> Result<(), String> {
     no_vm(state, "has a schedule and no next backup, or the reverse", |vm| {
-        state.schedule_of(vm).next_after(state.now()).is_some() != vm.backups.due_at.is_some()
+        // A ghost is gone for its tenant, whose later schedules do not reach it.
+        !vm.ghost && state.schedule_of(vm).next_after(state.now()).is_some() != vm.backups.due_at.is_some()
     })
 }
 

@@ -67,6 +67,13 @@ impl Schedule {
             let newest = days.iter().filter(|(_, day)| covered.insert(period(*day)));
             kept.extend(newest.take(count as usize).map(|(key, _)| (*key, rule)));
         }
+        // The first backup since the last time of day stays until the next, so that one by hand does not push out last night's.
+        if let Some((at, (_, newest))) = self.at.as_ref().zip(taken.last()).filter(|_| self.most_kept() > 0) {
+            let next = at.next_after(*newest);
+            if let Some((key, _)) = taken.iter().rev().take_while(|(_, time)| at.next_after(*time) == next).last() {
+                kept.entry(*key).or_insert(last);
+            }
+        }
         kept
     }
 }
