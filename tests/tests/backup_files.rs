@@ -150,6 +150,26 @@ async fn an_increment_is_exported_imported_and_deleted_and_a_machine_means_its_n
     cloud.refuses(&format!("backup delete {increment} disk"), "'disk' is no backup");
     cloud.typed(&format!("backup delete {full} --with-increments"));
     assert_eq!(names(&cloud.typed("backup list")), ["later"]);
+    cloud.refuses("backup delete later", "'later' is a snapshot of web");
     cloud.typed("snapshot delete web later");
+
+    // Another machine's snapshot has the name of this machine.
+    cloud.typed("vm create db --image disk --wait");
+    cloud.typed("snapshot create db web --wait");
+    cloud.refuses("backup restore web --in-place --discard-changes", "web has no backup");
+    cloud.refuses("backup files web", "web has no backup; the snapshot of that name is db/web");
+    let newest = cloud.typed("backup create web --wait")["copy"]["name"].clone();
+    cloud.typed("backup schedule web --at 02:30 --keep-daily 7");
+    let page = sh(&cloud, "trefoil vm show web --output table");
+    assert!(page.contains("02:30 UTC, keeps 7 daily, next"), "{page}");
+    cloud.typed("snapshot create web kept --wait");
+    cloud.typed("vm stop web --wait");
+    assert_eq!(cloud.typed("backup restore web --in-place --discard-changes")["name"], "web");
+
+    cloud.typed("vm delete web --wait");
+    assert_eq!(cloud.typed("backup list --vm web").as_array().unwrap().len(), 2);
+    assert_eq!(cloud.typed("backup files web")["backup"], newest);
+    assert_eq!(cloud.typed("backup files web/kept")["backup"], "kept");
+    assert_eq!(cloud.typed("backup restore web web --wait")["image"], newest);
     cloud.stop().await;
 }

@@ -222,10 +222,13 @@ pub(super) fn tell_left_out(vm: &Vm, context: &Context) {
 pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
     let of = match vm {
         // Backups outlive their machine, so an id is not looked up.
-        Some(id) if id.parse::<api::VmId>().is_ok() => Some(id),
+        Some(id) if id.parse::<api::VmId>().is_ok() => Some(Ok(id)),
         Some(vm) => {
-            let body = GetVmRequest { tenant: context.tenant.clone(), vm, stale: context.stale };
-            Some(read!(context, get_vm, body)?.id)
+            let body = GetVmRequest { tenant: context.tenant.clone(), vm: vm.clone(), stale: context.stale };
+            match read!(context, get_vm, body) {
+                Err(error) if error.code == "not-found" => Some(Err((vm, error))),
+                found => Some(Ok(found?.id)),
+            }
         }
         None => None,
     };
@@ -236,6 +239,12 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
         Ok((page.images, page.next))
     })
     .await?;
+    // Of several deleted machines with one name, the last is meant.
+    let deleted = |(name, error): (String, ApiError)| {
+        let had_name = images.iter().filter(|image| deleted_name(image) == Some(&name));
+        had_name.max_by_key(|image| image.taken_at_millis).map(|image| image.backup_of.clone()).ok_or(error)
+    };
+    let of = of.map(|found| found.or_else(deleted)).transpose()?;
     images.retain(|image| match &of {
         Some(vm) => *vm == image.backup_of,
         None => !(image.backup_of.is_empty() && image.backup_of_volume.is_empty()),
@@ -270,8 +279,16 @@ pub(super) async fn must_have_existed(vm: String, context: &Context) -> Result<(
     }
 }
 
+/// Returns the name that a backup's machine had, if that is deleted.
+fn deleted_name(image: &Image) -> Option<&String> {
+    image.origin.as_ref().filter(|_| image.backup_of_name.is_empty()).map(|origin| &origin.machine)
+}
+
 /// Returns the name of a backup's machine or volume, or its id once it is deleted.
 pub(super) fn origin(image: &Image) -> String {
+    if let Some(name) = deleted_name(image) {
+        return format!("{} (was {name})", image.backup_of);
+    }
     let named = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };
     match image.backup_of_volume.is_empty() {
         true => named(&image.backup_of_name, &image.backup_of),

@@ -48,7 +48,8 @@ pub fn append_output(file: &File, command: &mut Command, done: &str, progress: &
     let output = append(file, child.stdout.take().expect("it was asked for"), progress);
     let status = child.wait().map_err(failed)?;
     if output.is_ok() && !status.success() {
-        return Err(format!("cannot be {done}: {} ({status})", text_of(&errors)?.trim()));
+        let said = text_of(&errors)?.trim().replace('\n', "; ");
+        return Err(format!("cannot be {done}: {said} ({status})"));
     }
     output.and_then(|()| text_of(&errors))
 }

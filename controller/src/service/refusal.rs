@@ -14,7 +14,7 @@ const DETAILS: &[(&str, &[&str])] = &[
     ("no-room", &["no node has room"]),
     ("not-under-way", &["no rehearsal of", "it is not being moved"]),
     ("not-stopped", &["while it is stopped", "only a stopped machine", "stop it ", "after 'vm stop'"]),
-    ("not-running", &["only a running", "but must be running", "start it to move it"]),
+    ("not-running", &["only a running", "but must be running", "start it to move it", "start it first"]),
     ("host-down", &["is not up", "which is lost", "no node that is up"]),
     ("busy", &["afterwards", "is under way", "cleared away", "on its way to", "when it has arrived"]),
     ("deleting", &["is being deleted"]),

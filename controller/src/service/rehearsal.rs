@@ -34,16 +34,16 @@ impl Service {
 /// Finds the backup of this name. For a machine's name, returns the machine's backup that is being rehearsed, or else its newest
 /// backup.
 fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
+    let vm = resolve::owned::<Vm>(state, caller, tenant, name);
     match resolve::own_image(state, caller, tenant, name) {
-        Ok(image) if image.backup.is_some() => return Ok(image),
+        Ok(image) if image.backup.is_some() && !(image.is_snapshot() && vm.is_ok()) => return Ok(image),
         Ok(image) if image.of_volume.is_some() => {
             let try_it = "'volume create --from-image' restores that of a volume";
             return Err(ApiError::invalid(format!("name is '{name}', but must be a machine or its backup; {try_it}")));
         }
         _ => {}
     }
-    let vm = resolve::owned::<Vm>(state, caller, tenant, name)
-        .map_err(|_| ApiError::not_found(format!("'{name}' is neither a backup nor a machine")))?;
+    let vm = vm.map_err(|_| ApiError::not_found(format!("'{name}' is neither a backup nor a machine")))?;
     let under_way = state.backups_of(vm.id).find(|image| image.rehearsal.is_some());
     under_way
         .or_else(|| state.backups_of(vm.id).next_back())

@@ -187,13 +187,17 @@ pub(crate) fn own_image<'a>(
     if let Some(image) = state.named::<Image>(tenant, name).filter(|image| image.is_listed()) {
         return Ok(image);
     }
-    let with_machine =
-        |image: &Image| match image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| vm.is_there()) {
-            Some(vm) => format!("{}/{}", vm.name, image.name),
-            None => image.id.to_string(),
-        };
+    let of_deleted = name.split_once('/').and_then(|(vm, snapshot)| {
+        state
+            .images_named(tenant, snapshot)
+            .filter(|it| deleted_machine(state, it, vm).is_some())
+            .max_by_key(|it| it.id)
+    });
+    if let Some(image) = of_deleted {
+        return Ok(image);
+    }
     let alike: Vec<String> =
-        state.images_named(tenant, name).filter(|image| image.is_listed()).map(with_machine).collect();
+        state.images_named(tenant, name).filter(|image| image.is_listed()).map(|it| with_machine(state, it)).collect();
     if alike.len() > 1 {
         return Err(ambiguous(name, alike.into_iter()));
     }
@@ -207,17 +211,27 @@ pub(crate) fn own_image<'a>(
 }
 
 /// Finds one of the tenant's own images, or the newest backup of the machine of this name. A backup's name comes first, then a
-/// machine's.
+/// machine's. A machine's name never means a snapshot, which may be another machine's.
 pub(crate) fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
     let image = own_image(state, caller, tenant, name);
-    // A deleted machine's backups stay, and its id still finds them.
-    let vm = name.parse().ok().or_else(|| Some(owned::<Vm>(state, caller, tenant, name).ok()?.id));
-    let vm = vm.filter(|_| !image.as_ref().is_ok_and(|it| it.backup.is_some()));
+    if image.as_ref().is_ok_and(|it| it.backup.is_some() && !it.is_snapshot()) {
+        return image;
+    }
+    let is_plain = image.as_ref().is_ok_and(|it| !it.is_snapshot());
+    // A deleted machine's backups stay, and its id and its name still find them.
+    let deleted = || {
+        let images = state.owned::<Image>(self::tenant(state, caller, tenant).ok().filter(|_| !is_plain)?.id);
+        images.filter(|it| !it.is_snapshot()).filter_map(|it| deleted_machine(state, it, name)).max()
+    };
+    let vm = name.parse().ok().or_else(|| Some(owned::<Vm>(state, caller, tenant, name).ok()?.id)).or_else(deleted);
     let is_own =
         |image: &&Image| !image.is_snapshot() && own_image(state, caller, tenant, &image.id.to_string()).is_ok();
     match (vm.map(|vm| state.backups_of(vm).rev().find(is_own)), image) {
         (Some(Some(newest)), _) => Ok(newest),
-        (Some(None), Err(_)) => Err(ApiError::not_found(format!("{name} has no backup")).about("name")),
+        (Some(None), image) if !is_plain => {
+            let snapshot = image.map(|it| format!("; the snapshot of that name is {}", with_machine(state, it)));
+            Err(ApiError::not_found(format!("{name} has no backup{}", snapshot.unwrap_or_default())).about("name"))
+        }
         (None, Err(refusal)) if refusal.code == "not-found" && !name.contains('/') && !name.starts_with("backup") => {
             let owner = self::tenant(state, caller, tenant).map_err(|_| refusal)?.id;
             let backed_up =
@@ -227,6 +241,20 @@ pub(crate) fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: 
             Err(ApiError::not_found(format!("'{name}' is neither a backup nor a machine{valid}")).about("name"))
         }
         (_, image) => image,
+    }
+}
+
+/// Returns the machine of a backup or snapshot, if that is deleted and had this name.
+fn deleted_machine(state: &State, image: &Image, name: &str) -> Option<model::VmId> {
+    let vm = image.backup.filter(|_| image.is_listed() && image.spec.as_ref().is_some_and(|it| it.name == name))?.vm;
+    (!state.vms().get(&vm).is_some_and(Owned::is_there)).then_some(vm)
+}
+
+/// Names a snapshot so that no other one is meant.
+fn with_machine(state: &State, image: &Image) -> String {
+    match image.backup.and_then(|of| state.vms().get(&of.vm)).filter(|vm| vm.is_there()) {
+        Some(vm) => format!("{}/{}", vm.name, image.name),
+        None => image.id.to_string(),
     }
 }
 

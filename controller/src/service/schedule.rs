@@ -24,7 +24,8 @@ impl Service {
         let zone = asked.zone.as_deref().map(zone::named).transpose()?;
         let make = |state: &State, caller: &Caller, body: &proto::SetVmBackupRequest| {
             let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
-            if body.follow_tenant {
+            let is_unchanged = asked == proto::SetBackupScheduleRequest::default() && state.follows_tenant(vm);
+            if body.follow_tenant || (is_unchanged && state.knows(level::EVERYDAY)) {
                 return Ok(Command::Vm(VmCommand::SetSchedule { vm: vm.id, schedule: None }));
             }
             let old = state.schedule_of(vm);

@@ -211,6 +211,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
                 .collect(),
         }),
         origin: state.spec_for(image).map(|spec| proto::BackupOrigin {
+            machine: spec.name,
             flavor: spec.flavor,
             vcpus: spec.size.vcpus,
             memory_bytes: spec.size.memory_bytes,

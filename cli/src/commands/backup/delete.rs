@@ -13,6 +13,10 @@ pub(super) async fn run(names: Vec<String>, with_increments: bool, context: &Con
             Ok(image) if image.backup_of.is_empty() && image.backup_of_volume.is_empty() => {
                 return Err(ApiError::invalid(format!("'{name}' is no backup; 'image delete' deletes it")));
             }
+            Ok(image) if image.snapshot => {
+                let of = super::origin(&image);
+                return Err(ApiError::invalid(format!("'{name}' is a snapshot of {of}; 'snapshot delete' deletes it")));
+            }
             Ok(image) => named.push(image),
             // A retry gets the reply to the first attempt.
             Err(error) if error.code == "not-found" && context.may_repeat && names.len() == 1 => {

@@ -46,7 +46,8 @@ fn options_of_a_new_machine() -> Vec<Id> {
 pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
     let RestoreArgs { backup, name, discard_changes, set_aside, machine, .. } = args;
     let image = find(&backup, context).await?;
-    let is_machine = image.backup_of_name == backup || image.backup_of == backup;
+    let is_named = image.name == backup || image.id == backup || backup.contains('/');
+    let is_machine = !is_named && !image.backup_of.is_empty();
     if is_machine {
         let taken = moment_text(image.taken_at_millis);
         note(context, &format!("the newest backup of {backup} is {}, taken at {taken}", image.name));
@@ -65,14 +66,18 @@ pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiE
     follow(vm, Goal::AtRest, &machine.wait, context).await
 }
 
-/// Finds a backup or snapshot of this name; else the newest backup of a machine; else any image.
+/// Finds a backup of this name; else the newest backup of a machine; else any image. A machine's name never means a
+/// snapshot, which may be another machine's.
 async fn find(name: &str, context: &Context) -> Result<Image, ApiError> {
     let image = match read!(context, get_image, context.named(name.into())) {
-        Ok(image) if !image.backup_of.is_empty() => return Ok(image),
-        Err(error) if error.code != "not-found" => return Err(error),
+        Ok(image) if !image.backup_of.is_empty() && !image.snapshot => return Ok(image),
         other => other,
     };
-    let Ok(of_machine) = backups(Some(name.into()), context).await else { return image };
+    let of_machine = match backups(Some(name.into()), context).await {
+        Err(error) if ["not-found", "invalid"].contains(&&*error.code) => return image,
+        listed => listed?,
+    };
     let newest = of_machine.into_iter().filter(|it| !it.snapshot).max_by_key(|it| it.taken_at_millis);
-    newest.or(image.ok()).ok_or_else(|| ApiError::not_found(format!("{name} has no backup")))
+    let plain = image.ok().filter(|it| !it.snapshot);
+    newest.or(plain).ok_or_else(|| ApiError::not_found(format!("{name} has no backup; a snapshot is MACHINE/NAME")))
 }

@@ -49,7 +49,7 @@ pub struct CloneArgs {
 #[derive(Debug, Args)]
 pub struct SizeFlags {
     /// Number of vCPUs, for a free size instead of a flavor
-    #[arg(long, alias = "vcpus", value_name = "N", conflicts_with = "flavor", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, aliases = ["vcpus", "cores"], value_name = "N", conflicts_with = "flavor", value_parser = clap::value_parser!(u64).range(1..=255))]
     pub cpus: Option<u64>,
     /// Memory, for a free size instead of a flavor
     #[arg(long, value_name = "SIZE", conflicts_with = "flavor", value_parser = some_size)]

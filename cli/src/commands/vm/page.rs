@@ -214,16 +214,20 @@ fn rehearsed(vm: &Vm) -> String {
 
 fn schedule(vm: &Vm) -> String {
     let Some(backups) = &vm.backups else { return String::new() };
-    let every = match backups.every_millis {
-        0 => "on demand".into(),
-        every => format!("every {}, next {}", duration_text(every), moment_text(backups.due_at_millis)),
-    };
+    let (plan, next) = (backups.schedule.clone().unwrap_or_default(), moment_text(backups.due_at_millis));
+    let has_periods = plan.keep_daily + plan.keep_weekly + plan.keep_monthly > 0;
     let keep = if backups.keep == 0 { String::new() } else { format!(", {} kept", backups.keep) };
+    let every = match backups.every_millis {
+        0 if plan.time_of_day.is_empty() && has_periods => plan.text,
+        _ if !plan.time_of_day.is_empty() || has_periods => format!("{}, next {next} UTC", plan.text),
+        0 => format!("on demand{keep}"),
+        every => format!("every {}, next {next}{keep}", duration_text(every)),
+    };
     let full = if backups.full_every == 0 { String::new() } else { format!(", one of {} full", backups.full_every) };
     let now = if backups.asked == backups.answered { String::new() } else { ", one is under way".into() };
     let failed =
         if backups.reason.is_empty() { String::new() } else { format!(", the last failed: {}", backups.reason) };
-    format!("{every}{keep}{full}{now}{failed}")
+    format!("{every}{full}{now}{failed}")
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ fn log_in(state: &State, vm: &Vm, shown: &proto::Vm) -> String {
     let network = vm.nics.first().and_then(|nic| state.networks().get(&nic.network));
     match () {
         () if state.directed_by(vm.id).is_some() => String::new(),
+        () if vm.copy_of.is_some() => format!("when its disks are copied; 'trefoil vm show {name}' then says how"),
         () if vm.image == ImageId::NONE || vm.hardware.kind != model::HardwareKind::Virtio => {
             format!("on its screen in the web console, or by {console} if its system has a serial console")
         }
