@@ -352,7 +352,7 @@ impl Desk {
         self.task(steps, 11, || {
             browser.click("link", "Activity");
             browser.keys("textbox", "Name or id", &format!("web-1-restored{ENTER}"));
-            browser.sees("ann vm delete web-1-restored done desired state: − running; flavor: − tiny");
+            browser.sees("ann vm delete web-1-restored done desired state: − running; flavor: − normal");
         });
         // 12. See that a controller is gone. It is the one that served the page.
         self.task(steps, 12, || {
