@@ -143,7 +143,7 @@ fn offered_hardware_runs_and_a_limit_lasts_through_changes_and_saved_memory() {
     let offer = h.offer().unwrap();
     println!("{offer:?}");
     assert!(offer.uuid.starts_with("1ab00000") && offer.cpu_models.contains(&"Nehalem".into()));
-    let machine_type = offer.machine_types.last().unwrap().clone();
+    let machine_type = offer.machine_types.iter().rfind(|it| it.starts_with("pc-i440fx-")).unwrap().clone();
     let hardware = Hardware {
         cpu_model: "Nehalem".into(),
         machine_type: machine_type.clone(),

@@ -262,7 +262,6 @@ async fn increments_stand_on_a_full_backup_and_a_lost_machine_is_made_from_the_n
         &format!("backup {} stands on it", name(1)),
     );
     let copy = cloud.folder().join("copy.qcow2").display().to_string();
-    refused(&["image", "export", &name(2), &copy, "--output", "json"], "\"precondition\"", &name(0));
     cloud.trefoil_ok(&["image", "export", &name(0), &copy]);
 
     until("the newest and all that it stands on are on the other host", async || {

@@ -74,6 +74,13 @@ fn options_of_every_command_may_stand_anywhere() {
 }
 
 #[test]
+fn a_command_with_its_own_at_agrees_with_the_option_of_all_commands() {
+    for line in ["trefoil controller dump --data /d --at 7", "trefoil backup schedule web --at 02:30"] {
+        assert!(parse(line).unwrap().global.at.is_some(), "{line}");
+    }
+}
+
+#[test]
 fn the_verbs_of_other_tools_are_understood() {
     for (typed, meant) in [
         ("vm ls", "vm list"),

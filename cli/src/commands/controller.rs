@@ -13,6 +13,7 @@ use super::{
     become_owner,
 };
 use crate::{
+    arguments::When,
     config::ConfigFile,
     output::{self, Format},
 };
@@ -88,8 +89,8 @@ pub enum ControllerCommand {
         #[arg(long)]
         state: bool,
         /// Log index at which to show the state [default: the index of the tables on disk]
-        #[arg(long, value_name = "INDEX")]
-        at: Option<api::At>,
+        #[arg(long, value_name = "INDEX", value_parser = |text: &str| text.parse().map(When::Past))]
+        at: Option<When>,
     },
 }
 
@@ -161,13 +162,13 @@ pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
         ControllerCommand::Dump { data, log, state, at } => {
             become_owner(&data)?;
             let at = match at {
-                Some(api::At::Index(index)) => Some(index),
-                Some(time) => {
+                Some(When::Past(api::At::Index(index))) => Some(index),
+                Some(When::Past(time)) => {
                     return Err(
                         api::error::ApiError::invalid(format!("at is '{time}', but must be a log index")).into()
                     );
                 }
-                None => None,
+                Some(When::OfDay(_)) | None => None,
             };
             dump(&DumpArgs { data, log, state, at }, format)
         }
