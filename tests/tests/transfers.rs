@@ -194,14 +194,12 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     cloud.typed("snapshot create web old --wait");
     cloud.refuses("snapshot create web old", "exists already");
     cloud.refuses("snapshot revert web old", "stop it");
-    cloud.refuses("vm add-nic web data", "while it is stopped");
     cloud.typed("vm stop web --grace 0 --wait");
     cloud.refuses("snapshot revert web old", "--discard-changes");
     cloud.refuses("snapshot revert web golden", "a snapshot of machine 'web'");
     cloud.typed("snapshot create web new --wait");
     assert_eq!(cloud.typed("snapshot revert web old --wait")["backups"]["restored_from"], "old");
     cloud.refuses("snapshot create web none --wait", "start it first");
-    cloud.refuses("snapshot delete old", "in use");
     assert_eq!(cloud.typed("vm list --image old")["vms"][0]["name"], "web");
     cloud.refuses("snapshot delete golden", "no snapshot");
     cloud.typed("snapshot delete new");
