@@ -230,7 +230,7 @@ async fn a_machines_disk_becomes_snapshots_and_an_image_that_others_may_boot() {
     let seen = &cloud.typed(&bolt("image list"))["images"];
     assert!(seen[0]["name"] == "acme/golden" && seen[0]["shared_with"][0].is_null() && seen[1].is_null(), "{seen}");
     assert_eq!(cloud.typed(&create("app"))["image"], "acme/golden");
-    for line in ["image show golden", "image delete img-2", "image share img-2 --with corp"] {
+    for line in ["image delete golden", "image delete img-2", "image share img-2 --with corp"] {
         cloud.refuses(&bolt(line), "not-found");
     }
     cloud.refuses(&corp("image show img-2"), "not-found");

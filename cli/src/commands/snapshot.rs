@@ -65,12 +65,12 @@ pub enum SnapshotCommand {
         wait: WaitArgs,
     },
     /// Deletes a snapshot, also one that a machine was reverted to
-    #[command(after_help = "Example:\n  trefoil snapshot delete web before-upgrade", allow_missing_positional = true)]
+    #[command(after_help = "Example:\n  trefoil snapshot delete web before-upgrade")]
     Delete {
-        /// Its machine; needed if several machines have a snapshot of this name
-        vm: Option<String>,
-        /// Name or id
-        snapshot: String,
+        /// Name or id of the snapshot; or its machine, which is needed if several have a snapshot of that name
+        name: String,
+        /// The snapshot's name, after that of its machine
+        snapshot: Option<String>,
     },
 }
 
@@ -99,8 +99,10 @@ pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiE
             let body = RevertVmRequest { tenant: context.tenant.clone(), vm, snapshot, discard_changes };
             follow(change!(context, revert_vm, body)?, Goal::AtRest, &wait, context).await
         }
-        SnapshotCommand::Delete { vm: None, snapshot } => delete(snapshot, context).await,
-        SnapshotCommand::Delete { vm: Some(vm), snapshot } => delete(format!("{vm}/{snapshot}"), context).await,
+        SnapshotCommand::Delete { name, snapshot: None } => delete(name, context).await,
+        SnapshotCommand::Delete { name, snapshot: Some(snapshot) } => {
+            delete(format!("{name}/{snapshot}"), context).await
+        }
     }
 }
 
