@@ -44,6 +44,7 @@
         instance: "{{ server.results[0].instance_ids[0] }}"
         volume_size: 1
         device_name: /dev/sdf
+      loop: [1, 2]
       register: volume
 
     - name: Read the inventory again
@@ -54,7 +55,7 @@
         that:
           - group.results | map(attribute='changed') == [true, false]
           - server.results | map(attribute='changed') == [true, false]
-          - volume is changed
+          - volume.results | map(attribute='changed') == [true, false]
           - groups.role_web == server.results[0].instance_ids
 
     - name: Stop and remove the server
@@ -65,7 +66,7 @@
 
     - name: Remove the volume
       amazon.aws.ec2_vol:
-        id: "{{ volume.volume_id }}"
+        id: "{{ volume.results[0].volume_id }}"
         state: absent
 
     - name: Remove the security group

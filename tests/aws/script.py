@@ -62,9 +62,13 @@ with ExitStack() as undo:
     wish = dict(ImageId=image, InstanceType=kind, KeyName=RUN, SecurityGroupIds=[group], MinCount=2, MaxCount=2)
     with refused("DryRunOperation"):
         ec2.run_instances(**wish, DryRun=True)
-    made = ec2.run_instances(**wish, TagSpecifications=tags("instance"))["Instances"]
+    wish.update(ClientToken=RUN, TagSpecifications=tags("instance"))
+    made = ec2.run_instances(**wish)["Instances"]
     ids = first, second = [row["InstanceId"] for row in made]
     undo.callback(terminate, ids)
+    assert [row["InstanceId"] for row in ec2.run_instances(**wish)["Instances"]] == ids
+    with refused("IdempotentParameterMismatch"):
+        ec2.run_instances(**wish | {"MaxCount": 3})
     wait("instance_running", InstanceIds=ids)
     wait("instance_status_ok", InstanceIds=ids)
 

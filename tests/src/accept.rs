@@ -14,6 +14,7 @@ use std::{
 use futures::{FutureExt, future::LocalBoxFuture};
 use testkit::skip::skipped;
 
+pub mod aws;
 pub mod balancing;
 pub mod console;
 pub mod everyday;
@@ -46,6 +47,8 @@ pub enum Part {
     Volumes,
     /// A first afternoon: defaults, graphs, ISOs, machines from elsewhere, cards, and files from backups.
     Everyday,
+    /// The EC2-compatible endpoint under stock AWS clients, and its networks under real guests.
+    Aws,
 }
 
 impl Part {
@@ -60,6 +63,7 @@ impl Part {
             Self::Hosts => hosts::lines(),
             Self::Volumes => volumes::lines(),
             Self::Everyday => everyday::lines(),
+            Self::Aws => aws::lines(),
         }
     }
 }
@@ -125,7 +129,7 @@ pub async fn run(parts: &[Part], only: &str) -> Count {
     let (began, mut count) = (Instant::now(), Count::default());
     tell("what | bar | seen | verdict\n");
     for part in parts {
-        let _clouds = (balancing::Shared, hosts::Shared, volumes::Shared);
+        let _clouds = (aws::Shared, balancing::Shared, hosts::Shared, volumes::Shared);
         for line in part.lines().iter().filter(|line| line.what.contains(only)) {
             // Print this before the attempt, for people who wait.
             tell(&format!("{} | {} | ", line.what, line.bar));

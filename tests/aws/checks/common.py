@@ -78,3 +78,8 @@ def trefoil(*words, operator=False):
     ended = command(*words, "--output", "json", operator=operator)
     assert ended.returncode == 0, f"trefoil {' '.join(words)}: {ended.stderr}"
     return json.loads(ended.stdout or "null")
+
+
+def session_of(key):
+    """Returns a boto3 session for the JSON of `access-key create`."""
+    return boto3.Session(key["access_key_id"], key["secret_access_key"])

@@ -33,6 +33,7 @@ parts = {
     "aws_route_table_association": "{subnet_id}/{route_table_id}",
     "aws_volume_attachment": "{device_name}:{volume_id}:{instance_id}",
     "aws_lb_target_group_attachment": "{target_group_arn},{target_id}",
+    "aws_autoscaling_policy": "{autoscaling_group_name}/{name}",
 }
 for row in json.load(open("terraform.tfstate"))["resources"]:
     if row["mode"] == "managed":
@@ -47,4 +48,4 @@ differ=$(grep -E '^  # aws_.* (will be (updated|created)|must be replaced)' ../i
 step destroy
 tofu destroy -auto-approve
 [ -z "$differ" ] || { echo "These differ after the import:"$'\n'"$differ" >&2; exit 1; }
-step passed
+echo "applied, planned empty, changed in place, imported and destroyed"
