@@ -55,7 +55,7 @@ pub fn lines() -> Vec<Line> {
         ),
         line!(
             "The rule: each parameter of each action is sent",
-            "it is taken or refused, as the committed list says",
+            "it is refused, changes the answer, or has an effect that a check names",
             simulated("boto3", "python checks/the_rule.py")
         ),
         line!(
