@@ -45,6 +45,7 @@ use crate::{
     service::{self, MAX_REQUEST_BYTES, omitted::Rules},
 };
 
+mod aws;
 mod backup_files;
 mod connection_limits;
 mod image;
@@ -54,7 +55,7 @@ mod request;
 mod screen;
 
 use connection_limits::ConnectionSlot;
-pub(crate) use listen::listen;
+pub(crate) use listen::{Port, listen};
 pub(crate) use request::Asked;
 
 /// Time for a request to arrive, and for a connection to show a valid token.
@@ -130,7 +131,14 @@ impl Api {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>, slot: &ConnectionSlot) -> Result<Response<Body>, ApiError> {
+    async fn answer(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        slot: &ConnectionSlot,
+    ) -> Result<Response<Body>, ApiError> {
+        if let Some(key) = aws::named_key(request.headers()) {
+            return aws::answer(self, request, &key, slot).await;
+        }
         let (mut head, body) = request.into_parts();
         head.extensions.insert(slot.origin);
         (self.pages.take_session)(&mut head)?;
@@ -243,6 +251,14 @@ impl Api {
                 request.metadata_mut().insert(key, value);
             }
         }
+        self.hand_over(method, request).await
+    }
+
+    async fn hand_over(
+        &self,
+        method: &str,
+        request: tonic::Request<impl Stream<Item = Bytes> + Send + 'static>,
+    ) -> Result<Streaming<Bytes>, ApiError> {
         let mut client = Grpc::new(self.service.clone()).max_decoding_message_size(usize::MAX);
         let Ok(()) = client.ready().await;
         let path = format!("/trefoil.v1.Trefoil/{method}");

@@ -50,6 +50,8 @@ pub struct RunArgs {
     pub data: PathBuf,
     /// Address for the web console, HTTP/JSON and metrics; `None`: only `DATA/http.sock` serves them.
     pub http: Option<SocketAddr>,
+    /// The URL at which users reach that address or the socket; `None`: the advertised host and that port.
+    pub http_url: Option<String>,
     /// PEM files with the certificate chain and the key for that address; `None`: the controller's own.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// File with the OpenID provider and the rules of single sign-on.
@@ -124,7 +126,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let over_tcp = router(&core, &standard).serve_with_incoming_shutdown(others, until(stopped.clone()));
     let over_unix = router(&core, &standard).serve_with_incoming_shutdown(unix, until(stopped));
     let servers = tokio::spawn(async move { tokio::join!(over_tcp, over_unix, for_peers) });
-    serve_http(&core, &args).await?;
+    serve_http(&core, &args, &config.advertise).await?;
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
     tokio::spawn(heartbeats::listen(core.clone(), udp, nonce));
     tokio::spawn(plan_loop::lead(core.clone()));
@@ -157,13 +159,32 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
 }
 
 /// Serves HTTP/JSON and the web console in the background.
-async fn serve_http(core: &Arc<Core>, args: &RunArgs) -> Result<()> {
+async fn serve_http(core: &Arc<Core>, args: &RunArgs, advertise: &str) -> Result<()> {
     let unix = unix_listener(&args.data, "http.sock")?;
     let mut api = http::Api::new(core, console::PAGES)?;
     if let Some(file) = &args.oidc {
         api.sign_on = Some(SignOn::new(core, file).await?);
     }
-    http::listen(api, unix, args.http, args.certificate.clone()).await
+    let own = args.http.map(|address| match advertise.rsplit_once(':') {
+        Some((host, _)) if address.ip().is_unspecified() => format!("https://{host}:{}", address.port()),
+        _ => format!("https://{address}"),
+    });
+    let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+    hosts.extend(own.as_deref().and_then(host_of));
+    if let Some(url) = &args.http_url {
+        let wrong = || format!("--http-url is '{url}', but must be like https://cloud.example.org:7443");
+        hosts.push(host_of(url).with_context(wrong)?);
+    }
+    if let Some(url) = args.http_url.clone().or(own) {
+        core.http_url.get_or_init(|| (url, args.http.is_some() && args.certificate.is_none()));
+    }
+    let port = args.http.map(|address| http::Port { address, certificate: args.certificate.clone(), hosts });
+    http::listen(api, unix, port).await
+}
+
+fn host_of(url: &str) -> Option<String> {
+    let url = url.parse::<hyper::Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))?;
+    Some(url.host()?.trim_matches(['[', ']']).to_owned())
 }
 
 /// Separate threads for consensus, so that requests of ten thousand hosts cannot delay its messages.

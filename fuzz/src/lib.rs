@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aws_requests;
 mod backup_files;
 mod disks;
 mod format;
@@ -49,4 +50,5 @@ pub const TARGETS: &[Target] = &[
     Target { name: "disks", run: disks::run, seeds: disks::seeds },
     Target { name: "backup-files", run: backup_files::run, seeds: backup_files::seeds },
     Target { name: "text", run: text::run, seeds: text::seeds },
+    Target { name: "aws", run: aws_requests::run, seeds: aws_requests::seeds },
 ];

@@ -34,7 +34,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if arguments.iter().skip(1).eq(["agent", "read-backup"]) {
         return cli::read_backup();
     }
-    let parsed = command().try_get_matches_from(&arguments).and_then(|found| Cli::from_arg_matches(&found));
+    let parsed = command().try_get_matches_from(&arguments).and_then(|found| {
+        let mut cli = Cli::from_arg_matches(&found)?;
+        cli.global.labels = cli::labels::given(&found);
+        Ok(cli)
+    });
     let cli = match parsed {
         Ok(cli) => cli,
         Err(refused) if refused.use_stderr() && asks_for_json(&arguments) => {
@@ -57,11 +61,13 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Returns the definition of the whole command line, with its hidden parts.
 pub fn command() -> clap::Command {
-    arguments::with_habits(Cli::command())
+    arguments::with_habits(cli::labels::with_flags(Cli::command()))
 }
 
 fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
     logging::init(&cli.command);
+    #[cfg(feature = "controller")]
+    api::aws::ENDPOINT.get_or_init(|| aws::answer);
     // A client waits for one answer at a time. A server gets one thread per CPU.
     let is_server = cli.command.is_server();
     if is_server {

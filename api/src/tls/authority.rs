@@ -203,7 +203,17 @@ impl CertificateAuthority {
     /// # Errors
     /// As [`Self::sign`].
     pub fn certify(&self, key_pem: &str, identity: &str) -> Result<Identity, TlsError> {
-        let leaf = leaf(identity)?.signed_by(&KeyPair::from_pem(key_pem)?, &self.issuer()?)?;
+        self.certify_for_hosts(key_pem, identity, &[])
+    }
+
+    /// Works like [`Self::certify`], and also names these DNS names and IP addresses.
+    ///
+    /// # Errors
+    /// As [`Self::sign`].
+    pub fn certify_for_hosts(&self, key_pem: &str, identity: &str, hosts: &[String]) -> Result<Identity, TlsError> {
+        let mut leaf = leaf(identity)?;
+        leaf.subject_alt_names.extend(CertificateParams::new(hosts)?.subject_alt_names);
+        let leaf = leaf.signed_by(&KeyPair::from_pem(key_pem)?, &self.issuer()?)?;
         let cert_pem = leaf.pem() + &self.cert_pem;
         Ok(Identity { ca_pem: self.ca_pem.clone(), cert_pem, key_pem: key_pem.into() })
     }

@@ -67,6 +67,10 @@ pub enum ControllerCommand {
         /// Key of that certificate, PEM
         #[arg(long, env = "TREFOIL_HTTP_KEY", value_name = "FILE", requires = "http_certificate")]
         http_key: Option<PathBuf>,
+        /// URL at which users reach that port or a proxy before it; access keys and the controller's own certificate name it
+        /// [default: the advertised host and that port]
+        #[arg(long, env = "TREFOIL_HTTP_URL", value_name = "URL")]
+        http_url: Option<String>,
         /// OpenID provider and rules for single sign-on, TOML; it is read again at each sign-in
         #[arg(long, env = "TREFOIL_OIDC", value_name = "FILE")]
         oidc: Option<PathBuf>,
@@ -154,10 +158,13 @@ pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
             init(location, operator, from_backup.zip(root), format).await
         }
         ControllerCommand::Join { location, token } => join(location, &token, format).await,
-        ControllerCommand::Run { data, http, http_certificate, http_key, oidc, .. } => {
+        ControllerCommand::Run { data, http, http_certificate, http_key, http_url, oidc, .. } => {
             become_owner(&data)?;
-            controller::run(RunArgs { data, http, certificate: http_certificate.zip(http_key), oidc }, asked_to_end()?)
-                .await
+            controller::run(
+                RunArgs { data, http, http_url, certificate: http_certificate.zip(http_key), oidc },
+                asked_to_end()?,
+            )
+            .await
         }
         ControllerCommand::Dump { data, log, state, at } => {
             become_owner(&data)?;

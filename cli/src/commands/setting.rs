@@ -12,7 +12,8 @@ use crate::{
     output::Rows,
 };
 
-const TEXT_SETTINGS: [&str; 5] = [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL, "default-flavor", "default-image"];
+const TEXT_SETTINGS: [&str; 6] =
+    [CPU_MODEL, MACHINE_TYPE, STORAGE_POOL, "default-flavor", "default-image", "aws-region"];
 
 #[derive(Debug, Subcommand)]
 pub enum SettingCommand {
@@ -21,7 +22,7 @@ pub enum SettingCommand {
     Set {
         /// Name, as the list shows it
         name: String,
-        /// New value: a number, or a name for cpu-model, machine-type, storage-pool, default-flavor and default-image
+        /// New value: a number, or a name for cpu-model, machine-type, storage-pool, default-flavor, default-image and aws-region
         value: String,
     },
     /// Lists settings with their ranges and what they are for

@@ -51,9 +51,9 @@ pub enum TokenCommand {
 }
 
 /// Milliseconds until a token expires; `None`: never.
-type Lifetime = Option<u64>;
+pub(super) type Lifetime = Option<u64>;
 
-fn lifetime(text: &str) -> Result<Lifetime, String> {
+pub(super) fn lifetime(text: &str) -> Result<Lifetime, String> {
     if text == "never" { Ok(None) } else { duration(text).map(millis).map(Some) }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::core::url::encoded;
 
-const LIFETIMES: [(&str, &str); 5] =
+pub(super) const LIFETIMES: [(&str, &str); 5] =
     [("1d", "In a day"), ("7d", "In a week"), ("90d", "In 90 days"), ("365d", "In a year"), ("", "Never")];
 
 pub(super) async fn activity(visit: &Visit<'_>) -> Result<Page, ApiError> {

@@ -130,7 +130,8 @@ fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
     }
     let found = core.replica.read(|state| {
         let (user, token) = state.token(digest)?;
-        let (role, scope) = (user.role.within(token.scope), token.scope);
+        let role = token.access_key.as_ref().map_or(user.role, |key| user.role.in_tenant(key.tenant));
+        let (role, scope) = (role.within(token.scope), token.scope);
         Some((
             Caller {
                 name: user.name.clone(),

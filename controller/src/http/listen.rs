@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use api::tls::{self, Credentials, Identity};
+use api::tls::{self, AuthorityNumber, Credentials, Identity, TlsError};
 use tokio::{
     net::{TcpListener, UnixListener},
     time::{sleep, timeout},
@@ -14,29 +14,40 @@ use super::{
     Api,
     connection_limits::{ConnectionLimits, OF_AN_ADDRESS, STRANGERS},
 };
-use crate::{core::origin::Origin, listen::acceptor::refused};
+use crate::{
+    core::{Core, origin::Origin},
+    listen::acceptor::refused,
+};
 
 /// Pause between two looks at the files of the certificate.
 const PAUSE: Duration = Duration::from_secs(2);
+
+/// The TCP port.
+pub(crate) struct Port {
+    pub address: SocketAddr,
+    /// PEM files with a certificate chain and its key; `None`: the cloud's own authority signs one.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The hosts that the cloud's own certificate names. AWS clients cannot be told to expect another name.
+    pub hosts: Vec<String>,
+}
 
 /// Serves in the background until the process ends.
 ///
 /// # Errors
 /// When the address cannot be listened on, or the certificate cannot be used.
-pub(crate) async fn listen(
-    api: Api,
-    unix: UnixListener,
-    address: Option<SocketAddr>,
-    certificate: Option<(PathBuf, PathBuf)>,
-) -> Result<()> {
+pub(crate) async fn listen(api: Api, unix: UnixListener, port: Option<Port>) -> Result<()> {
     let api = Arc::new(api);
     tokio::spawn(serve_socket(api.clone(), unix));
-    let Some(address) = address else { return Ok(()) };
-    let mut credentials = api.core.credentials.clone();
+    let Some(Port { address, certificate, hosts }) = port else { return Ok(()) };
+    let credentials;
     if let Some(files) = certificate {
         let unfit = || format!("{} and {} are not a certificate and its key", files.0.display(), files.1.display());
         credentials = Credentials::new(read(&files).await?).with_context(unfit)?;
         tokio::spawn(renew(credentials.clone(), files));
+    } else {
+        let number = api.core.authorities.number();
+        credentials = Credentials::new(own(&api.core, &hosts)?)?;
+        tokio::spawn(follow(api.core.clone(), credentials.clone(), hosts, number));
     }
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address} (HTTP)"))?;
     tokio::spawn(serve_port(api, listener, tls::acceptor_for_people(&credentials)?));
@@ -87,6 +98,23 @@ async fn renew(credentials: Credentials, files: (PathBuf, PathBuf)) {
         match credentials.replace(found) {
             Ok(()) => tracing::info!("the certificate for HTTP was renewed"),
             Err(error) => tracing::warn!(%error, "the new certificate for HTTP cannot be used; the old one stays"),
+        }
+    }
+}
+
+fn own(core: &Core, hosts: &[String]) -> Result<Identity, TlsError> {
+    let identity = core.credentials.identity();
+    core.authorities.now().certify_for_hosts(&identity.key_pem, &identity.name()?, hosts)
+}
+
+/// Signs the cloud's own certificate again whenever another authority replaces the one with this number.
+async fn follow(core: Arc<Core>, credentials: Credentials, hosts: Vec<String>, mut number: AuthorityNumber) {
+    loop {
+        sleep(PAUSE).await;
+        if std::mem::replace(&mut number, core.authorities.number()) != number
+            && let Err(error) = own(&core, &hosts).and_then(|identity| credentials.replace(identity))
+        {
+            tracing::warn!(%error, "the new authority signs no certificate for HTTP; the old one stays");
         }
     }
 }

@@ -24,6 +24,7 @@ impl Service {
                     let pool = resolve::pool(state, &value).map_err(|error| error.about("value"))?.id;
                     return Ok(Command::StoragePool(StoragePoolCommand::SetDefault { pool }));
                 }
+                model::AWS_REGION => return Ok(Command::Cloud(CloudCommand::SetRegion { name: chosen.into() })),
                 DEFAULT_FLAVOR => {
                     let name = resolve::given(chosen, |name| Ok(resolve::flavor(state, name)?.name.clone()));
                     let name = name.map_err(|error| error.about("value"))?.unwrap_or_default();
@@ -97,6 +98,12 @@ pub(super) fn settings(state: &State) -> Vec<proto::TextSetting> {
             &image.unwrap_or_default(),
             "the image of machines whose owners name none and may use it; auto: their only one",
         ),
+        proto::TextSetting {
+            name: model::AWS_REGION.into(),
+            value: state.region().into(),
+            default_value: model::USUAL_REGION.into(),
+            about: "the region that clients of the EC2-compatible endpoint must name".into(),
+        },
     ]
 }
 

@@ -80,9 +80,7 @@ impl Service {
     /// Lists the caller, and the users that the caller manages or audits.
     pub(super) async fn user_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListUsersReply, ApiError> {
         let caller = call.caller;
-        // In an earlier state, a user of another tenant may have had the caller's name.
-        let is_self = |user: &User| user.name == caller.name && user.role.tenant() == caller.role.tenant();
-        let visible = |user: &&User| caller.sees_all() || caller.role.manages(user.role) || is_self(user);
+        let visible = |user: &&User| is_visible(&caller, user);
         let look = |state: &State| {
             if !call.body.tenant.is_empty() {
                 resolve::tenant(state, &caller, &call.body.tenant)?;
@@ -100,6 +98,12 @@ impl Service {
             self.core.replica.read(|state| state.users().get(&caller.name).map(|user| shown(state, caller, user)));
         Ok(proto::User { role: caller.role.to_string(), ..user.ok_or_else(caller::refused)? })
     }
+}
+
+pub(super) fn is_visible(caller: &Caller, user: &User) -> bool {
+    // In an earlier state, a user of another tenant may have had the caller's name.
+    let is_self = user.name == caller.name && user.role.tenant() == caller.role.tenant();
+    caller.sees_all() || caller.role.manages(user.role) || is_self
 }
 
 fn role(state: &State, caller: &Caller, body: &proto::CreateUserRequest) -> Result<Role, ApiError> {

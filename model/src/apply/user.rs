@@ -30,7 +30,10 @@ impl State {
             C::Create { name, role, token, valid_millis } => self.create_user(m, name, *role, *token, *valid_millis),
             C::Delete { name } => self.delete_user(m, name),
             C::CreateToken { name, scope, token, valid_millis } => {
-                self.create_token(m, name, *scope, *token, *valid_millis)
+                self.create_token(m, name, (*scope, *valid_millis), *token, None)
+            }
+            C::CreateAccessKey { name, scope, token, valid_millis, key } => {
+                self.create_access_key(m, name, (*scope, *valid_millis), *token, key)
             }
             C::DeleteToken { user, name } => self.delete_token(m, user, name),
             C::SignIn { by, token } => self.sign_in(m, by, *token),
@@ -78,13 +81,13 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn create_token(
+    pub(super) fn create_token(
         &mut self,
         m: EntryContext,
         name: &str,
-        scope: Scope,
+        (scope, valid_millis): (Scope, Option<u64>),
         token: Digest,
-        valid_millis: Option<u64>,
+        access_key: Option<crate::AccessKey>,
     ) -> Applied {
         check::dotted("name", name)?;
         if name.starts_with(SESSION) {
@@ -98,7 +101,15 @@ impl State {
         let used = user.tokens.iter().filter(|token| token.session_of.is_none()).count();
         has_room(&user.name, "tokens", MOST_TOKENS, used)?;
         let (digest, expires_at) = (token.given_at(m.index), self.end_of(m, valid_millis)?);
-        user.tokens.push(Token { name: name.into(), digest, scope, created_at: m.now, expires_at, session_of: None });
+        user.tokens.push(Token {
+            name: name.into(),
+            digest,
+            scope,
+            created_at: m.now,
+            expires_at,
+            session_of: None,
+            access_key,
+        });
         self.put_user(user);
         Ok(Reply::Token(m.index))
     }
@@ -107,6 +118,9 @@ impl State {
         let mut user = self.asking_with_all_rights(m)?;
         let old = user.tokens.iter().find(|token| token.name == name);
         let old = old.cloned().ok_or_else(|| check::missing(Noun::Token, name))?;
+        if old.access_key.is_some() {
+            return Err(check::invalid("name", name, "a token that is no access key; create another key instead"));
+        }
         if old.session_of.is_some() || name.ends_with(OLD) {
             return Err(check::invalid("name", name, "a token that is no session and was not replaced"));
         }
@@ -159,8 +173,7 @@ impl State {
         if !user.tokens.iter().any(|token| token.name == name) {
             return Err(check::missing(Noun::Token, name));
         }
-        let opens =
-            |token: &&Token| token.scope == Scope::All && token.session_of.is_none() && !token.has_expired(m.now);
+        let opens = |token: &&Token| token.has_all_rights() && token.session_of.is_none() && !token.has_expired(m.now);
         if is_asking(m, &user.name)
             && user.tokens.iter().filter(opens).map(|token| &token.name).filter(|it| !it.ends_with(OLD)).eq([name])
         {
@@ -200,6 +213,7 @@ impl State {
             created_at: m.now,
             expires_at: limit.into_iter().chain([m.now.plus_millis(SESSION_MILLIS)]).min(),
             session_of: Some(by.name.clone()),
+            access_key: None,
         });
         self.put_user(user);
         Ok(Reply::Token(m.index))
@@ -230,7 +244,7 @@ impl State {
 
     /// Refuses a change that would eventually lock all operators out.
     fn leaves_a_way_in(&self, changed: &User) -> Result<(), Rejection> {
-        let lasts = |token: &Token| token.scope == Scope::All && token.expires_at.is_none();
+        let lasts = |token: &Token| token.has_all_rights() && token.expires_at.is_none();
         let mut users = self.users.values().filter(|user| user.name != changed.name).chain([changed]);
         if changed.role != Role::Operator
             || users.any(|user| user.role == Role::Operator && user.tokens.iter().any(lasts))

@@ -85,4 +85,8 @@ pub enum CloudCommand {
     SetDefaultImage {
         image: Option<crate::ImageId>,
     },
+    /// Name the region that AWS clients see. An empty name is the usual one.
+    SetRegion {
+        name: String,
+    },
 }

@@ -92,6 +92,14 @@ pub enum UserCommand {
         image: ImageId,
         path: String,
     },
+    /// Give the user who asks a token that is an access key.
+    CreateAccessKey {
+        name: String,
+        scope: crate::Scope,
+        token: crate::Digest,
+        valid_millis: Option<u64>,
+        key: crate::AccessKey,
+    },
 }
 
 /// Commands that change invoices.

@@ -42,6 +42,17 @@ impl Role {
         self == Self::Operator || other.tenant().is_some_and(|tenant| self == Self::Admin(tenant))
     }
 
+    /// Returns the role of an access key for `tenant`. It reaches no other tenant and manages nobody.
+    #[must_use]
+    pub fn in_tenant(self, tenant: TenantId) -> Self {
+        match self {
+            Self::Operator => Self::Member(tenant),
+            Self::Member(own) | Self::Admin(own) => Self::Member(own),
+            Self::Auditor => Self::Reader(tenant),
+            Self::Reader(own) | Self::Scaler(own) => Self::Reader(own),
+        }
+    }
+
     /// Returns the effective role of a token with this scope.
     #[must_use]
     pub fn within(self, scope: Scope) -> Self {
@@ -83,8 +94,15 @@ pub struct User {
 impl User {
     /// Makes a user with one token, named `first`, that lasts as long as the user.
     pub(crate) fn new(name: &str, role: Role, digest: Digest, now: Timestamp, expires_at: Option<Timestamp>) -> Self {
-        let first =
-            Token { name: "first".into(), digest, scope: Scope::All, created_at: now, expires_at, session_of: None };
+        let first = Token {
+            name: "first".into(),
+            digest,
+            scope: Scope::All,
+            created_at: now,
+            expires_at,
+            session_of: None,
+            access_key: None,
+        };
         Self { name: name.into(), role, tokens: vec![first], created_at: now, expires_at, identity: None }
     }
 }
@@ -108,12 +126,19 @@ pub struct Token {
     pub expires_at: Option<Timestamp>,
     /// The name of the token that signed in, for a session of the web console. Deleting that token ends the session.
     pub session_of: Option<String>,
+    /// Set if this token is an access key. Nobody is shown such a token.
+    pub access_key: Option<crate::AccessKey>,
 }
 
 impl Token {
     /// Returns a short number that distinguishes this token from its user's other tokens. It takes fewer bytes than the name.
     pub fn fingerprint(&self) -> u64 {
         u64::from_le_bytes(std::array::from_fn(|at| self.digest.0[at]))
+    }
+
+    /// Returns whether a person can use it with all of the user's rights.
+    pub(crate) fn has_all_rights(&self) -> bool {
+        self.scope == Scope::All && self.access_key.is_none()
     }
 
     pub fn has_expired(&self, now: Timestamp) -> bool {

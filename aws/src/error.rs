@@ -1,0 +1,145 @@
+//! Refusals under AWS's codes, and the codes of native errors.
+
+use api::error::ApiError;
+
+use crate::{action::Protocol, ids};
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+/// What a handler returns: the members of its action's output.
+pub(crate) type Answer = Result<serde_json::Value>;
+
+/// Limits a client's value in a message.
+const SHOWN_CHARS: usize = 100;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Error {
+    /// EC2's code, unless the handler chose one.
+    pub code: &'static str,
+    pub message: String,
+    native: Option<Box<ApiError>>,
+}
+
+impl Error {
+    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), native: None }
+    }
+
+    pub fn invalid(parameter: &str, value: impl ToString, allowed: impl AsRef<str>) -> Self {
+        Self::new("InvalidParameterValue", must_be(parameter, &value.to_string(), allowed.as_ref()))
+    }
+
+    /// Refuses a value that AWS takes and Trefoil does not.
+    pub fn unsupported(parameter: &str, value: impl ToString, allowed: impl AsRef<str>) -> Self {
+        Self::new("UnsupportedOperation", must_be(parameter, &value.to_string(), allowed.as_ref()))
+    }
+
+    pub fn missing(parameter: &str) -> Self {
+        Self::new("MissingParameter", format!("The request must contain the parameter {parameter}."))
+    }
+
+    pub fn combination(message: impl Into<String>) -> Self {
+        Self::new("InvalidParameterCombination", message)
+    }
+
+    /// Reports a fault of this crate.
+    pub fn internal(message: impl Into<String>) -> Self {
+        ApiError::internal(message).into()
+    }
+
+    pub fn native(&self) -> Option<&ApiError> {
+        self.native.as_deref()
+    }
+
+    /// Returns whether this is a native error with this code or detail.
+    pub fn is(&self, native: &str) -> bool {
+        self.native().is_some_and(|error| error.code == native || error.detail == native)
+    }
+
+    /// Returns the code and the HTTP status, as a service of this protocol has them.
+    pub fn on_the_wire(&self, protocol: Protocol) -> (&'static str, u16) {
+        let status = match self.code {
+            "AuthFailure" => 401,
+            "UnauthorizedOperation" | "SignatureDoesNotMatch" => 403,
+            "DryRunOperation" => 412,
+            "InternalError" => 500,
+            "RequestLimitExceeded" => 503,
+            _ => 400,
+        };
+        match (protocol, self.code) {
+            (Protocol::Ec2, "SignatureDoesNotMatch") => ("AuthFailure", 401),
+            (Protocol::Ec2, code) => (code, status),
+            (_, "AuthFailure") => ("InvalidClientTokenId", 403),
+            (_, "UnauthorizedOperation") => ("AccessDenied", status),
+            (_, "InternalError") => ("InternalFailure", status),
+            (_, "RequestLimitExceeded") => ("Throttling", status),
+            (_, "DependencyViolation") => ("ResourceInUse", status),
+            (_, "ResourceLimitExceeded" | "InstanceLimitExceeded" | "VcpuLimitExceeded") => ("LimitExceeded", status),
+            (_, code) if !is_only_of_ec2(code) => (code, status),
+            (Protocol::Json, _) => ("ValidationException", status),
+            (Protocol::Query, _) => ("ValidationError", status),
+        }
+    }
+}
+
+fn is_only_of_ec2(code: &str) -> bool {
+    let general = ["InvalidParameterValue", "InvalidParameterCombination", "MissingParameter", "UnsupportedOperation"];
+    general.contains(&code) || code == "IncorrectState" || code.contains('.')
+}
+
+fn must_be(parameter: &str, value: &str, allowed: &str) -> String {
+    format!("The parameter {parameter} is '{}', but must be {}.", shown(value), allowed.trim_end_matches('.'))
+}
+
+/// Shortens a client's text for a message.
+pub(crate) fn shown(text: &str) -> String {
+    text.char_indices().nth(SHOWN_CHARS).map_or_else(|| text.into(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Self {
+        let noun = error.noun.map_or("", |noun| noun.word());
+        let says = |words: &str| error.message.contains(words);
+        let code = match (error.code.as_str(), noun) {
+            _ if error.is_retryable() => "RequestLimitExceeded",
+            ("not-found", _) => ids::missing_code(noun),
+            ("already-exists", "security-group") => "InvalidGroup.Duplicate",
+            ("already-exists", "key-pair") => "InvalidKeyPair.Duplicate",
+            ("already-exists", "image") => "InvalidAMIName.Duplicate",
+            ("in-use", "volume") => "VolumeInUse",
+            ("in-use", _) => "DependencyViolation",
+            ("stale" | "precondition", _) if noun == "vm" || error.field == "vm" => "IncorrectInstanceState",
+            ("stale" | "precondition" | "version-mismatch", _) => "IncorrectState",
+            ("quota-exceeded", _) if says("vcpus") || says("vCPU") => "VcpuLimitExceeded",
+            ("quota-exceeded", _) if says("floating") => "AddressLimitExceeded",
+            ("quota-exceeded", _) => "ResourceLimitExceeded",
+            ("no-room", _) => "InsufficientCapacity",
+            ("no-address", _) if says("floating") || says("pool") => "InsufficientAddressCapacity",
+            ("no-address", _) => "InsufficientFreeAddressesInSubnet",
+            ("request-reused", _) => "IdempotentParameterMismatch",
+            ("unauthenticated", _) => "AuthFailure",
+            ("forbidden", _) => "UnauthorizedOperation",
+            ("level-too-low" | "unimplemented", _) => "UnsupportedOperation",
+            ("internal", _) => "InternalError",
+            _ => "InvalidParameterValue",
+        };
+        Self { code, message: error.message.clone(), native: Some(Box::new(error)) }
+    }
+}
+
+/// Ways to treat the error of a native call.
+pub(crate) trait Recode<T> {
+    /// Gives an error with this native code or detail another code.
+    fn recode(self, native: &str, code: &'static str) -> Result<T>;
+    /// Turns `not-found` into `None`.
+    fn optional(self) -> Result<Option<T>>;
+}
+
+impl<T> Recode<T> for Result<T> {
+    fn recode(self, native: &str, code: &'static str) -> Self {
+        self.map_err(|error| if error.is(native) { Error { code, ..error } } else { error })
+    }
+
+    fn optional(self) -> Result<Option<T>> {
+        self.map(Some).or_else(|error| if error.is("not-found") { Ok(None) } else { Err(error) })
+    }
+}

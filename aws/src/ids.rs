@@ -1,0 +1,167 @@
+//! Long ids, ARNs and zones. All are computed from native ids, so nothing is stored for them.
+
+use crate::{
+    call::Call,
+    error::{Error, Result, shown},
+};
+
+/// Is added to the number of a part that has the prefix of other rows, such as a root volume.
+pub(crate) const PART: u64 = 100_000_000_000;
+
+/// A kind of id.
+pub(crate) struct Kind {
+    pub prefix: &'static str,
+    /// The prefix of native ids; empty for a part, which has none.
+    pub native: &'static str,
+    /// The resource type, as in tags.
+    pub resource: &'static str,
+    /// The error code for an id that nothing has.
+    pub missing: &'static str,
+    /// The error code for a text that is no id.
+    pub malformed: &'static str,
+}
+
+macro_rules! kinds {
+    ($($NAME:ident = $prefix:literal $native:literal $noun:literal $resource:literal $missing:literal $malformed:literal;)*) => {
+        $(pub(crate) const $NAME: Kind = Kind { native: $native, ..Kind::part($prefix, $resource, $missing, $malformed) };)*
+        /// Each kind with its native noun.
+        const KINDS: &[(&str, &Kind)] = &[$(($noun, &$NAME)),*];
+    };
+}
+
+kinds! {
+    INSTANCE = "i" "vm" "vm" "instance" "InvalidInstanceID.NotFound" "InvalidInstanceID.Malformed";
+    VPC = "vpc" "net" "network" "vpc" "InvalidVpcID.NotFound" "InvalidVpcID.Malformed";
+    SUBNET = "subnet" "subnet" "subnet" "subnet" "InvalidSubnetID.NotFound" "InvalidSubnetID.Malformed";
+    SECURITY_GROUP = "sg" "sg" "security-group" "security-group" "InvalidGroup.NotFound" "InvalidGroupId.Malformed";
+    IMAGE = "ami" "img" "image" "image" "InvalidAMIID.NotFound" "InvalidAMIID.Malformed";
+    VOLUME = "vol" "vol" "volume" "volume" "InvalidVolume.NotFound" "InvalidVolumeID.Malformed";
+    SNAPSHOT = "snap" "vsnap" "volume-snapshot" "snapshot" "InvalidSnapshot.NotFound" "InvalidSnapshotID.Malformed";
+    ADDRESS = "eipalloc" "fip" "floating-ip" "elastic-ip" "InvalidAllocationID.NotFound" "InvalidAllocationID.Malformed";
+    KEY_PAIR = "key" "key" "key-pair" "key-pair" "InvalidKeyPair.NotFound" "InvalidParameterValue";
+    ROUTE_TABLE = "rtb" "rtb" "route-table" "route-table" "InvalidRouteTableID.NotFound" "InvalidRouteTableId.Malformed";
+    INTERNET_GATEWAY = "igw" "igw" "internet-gateway" "internet-gateway" "InvalidInternetGatewayID.NotFound"
+        "InvalidInternetGatewayId.Malformed";
+    NAT_GATEWAY = "nat" "nat" "nat-gateway" "natgateway" "NatGatewayNotFound" "NatGatewayMalformed";
+    LAUNCH_TEMPLATE = "lt" "lt" "launch-template" "launch-template" "InvalidLaunchTemplateId.NotFound"
+        "InvalidLaunchTemplateId.Malformed";
+    BALANCER = "lb" "lb" "lb" "loadbalancer" "LoadBalancerNotFound" "ValidationError";
+    TARGET_GROUP = "tg" "tg" "target-group" "targetgroup" "TargetGroupNotFound" "ValidationError";
+    SCALING_GROUP = "asg" "asg" "scaling-group" "auto-scaling-group" "ValidationError" "ValidationError";
+}
+
+impl Kind {
+    pub const fn part(
+        prefix: &'static str,
+        resource: &'static str,
+        missing: &'static str,
+        malformed: &'static str,
+    ) -> Self {
+        Self { prefix, native: "", resource, missing, malformed }
+    }
+
+    pub fn not_found(&self, id: &str) -> Error {
+        Error::new(self.missing, format!("The {} '{}' does not exist.", self.resource, shown(id)))
+    }
+}
+
+/// Returns the error code for a missing thing of a native noun.
+pub(crate) fn missing_code(noun: &str) -> &'static str {
+    KINDS.iter().find(|(native, _)| *native == noun).map_or("InvalidParameterValue", |(_, kind)| kind.missing)
+}
+
+/// Returns the number in a native id; 0 if there is none.
+pub(crate) fn number_of(native: &str) -> u64 {
+    native.rsplit_once('-').and_then(|(_, digits)| digits.parse().ok()).unwrap_or(0)
+}
+
+impl Call {
+    /// Returns the long form of a native id. An empty one stays empty.
+    pub fn id(&self, kind: &Kind, native: &str) -> String {
+        if native.is_empty() { String::new() } else { self.numbered(kind, number_of(native)) }
+    }
+
+    pub fn numbered(&self, kind: &Kind, number: u64) -> String {
+        format!("{}-{}{number:012}", kind.prefix, self.key.cloud_mark)
+    }
+
+    /// Returns the number in a long id. An id of another cloud, or of AWS, is not found.
+    pub fn number_in(&self, kind: &Kind, id: &str) -> Result<u64> {
+        let digits = id.strip_prefix(kind.prefix).and_then(|rest| rest.strip_prefix('-'));
+        let is_hex = |digits: &&str| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let Some(digits) = digits.filter(is_hex) else {
+            let why = format!("The id '{}' is malformed: it must be '{}-' and hex digits.", shown(id), kind.prefix);
+            return Err(Error::new(kind.malformed, why));
+        };
+        let own = digits.strip_prefix(&self.key.cloud_mark).filter(|number| number.len() == 12);
+        own.and_then(|number| number.parse().ok()).ok_or_else(|| kind.not_found(id))
+    }
+
+    /// Returns the native form of a long id.
+    pub fn native(&self, kind: &Kind, id: &str) -> Result<String> {
+        Ok(format!("{}-{}", kind.native, self.number_in(kind, id)?))
+    }
+
+    pub fn take_id(&self, name: &str, kind: &Kind) -> Result<String> {
+        self.native(kind, &self.required(name)?)
+    }
+
+    pub fn take_optional_id(&self, name: &str, kind: &Kind) -> Result<Option<String>> {
+        self.text(name).map(|id| self.native(kind, &id)).transpose()
+    }
+
+    pub fn take_ids(&self, name: &str, kind: &Kind) -> Result<Vec<String>> {
+        self.texts(name).iter().map(|id| self.native(kind, id)).collect()
+    }
+
+    /// Replaces each native id in a message by its long form, which is the one that the client knows.
+    pub fn with_long_ids(&self, message: &str) -> String {
+        let is_apart = |char: char| !char.is_ascii_alphanumeric() && char != '-';
+        let replaced = |piece: &str| {
+            let word = piece.trim_end_matches(is_apart);
+            let (prefix, digits) = word.split_once('-')?;
+            let (_, kind) = KINDS.iter().find(|(_, kind)| kind.native == prefix)?;
+            Some(self.numbered(kind, digits.parse().ok()?) + &piece[word.len()..])
+        };
+        message.split_inclusive(is_apart).map(|piece| replaced(piece).unwrap_or_else(|| piece.into())).collect()
+    }
+
+    pub fn account(&self) -> String {
+        format!("{:012}", self.key.account)
+    }
+
+    pub fn region(&self) -> &str {
+        &self.key.region
+    }
+
+    pub fn arn(&self, service: &str, resource: &str) -> String {
+        format!("arn:aws:{service}:{}:{}:{resource}", self.region(), self.account())
+    }
+
+    /// Returns the letters of the zones.
+    pub fn zones(&self) -> Vec<String> {
+        self.cloud.zones().0
+    }
+
+    pub fn zone_name(&self, letter: &str) -> String {
+        format!("{}{letter}", self.region())
+    }
+
+    pub fn zone_id(&self, letter: &str) -> String {
+        format!("{}-az{}", self.region(), letter.bytes().next().map_or(0, |byte| byte.saturating_sub(b'a') + 1))
+    }
+
+    /// Returns the letter of the zone with this name or id.
+    pub fn zone(&self, text: &str) -> Result<String> {
+        let zones = self.zones();
+        let found = zones.iter().find(|letter| self.zone_name(letter) == text || self.zone_id(letter) == text);
+        found.cloned().ok_or_else(|| {
+            let names: Vec<String> = zones.iter().map(|letter| self.zone_name(letter)).collect();
+            Error::invalid("AvailabilityZone", text, names.join(" or "))
+        })
+    }
+
+    pub fn take_zone(&self, name: &str) -> Result<Option<String>> {
+        self.text(name).map(|text| self.zone(&text)).transpose()
+    }
+}

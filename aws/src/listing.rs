@@ -1,0 +1,112 @@
+//! What all Describe actions share: the choice of rows by ids and filters, and pages.
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+
+use crate::{
+    call::Call,
+    error::{Answer, Error, Result, shown},
+    filter::{self, Filter},
+    params::{Params, written},
+};
+
+const MOST_ROWS: u64 = 1000;
+/// Begins each cursor, so that another text is not taken for one.
+const CURSOR: &str = "after ";
+
+pub(crate) struct Listing {
+    params: Params,
+    /// The member by which rows are ordered.
+    key: &'static str,
+    filters: Vec<Filter>,
+    named: Vec<Named>,
+    limit: Option<u64>,
+    after: Option<(usize, String)>,
+    /// The member of the answer that has the cursor.
+    next: &'static str,
+}
+
+/// Rows that a request names. Each must exist.
+struct Named {
+    parameter: &'static str,
+    member: &'static str,
+    values: Vec<String>,
+    missing: &'static str,
+}
+
+impl Call {
+    /// Takes the filters and the page of a request for rows of this shape.
+    pub fn listing(&self, shape: &str, key: &'static str, aliases: &[(&str, &str)]) -> Result<Listing> {
+        let model = &*self.service.model;
+        let mut limit = None;
+        for name in ["MaxResults", "PageSize", "MaxRecords"] {
+            limit = limit.or(self.number(name, 1..=MOST_ROWS)?);
+        }
+        let position = |cursor: &String| {
+            let text = String::from_utf8(BASE64_URL_SAFE_NO_PAD.decode(cursor).ok()?).ok()?;
+            text.strip_prefix(CURSOR).map(|key| (key.len(), key.to_owned()))
+        };
+        let wrong = || Error::new("InvalidNextToken", "The token of the page is not one that this action gave.");
+        let cursor = self.text("NextToken").or_else(|| self.text("Marker"));
+        let after = cursor.map(|cursor| position(&cursor).ok_or_else(wrong)).transpose()?;
+        let output = model.actions.get(self.action).and_then(|operation| operation.output.as_deref());
+        let next = if model.has(output, "NextMarker") { "NextMarker" } else { "NextToken" };
+        let filters = filter::take(self, model, shape, aliases)?;
+        Ok(Listing { params: Params::clone(self), key, filters, named: Vec::new(), limit, after, next })
+    }
+}
+
+impl Listing {
+    /// Takes a list of values of `member`, and keeps only their rows. `missing` is the error code for a value that no row has.
+    pub fn among(mut self, parameter: &'static str, member: &'static str, missing: &'static str) -> Result<Self> {
+        let values = self.params.texts(parameter);
+        if let Some(long) = values.iter().find(|value| value.len() > MOST_ROWS as usize) {
+            return Err(Error::invalid(parameter, long, "an id or a name"));
+        }
+        self.named.extend((!values.is_empty()).then_some(Named { parameter, member, values, missing }));
+        Ok(self)
+    }
+
+    /// Returns what [`Self::among`] took.
+    pub fn wanted(&self, parameter: &str) -> &[String] {
+        self.named.iter().find(|named| named.parameter == parameter).map_or(&[], |named| &named.values)
+    }
+
+    /// Returns the values of a filter.
+    pub fn values(&self, name: &str) -> Option<&[String]> {
+        self.filters.iter().find(|filter| filter.name == name).map(|filter| &filter.values[..])
+    }
+
+    /// Returns the page of rows that the request asks for, and the cursor of the next.
+    pub fn select(&self, mut rows: Vec<Value>) -> Result<(Vec<Value>, Option<String>)> {
+        for Named { member, values, missing, .. } in &self.named {
+            if let Some(value) = values.iter().find(|value| !rows.iter().any(|row| row[member] == **value)) {
+                return Err(Error::new(missing, format!("Nothing has the {member} '{}'.", shown(value))));
+            }
+        }
+        // Shorter keys come first, so that numbers are in their order.
+        let position = |row: &Value| {
+            let key = written(&row[self.key]);
+            (key.len(), key)
+        };
+        rows.retain(|row| {
+            let is_named = |named: &Named| named.values.iter().any(|value| row[named.member] == **value);
+            (self.named.is_empty() || self.named.iter().any(is_named))
+                && self.filters.iter().all(|filter| filter.passes(row))
+                && self.after.as_ref().is_none_or(|after| position(row) > *after)
+        });
+        rows.sort_by_cached_key(position);
+        rows.dedup();
+        let limit = self.limit.map_or(usize::MAX, |limit| limit as usize);
+        let last = rows.get(limit).and(rows.get(limit - 1));
+        let next = last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{CURSOR}{}", position(last).1)));
+        rows.truncate(limit);
+        Ok((rows, next))
+    }
+
+    /// Returns the answer, with the page's rows under `member`.
+    pub fn page(&self, member: &str, rows: Vec<Value>) -> Answer {
+        let (rows, next) = self.select(rows)?;
+        Ok(json!({ member: rows, self.next: next }))
+    }
+}
