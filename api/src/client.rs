@@ -17,7 +17,7 @@ use model::{JoinRole, RequestId, history::At};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{
     Request, Response, Status,
-    metadata::{Ascii, MetadataValue},
+    metadata::{Ascii, Binary, MetadataValue},
     transport::Channel,
 };
 
@@ -45,6 +45,8 @@ pub const LEADER_KEY: &str = "trefoil-leader";
 pub const AT_KEY: &str = "trefoil-at";
 /// The metadata key of the fields that a request leaves out, by commas: `keep,quota.vms`. The wire cannot tell them from a 0.
 pub const OMIT_KEY: &str = "trefoil-omit";
+/// The metadata key of the changes of labels that go with a call: an encoded `LabelEdits`.
+pub const LABELS_KEY: &str = "trefoil-labels-bin";
 /// The metadata key of the user's token, after `Bearer `.
 pub const TOKEN_KEY: &str = "authorization";
 
@@ -69,6 +71,7 @@ pub struct Client {
     shared: Arc<Shared>,
     at: Option<At>,
     omitted: Option<MetadataValue<Ascii>>,
+    labels: Option<MetadataValue<Binary>>,
     deadline: Duration,
 }
 
@@ -98,7 +101,7 @@ impl Client {
         let endpoints = open(endpoints, &tls::client_tls_ca(ca_pem).judged(tls::none_of_the_past()))?;
         let shared =
             Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), leader: AtomicUsize::new(0), authorization });
-        Ok(Self { shared, at: None, omitted: None, deadline: DEFAULT_DEADLINE })
+        Ok(Self { shared, at: None, omitted: None, labels: None, deadline: DEFAULT_DEADLINE })
     }
 
     /// Returns the same client, whose calls give up after `deadline`.
@@ -123,6 +126,12 @@ impl Client {
     pub fn omitting(self, fields: &[&str]) -> Self {
         let omitted = (!fields.is_empty()).then(|| fields.join(",").parse().expect("names of fields are ASCII"));
         Self { omitted, ..self }
+    }
+
+    /// Returns the same client, whose changes also change these labels.
+    #[must_use]
+    pub fn labeling(&self, edits: &crate::labels::Edits) -> Self {
+        Self { labels: (!edits.is_empty()).then(|| MetadataValue::from_bytes(&edits.encoded())), ..self.clone() }
     }
 
     /// Makes a call that changes nothing, and retries it until the deadline:
@@ -220,6 +229,9 @@ impl Client {
         }
         if let Some(omitted) = &self.omitted {
             metadata.insert(OMIT_KEY, omitted.clone());
+        }
+        if let Some(labels) = &self.labels {
+            metadata.insert_bin(LABELS_KEY, labels.clone());
         }
         if let Some(id) = id {
             let text = id.to_string().parse().expect("hexadecimal digits and dashes are ASCII");

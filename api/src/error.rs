@@ -5,13 +5,14 @@
 
 use std::fmt;
 
-use model::Rejection;
+use model::{Noun, Rejection};
 use tonic::{Code, Status, metadata::AsciiMetadataValue};
 
 /// The metadata key of the code.
 pub const CODE_KEY: &str = "trefoil-code";
 pub const FIELD_KEY: &str = "trefoil-field";
 pub const DETAIL_KEY: &str = "trefoil-detail";
+pub const NOUN_KEY: &str = "trefoil-noun";
 
 /// Longest message, in characters. A character may take twelve bytes on the wire, and the metadata of a response is limited to 16
 /// kB.
@@ -77,6 +78,8 @@ pub struct ApiError {
     pub field: String,
     /// With the codes `stale` and `precondition`: what in the present state is in the way, such as `not-stopped`. It is stable too.
     pub detail: String,
+    /// The kind of the thing that is missing, exists already or is in use.
+    pub noun: Option<Noun>,
     /// What a rejection is about, from which the controller finds `field`. It is not sent.
     pub subject: Option<Box<Subject>>,
 }
@@ -93,8 +96,14 @@ impl ApiError {
     /// so it is made into one line that is short enough for a log.
     pub fn new(code: &str, message: impl Into<String>) -> Self {
         let kind = ErrorKind::of_code(code).unwrap_or(ErrorKind::Refused);
-        let (field, detail, subject) = Default::default();
-        Self { kind, code: code.into(), message: on_one_line(&message.into()), field, detail, subject }
+        let (field, detail, noun, subject) = Default::default();
+        Self { kind, code: code.into(), message: on_one_line(&message.into()), field, detail, noun, subject }
+    }
+
+    /// Names the kind of thing that the error is about.
+    #[must_use]
+    pub fn of(self, noun: Noun) -> Self {
+        Self { noun: Some(noun), ..self }
     }
 
     /// Names the field of the request that the error is about.
@@ -108,9 +117,12 @@ impl ApiError {
         Self { detail: detail.into(), ..Self::new("stale", message).about(field) }
     }
 
-    /// Returns `field` and `detail` under their names in JSON, where the error has them.
+    /// Returns `field`, `detail` and `noun` under their names in JSON, where the error has them.
     pub fn particulars(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        [("field", &*self.field), ("detail", &*self.detail)].into_iter().filter(|(_, text)| !text.is_empty())
+        let noun = self.noun.map_or("", Noun::word);
+        [("field", &*self.field), ("detail", &*self.detail), ("noun", noun)]
+            .into_iter()
+            .filter(|(_, text)| !text.is_empty())
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -173,7 +185,14 @@ impl std::error::Error for ApiError {}
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        let error = Self::new(rejection.code(), rejection.to_string());
+        let noun = match &rejection {
+            Rejection::NotFound { noun, .. }
+            | Rejection::Exists { noun, .. }
+            | Rejection::ExistsAs { noun, .. }
+            | Rejection::InUse { noun, .. } => Some(*noun),
+            _ => None,
+        };
+        let error = Self { noun, ..Self::new(rejection.code(), rejection.to_string()) };
         let (word, value) = match rejection {
             Rejection::Invalid { field, value, .. } => (field, value),
             Rejection::NotFound { noun, name } | Rejection::Exists { noun, name } => (noun.to_string(), name),
@@ -189,7 +208,10 @@ impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
         let mut status = Self::new(error.grpc_code(), &error.message);
         // These are plain ASCII. Any other code would be a bug here, and the gRPC code would still give the kind.
-        for (key, text) in [(CODE_KEY, &error.code), (FIELD_KEY, &error.field), (DETAIL_KEY, &error.detail)] {
+        let noun = error.noun.map(String::from).unwrap_or_default();
+        for (key, text) in
+            [(CODE_KEY, &error.code), (FIELD_KEY, &error.field), (DETAIL_KEY, &error.detail), (NOUN_KEY, &noun)]
+        {
             if let Some(text) = AsciiMetadataValue::try_from(text).ok().filter(|text| !text.is_empty()) {
                 status.metadata_mut().insert(key, text);
             }
@@ -204,7 +226,9 @@ impl From<Status> for ApiError {
         if let Some(code) = sent(CODE_KEY) {
             let kind = ErrorKind::of_code(code).unwrap_or_else(|| kind_of_grpc(status.code()));
             let [field, detail] = [FIELD_KEY, DETAIL_KEY].map(|key| sent(key).unwrap_or_default().to_owned());
-            return Self { kind, code: code.into(), message: status.message().into(), field, detail, subject: None };
+            let noun = sent(NOUN_KEY).and_then(|word| Noun::try_from(word.to_owned()).ok());
+            let message = status.message().into();
+            return Self { kind, code: code.into(), message, field, detail, noun, subject: None };
         }
         from_transport(&status)
     }

@@ -51,6 +51,7 @@ pub const MAX_CONSOLE_INPUT_BYTES: usize = 1024;
 pub const TRIED_AGAIN: &str = model::command::FailedStart::TRIED_AGAIN;
 
 pub mod autoscale;
+pub mod aws;
 pub mod beat;
 pub mod catalogue;
 pub mod client;
@@ -60,6 +61,7 @@ pub mod error;
 pub mod former;
 pub mod invitation;
 pub mod invoice;
+pub mod labels;
 pub mod listen;
 pub mod probe;
 pub mod qcow2;
@@ -78,7 +80,7 @@ mod volume;
 
 pub use model::history::At;
 pub use model::{
-    Capacity, Digest, DiskLimit, Firmware, JoinRole, RequestId, VmId, VolumeId,
+    Capacity, Digest, DiskLimit, Firmware, JoinRole, Noun, RequestId, VmId, VolumeId,
     amount::size_text,
     apply::ssh_keys,
     moment, quantity, scaling,

@@ -41,6 +41,9 @@ pub struct Global {
     /// Show or list the state at an earlier point: a time (UTC), an age such as 2h or '7d ago', or a log index (a bare number)
     #[arg(long, global = true, value_name = "TIME", value_parser = at)]
     pub at: Option<When>,
+    /// The values of `--label`, which only some verbs have.
+    #[arg(skip)]
+    pub labels: Vec<String>,
 }
 
 /// The value of `--at`. `backup schedule` gives the flag a meaning of its own, and clap wants one type for both.

@@ -1,5 +1,6 @@
 //! Lists the nouns and runs their commands, one file per noun. Most commands make at most one change, under one request id.
 
+pub mod access_key;
 #[cfg(feature = "agent")]
 pub mod agent;
 pub mod alert;
@@ -17,6 +18,8 @@ pub mod former;
 pub mod gateway;
 pub mod image;
 pub mod invoice;
+pub mod key_pair;
+pub mod label;
 pub mod lb;
 pub mod login;
 pub mod network;
@@ -26,6 +29,7 @@ pub mod price;
 pub mod quarantine;
 pub mod quorum;
 pub mod recovery;
+pub mod route_table;
 pub mod security_group;
 pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
@@ -34,6 +38,7 @@ pub mod snapshot;
 pub mod ssh_key;
 pub mod stats;
 pub mod storage_pool;
+pub mod subnet;
 pub mod task;
 pub mod tenant;
 pub mod token;
@@ -70,12 +75,27 @@ pub enum Command {
     /// Your public SSH keys, which your new machines get
     #[command(subcommand)]
     SshKey(ssh_key::SshKeyCommand),
+    /// Keys for Terraform, Ansible, Packer and the AWS CLI
+    #[command(subcommand)]
+    AccessKey(access_key::AccessKeyCommand),
+    /// Public SSH keys of a whole tenant, which machines get by name
+    #[command(subcommand)]
+    KeyPair(key_pair::KeyPairCommand),
+    /// Keys and values on machines, networks and other things
+    #[command(subcommand)]
+    Label(label::LabelCommand),
     /// Work that is under way
     #[command(subcommand)]
     Task(task::TaskCommand),
     /// Tenant networks
     #[command(subcommand)]
     Network(network::NetworkCommand),
+    /// Parts of a routed network's range, each with its own way out
+    #[command(subcommand)]
+    Subnet(subnet::SubnetCommand),
+    /// The default routes of subnets
+    #[command(subcommand)]
+    RouteTable(route_table::RouteTableCommand),
     /// Load balancers: one address for several machines
     #[command(subcommand)]
     Lb(lb::LbCommand),
@@ -85,7 +105,7 @@ pub enum Command {
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
     FloatingIp(floating_ip::FloatingIpCommand),
-    /// Hosts that route the outbound traffic of whole networks
+    /// The ways out of networks: hosts that route for them, internet gateways and NAT gateways
     #[command(subcommand)]
     Gateway(gateway::GatewayCommand),
     /// Hosts that run machines
@@ -200,9 +220,14 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         // The catalogue is a file of the client, so it needs no cloud.
         Command::Image(image::ImageCommand::Catalogue(args)) => image::catalogue::list(&args, format),
         Command::SshKey(command) => ssh_key::run(command, &context()?).await,
+        Command::AccessKey(command) => access_key::run(command, &context()?, global).await,
+        Command::KeyPair(command) => key_pair::run(command, &context()?).await,
+        Command::Label(command) => label::run(command, &context()?).await,
         Command::Task(command) => task::run(command, &context()?).await,
         Command::Image(command) => image::run(command, &context()?).await,
         Command::Network(command) => network::run(command, &context()?).await,
+        Command::Subnet(command) => subnet::run(command, &context()?).await,
+        Command::RouteTable(command) => route_table::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,
         Command::SecurityGroup(command) => security_group::run(command, &context()?).await,
         Command::Gateway(command) => gateway::run(command, &context()?).await,

@@ -35,6 +35,8 @@ pub struct Context {
     /// Addresses of the controllers.
     pub endpoints: Vec<String>,
     pub ca_pem: String,
+    /// The values of `--label`: what a list must have, or what a new thing gets.
+    pub labels: Vec<String>,
 }
 
 impl Context {
@@ -56,6 +58,7 @@ impl Context {
             is_past: global.past().is_some(),
             request,
             may_repeat: global.request_id.is_some(),
+            labels: global.labels.clone(),
             endpoints,
             ca_pem,
         })
@@ -74,6 +77,7 @@ impl Context {
             is_past: false,
             request: new_request_id(),
             may_repeat: false,
+            labels: Vec::new(),
             endpoints: config.endpoints.clone(),
             ca_pem: config.ca_pem.clone(),
         })
@@ -143,6 +147,7 @@ macro_rules! change {
     ($context:expr, $method:ident, $body:expr) => {
         $context
             .client
+            .labeling(&$crate::labels::edits(&$context.labels))
             .mutate($context.request, $body, |mut stub, request| async move { stub.$method(request).await })
             .await
     };
@@ -183,7 +188,7 @@ macro_rules! list {
             Ok((std::mem::take(&mut page.$rows), std::mem::take(&mut page.next)))
         });
         let (rows, mut reply) = (rows.await?, last.unwrap_or_default());
-        reply.$rows = rows;
+        reply.$rows = $crate::labels::filter(rows, &$context.labels)?;
         $crate::output::label($context.format, reply.read_at.as_ref());
         reply
     }};

@@ -13,6 +13,7 @@ pub mod commands;
 pub mod config;
 mod context;
 pub mod image_file;
+pub mod labels;
 pub mod moment;
 pub mod output;
 pub use api::quantity;

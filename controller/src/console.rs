@@ -22,6 +22,7 @@ use crate::{
     http::{self, Api, Body, Pages, with},
 };
 
+mod access_keys;
 mod backup_browser;
 mod backups;
 mod balancers;
@@ -33,6 +34,8 @@ mod frame;
 mod graphs;
 mod hosts;
 mod images;
+mod key_pairs;
+mod labels;
 mod manual;
 mod money;
 mod networks;
@@ -43,6 +46,7 @@ mod pools;
 mod prices;
 mod quarantine;
 mod reference;
+mod routing;
 mod session;
 mod submit;
 mod tasks;
@@ -177,6 +181,7 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["backups"] => backups::list(visit).boxed(),
         ["backups", backup, "files"] => backup_browser::page(visit, backup).boxed(),
         ["networks"] => networks::networks(visit).boxed(),
+        ["subnets"] => routing::page(visit).boxed(),
         ["networks", "explain"] => networks::explain(visit).boxed(),
         ["security-groups"] => networks::groups(visit).boxed(),
         ["floating-ips"] => networks::floating_ips(visit).boxed(),
@@ -190,6 +195,9 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["bill", invoice] => money::invoice(visit, invoice).boxed(),
         ["prices"] => prices::page(visit).boxed(),
         ["ssh-keys"] => people::ssh_keys(visit).boxed(),
+        ["access-keys"] => access_keys::list(visit).boxed(),
+        ["key-pairs"] => key_pairs::page(visit).boxed(),
+        ["labels"] => labels::page(visit).boxed(),
         ["access"] => people::access(visit).boxed(),
         ["terminal"] => ready(people::terminal(visit)).boxed(),
         ["parameters"] => parameters::page(visit).boxed(),

@@ -45,6 +45,8 @@ pub(crate) struct Core {
     pub imports: imports::Imports,
     /// The digest of the token of this process's autoscaler.
     pub autoscaler: std::sync::OnceLock<model::Digest>,
+    /// The URL of the HTTP port, and whether the cloud's own authority has signed its certificate.
+    pub http_url: std::sync::OnceLock<(String, bool)>,
     pub wakeups: Wakeups,
     pub calls: durations::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
@@ -130,6 +132,7 @@ impl Core {
             telemetry: Mutex::default(),
             probes: Probes::default(),
             autoscaler: Default::default(),
+            http_url: Default::default(),
             wakeups: Wakeups::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),

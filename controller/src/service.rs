@@ -9,6 +9,7 @@ use prost::Message;
 
 use crate::core::{Core, Flow, caller::Caller};
 
+mod access_key;
 pub(crate) mod alert;
 mod audit;
 mod backup_files;
@@ -29,6 +30,9 @@ mod history;
 mod image;
 mod invitation;
 mod invoice;
+mod key_pair;
+pub(crate) mod label;
+mod launch;
 mod network;
 mod nic;
 mod node;
@@ -37,6 +41,7 @@ mod operator;
 mod page;
 mod parameter;
 mod password;
+mod pending_image;
 mod pool;
 mod quarantine;
 mod quorum;
@@ -45,11 +50,13 @@ mod refusal;
 mod rehearsal;
 mod reservation;
 mod resolve;
+mod route_table;
 mod schedule;
 mod security;
 mod snapshot;
 mod ssh_key;
 pub(crate) mod stats;
+mod subnet;
 mod task;
 mod user;
 mod view;
@@ -176,7 +183,7 @@ impl Service {
     {
         let id = call.named(method)?;
         let (caller, body) = (&call.caller, &call.body);
-        let make = |state: &State| command(state, caller, body);
+        let make = |state: &State| label::attach(state, caller, command(state, caller, body)?, &call.labels);
         let actor = caller.actor();
         let change = self.core.change(&actor, id, make);
         let changed = if call.omitted.amends { Box::pin(self.core.amend(change)).await } else { change.await };

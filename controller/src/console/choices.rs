@@ -1,6 +1,6 @@
 //! Reads what forms offer to choose from, as pairs of value and label.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, labels::Labeled, proto, size_text};
 
 use super::{Visit, visit::Rows, widget::monthly};
 
@@ -27,15 +27,18 @@ pub(super) async fn listed<R: prost::Message + Default, T>(
 pub(super) async fn networks(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
     let all =
         listed(visit, "ListNetworks", tenant, |page: proto::ListNetworksReply| (page.networks, page.next)).await?;
-    Ok(all.into_iter().map(|row| (row.name.clone(), format!("{} ({})", row.name, row.range))).collect())
+    Ok(all
+        .into_iter()
+        .map(|row| (row.name.clone(), format!("{} ({})", row.labels.shown(&row.name), row.range)))
+        .collect())
 }
 
 pub(super) async fn groups(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
     let split = |page: proto::ListSecurityGroupsReply| (page.security_groups, page.next);
     let text = |row: &proto::SecurityGroup| match &row.rules[..] {
-        [] => format!("{}: nothing", row.name),
-        [first, second, third, _, ..] => format!("{}: {first}, {second}, {third}, …", row.name),
-        rules => format!("{}: {}", row.name, rules.join(", ")),
+        [] => format!("{}: nothing", row.labels.shown(&row.name)),
+        [first, second, third, _, ..] => format!("{}: {first}, {second}, {third}, …", row.labels.shown(&row.name)),
+        rules => format!("{}: {}", row.labels.shown(&row.name), rules.join(", ")),
     };
     Ok(listed(visit, "ListSecurityGroups", tenant, split)
         .await?
@@ -51,17 +54,15 @@ pub(super) async fn images(
     fits: impl Fn(&proto::Image) -> bool,
 ) -> Result<Vec<proto::Image>, ApiError> {
     let ask = |after, _| proto::ListRequest { tenant: tenant.into(), after, limit: 1000, consistency: None };
+    let fits = |image: &proto::Image| image.status == "ready" && fits(image);
     let split = |page: proto::ListImagesReply| (page.images.into_iter().filter(&fits).collect(), page.next);
     Ok(visit.rows_after("", "ListImages", CHOICES, ask, split).await?.0)
 }
 
 /// Offers an image by its id, because another tenant's may have the same name.
 pub(super) fn image(image: &proto::Image, tenant: &str) -> (String, String) {
-    let text = if ["", &image.tenant].contains(&tenant) {
-        image.name.clone()
-    } else {
-        format!("{}/{}", image.tenant, image.name)
-    };
+    let name = image.labels.shown(&image.name);
+    let text = if ["", &image.tenant].contains(&tenant) { name.to_owned() } else { format!("{}/{name}", image.tenant) };
     (image.id.clone(), text)
 }
 
@@ -71,7 +72,7 @@ pub(super) async fn machines(visit: &Visit<'_>, tenant: &str, network: &str) -> 
     let ask = |after, limit| proto::ListVmsRequest { after, limit, ..asked.clone() };
     let (vms, _) =
         visit.rows_after("", "ListVms", CHOICES, ask, |page: proto::ListVmsReply| (page.vms, page.next)).await?;
-    Ok(vms.into_iter().map(|vm| (vm.name.clone(), vm.name)).collect())
+    Ok(vms.into_iter().map(|vm| (vm.name.clone(), vm.labels.shown(&vm.name).to_owned())).collect())
 }
 
 /// Reads a tenant's volumes that no machine has.
@@ -81,7 +82,7 @@ pub(super) async fn detached_volumes(visit: &Visit<'_>, tenant: &str) -> Result<
     let (volumes, _) = visit.rows_after("", "ListVolumes", CHOICES, ask, split).await?;
     let free =
         volumes.into_iter().filter(|row| row.vm_id.is_empty() && !["failed", "deleting"].contains(&&*row.status));
-    Ok(free.map(|row| (row.name.clone(), format!("{} ({})", row.name, row.size_text()))).collect())
+    Ok(free.map(|row| (row.name.clone(), format!("{} ({})", row.labels.shown(&row.name), row.size_text()))).collect())
 }
 
 /// Reads the nodes that take machines.

@@ -9,13 +9,14 @@ use super::{
 };
 use crate::http::{self, Body};
 
-pub(super) const OF_TENANTS: [(&str, &str); 17] = [
+pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("", "Overview"),
     ("vms", "Machines"),
     ("volumes", "Volumes"),
     ("images", "Images"),
     ("backups", "Backups"),
     ("networks", "Networks"),
+    ("subnets", "Subnets"),
     ("security-groups", "Security groups"),
     ("floating-ips", "Floating IPs"),
     ("load-balancers", "Load balancers"),
@@ -24,6 +25,9 @@ pub(super) const OF_TENANTS: [(&str, &str); 17] = [
     ("bill", "Bill"),
     ("prices", "Flavors and prices"),
     ("ssh-keys", "SSH keys"),
+    ("access-keys", "Access keys"),
+    ("key-pairs", "Key pairs"),
+    ("labels", "Labels"),
     ("access", "Access"),
     ("parameters", "Parameters"),
     ("api", "API"),
@@ -106,7 +110,7 @@ pub(super) fn around(visit: &Visit, page: &Page) -> Markup {
             div #menu popover {
                 nav.sections aria-label="Sections" {
                     p.brand { img src="/assets/icon.svg" alt=""; "Trefoil" }
-                    (links(&OF_TENANTS))
+                    (links(OF_TENANTS))
                     @if visit.sees_all() { (links(&OF_OPERATORS)) }
                 }
                 (account(visit, section))

@@ -127,7 +127,7 @@ mod tests {
         let cloud = Fixture::new().await;
         let api = Arc::new(cloud.api());
         let token = format!("authorization: Bearer {}", cloud.token);
-        for (section, name) in OF_TENANTS.into_iter().chain(OF_OPERATORS) {
+        for (section, name) in OF_TENANTS.iter().chain(&OF_OPERATORS) {
             let found = links(&raw(&api, &format!("GET /{section}"), &token, "").await);
             assert_eq!(found.len(), 1, "{name} has one link to the manual");
             let page = raw(&api, &found[0], &token, "").await;

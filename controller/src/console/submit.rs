@@ -71,6 +71,7 @@ fn secret(reply: &DynamicMessage) -> Option<(String, String)> {
     let invitation = || Some(("Command for the new host".into(), text(reply, "token").and(text(reply, "command"))?));
     let of_login = || secret(reply.get_field_by_name("login")?.as_message()?);
     labelled("Token", "name", "token")
+        .or_else(|| labelled("Variables", "name", "environment"))
         .or_else(|| labelled("Password", "user", "password"))
         .or_else(invitation)
         .or_else(of_login)

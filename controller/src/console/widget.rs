@@ -97,6 +97,7 @@ pub(super) fn place_of(id: &str) -> Option<String> {
         "lb" => format!("/load-balancers/{id}"),
         "img" => format!("/images/{id}"),
         "net" => "/networks".into(),
+        "subnet" | "rtb" | "igw" | "nat" => "/subnets".into(),
         _ => return None,
     })
 }

@@ -24,6 +24,8 @@ const READS: [&str; 6] = ["Get", "List", "Explain", "Stream", "Suggest", "Quorum
 const PRESENT: &[(&[&str], &str)] = &[
     (&["GetParameter", "ListParameters", "GetTag", "ListTags"], "parameters have no history"),
     (&["GetUpload"], "uploads have no history"),
+    (&["GetVmUserData"], "user data has no history"),
+    (&["ListDeletedVms"], "this is a list of past deletions already"),
     (&["GetBill", "ListBills"], "a bill has a period of its own"),
     (&["ListAudit", "GetVmHistory"], "this is a list of past changes already"),
     (&["ExplainVm", "GetDrain", "SuggestMoves"], "the answer depends on the load of hosts, which has no history"),

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use api::{
-    client::{OMIT_KEY, REQUEST_KEY, TOKEN_KEY},
+    client::{LABELS_KEY, OMIT_KEY, REQUEST_KEY, TOKEN_KEY},
     error::ApiError,
+    proto::LabelEdits,
     token,
 };
 use model::{CallRight, Digest, Request, RequestId};
@@ -34,6 +35,8 @@ pub(crate) struct Call<T> {
     /// `None` when the caller sent none, as in calls that only read.
     id: Option<RequestId>,
     pub omitted: Omitted,
+    /// The changes of labels that go into the call's log entry.
+    pub labels: LabelEdits,
     pub body: T,
 }
 
@@ -47,19 +50,20 @@ impl<T> Call<T> {
         }
         let token = request.metadata().get(TOKEN_KEY).map(MetadataValue::as_bytes).unwrap_or_default().to_vec();
         let id = request_id(request.metadata())?;
-        Ok(Self { caller, token, id, omitted: Omitted::default(), body: request.into_inner() })
+        let labels = label_edits(request.metadata())?;
+        Ok(Self { caller, token, id, omitted: Omitted::default(), labels, body: request.into_inner() })
     }
 
     /// Separates the body, for a body that is read in parts.
     pub fn split(self) -> (Call<()>, T) {
-        let Self { caller, token, id, omitted, body } = self;
-        (Call { caller, token, id, omitted, body: () }, body)
+        let Self { caller, token, id, omitted, labels, body } = self;
+        (Call { caller, token, id, omitted, labels, body: () }, body)
     }
 
     /// Returns the same call with this body.
     pub fn with<U>(self, body: U) -> Call<U> {
-        let Self { caller, token, id, omitted, .. } = self;
-        Call { caller, token, id, omitted, body }
+        let Self { caller, token, id, omitted, labels, .. } = self;
+        Call { caller, token, id, omitted, labels, body }
     }
 
     /// Returns the digest of the caller's token.
@@ -114,6 +118,10 @@ impl<T: Message> Call<T> {
     pub fn named(&self, method: &str) -> Result<Request, ApiError> {
         let mut bytes = self.body.encode_to_vec();
         bytes.extend(self.omitted.mark());
+        if !self.labels.edits.is_empty() {
+            bytes.extend([0, 0]);
+            bytes.extend(self.labels.encode_to_vec());
+        }
         self.named_by(method, &bytes)
     }
 }
@@ -147,6 +155,14 @@ fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, ApiError> {
         text.parse().map_err(|()| no_id(text))
     };
     metadata.get(REQUEST_KEY).map(parse).transpose()
+}
+
+fn label_edits(metadata: &MetadataMap) -> Result<LabelEdits, ApiError> {
+    let Some(value) = metadata.get_bin(LABELS_KEY) else { return Ok(LabelEdits::default()) };
+    let bytes = value.to_bytes().ok().filter(|bytes| bytes.len() <= super::MAX_REQUEST_BYTES);
+    bytes.and_then(|bytes| LabelEdits::decode(bytes).ok()).ok_or_else(|| {
+        ApiError::invalid(format!("{LABELS_KEY} must be a LabelEdits of at most {} bytes", super::MAX_REQUEST_BYTES))
+    })
 }
 
 fn no_id(text: &str) -> ApiError {

@@ -123,6 +123,9 @@ calls! { |it, call|
     get_vm_defaults(GetVmDefaultsRequest) -> VmDefaults = it.vm_defaults(call).await;
     clone_vm(CloneVmRequest) -> Vm = it.change_vm("CloneVm", call, snapshot::clone).await;
     get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
+    set_vm_options(SetVmOptionsRequest) -> Vm = it.change_vm("SetVmOptions", call, super::launch::set_options).await;
+    get_vm_user_data(VmRef) -> VmUserData = it.vm_user_data(call).await;
+    list_deleted_vms(ListRequest) -> ListVmsReply = it.deleted_vm_list(call).await;
     list_vms(ListVmsRequest) -> ListVmsReply = it.vm_list(call).await;
     explain_vm(GetVmRequest) -> ExplainVmReply = it.vm_explain(call).await;
     stream_vms(ListVmsRequest) -> Self::StreamVmsStream = it.vm_stream(call).await.map(parts);
@@ -169,6 +172,8 @@ calls! { |it, call|
     grow_volume(GrowVolumeRequest) -> Volume = it.change_volume("GrowVolume", call, volume::grow).await;
     back_up_volume(NamedRef) -> Volume = it.change_volume("BackUpVolume", call, volume::back_up).await;
     delete_volume(NamedRef) -> Done = it.do_change("DeleteVolume", call, volume::delete).await;
+    retire_volume(NamedRef) -> Done = it.do_change("RetireVolume", call, volume::retire).await;
+    set_volume(SetVolumeRequest) -> Volume = it.change_volume("SetVolume", call, volume::set).await;
     create_volume_snapshot(CreateVolumeSnapshotRequest) -> VolumeSnapshot = it.volume_snapshot_create(call).await;
     list_volume_snapshots(ListVolumeSnapshotsRequest) -> ListVolumeSnapshotsReply = it.volume_snapshot_list(call).await;
     get_volume_snapshot(NamedRef) -> VolumeSnapshot = it.volume_snapshot_get(call).await;
@@ -185,6 +190,34 @@ calls! { |it, call|
     list_networks(ListRequest) -> ListNetworksReply = it.network_list(call).await;
     get_network(NamedRef) -> Network = it.one_of(call, view::network).await;
     delete_network(NamedRef) -> Done = it.do_change("DeleteNetwork", call, network::delete).await;
+    create_routed_network(CreateRoutedNetworkRequest) -> Network = it.changed("CreateRoutedNetwork", call, network::create_routed, view::network).await;
+    create_default_network(TenantRef) -> Network = it.changed("CreateDefaultNetwork", call, network::create_default, view::network).await;
+    delete_empty_network(NamedRef) -> Done = it.do_change("DeleteEmptyNetwork", call, network::delete_empty).await;
+    list_zones(ListRequest) -> ListZonesReply = it.zone_list(call).await;
+    create_subnet(CreateSubnetRequest) -> Subnet = it.changed("CreateSubnet", call, super::subnet::create, super::subnet::view).await;
+    list_subnets(ListRequest) -> ListSubnetsReply = it.subnet_list(call).await;
+    get_subnet(NamedRef) -> Subnet = it.one_of(call, super::subnet::view).await;
+    set_subnet(SetSubnetRequest) -> Subnet = it.changed("SetSubnet", call, super::subnet::set, super::subnet::view).await;
+    delete_subnet(NamedRef) -> Done = it.do_change("DeleteSubnet", call, super::subnet::delete).await;
+    create_route_table(CreateRouteTableRequest) -> RouteTable = it.changed("CreateRouteTable", call, super::route_table::create, super::route_table::view).await;
+    list_route_tables(ListRequest) -> ListRouteTablesReply = it.route_table_list(call).await;
+    get_route_table(NamedRef) -> RouteTable = it.one_of(call, super::route_table::view).await;
+    create_route(CreateRouteRequest) -> RouteTable = it.changed("CreateRoute", call, super::route_table::create_route, super::route_table::view).await;
+    delete_route(NamedRef) -> RouteTable = it.changed("DeleteRoute", call, super::route_table::delete_route, super::route_table::view).await;
+    associate_route_table(AssociateRouteTableRequest) -> RouteTableAssociation = it.route_table_associate(call).await;
+    disassociate_route_table(DisassociateRouteTableRequest) -> Subnet = it.changed("DisassociateRouteTable", call, super::route_table::disassociate, super::subnet::view).await;
+    delete_route_table(NamedRef) -> Done = it.do_change("DeleteRouteTable", call, super::route_table::delete).await;
+    create_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("CreateInternetGateway", call, super::gateway::internet::create, super::gateway::internet::view).await;
+    list_internet_gateways(ListRequest) -> ListInternetGatewaysReply = it.internet_gateway_list(call).await;
+    get_internet_gateway(NamedRef) -> InternetGateway = it.one_of(call, super::gateway::internet::view).await;
+    attach_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("AttachInternetGateway", call, super::gateway::internet::attach, super::gateway::internet::view).await;
+    detach_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("DetachInternetGateway", call, super::gateway::internet::detach, super::gateway::internet::view).await;
+    delete_internet_gateway(NamedRef) -> Done = it.do_change("DeleteInternetGateway", call, super::gateway::internet::delete).await;
+    create_nat_gateway(CreateNatGatewayRequest) -> NatGateway = it.changed("CreateNatGateway", call, super::gateway::nat::create, super::gateway::nat::view).await;
+    list_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list(call).await;
+    list_deleted_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list_deleted(call).await;
+    get_nat_gateway(NamedRef) -> NatGateway = it.one_of(call, super::gateway::nat::view).await;
+    delete_nat_gateway(NamedRef) -> Done = it.do_change("DeleteNatGateway", call, super::gateway::nat::delete).await;
 
     create_balancer(BalancerRequest) -> Balancer = it.balancer_create(call).await;
     set_balancer(BalancerRequest) -> Balancer = it.balancer_set(call).await;
@@ -199,7 +232,12 @@ calls! { |it, call|
     create_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_create(call).await;
     set_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_set(call).await;
     list_security_groups(ListRequest) -> ListSecurityGroupsReply = it.security_group_list(call).await;
-    get_security_group(NamedRef) -> SecurityGroup = it.one_of(call, view::security_group).await;
+    get_security_group(NamedRef) -> SecurityGroup = it.one_of(call, security::shown).await;
+    edit_security_rules(EditSecurityRulesRequest) -> SecurityGroup =
+        it.changed("EditSecurityRules", call, security::edit, security::shown).await;
+    list_network_acls(ListRequest) -> ListNetworkAclsReply = it.network_acl_list(call).await;
+    get_network_acl(NamedRef) -> NetworkAcl = it.network_acl_get(call).await;
+    set_network_acl(SetNetworkAclRequest) -> NetworkAcl = it.network_acl_set(call).await;
     delete_security_group(NamedRef) -> Done = it.do_change("DeleteSecurityGroup", call, security::delete).await;
     set_vm_security_groups(SetVmSecurityGroupsRequest) -> Vm =
         it.change_vm("SetVmSecurityGroups", call, security::set_of_vm).await;
@@ -209,6 +247,9 @@ calls! { |it, call|
     set_floating_ip(FloatingIpRequest) -> FloatingIp = it.floating_ip_set(call).await;
     list_floating_ips(ListRequest) -> ListFloatingIpsReply = it.floating_ip_list(call).await;
     delete_floating_ip(NamedRef) -> Done = it.do_change("DeleteFloatingIp", call, floating::delete).await;
+    attach_floating_ip(AttachFloatingIpRequest) -> FloatingIp = it.floating_ip_attach(call).await;
+    detach_floating_ip(DetachFloatingIpRequest) -> FloatingIp = it.floating_ip_detach(call).await;
+    release_floating_ip(NamedRef) -> Done = it.do_change("ReleaseFloatingIp", call, floating::release).await;
     list_gateways(ListRequest) -> ListGatewaysReply = it.gateway_list(call).await;
     set_gateway(SetGatewayRequest) -> Gateway = it.gateway_set(call).await;
     set_uplink(SetUplinkRequest) -> Done = it.do_change("SetUplink", call, super::gateway::set_uplink).await;
@@ -225,12 +266,22 @@ calls! { |it, call|
     get_upload(GetUploadRequest) -> UploadOffset = it.upload_get(call).await;
     abort_upload(NamedRef) -> Done = it.do_change("AbortUpload", call, image::abort_upload).await;
     delete_image(NamedRef) -> Done = it.do_change("DeleteImage", call, image::delete).await;
+    create_image(CreateImageRequest) -> Image = it.image_create(call).await;
+    retire_image(NamedRef) -> Done = it.do_change("RetireImage", call, image::retire).await;
 
     rehearse_backup(RehearseBackupRequest) -> Image = it.backup_rehearse(call).await;
     end_rehearsal(NamedRef) -> Image = it.rehearsal_end(call).await;
     list_backup_files(ListBackupFilesRequest) -> ListBackupFilesReply = it.backup_files_list(call).await;
     read_backup_file(ReadBackupFileRequest) -> Self::ReadBackupFileStream = it.backup_file_read(call).await.map(parts);
     export_backup(ExportBackupRequest) -> Self::ExportBackupStream = it.backup_export(call).await.map(parts);
+
+    change_labels(ChangeLabelsRequest) -> Done = it.do_change("ChangeLabels", call, super::label::change).await;
+    list_labels(ListLabelsRequest) -> ListLabelsReply = it.label_list(call).await;
+    create_key_pair(CreateKeyPairRequest) -> KeyPair =
+        it.changed("CreateKeyPair", call, super::key_pair::create, super::key_pair::view).await;
+    list_key_pairs(ListRequest) -> ListKeyPairsReply = it.key_pair_list(call).await;
+    get_key_pair(NamedRef) -> KeyPair = it.one_of(call, super::key_pair::view).await;
+    delete_key_pair(NamedRef) -> Done = it.do_change("DeleteKeyPair", call, super::key_pair::delete).await;
 
     set_parameter(SetParameterRequest) -> Parameter = it.parameter_set(call).await;
     get_parameter(GetParameterRequest) -> Parameter = it.parameter_get(call).await;
@@ -271,6 +322,9 @@ calls! { |it, call|
     list_users(ListRequest) -> ListUsersReply = it.user_list(call).await;
     delete_user(NamedRef) -> Done = it.do_change("DeleteUser", call, user::delete).await;
     add_ssh_key(AddSshKeyRequest) -> SshKey = it.ssh_key_add(call).await;
+    create_access_key(CreateAccessKeyRequest) -> NewAccessKey = it.access_key_create(call).await;
+    list_access_keys(TenantRef) -> ListAccessKeysReply = it.access_key_list(call).await;
+    delete_access_key(AccessKeyRef) -> Done = it.do_change("DeleteAccessKey", call, super::access_key::delete).await;
     list_ssh_keys(Done) -> ListSshKeysReply = it.ssh_key_list(call).await;
     delete_ssh_key(SshKeyRef) -> Done = it.do_change("DeleteSshKey", call, ssh_key::delete).await;
     create_flavor(Flavor) -> Flavor = it.flavor_create(call).await;

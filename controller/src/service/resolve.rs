@@ -10,6 +10,8 @@ use crate::core::caller::Caller;
 const MOST_NAMED: usize = 8;
 /// Limits the names that are compared with a wrong one, because the state is locked meanwhile.
 const MOST_COMPARED: usize = 1000;
+/// The digits at the end of a long id, which are the number of the id.
+const LONG_ID_DIGITS: usize = 12;
 
 pub(crate) fn missing(noun: Noun, name: &str) -> ApiError {
     Rejection::NotFound { noun, name: name.into() }.into()
@@ -106,7 +108,7 @@ pub(crate) fn customer(state: &State, caller: &Caller, name: &str) -> Result<(Te
     known.or_else(|missing| former().map(|(id, name)| (id, name.to_owned())).ok_or(missing))
 }
 
-/// Finds a tenant's resource by its name in the tenant, or by its id. An id needs no tenant, but must be of the one that is named.
+/// Finds a tenant's resource by its name or title in the tenant, or by its id. An id needs no tenant, but must be of the one that is named.
 pub(crate) fn owned<'a, T: Owned>(
     state: &'a State,
     caller: &Caller,
@@ -128,10 +130,22 @@ pub(crate) fn owned<'a, T: Owned>(
             return state
                 .named(tenant, name)
                 .filter(|row: &&T| row.is_there())
+                .or_else(|| by_other_name(state, tenant, name))
                 .ok_or_else(|| unknown(T::NOUN, name, valid()));
         }
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
+}
+
+/// Finds a row by its long id, or by its title if only one has that.
+fn by_other_name<'a, T: Owned>(state: &'a State, tenant: TenantId, name: &str) -> Option<&'a T> {
+    let number = name.rsplit(|letter: char| !letter.is_ascii_digit()).next().unwrap_or_default();
+    let number = number[number.len().saturating_sub(LONG_ID_DIGITS)..].parse::<u64>().ok();
+    if let Some(number) = number.filter(|it| model::long_id::text(&state.cloud_mark(), T::NOUN, *it) == name) {
+        return T::table(state).get(&T::Id::from(number)).filter(|row| row.tenant() == tenant && row.is_there());
+    }
+    let mut titled = state.titled::<T>(tenant, name);
+    titled.next().filter(|_| titled.next().is_none())
 }
 
 /// Finds an image to read or to boot: the tenant's own, or a shared one by its id, as `OWNER/NAME` or by its bare name.
@@ -184,7 +198,8 @@ pub(crate) fn own_image<'a>(
         let valid = state.backups_of(vm.id).filter(|it| it.is_snapshot()).map(|it| format!("{}/{}", vm.name, it.name));
         return state.snapshot_named(vm.id, snapshot).ok_or_else(|| unknown(Noun::Image, name, valid));
     }
-    if let Some(image) = state.named::<Image>(tenant, name).filter(|image| image.is_listed()) {
+    let named = state.named::<Image>(tenant, name).or_else(|| by_other_name(state, tenant, name));
+    if let Some(image) = named.filter(|image| image.is_listed()) {
         return Ok(image);
     }
     let of_deleted = name.split_once('/').and_then(|(vm, snapshot)| {

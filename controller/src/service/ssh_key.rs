@@ -102,7 +102,7 @@ fn from_encoded(line: &str) -> impl Iterator<Item = &str> {
     line.split(' ').skip_while(|word| !word.starts_with("AAAA"))
 }
 
-fn fingerprint(line: &str) -> String {
+pub(super) fn fingerprint(line: &str) -> String {
     let bytes = from_encoded(line).next().and_then(|word| STANDARD.decode(word).ok()).unwrap_or_default();
     format!("SHA256:{}", STANDARD_NO_PAD.encode(digest(&SHA256, &bytes)))
 }

@@ -13,12 +13,14 @@ use model::{
 };
 
 pub(crate) use balancer::balancer;
+pub(crate) use details::deleted_vm;
 pub(crate) use node::{node, node_with_offer};
 pub(crate) use pool::{pool, pool_access, usable_nodes};
 pub(crate) use vm::{schedule, vm, vm_progress, vm_with_access};
 pub(crate) use volume::{volume, volume_left, volume_snapshot};
 
 mod balancer;
+mod details;
 mod node;
 mod pool;
 mod vm;
@@ -81,6 +83,7 @@ pub(crate) fn floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp
     let owner = state.owner_of(row);
     let node = health::answering(state, owner);
     proto::FloatingIp {
+        labels: super::label::view(state, row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
         address: row.ip.to_string(),
@@ -111,6 +114,7 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
 
 pub(crate) fn security_group(state: &State, group: &SecurityGroup) -> proto::SecurityGroup {
     proto::SecurityGroup {
+        labels: super::label::view(state, group),
         id: group.id.to_string(),
         tenant: tenant_name(state, group.tenant),
         name: group.name.clone(),
@@ -121,6 +125,7 @@ pub(crate) fn security_group(state: &State, group: &SecurityGroup) -> proto::Sec
 pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
     let (first, last) = network.addresses();
     proto::Network {
+        labels: super::label::view(state, network),
         id: network.id.to_string(),
         tenant: tenant_name(state, network.tenant),
         name: network.name.clone(),
@@ -132,6 +137,8 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
         addresses_used: u32::try_from(state.addresses_used(network.id)).unwrap_or(u32::MAX),
         addresses_total: u32::from(last) - u32::from(first) + 1,
         isolated: network.outside == Outside::Isolated,
+        routed: network.routed.is_some(),
+        is_default: network.routed.is_some_and(|routed| routed.is_default),
         bridge: network.outside.bridge().map(|bridge| proto::HostBridge {
             device: bridge.device.clone(),
             router: bridge.router.map(|router| router.to_string()).unwrap_or_default(),
@@ -162,7 +169,10 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let of_volume = image.of_volume.map(|of| (image.created_at, of.consistency));
     let taken = image.backup.map(|of| (of.taken_at, of.consistency)).or(of_volume);
     proto::Image {
+        labels: super::label::view(state, image),
         safety: safety.word().into(),
+        status: "ready".into(),
+        tenant_id: image.tenant.to_string(),
         safety_reason: safety.reason().into(),
         id: image.id.to_string(),
         tenant: tenant_name(state, image.tenant),

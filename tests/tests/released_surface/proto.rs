@@ -6,7 +6,14 @@ use std::{fs, path::Path};
 const FORMER: &str = "Former name of ";
 
 pub fn surface(tree: &Path) -> Vec<String> {
-    let text = fs::read_to_string(tree.join("api/proto/trefoil.proto")).expect("a version has a .proto file");
+    let folder = fs::read_dir(tree.join("api/proto")).expect("a version has .proto files");
+    let mut paths: Vec<_> = folder.map(|entry| entry.expect("the folder can be read").path()).collect();
+    paths.sort();
+    paths.iter().flat_map(|path| of_file(path)).collect()
+}
+
+fn of_file(path: &Path) -> Vec<String> {
+    let text = fs::read_to_string(path).expect("a .proto file is text");
     let file = protox_parse::parse("trefoil.proto", &text).expect("the .proto file is valid");
     let mut lines = Vec::new();
     for service in &file.service {

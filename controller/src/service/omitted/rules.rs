@@ -8,6 +8,14 @@ use serde_json::json;
 
 use super::Rule::{self, Kept, KeptOr, Means, Required, RequiredUnless, Unused, Usual};
 
+mod access_keys;
+mod balancing;
+mod images;
+mod machines;
+mod scaling;
+mod security;
+mod vpc;
+
 /// Calls, their fields, and the rule. A row without calls is for all calls that have no row of their own for the field.
 type Row = (&'static str, &'static str, Rule);
 
@@ -28,6 +36,14 @@ impl Table {
                 money(),
                 people(),
                 hosts(),
+                labels(),
+                access_keys::rows(),
+                balancing::rows(),
+                images::rows(),
+                machines::rows(),
+                scaling::rows(),
+                security::rows(),
+                vpc::rows(),
             ]
             .concat(),
         )
@@ -320,5 +336,17 @@ fn hosts() -> Vec<Row> {
         ("IssueJoinToken CreateInvitation", "valid_millis", Usual(json!(defaults::JOIN_TOKEN_MILLIS))),
         ("AddVoter RemoveController TransferLeader", "id", Required),
         ("ExchangeAuthority", "ca_pem certificate_pem key_pem", Required),
+    ]
+}
+
+fn labels() -> Vec<Row> {
+    vec![
+        ("ChangeLabels", "things change", Required),
+        ("ChangeLabels", "change.set change.remove", Means("none")),
+        ("ChangeLabels", "change.clear", Means("the other labels stay")),
+        ("ChangeLabels", "change.title", Means("the title stays")),
+        ("ListLabels", "things labels", Means("no filter")),
+        ("CreateKeyPair", "name", Means("its long id")),
+        ("CreateKeyPair", "public_key", Required),
     ]
 }

@@ -3,6 +3,14 @@
 use model::{Balancer, State, Vm};
 use serde_json::{Value, json};
 
+mod access_keys;
+mod balancing;
+mod images;
+mod machines;
+mod scaling;
+mod security;
+mod vpc;
+
 pub struct Example {
     pub call: &'static str,
     /// The calls that make the thing.
@@ -21,7 +29,16 @@ const FSID: &str = "0f6d3a52-7c1e-4b8a-9d20-5e4c1b7a9f33";
 const GIB: u64 = 1 << 30;
 
 pub fn all() -> Vec<Example> {
-    [machines(), schedules(), balancers(), cloud()].into_iter().flatten().collect()
+    let by_noun = [
+        access_keys::all(),
+        balancing::all(),
+        images::all(),
+        machines::all(),
+        scaling::all(),
+        security::all(),
+        vpc::all(),
+    ];
+    [machines(), schedules(), balancers(), cloud()].into_iter().chain(by_noun).flatten().collect()
 }
 
 fn vm(state: &State) -> &Vm {
