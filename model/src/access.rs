@@ -5,7 +5,8 @@
 use crate::{
     Actor, BalancerCommand, CloudCommand, Command, FlavorCommand, FloatingIpCommand, GatewayCommand, HostCommand,
     ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, Outside, ParameterCommand, Rejection, Role,
-    SecurityGroupCommand, TenantCommand, UserCommand, VmCommand, VolumeCommand,
+    ScalingGroupCommand, SecurityGroupCommand, TargetGroupCommand, TenantCommand, UserCommand, VmCommand,
+    VolumeCommand,
 };
 
 mod calls;
@@ -63,8 +64,8 @@ impl Command {
     pub fn right(&self) -> Right {
         use {
             BalancerCommand as B, CloudCommand as C, FlavorCommand as L, FloatingIpCommand as F, HostCommand as H,
-            ImageCommand as I, NetworkCommand as W, NodeCommand as N, ParameterCommand as P, SecurityGroupCommand as S,
-            TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as O,
+            ImageCommand as I, NetworkCommand as W, NodeCommand as N, ParameterCommand as P, ScalingGroupCommand as A,
+            SecurityGroupCommand as S, TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as O,
         };
         match self {
             Self::Vm(command) => match command {
@@ -93,6 +94,7 @@ impl Command {
                 | V::SetBackup { .. }
                 | V::SetSchedule { .. }
                 | V::Restore { .. }
+                | V::Configure { .. }
                 | V::Clone { .. }
                 | V::SetSize { .. }
                 | V::SetCdrom { .. }
@@ -110,9 +112,11 @@ impl Command {
             Self::Network(command) => match command {
                 W::Create { outside: Outside::Bridge(_), .. } => Right::Operator,
                 W::Create { .. } | W::Delete { .. } => Right::Member,
+                W::CreateRouted { .. } | W::CreateDefault { .. } | W::DeleteEmpty { .. } => Right::Member,
             },
             Self::FloatingIp(command) => match command {
                 F::Create { .. } | F::Set { .. } | F::Delete { .. } => Right::Member,
+                F::Replace { .. } | F::Detach { .. } | F::DeleteUnused { .. } => Right::Member,
                 F::SetPool { .. } => Right::Operator,
             },
             Self::Gateway(command) => match command {
@@ -124,6 +128,7 @@ impl Command {
             },
             Self::SecurityGroup(command) => match command {
                 S::Create { .. } | S::Change { .. } | S::Delete { .. } => Right::Member,
+                S::CreateWith { .. } | S::Edit { .. } | S::ChangeAcl { .. } => Right::Member,
             },
             Self::Balancer(command) => match command {
                 B::Create { .. } | B::Set { .. } | B::Join { .. } | B::SetScaling { .. } | B::Delete { .. } => {
@@ -141,6 +146,8 @@ impl Command {
                 | I::AbortUpload { .. }
                 | I::EndUpload { .. }
                 | I::Import { .. }
+                | I::Create { .. }
+                | I::Retire { .. }
                 | I::Set { .. }
                 | I::Delete { .. }
                 | I::Rehearse { .. }
@@ -163,6 +170,7 @@ impl Command {
                 | U::AddSshKey { .. }
                 | U::DeleteSshKey { .. } => Right::Member,
                 U::SignOn { .. } => Right::Controller,
+                U::CreateAccessKey { .. } => Right::User,
             },
             Self::Invoice(command) => match command {
                 InvoiceCommand::SetSeller { .. } | InvoiceCommand::Close { .. } | InvoiceCommand::Credit { .. } => {
@@ -177,10 +185,24 @@ impl Command {
                 | O::Snapshot { .. }
                 | O::DeleteSnapshot { .. }
                 | O::BackUp { .. }
+                | O::Retire { .. }
+                | O::SetEndsWithVm { .. }
                 | O::Delete { .. } => Right::Member,
                 O::PlaceJob { .. } | O::Expire { .. } => Right::Controller,
             },
             Self::StoragePool(_) => Right::Operator,
+            Self::TargetGroup(TargetGroupCommand::Release { .. })
+            | Self::ScalingGroup(A::Tend { .. } | A::Resize { .. } | A::Replace { .. }) => Right::Controller,
+            Self::Labelled(labelled) => labelled.command.right().max(Right::Member),
+            Self::Label(_)
+            | Self::KeyPair(_)
+            | Self::Subnet(_)
+            | Self::RouteTable(_)
+            | Self::InternetGateway(_)
+            | Self::NatGateway(_)
+            | Self::TargetGroup(_)
+            | Self::LaunchTemplate(_)
+            | Self::ScalingGroup(_) => Right::Member,
             Self::Flavor(command) => match command {
                 L::Create { .. } | L::Delete { .. } => Right::Operator,
             },
@@ -198,6 +220,7 @@ impl Command {
                 C::SetSetting { .. }
                 | C::SetHardware { .. }
                 | C::SetDefaultFlavor { .. }
+                | C::SetRegion { .. }
                 | C::SetDefaultImage { .. }
                 | C::SetPrice { .. }
                 | C::IssueJoinToken { .. }

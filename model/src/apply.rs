@@ -9,6 +9,7 @@ use crate::{
     TenantId, Timestamp, VmCommand, level,
 };
 
+mod access_key;
 mod backup;
 mod balancer;
 mod chain;
@@ -21,15 +22,22 @@ mod floating;
 mod gateway;
 mod hardware;
 mod image;
+mod internet_gateway;
 mod invoice;
+mod key_pair;
+mod label;
+mod launch;
+mod launch_template;
 mod meter;
 mod migration;
+mod nat_gateway;
 mod network;
 mod nic;
 mod node;
 mod operator;
 mod owned;
 mod parameter;
+mod pending_image;
 mod placement;
 mod pool;
 mod quorum;
@@ -38,11 +46,16 @@ mod recovery;
 mod rehearsal;
 mod report;
 mod resize;
+mod route_table;
+mod routed;
+mod scaling_group;
 mod schedule;
 mod security;
 mod set_aside;
 mod snapshot;
 mod ssh_key;
+mod subnet;
+mod target_group;
 mod upload;
 mod user;
 mod vm;
@@ -80,7 +93,9 @@ impl State {
         let audited = self.before_audit(entry);
         let m = EntryContext { index, now, actor: &entry.actor, request };
         let outcome = self.dispatch(m, &entry.command);
+        self.settle_pending_images(m);
         self.settle_storage(m);
+        self.settle_labels();
         self.note_history(index, entry, audited.as_ref().map_or("", |subject| subject.action));
         if let Some(before) = audited.filter(|_| is_final(&outcome)) {
             self.audit(index, entry, before, &outcome);
@@ -104,6 +119,8 @@ impl State {
         if !m.actor.may(command) {
             return Err(m.actor.forbidden());
         }
+        let named = self.with_long_name(command)?;
+        let command = named.as_ref().unwrap_or(command);
         if self.quorum().level >= level::REFERENCES {
             self.guard_references(m.actor, command, 0)?;
         }
@@ -125,6 +142,16 @@ impl State {
             Command::Invoice(command) => self.apply_invoice(m, command),
             Command::Volume(command) => self.apply_volume(m, command),
             Command::StoragePool(command) => self.apply_pool(m, command),
+            Command::Label(command) => self.apply_label(m, command),
+            Command::Labelled(labelled) => self.apply_labelled(m, labelled),
+            Command::KeyPair(command) => self.apply_key_pair(m, command),
+            Command::Subnet(command) => self.apply_subnet(m, command),
+            Command::RouteTable(command) => self.apply_route_table(m, command),
+            Command::InternetGateway(command) => self.apply_internet_gateway(m, command),
+            Command::NatGateway(command) => self.apply_nat_gateway(m, command),
+            Command::TargetGroup(command) => self.apply_target_group(m, command),
+            Command::LaunchTemplate(command) => self.apply_launch_template(m, command),
+            Command::ScalingGroup(command) => self.apply_scaling_group(m, command),
         }
     }
 
@@ -182,7 +209,7 @@ impl State {
             C::SetHardware { vm, choice } => self.set_vm_hardware(m, *vm, choice),
             C::MoveDisk { vm, pool } => self.move_disk(m, *vm, *pool),
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
-            C::SetPower { vm, wanted, stop_grace_millis } => self.set_vm_power(m, *vm, *wanted, *stop_grace_millis),
+            C::SetPower { vm, wanted, stop_grace_millis } => self.choose_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
                 let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
                 self.set_vm_recovery(m, *vm, after_loss)
@@ -210,6 +237,7 @@ impl State {
             }
             C::SetSchedule { vm, schedule } => self.set_vm_schedule(m, *vm, schedule.clone()),
             C::Restore { vm, backup, discard } => self.restore_vm(m, *vm, *backup, *discard),
+            C::Configure { vm, change } => self.configure_vm(m, *vm, change),
         }
     }
 
@@ -220,6 +248,9 @@ impl State {
                 self.create_network(m, *tenant, (name, *range, outside), *range6)
             }
             C::Delete { network } => self.delete_network(m, *network),
+            C::CreateRouted { tenant, name, range } => self.create_routed_network(m, *tenant, name, *range),
+            C::CreateDefault { tenant } => self.create_default_network(m, *tenant),
+            C::DeleteEmpty { network } => self.delete_empty_network(m, *network),
         }
     }
 
@@ -230,6 +261,9 @@ impl State {
             C::Set { floating_ip, vm } => self.set_floating_ip(m, *floating_ip, *vm),
             C::Delete { floating_ip } => self.delete_floating_ip(m, *floating_ip),
             C::SetPool { ranges } => self.set_floating_pool(ranges),
+            C::Replace { floating_ip, vm, if_free } => self.replace_floating_ip(m, *floating_ip, *vm, *if_free),
+            C::Detach { floating_ip, vm } => self.detach_floating_ip(m, *floating_ip, *vm),
+            C::DeleteUnused { floating_ip } => self.delete_unused_floating_ip(m, *floating_ip),
         }
     }
 
@@ -239,6 +273,11 @@ impl State {
             C::Create { tenant, name, rules } => self.create_security_group(m, *tenant, name, rules),
             C::Change { group, add, remove } => self.change_security_group(m, *group, add, remove),
             C::Delete { group } => self.delete_security_group(m, *group),
+            C::CreateWith { tenant, name, network, description, edits } => {
+                self.create_security_group_with(m, *tenant, name, *network, description, edits)
+            }
+            C::Edit { group, edits, labels } => self.edit_security_group(m, *group, edits, labels),
+            C::ChangeAcl { network, add, remove } => self.change_acl(m, *network, add, remove),
         }
     }
 
@@ -265,7 +304,12 @@ impl State {
                 };
                 self.import_image(m, *tenant, name, file, replicas)
             }
+            C::Create { vm, name, stop_grace_millis } => self.create_image(m, *vm, name, *stop_grace_millis),
+            C::Delete { image } | C::Retire { image } if self.pending_images.contains(image) => {
+                self.delete_pending_image(m, *image)
+            }
             C::Delete { image } => self.delete_image(m, *image),
+            C::Retire { image } => self.retire_image(m, *image),
             C::Set { image, change } => self.set_image(m, *image, change),
             C::PlaceRehearsal { image, node } => self.place_rehearsal(m, *image, *node),
             C::ExpireRehearsal { image } => self.expire_rehearsal(m, *image),
@@ -323,6 +367,7 @@ impl State {
             C::SetSetting { name, value } => self.set_setting(m, name, *value),
             C::SetHardware { choice } => self.set_cloud_hardware(choice),
             C::SetDefaultFlavor { name } => self.set_default_flavor(name),
+            C::SetRegion { name } => self.set_region(name),
             C::SetDefaultImage { image } => self.set_default_image(m, *image),
             C::SetPrice { nano_per_hour, from } => self.set_price(m, *nano_per_hour, *from),
             C::IssueJoinToken { token, role, valid_millis } => self.issue_join_token(m, *token, *role, *valid_millis),

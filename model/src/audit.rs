@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Actor, Applied, Entry, RequestId, Right, State, TenantId, Timestamp, Vm, archive::Key, format};
 
+mod automation;
 mod facts;
 mod subject;
 

@@ -27,6 +27,7 @@ pub use volume::{
 
 mod balancer;
 mod cloud;
+mod creation;
 mod display;
 mod image;
 mod network;
@@ -101,6 +102,17 @@ pub enum Command {
     Gateway(crate::GatewayCommand),
     Volume(VolumeCommand),
     StoragePool(StoragePoolCommand),
+    Label(crate::LabelCommand),
+    /// Another command, with labels for what it makes or changes.
+    Labelled(Box<crate::Labelled>),
+    KeyPair(crate::KeyPairCommand),
+    Subnet(crate::SubnetCommand),
+    RouteTable(crate::RouteTableCommand),
+    InternetGateway(crate::InternetGatewayCommand),
+    NatGateway(crate::NatGatewayCommand),
+    TargetGroup(crate::TargetGroupCommand),
+    LaunchTemplate(crate::LaunchTemplateCommand),
+    ScalingGroup(crate::ScalingGroupCommand),
 }
 
 impl Command {
@@ -108,6 +120,17 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             _ if self.is_of_everyday_level() => level::EVERYDAY,
+            _ if self.is_of_automation_level() => level::AUTOMATION,
+            Self::Label(_)
+            | Self::Labelled(_)
+            | Self::KeyPair(_)
+            | Self::Subnet(_)
+            | Self::RouteTable(_)
+            | Self::InternetGateway(_)
+            | Self::NatGateway(_)
+            | Self::TargetGroup(_)
+            | Self::LaunchTemplate(_)
+            | Self::ScalingGroup(_) => level::AUTOMATION,
             Self::Vm(VmCommand::SetDiskLimit { .. } | VmCommand::SetHardware { .. })
             | Self::Cloud(CloudCommand::SetHardware { .. })
             | Self::Host(HostCommand::Describe { .. } | HostCommand::NoteFailedStarts { .. }) => level::HARDWARE,
@@ -147,6 +170,28 @@ impl Command {
         }
     }
 
+    /// Returns whether a command of an older noun has something that [`level::AUTOMATION`] adds.
+    fn is_of_automation_level(&self) -> bool {
+        use {FloatingIpCommand as F, NetworkCommand as W, SecurityGroupCommand as S};
+        match self {
+            _ if self.new_name() == Some("") => true,
+            Self::Image(ImageCommand::Create { .. } | ImageCommand::Retire { .. })
+            | Self::Network(W::CreateRouted { .. } | W::CreateDefault { .. } | W::DeleteEmpty { .. })
+            | Self::SecurityGroup(S::CreateWith { .. } | S::Edit { .. } | S::ChangeAcl { .. })
+            | Self::User(UserCommand::CreateAccessKey { .. })
+            | Self::Cloud(CloudCommand::SetRegion { .. })
+            | Self::FloatingIp(F::Replace { .. } | F::Detach { .. } | F::DeleteUnused { .. }) => true,
+            Self::SecurityGroup(S::Create { rules, .. }) => rules.iter().any(|rule| !rule.traffic.is_of_first_level()),
+            Self::SecurityGroup(S::Change { add, remove, .. }) => {
+                add.iter().chain(remove).any(|rule| !rule.traffic.is_of_first_level())
+            }
+            Self::Flavor(FlavorCommand::Create { name, .. }) => name.contains('.'),
+            Self::Vm(VmCommand::Create { extras, .. }) => extras.launch != crate::Launch::default(),
+            Self::Vm(VmCommand::Configure { .. }) => true,
+            _ => false,
+        }
+    }
+
     /// Returns whether the command has something that [`level::EVERYDAY`] adds.
     fn is_of_everyday_level(&self) -> bool {
         use {CloudCommand as C, UserCommand as U, VmCommand as V};
@@ -175,6 +220,11 @@ impl Command {
     /// Names the invalid field.
     pub fn check(&self) -> Result<(), Rejection> {
         match self {
+            // `apply` gives it a valid name.
+            _ if self.new_name() == Some("") => self.clone().named("unnamed".into()).check(),
+            Self::Label(command) => command.check(),
+            Self::Labelled(labelled) => labelled.check().and_then(|()| labelled.command.check()),
+            Self::Image(ImageCommand::Create { name, .. }) => check::dotted("name", name),
             Self::Vm(VmCommand::Create {
                 name,
                 flavor,
@@ -190,16 +240,19 @@ impl Command {
                 check::anti_affinity_group(group)?;
                 check::nics(cards)?;
                 check::extras(more)?;
+                more.launch.check()?;
                 check::seed(keys, data)
             }
             Self::Vm(VmCommand::SetSeed { ssh_keys, user_data, .. }) => {
                 check::seed(ssh_keys.as_deref().unwrap_or_default(), user_data.as_deref().unwrap_or_default())
             }
             Self::Vm(VmCommand::SetHardware { choice, .. }) => check::hardware(choice),
+            Self::Vm(VmCommand::Configure { change, .. }) => change.check(),
             Self::FloatingIp(FloatingIpCommand::SetPool { ranges }) => ranges
                 .iter()
                 .try_for_each(|(first, last)| reserved::check("ranges", &format!("{first}-{last}"), (*first, *last))),
-            Self::Network(NetworkCommand::Create { name, .. })
+            Self::Network(NetworkCommand::Create { name, .. } | NetworkCommand::CreateRouted { name, .. })
+            | Self::SecurityGroup(SecurityGroupCommand::CreateWith { name, .. })
             | Self::Vm(VmCommand::Set { name: Some(name), .. } | VmCommand::ChangeDisk { name, .. })
             | Self::SecurityGroup(SecurityGroupCommand::Create { name, .. }) => check::label("name", name),
             Self::Image(ImageCommand::ReserveUpload { name, .. } | ImageCommand::Import { name, .. }) => {
@@ -223,7 +276,7 @@ impl Command {
             }
             Self::Vm(VmCommand::Clone { name, flavor, nics, .. }) => {
                 check::label("name", name)?;
-                flavor.iter().try_for_each(|flavor| check::label("flavor", flavor))?;
+                flavor.iter().try_for_each(|flavor| check::flavor_name("flavor", flavor))?;
                 check::between("nics", nics.len() as u64, 0, crate::Nic::MOST as u64)
             }
             Self::Vm(VmCommand::SetBootOrder { order, .. }) => check::boot_order(order),
@@ -232,7 +285,9 @@ impl Command {
                 schedule.iter().try_for_each(crate::Schedule::check)
             }
             Self::User(UserCommand::AddSshKey { name, key }) => check::stored_key(name, key),
-            Self::User(UserCommand::Delete { name }) => check::dotted("name", name),
+            Self::User(UserCommand::Delete { name } | UserCommand::CreateAccessKey { name, .. }) => {
+                check::dotted("name", name)
+            }
             Self::User(UserCommand::DeleteToken { user, name }) => {
                 check::dotted("user", user).and(check::dotted("name", name))
             }
@@ -252,6 +307,14 @@ impl Command {
             | Self::Cloud(_)
             | Self::Volume(_)
             | Self::StoragePool(_)
+            | Self::KeyPair(_)
+            | Self::Subnet(_)
+            | Self::RouteTable(_)
+            | Self::InternetGateway(_)
+            | Self::NatGateway(_)
+            | Self::TargetGroup(_)
+            | Self::LaunchTemplate(_)
+            | Self::ScalingGroup(_)
             | Self::Host(_) => Ok(()),
         }
     }
@@ -279,6 +342,14 @@ pub enum Reply {
     Volume(crate::VolumeId),
     VolumeSnapshot(crate::VolumeSnapshotId),
     StoragePool(crate::StoragePoolId),
+    KeyPair(crate::KeyPairId),
+    Subnet(crate::SubnetId),
+    RouteTable(crate::RouteTableId),
+    InternetGateway(crate::InternetGatewayId),
+    NatGateway(crate::NatGatewayId),
+    TargetGroup(crate::TargetGroupId),
+    LaunchTemplate(crate::LaunchTemplateId),
+    ScalingGroup(crate::ScalingGroupId),
 }
 
 impl fmt::Display for Reply {
@@ -296,6 +367,14 @@ impl fmt::Display for Reply {
             Self::Volume(id) => id.fmt(f),
             Self::VolumeSnapshot(id) => id.fmt(f),
             Self::StoragePool(id) => id.fmt(f),
+            Self::KeyPair(id) => id.fmt(f),
+            Self::Subnet(id) => id.fmt(f),
+            Self::RouteTable(id) => id.fmt(f),
+            Self::InternetGateway(id) => id.fmt(f),
+            Self::NatGateway(id) => id.fmt(f),
+            Self::TargetGroup(id) => id.fmt(f),
+            Self::LaunchTemplate(id) => id.fmt(f),
+            Self::ScalingGroup(id) => id.fmt(f),
             Self::Node(id) => id.fmt(f),
             Self::Controller(id) => id.fmt(f),
             Self::Incarnation(number) => write!(f, "incarnation {number}"),

@@ -8,7 +8,7 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Actor, Cluster, Entry, Node, RequestId, State, Timestamp, Vm,
+    Actor, Cluster, Entry, Node, RequestId, State, Timestamp,
     format::encode,
     moment::{moment, moment_text},
     table::LoadError,
@@ -82,7 +82,9 @@ impl State {
         self.cluster.keep(|cluster| encode(&without_counters(cluster)));
         self.nodes.keep(|node| encode(&without_load(node)));
         self.vms.keep(|vm| {
-            encode(&Vm { ssh_keys: Vec::new(), user_data: String::new(), password_hash: String::new(), ..vm.clone() })
+            let mut vm = vm.clone();
+            (vm.ssh_keys, vm.user_data, vm.launched.binary_data, vm.password_hash) = Default::default();
+            encode(&vm)
         });
         self.balancers.keep(|row| {
             let mut row = row.clone();
@@ -135,6 +137,7 @@ fn without_counters(cluster: &Cluster) -> Cluster {
         hardware: cluster.hardware.clone(),
         default_flavor: cluster.default_flavor.clone(),
         default_image: cluster.default_image,
+        aws_region: cluster.aws_region.clone(),
         ..Cluster::default()
     }
 }

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Capacity, Hardware, Mac, NodeId, Phase, Placement, Rule, Sender, State, Wanted};
+use crate::{Capacity, Hardware, Mac, NodeId, Phase, Placement, State, Wanted};
 
+mod label;
 mod machine;
+mod routed;
 mod volume;
 
 /// A rule's name and its check; `Err` is one sentence that names the row.
@@ -41,6 +43,11 @@ pub const INVARIANTS: &[Invariant] = &[
     ("each card has a slot of its own, and a card that changes is there", machine::cards_have_slots),
     ("a backup is due exactly for a machine with a schedule", machine::schedules_are_due),
     ("a machine's type and firmware fit its kind of hardware", machine::hardware_fits_its_kind),
+    ("labels belong to a row of their tenant", label::labels_have_rows),
+    ("subnets, route tables and internet gateways fit their network", routed::parts_fit_their_network),
+    ("an address of a routed network is in a subnet", routed::addresses_are_in_subnets),
+    ("a NAT gateway has its addresses to itself", routed::nat_gateways_hold_their_addresses),
+    ("a pending image has a machine that is being stopped or copied for it", label::pending_images_have_machines),
 ];
 
 /// Iterates over the violated invariants, each as its name and a description of the violation.
@@ -252,8 +259,7 @@ fn groups_are_there(state: &State) -> Result<(), String> {
         }
     }
     for group in state.security_groups().values() {
-        let named = |rule: &Rule| if let Sender::Group(id) = rule.from { Some(id) } else { None };
-        if let Some(id) = group.rules.iter().filter_map(named).find(|id| !is_there(group.tenant, *id)) {
+        if let Some(id) = group.named_groups().find(|id| !is_there(group.tenant, *id)) {
             return Err(format!("{} lets in {id}, which its tenant does not have", group.id));
         }
     }

@@ -9,7 +9,7 @@
 //! | level | since | what it adds |
 //! | --- | --- | --- |
 //! | 1 | 0.1.0 | the beginning |
-//! | 2 | 0.1.0 | hosts' surveys, fixed virtual hardware, disk limits, failed destinations, the cause of a first failed start; billed disks and sizes; disks set aside in the quota; references and names guarded by `apply`; pairs of directors that change roles; volumes and storage pools; kinds of hardware, ISO images, devices that change while a guest runs, clones, free sizes, stored keys, backups by the calendar |
+//! | 2 | 0.1.0 | hosts' surveys, fixed virtual hardware, disk limits, failed destinations, the cause of a first failed start; billed disks and sizes; disks set aside in the quota; references and names guarded by `apply`; pairs of directors that change roles; volumes and storage pools; kinds of hardware, ISO images, devices that change while a guest runs, clones, free sizes, stored keys, backups by the calendar; labels, access keys, key pairs, subnets and their routes, target groups, launch templates, scaling groups |
 //!
 //! A new optional field at the end of a row, command or message can be read at any level (see [`crate::format`]). *Setting* it
 //! needs a new level if a version that does not know the field would behave differently.
@@ -35,6 +35,8 @@ pub const VOLUMES: u32 = 2;
 /// The level that adds kinds of hardware, ISO images, devices that change while a guest runs, clones, free sizes, stored keys, and
 /// backups by the calendar (ADR 0099 to 0101).
 pub const EVERYDAY: u32 = 2;
+/// The level that adds labels, and the nouns that the EC2-compatible endpoint needs (ADR 0108 to 0114).
+pub const AUTOMATION: u32 = 2;
 
 impl crate::State {
     /// Returns whether the cloud has reached a feature level.

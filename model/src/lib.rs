@@ -30,6 +30,7 @@ pub mod id;
 pub mod invariant;
 pub mod lease;
 pub mod level;
+pub mod long_id;
 pub mod moment;
 pub mod noun;
 pub mod owned;

@@ -10,39 +10,52 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp};
 
+pub use access_key::*;
 pub use backup::{BackupOf, Consistency, CopyKind, Reverted, SpecNic, VmSpec};
-pub use balancer::{Balancer, Check, Forwarding, Listener, Load, Scaling, Server};
+pub use balancer::*;
 pub use devices::{BootDevice, DeviceChange, Devices};
 pub use disk::{DataDisk, DataDisks, DiskChange, Extent, FormerDisk, ImageParts};
 pub use flavor::{DiskLimit, DiskLimits, Flavor, Sizing};
-pub use floating::FloatingIp;
-pub use gateway::{GatewayCommand, Lingering, Uplink};
+pub use floating::*;
+pub use gateway::*;
 pub use growing::Growing;
 pub use hardware::{Hardware, HardwareChoice, HardwareKind, HostProblem, Offer, Survey};
 pub use image::{Image, ImageFormat, ReplicaState};
+pub use internet_gateway::*;
 pub use invoice::{Credit, Invoice, Seller};
 pub use job::{JobId, StorageJob, Work};
+pub use key_pair::*;
+pub use label::{LabelChange, LabelCommand, LabelTarget, Labelled, Labels, Thing};
+pub use launch::{DeletedVm, Launch, Launched, MetadataOptions, NewVolume, VmChange};
+pub use launch_template::*;
 pub use meter::{Line, Meter, Resource};
 pub use migration::{Migration, MigrationStage, MoveFailure};
+pub use nat_gateway::*;
 pub use needs::{Boots, Firmware, ImageNeeds, NeedsChange};
-pub use nic::{NewNic, Nic, Range6, Rates};
+pub use nic::*;
+pub use pending_image::{PendingImage, PendingStage};
 pub use pool::{
     Base, BaseId, ClientAddress, Fence, Fill, PoolAccess, StoragePool, StoragePoolId, image_name, variables_name,
 };
 pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
+pub use route_table::*;
+pub use scaling_group::*;
 pub use schedule::{Retention, Schedule};
-pub use security::{Rule, SecurityGroup, SecurityGroupId, Sender, Traffic};
+pub use security::*;
 pub use sharing::Sharing;
+pub use subnet::*;
+pub use target_group::*;
 pub use upload::Upload;
 pub use user::{Role, Scope, SshKey, Token, User};
-pub use vm::{Backups, DiskSource, Loss, Phase, Placement, Recovery, Status, Vm, VmExtras, Wanted};
+pub use vm::*;
 pub use volume::{
     AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeCopy, VolumeId,
     VolumeSnapshot, VolumeSnapshotId, VolumeSource, VolumeStatus, VolumeStock,
 };
 
+mod access_key;
 mod backup;
 mod balancer;
 mod devices;
@@ -53,19 +66,30 @@ mod gateway;
 mod growing;
 mod hardware;
 mod image;
+mod internet_gateway;
 mod invoice;
 mod job;
+mod key_pair;
+mod label;
+mod launch;
+mod launch_template;
 mod meter;
 mod migration;
+mod nat_gateway;
 mod needs;
 mod nic;
+mod pending_image;
 mod pool;
 mod provider;
 mod quorum;
 mod rehearsal;
+mod route_table;
+mod scaling_group;
 mod schedule;
 mod security;
 mod sharing;
+mod subnet;
+mod target_group;
 mod upload;
 mod user;
 mod vm;
@@ -112,6 +136,8 @@ pub struct Cluster {
     pub default_flavor: String,
     /// The image of new VMs whose owners choose none.
     pub default_image: Option<ImageId>,
+    /// The region that AWS clients see; empty: the usual one.
+    pub aws_region: String,
 }
 
 /// A current or former member of the quorum.
@@ -338,6 +364,7 @@ pub struct Network {
     /// The MTU, in bytes, that every host supported when the network was created. With 0, each host uses its own.
     pub mtu: u32,
     pub range6: Option<Range6>,
+    pub routed: Option<Routed>,
 }
 
 impl Network {

@@ -178,6 +178,17 @@ references! {
     Sharing -> Tenant: Guard::Yields("the image stays shared with the others");
 }
 
+impl Reference {
+    /// Returns whether the command retires the thing, which then stays for this user until the user is gone.
+    fn yields_to(self, command: &Command) -> bool {
+        matches!(
+            (self, command),
+            (Self::Disk | Self::VolumeImage, Command::Image(ImageCommand::Retire { .. }))
+                | (Self::Snapshot, Command::Volume(VolumeCommand::Retire { .. }))
+        )
+    }
+}
+
 /// A thing that others may refer to.
 #[derive(Clone, Copy)]
 enum Thing<'a> {
@@ -237,7 +248,7 @@ impl State {
         if owner.is_some_and(|owner| !sees(actor, owner)) {
             return Ok(());
         }
-        for reference in Reference::ALL.iter().filter(|reference| reference.used() == noun) {
+        for reference in Reference::ALL.iter().filter(|it| it.used() == noun && !it.yields_to(command)) {
             let Guard::Refuses { level, one, several } = reference.guard() else { continue };
             let users: Vec<String> = self.users_of(*reference, thing, actor).take(NAMED + 1).collect();
             if level > above && !users.is_empty() {
@@ -257,7 +268,7 @@ impl State {
     fn taken_by(&self, command: &Command) -> Option<Thing<'_>> {
         match command {
             Command::Network(NetworkCommand::Delete { network }) => self.networks.get(network).map(Thing::Network),
-            Command::Image(ImageCommand::Delete { image }) => {
+            Command::Image(ImageCommand::Delete { image } | ImageCommand::Retire { image }) => {
                 self.images.get(image).filter(|it| !it.hidden).map(Thing::Image)
             }
             Command::SecurityGroup(SecurityGroupCommand::Delete { group }) => {
@@ -270,7 +281,9 @@ impl State {
             ) => self.floating_ips.get(floating_ip).map(Thing::FloatingIp),
             Command::Node(NodeCommand::Remove { node, force: false }) => self.nodes.get(node).map(Thing::Node),
             Command::Tenant(TenantCommand::Delete { tenant }) => self.tenants.get(tenant).map(Thing::Tenant),
-            Command::Volume(VolumeCommand::Delete { volume }) => self.volumes.get(volume).map(Thing::Volume),
+            Command::Volume(VolumeCommand::Delete { volume } | VolumeCommand::Retire { volume }) => {
+                self.volumes.get(volume).map(Thing::Volume)
+            }
             Command::Volume(VolumeCommand::DeleteSnapshot { snapshot }) => {
                 self.volume_snapshots.get(snapshot).map(Thing::Snapshot)
             }

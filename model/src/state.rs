@@ -18,14 +18,18 @@ mod tables;
 
 mod affinity;
 mod change;
+mod deleted;
 mod generation;
 mod images;
 mod index;
+mod labels;
 mod owned;
 mod queue;
 mod replies;
+mod routed;
 mod routers;
 mod surveys;
+mod templates;
 mod vni;
 mod volumes;
 
@@ -83,6 +87,19 @@ tables! {
     35 fences: (NodeId, crate::ClientAddress), crate::Fence => fences;
     /// Stored SSH keys, by the digest that stands for their user, and by name.
     36 ssh_keys: (Digest, String), crate::SshKey;
+    37 labels: crate::Thing, crate::Labels => labels;
+    38 pending_images: ImageId, crate::PendingImage => pending_images;
+    39 key_pairs: crate::KeyPairId, crate::KeyPair => key_pairs watched as KeyPair: owner;
+    40 subnets: crate::SubnetId, crate::Subnet => subnets watched as Subnet: owner;
+    41 route_tables: crate::RouteTableId, crate::RouteTable => route_tables watched as RouteTable: owner;
+    42 internet_gateways: crate::InternetGatewayId, crate::InternetGateway => internet_gateways watched as InternetGateway: owner;
+    43 nat_gateways: crate::NatGatewayId, crate::NatGateway => nat_gateways watched as NatGateway: owner;
+    44 target_groups: crate::TargetGroupId, crate::TargetGroup => target_groups watched as TargetGroup: owner;
+    45 launch_templates: crate::LaunchTemplateId, crate::LaunchTemplate => launch_templates watched as LaunchTemplate: owner;
+    46 scaling_groups: crate::ScalingGroupId, crate::ScalingGroup => scaling_groups watched as ScalingGroup: owner;
+    47 deleted_vms: (TenantId, (Timestamp, VmId)), crate::DeletedVm;
+    51 network_filters: NetworkId, crate::NetworkFilter => network_filters;
+    53 template_versions: (crate::LaunchTemplateId, u64), crate::TemplateVersion => template_versions;
 }
 
 /// Read access to the state.
@@ -253,7 +270,7 @@ fn desired(vm: &Vm) -> impl PartialEq {
         &vm.name,
         &vm.nics,
         &vm.hardware,
-        (vm.disk_limits, vm.growing.is_some(), &vm.devices, &vm.disk_images),
+        (vm.disk_limits, vm.growing.is_some(), &vm.devices, &vm.disk_images, vm.launched.metadata),
     )
 }
 
@@ -280,6 +297,7 @@ impl State {
     }
     pub(crate) fn remove_tenant(&mut self, id: TenantId) {
         if let Some(row) = self.tenants.remove(&id, &mut self.hash) {
+            self.drop_pending_images_of(id);
             self.index.tenant_by_name.remove(&row.name);
             self.former_tenants.put(id, row.name);
         }
@@ -291,7 +309,10 @@ impl State {
     }
     pub(crate) fn remove_user(&mut self, name: &str) {
         if let Some(row) = self.users.remove(&name.to_owned(), &mut self.hash) {
-            row.tokens.iter().for_each(|token| drop(self.index.user_by_token.remove(&token.digest)));
+            row.tokens
+                .iter()
+                .flat_map(Token::digests)
+                .for_each(|digest| drop(self.index.user_by_token.remove(&digest)));
         }
     }
     pub(crate) fn put_node(&mut self, row: Node) {
@@ -321,6 +342,7 @@ impl State {
     /// Stores the VM's row. The nodes whose assignment this changes get a new generation.
     pub(crate) fn put_vm(&mut self, vm: Vm) {
         self.unsettle_volumes_of(vm.id);
+        self.unsettle_image_of(vm.id);
         let old = self.vms.get(&vm.id);
         let unchanged = old.is_some_and(|old| desired(old) == desired(&vm));
         let own: Vec<NodeId> = old.into_iter().flat_map(Vm::hosts).chain(vm.hosts()).collect();
@@ -350,6 +372,7 @@ impl State {
     pub(crate) fn remove_vm(&mut self, id: VmId) {
         self.end_lingerings(id);
         self.unsettle_volumes_of(id);
+        self.unsettle_image_of(id);
         let Some(old) = self.vms.get(&id) else { return };
         let shared: Vec<NetworkId> = old.nics.iter().map(|nic| nic.network).collect();
         let own: Vec<NodeId> = old.hosts().collect();

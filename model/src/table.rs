@@ -29,6 +29,8 @@ pub struct Table<K, V> {
     fresh: Vec<K>,
     /// Keys that changed since the last `drain`, and that `note` has shown.
     changed: BTreeSet<K>,
+    /// Keys of the rows that were removed since the last `take_removed`.
+    removed: Vec<K>,
     /// Encodes a row for the history; `None`: the table has no history.
     kept: Option<fn(&V) -> Vec<u8>>,
     /// The encoded rows as they were before the entry that is being applied.
@@ -83,6 +85,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
             rows: BTreeMap::new(),
             fresh: Vec::new(),
             changed: BTreeSet::new(),
+            removed: Vec::new(),
             kept: None,
             before: BTreeMap::new(),
         }
@@ -140,7 +143,18 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         let held = self.rows.remove(key)?;
         *state_hash = state_hash.wrapping_sub(held.hash);
         self.fresh.push(key.clone());
+        self.removed.push(key.clone());
         Some(held.row)
+    }
+
+    /// Calls `show` for each row that was removed since the last call, and is still gone.
+    #[inline]
+    pub(crate) fn take_removed(&mut self, mut show: impl FnMut(K)) {
+        while let Some(key) = self.removed.pop() {
+            if !self.rows.contains_key(&key) {
+                show(key);
+            }
+        }
     }
 
     /// Calls `show` once for each row that changed since the last call, in key order. A deleted row is passed as `None`.

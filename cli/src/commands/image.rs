@@ -3,12 +3,14 @@
 use std::{
     io::IsTerminal,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use api::{
     Firmware,
     error::ApiError,
-    proto::{Image, SetImageRequest, ShareImageRequest},
+    labels::Labeled,
+    proto::{CreateImageRequest, Image, NamedRef, SetImageRequest, ShareImageRequest},
 };
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -53,7 +55,13 @@ pub enum ImageCommand {
     },
     /// Makes an image of the root disk of a running or stopped machine
     #[command(after_help = "Example:\n  trefoil image create web web-base --wait")]
-    Create(CopyArgs),
+    Create {
+        #[command(flatten)]
+        args: CopyArgs,
+        /// Stop a running machine for the copy, and start it afterwards
+        #[arg(long)]
+        stop: bool,
+    },
     /// Lets other tenants list, export and boot an image, which they name OWNER/NAME
     #[command(after_help = "Example:\n  trefoil image share debian --with bolt,corp")]
     Share(ShareArgs),
@@ -76,6 +84,12 @@ pub enum ImageCommand {
         image: String,
         /// File to write; must not exist
         file: PathBuf,
+    },
+    /// Deletes an image although machines are made from it; its bytes go with the last of them
+    #[command(after_help = "Example:\n  trefoil image retire debian")]
+    Retire {
+        /// Name or id
+        image: String,
     },
     /// Deletes an image; refused while a machine is made from it
     #[command(after_help = "Example:\n  trefoil image delete debian")]
@@ -128,7 +142,9 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
             change!(context, abort_upload, context.named(name.clone()))?;
             context.print(&json!({ "aborted": name }), || format!("aborted the upload of {name}"))
         }
-        ImageCommand::Create(args) => snapshot::copy("image", args, context).await,
+        ImageCommand::Create { args, stop: false } => snapshot::copy("image", args, context).await,
+        ImageCommand::Create { args, stop: true } => create_while_stopped(args, context).await,
+        ImageCommand::Retire { image } => delete!(context, retire_image, image),
         ImageCommand::Share(args) => share(args, true, context).await,
         ImageCommand::Unshare(args) => share(args, false, context).await,
         ImageCommand::List => list(context).await,
@@ -139,6 +155,22 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
         ImageCommand::Export { image, file } => export(image, &file, context).await,
         ImageCommand::Delete { image } => delete!(context, delete_image, image),
     }
+}
+
+async fn create_while_stopped(CopyArgs { vm, name, wait }: CopyArgs, context: &Context) -> Result<(), ApiError> {
+    let body = CreateImageRequest { tenant: context.tenant.clone(), vm, name, stop: true };
+    let (mut image, give_up) = (change!(context, create_image, body)?, wait.deadline());
+    while wait.wanted(context) && image.status == "pending" {
+        if give_up.elapsed() > Duration::ZERO {
+            return Err(ApiError::timeout(format!("image {} is still being made", image.name)));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        image = read!(context, get_image, NamedRef { stale: false, ..context.named(image.id.clone()) })?;
+    }
+    if image.status == "failed" {
+        return Err(ApiError::new("failed", format!("image {} has failed: {}", image.name, health(&image.health))));
+    }
+    context.print(&image, || format!("{} '{}' {}", image.id, image.name, image.status))
 }
 
 async fn set(args: SetArgs, context: &Context) -> Result<(), ApiError> {
@@ -201,7 +233,7 @@ fn table(images: &[Image]) -> Rows {
     let row = |image: &Image| {
         vec![
             image.id.clone(),
-            image.name.clone(),
+            image.labels.shown(&image.name).to_string(),
             image.format.clone(),
             size_text(image.size_bytes),
             size_text(image.virtual_bytes),
@@ -227,6 +259,7 @@ fn describe(image: &Image) -> String {
         &[
             ("id", image.id.clone()),
             ("name", image.name.clone()),
+            ("title", image.labels.title().to_string()),
             ("tenant", image.tenant.clone()),
             ("health", health_and_remedy(&image.health)),
             ("shared with", shared_with(image).unwrap_or_default()),

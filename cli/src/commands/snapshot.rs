@@ -77,11 +77,11 @@ pub enum SnapshotCommand {
 #[derive(Debug, Args)]
 pub struct CopyArgs {
     /// Name or id of the machine
-    vm: String,
+    pub(super) vm: String,
     /// Name of the copy; must differ from those of the tenant's images, and of the machine's snapshots
-    name: String,
+    pub(super) name: String,
     #[command(flatten)]
-    wait: WaitArgs,
+    pub(super) wait: WaitArgs,
 }
 
 pub async fn run(command: SnapshotCommand, context: &Context) -> Result<(), ApiError> {

@@ -4,7 +4,7 @@ use api::{
     error::ApiError,
     proto::{
         AttachVolumeRequest, CreateVolumeRequest, DetachVolumeRequest, GrowVolumeRequest, Image, ListVolumesReply,
-        ListVolumesRequest, NamedRef, Volume,
+        ListVolumesRequest, NamedRef, SetVolumeRequest, Volume,
     },
 };
 use clap::{Args, Subcommand};
@@ -98,6 +98,21 @@ pub enum VolumeCommand {
     /// Deletes a volume with its data; refused while it is attached or has snapshots. Its backups stay
     #[command(after_help = "Example:\n  trefoil volume delete db")]
     Delete(Change),
+    /// Deletes a volume although it has snapshots; they stay usable, and it holds its quota until the last is deleted
+    #[command(after_help = "Example:\n  trefoil volume retire db")]
+    Retire {
+        /// Name or id
+        volume: String,
+    },
+    /// Chooses whether an attached volume is deleted with its machine
+    #[command(after_help = "Example:\n  trefoil volume set scratch --ends-with-vm true")]
+    Set {
+        /// Name or id
+        volume: String,
+        /// Whether deleting the machine deletes the volume
+        #[arg(long, value_name = "true|false", required = true, action = clap::ArgAction::Set)]
+        ends_with_vm: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -177,6 +192,15 @@ pub async fn run(command: VolumeCommand, context: &Context) -> Result<(), ApiErr
         VolumeCommand::Snapshot(command) => snapshot::run(command, context).await,
         VolumeCommand::Backup(change) => back_up(change, context).await,
         VolumeCommand::Delete(change) => delete(change, context).await,
+        VolumeCommand::Retire { volume } => {
+            change!(context, retire_volume, context.named(volume.clone()))?;
+            print_deletion(&volume, false, context)
+        }
+        VolumeCommand::Set { volume: name, ends_with_vm } => {
+            let body = SetVolumeRequest { tenant, name, ends_with_vm: Some(ends_with_vm) };
+            let volume = change!(context, set_volume, body)?;
+            context.print(&volume, || describe(&volume))
+        }
     }
 }
 
@@ -222,6 +246,7 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), ApiError> {
     })
     .await?;
     output::label(context.format, read_at.as_ref());
+    let volumes = crate::labels::filter(volumes, &context.labels)?;
     let reply = ListVolumesReply { volumes, next: String::new(), read_at };
     context.print(&reply, || table(&reply.volumes).render(None))
 }

@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::{Flow, Service, call::Call, hardware::word, reservation::Reservation, resolve, view};
+use super::{Flow, Service, call::Call, hardware::word, page, pending_image, reservation::Reservation, resolve, view};
 use crate::core::{
     caller::Caller,
     transfer::{self, Resumed, Target},
@@ -163,9 +163,10 @@ impl Service {
 
     pub(super) async fn image_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Image, ApiError> {
         let Call { caller, body, .. } = call;
-        let look = |state: &State| {
-            resolve::usable_image(state, &caller, &body.tenant, &body.name)
-                .map(|image| seen_by(state, image, caller.role.tenant()))
+        let look = |state: &State| match pending_image::find(state, &caller, &body) {
+            Some(row) => Ok(pending_image::shown(state, row)),
+            None => resolve::usable_image(state, &caller, &body.tenant, &body.name)
+                .map(|image| seen_by(state, image, caller.role.tenant())),
         };
         self.core.read(body.stale.into(), look).await?.0
     }
@@ -174,7 +175,9 @@ impl Service {
         let fits = |image: &Image, tenant: Option<TenantId>| {
             image.is_listed() && tenant.is_none_or(|tenant| image.is_usable_by(tenant))
         };
-        let (images, next, read_at) = self.page_for(call, |_, _| Ok(fits), seen_by).await?;
+        let (pending, limit) = (self.pending_images(&call.caller, &call.body).await?, page::limit(call.body.limit)?);
+        let (mut images, mut next, read_at) = self.page_for(call, |_, _| Ok(fits), seen_by).await?;
+        pending_image::merge(&mut images, &mut next, pending, limit);
         Ok(proto::ListImagesReply { images, next, read_at: Some(read_at) })
     }
 }
@@ -186,6 +189,10 @@ fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Ima
         shown.name = format!("{}/{}", shown.tenant, shown.name);
         shown.shared_with.clear();
         shown.origin = None;
+        if let Some(labels) = &mut shown.labels {
+            labels.values.clear();
+            labels.parts.clear();
+        }
         shown.backup_of_name.clear();
         shown.backup_of_volume_name.clear();
     }
@@ -284,8 +291,18 @@ pub(super) fn abort_upload(state: &State, caller: &Caller, body: &proto::NamedRe
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let image = resolve::own_image(state, caller, &body.tenant, &body.name)?.id;
-    Ok(Command::Image(ImageCommand::Delete { image }))
+    Ok(Command::Image(ImageCommand::Delete { image: own_or_pending(state, caller, body)? }))
+}
+
+pub(super) fn retire(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    Ok(Command::Image(ImageCommand::Retire { image: own_or_pending(state, caller, body)? }))
+}
+
+fn own_or_pending(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<model::ImageId, ApiError> {
+    match pending_image::find(state, caller, body) {
+        Some(row) => Ok(row.id),
+        None => resolve::own_image(state, caller, &body.tenant, &body.name).map(|image| image.id),
+    }
 }
 
 #[cfg(test)]

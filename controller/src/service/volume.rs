@@ -157,6 +157,15 @@ pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> 
     Ok(Command::Volume(VolumeCommand::Delete { volume: id(state, caller, &body.tenant, &body.name)? }))
 }
 
+pub(super) fn retire(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    Ok(Command::Volume(VolumeCommand::Retire { volume: id(state, caller, &body.tenant, &body.name)? }))
+}
+
+pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVolumeRequest) -> Result<Command, ApiError> {
+    let volume = id(state, caller, &body.tenant, &body.name)?;
+    Ok(Command::Volume(VolumeCommand::SetEndsWithVm { volume, ends_with_vm: body.ends_with_vm() }))
+}
+
 pub(super) fn delete_snapshot(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     let snapshot = resolve::volume_snapshot(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::Volume(VolumeCommand::DeleteSnapshot { snapshot }))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Applied, EntryContext, check, image::MOST_BYTES};
 use crate::{
-    Consistency, CopyKind, Extent, Image, ImageFormat, ImageId, Network, NodeId, NodeState, Owned, Phase, Rejection,
+    Consistency, CopyKind, Extent, Image, ImageFormat, Network, NodeId, NodeState, Owned, Phase, Rejection,
     ReplicaState, Reply, SpecNic, State, Timestamp, Vm, VmId, VmSpec, Wanted,
     command::{BackupMade, BackupReport, Noun},
     level,
@@ -161,10 +161,7 @@ impl State {
             return Err(Rejection::Stale("its host made an increment instead of a full copy".into()));
         }
         let snapshot = matches!(kind, Some(CopyKind::Snapshot | CopyKind::MemorySnapshot));
-        let id = self.cluster_mut(|cluster| {
-            cluster.last_image += 1;
-            ImageId(cluster.last_image)
-        });
+        let id = self.image_id_for(vm).unwrap_or_else(|| self.take_image_id());
         let taken_at = Timestamp(m.now.0.saturating_sub(made.age_millis));
         let (consistency, disks_revision) = (made.consistency, vm.disks.revision);
         let of = BackupOf { vm: vm.id, taken_at, consistency, parent, snapshot, disks_revision };

@@ -83,8 +83,13 @@ pub(crate) fn flavor(name: &str, sizing: Sizing) -> Result<(), Rejection> {
     if name.is_empty() && sizing.vcpus.is_some() && sizing.memory_bytes.is_some() {
         Ok(())
     } else {
-        label("flavor", name)
+        flavor_name("flavor", name)
     }
+}
+
+/// Checks a label that may also hold dots, as the names of EC2's instance types do: `t3.micro`.
+pub(crate) fn flavor_name(field: &str, name: &str) -> Result<(), Rejection> {
+    named(field, name, "-.", "a name")
 }
 
 pub(crate) fn boot_order(order: &[BootDevice]) -> Result<(), Rejection> {

@@ -156,10 +156,7 @@ impl State {
         if let Some(gone) = replicas.keys().find(|node| !self.nodes.contains(node)) {
             return Err(check::missing(Noun::Node, gone));
         }
-        let id = self.cluster_mut(|cluster| {
-            cluster.last_image += 1;
-            ImageId(cluster.last_image)
-        });
+        let id = self.take_image_id();
         let File { format, size_bytes, virtual_bytes, digest, needs, parts } = file;
         let wanted_replicas = u32::try_from(self.setting(setting::IMAGE_REPLICAS)).unwrap_or(1);
         let nodes: Vec<_> = replicas.keys().copied().collect();
@@ -254,6 +251,12 @@ impl State {
             let by = format!("{who} made from it: trefoil vm list --image {id}");
             return Err(check::in_use(Noun::Image, &image.name, by));
         }
+        self.retire_image(m, id)
+    }
+
+    /// Deletes an image, or hides it while disks stand on it.
+    pub(super) fn retire_image(&mut self, m: EntryContext, id: ImageId) -> Applied {
+        let image = self.visible::<Image>(m, id)?;
         if self.cluster().director_image == Some(id) {
             return Err(check::in_use(Noun::Image, &image.name, "load balancers are made from it".into()));
         }
@@ -282,9 +285,10 @@ impl State {
             self.cluster_mut(|cluster| cluster.default_image = None);
         }
         match self.images.get(&id).filter(|_| self.is_stood_upon(id)) {
-            Some(image) => self.put_image(Image { hidden: true, ..image.clone() }),
+            Some(image) => self.put_image(Image { hidden: true, sharing: Sharing::default(), ..image.clone() }),
             None => self.remove_image(id),
         }
+        self.drop_all_labels(Noun::Image, id.0);
         nodes.into_iter().for_each(|node| self.renumber_node(node));
         Ok(Reply::Done)
     }

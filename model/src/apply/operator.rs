@@ -54,6 +54,8 @@ impl State {
         if !told.is_empty() {
             return Err(check::in_use(Noun::Tenant, &tenant.name, told.join(", ")));
         }
+        self.forget_nat_gateways(id);
+        self.forget_deleted_vms(id);
         self.remove_tenant(id);
         Ok(Reply::Done)
     }
@@ -65,7 +67,10 @@ impl State {
         weight_milli: u64,
         disk_limit: DiskLimit,
     ) -> Applied {
-        check::label("name", name)?;
+        match self.knows(crate::level::AUTOMATION) {
+            true => check::flavor_name("name", name)?,
+            false => check::label("name", name)?,
+        }
         self.must_be_runnable(size)?;
         check::size(size, LEAST_MEMORY_BYTES)?;
         check::disk_limit(disk_limit)?;

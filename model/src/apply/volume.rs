@@ -10,9 +10,12 @@ use crate::{
 };
 
 pub(super) use attach::disk_exists;
+pub(super) use launch::Homes;
+pub(super) use root::NewRoot;
 
 mod attach;
 mod job;
+mod launch;
 mod root;
 mod settle;
 mod stock;
@@ -32,7 +35,8 @@ impl State {
             C::Snapshot { volume, name } => self.snapshot_volume(m, *volume, name),
             C::DeleteSnapshot { snapshot } => self.delete_snapshot(m, *snapshot),
             C::BackUp { volume } => self.back_up_volume(m, *volume),
-            C::Delete { volume } => self.delete_volume(m, *volume),
+            C::Delete { volume } | C::Retire { volume } => self.delete_volume(m, *volume),
+            C::SetEndsWithVm { volume, ends_with_vm } => self.set_ends_with_vm(m, *volume, *ends_with_vm),
             C::PlaceJob { job, node } => self.place_job(m, *job, *node),
             C::Expire { volume } => self.expire_volume(m, *volume),
         }
@@ -276,7 +280,17 @@ impl State {
         Err(Rejection::Quota { tenant: owner.name.clone(), what: "bytes of images".into(), limit, used, asked })
     }
 
-    /// The references have refused a volume that is attached or has snapshots.
+    fn set_ends_with_vm(&mut self, m: EntryContext, id: VolumeId, ends_with_vm: bool) -> Applied {
+        let mut row = self.visible::<Volume>(m, id)?.clone();
+        let Some(attachment) = &mut row.attachment else {
+            return Err(Rejection::Stale(format!("volume {} is not attached; attach it first", row.name)));
+        };
+        attachment.ends_with_vm = ends_with_vm;
+        self.put_volume(row);
+        Ok(Reply::Volume(id))
+    }
+
+    /// The references have refused a volume that is attached. One with snapshots waits for their end.
     fn delete_volume(&mut self, m: EntryContext, id: VolumeId) -> Applied {
         let row = self.visible::<Volume>(m, id)?;
         self.put_volume(Volume { stage: Stage::Deleting, reason: String::new(), ..row.clone() });

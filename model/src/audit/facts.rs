@@ -2,7 +2,7 @@
 //! secret into the trail.
 
 use crate::{
-    AttachState, Balancer, Capacity, FloatingIp, HardwareKind, Image, ImageId, Network, Owned, Retention,
+    AttachState, Balancer, Capacity, FloatingIp, HardwareKind, Image, ImageId, Network, Owned, Retention, Rule,
     SecurityGroup, Stage, State, Vm, Volume, VolumeSnapshot, Wanted,
     moment::moment_text,
     quantity::{duration_text, size_text},
@@ -62,6 +62,8 @@ pub(super) fn of_vm(state: &State, vm: &Vm) -> Facts {
             .map(|it| ("set aside", format!("{} since {}", size_text(it.bytes), moment_text(it.since.0)))),
     );
     facts.extend(vm.protected.then(|| ("protected", true.to_string())));
+    let launched = [("key pair", vm.launched.key_pair.clone()), ("metadata", vm.launched.metadata.to_string())];
+    facts.extend(launched.into_iter().filter(|(_, value)| !value.is_empty()));
     facts.extend(vm.disposable.then(|| ("disposable", true.to_string())));
     facts.extend((vm.priority > 0).then(|| ("priority", vm.priority.to_string())));
     facts.extend((vm.backups.every_millis > 0).then(|| ("backup every", duration_text(vm.backups.every_millis))));
@@ -102,7 +104,12 @@ pub(super) fn of_needs(_: &State, Image { needs, .. }: &Image) -> Facts {
 
 pub(super) fn of_network(state: &State, network: &Network) -> Facts {
     let address = state.egress_of(network.id).map(|row| ("address", row.ip.to_string()));
-    [("range", network.range.to_string())].into_iter().chain(address).collect()
+    let mut facts: Facts = [("range", network.range.to_string())].into_iter().chain(address).collect();
+    facts.extend(network.routed.map(|it| ("main route table", name_of::<crate::RouteTable>(state, &it.main.table))));
+    let acl = state.network_filters().get(&network.id).into_iter().flat_map(|it| &it.acl);
+    facts
+        .extend(acl.map(|it| ("ACL", format!("{} {} IPv{}", it.number, it.direction, if it.is_ipv6 { 6 } else { 4 }))));
+    facts
 }
 
 pub(super) fn of_address(state: &State, row: &FloatingIp) -> Facts {
@@ -111,7 +118,15 @@ pub(super) fn of_address(state: &State, row: &FloatingIp) -> Facts {
 
 pub(super) fn of_group(state: &State, group: &SecurityGroup) -> Facts {
     let rules = group.rules.iter().map(|rule| ("rules", state.rule_text(rule)));
-    rules.chain([("name", group.name.clone())]).collect()
+    let lets_all_out = group.egress().eq([Rule::EVERYTHING]);
+    let egress = group.egress().filter(|_| !lets_all_out).map(|rule| ("egress", state.rule_text(&rule)));
+    let mut facts: Facts = rules.chain(egress).chain([("name", group.name.clone())]).collect();
+    facts.extend(group.egress().next().is_none().then(|| ("egress", "none".into())));
+    facts.extend(group.network.map(|id| ("network", name_of::<Network>(state, &id))));
+    facts.extend(set([("description", group.description.clone())]));
+    let described = group.numbered.iter().filter(|it| !it.description.is_empty());
+    facts.extend(described.map(|it| ("descriptions of rules", format!("{}: {}", it.number, it.description))));
+    facts
 }
 
 pub(super) fn of_balancer(state: &State, row: &Balancer) -> Facts {
@@ -160,6 +175,9 @@ pub(super) fn of_volume(state: &State, volume: &Volume) -> Facts {
     let mut facts = vec![("size", size_text(volume.wanted_bytes)), ("storage pool", state.pool_name(volume.pool))];
     let attachment = volume.attachment.filter(|it| it.state != AttachState::Detaching);
     facts.extend(attachment.map(|it| ("machine", name_of::<Vm>(state, &it.vm))));
+    facts.extend(
+        attachment.filter(|it| it.ends_with_vm && !volume.is_root()).map(|_| ("ends with it", true.to_string())),
+    );
     facts.extend(volume.claim.map(|claim| ("claimed by", claim.vm.to_string())));
     let snapshots = state.snapshots_of(volume.id).filter(|it| it.clone.is_none() && it.stage != Stage::Deleting);
     facts.extend(snapshots.map(|it| ("snapshots", it.name.clone())));

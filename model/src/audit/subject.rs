@@ -36,7 +36,10 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         ImageCommand as I, InvoiceCommand as O, NetworkCommand as W, NodeCommand as N, SecurityGroupCommand as S,
         StoragePoolCommand as P, TenantCommand as T, UserCommand as U, VmCommand as V, VolumeCommand as M,
     };
-    let see = Sight { state, reply };
+    let (see, command) = (Sight { state, reply }, command.unlabelled());
+    if let Some((action, subject)) = super::automation::of(&see, command) {
+        return Some(Subject { action, ..subject });
+    }
     let (action, subject) = match command {
         Of::Vm(V::Create { tenant, name, count: Some(count), .. }) => {
             let mut first = see.made(*tenant, name, of_vm);
@@ -70,6 +73,8 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Vm(V::BackUp { vm, .. }) => ("backup create", see.row(vm, of_vm)),
         Of::Vm(V::SetBackup { vm, .. } | V::SetSchedule { vm, .. }) => ("backup schedule", see.row(vm, of_vm)),
         Of::Vm(V::Reboot { vm, .. }) => ("vm reboot", see.row(vm, of_vm)),
+        Of::Vm(V::Configure { vm, change }) if change.user_data.is_some() => ("vm cloud-init", see.row(vm, of_vm)),
+        Of::Vm(V::Configure { vm, .. }) => ("vm metadata", see.row(vm, of_vm)),
         Of::Vm(V::Delete { vm, .. }) => ("vm delete", see.row(vm, of_vm)),
         Of::Vm(V::Migrate { vm, .. }) => ("vm migrate", see.row(vm, of_vm)),
         Of::Vm(V::CancelMigration { vm }) => ("vm migrate --cancel", see.row(vm, of_vm)),
@@ -125,7 +130,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Balancer(B::Delete { balancer }) => ("lb delete", see.row(balancer, of_balancer)),
         Of::Balancer(B::SetImage { .. }) => ("lb image", see.cloud()),
         Of::Image(I::Import { tenant, name, .. }) => ("image import", see.made(*tenant, name, of_image)),
-        Of::Image(I::Delete { image }) => ("image delete", see.row(image, of_image)),
+        Of::Image(I::Delete { image }) => ("image delete", see.image(*image)),
         Of::Image(I::Set { image, .. }) => ("image set", see.row(image, of_needs)),
         Of::Image(I::Share { image, .. }) => ("image share", see.row(image, of_sharing)),
         Of::Image(I::AbortUpload { tenant, name }) => ("image abort", see.made(*tenant, name, of_image)),
@@ -143,6 +148,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::User(U::Create { name, role, .. }) => ("user create", Subject { tenant: role.tenant(), ..see.user(name) }),
         Of::User(U::Delete { name }) => ("user delete", see.user(name)),
         Of::User(U::CreateToken { .. }) => ("token create", see.user(user)),
+        Of::User(U::CreateAccessKey { .. }) => ("access-key create", see.user(user)),
         Of::User(U::DeleteToken { user, .. }) => ("token delete", see.user(user)),
         Of::User(U::SignIn { .. }) => ("sign in", see.user(user)),
         Of::User(U::RenewToken { .. }) => ("token renew", see.user(user)),
@@ -168,9 +174,9 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
             let known = setting::find_at(name, state.quorum().level);
             ("setting set", named(name, known.map(|_| vec![("value", state.setting(name).to_string())])))
         }
-        Of::Cloud(C::SetHardware { .. } | C::SetDefaultFlavor { .. } | C::SetDefaultImage { .. }) => {
-            ("setting set", see.cloud())
-        }
+        Of::Cloud(
+            C::SetHardware { .. } | C::SetDefaultFlavor { .. } | C::SetDefaultImage { .. } | C::SetRegion { .. },
+        ) => ("setting set", see.cloud()),
         Of::Cloud(C::SetPrice { .. }) => ("price set", see.cloud()),
         Of::Cloud(C::IssueJoinToken { role, .. }) => ("quorum token", named(&role.to_string(), None)),
         Of::Cloud(C::PauseRecovery { paused: true }) => ("recovery pause", see.cloud()),
@@ -178,16 +184,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Cloud(C::RaiseLevel { .. }) => ("quorum upgrade", see.cloud()),
         Of::Cloud(C::EndRebuilding) => ("recovery settle", see.cloud()),
         // The remaining commands are not audited: hosts and controllers send them, and parameters change too often.
-        Of::Vm(_)
-        | Of::Balancer(_)
-        | Of::Image(_)
-        | Of::Parameter(_)
-        | Of::User(U::SignOn { .. })
-        | Of::Node(_)
-        | Of::Cloud(_)
-        | Of::Host(_)
-        | Of::Volume(_)
-        | Of::Gateway(_) => return None,
+        _ => return None,
     };
     Some(Subject { action, ..subject })
 }
@@ -202,20 +199,24 @@ pub(super) fn of_version(state: &State, vm: &Vm) -> Subject {
 }
 
 /// The state before or after a command.
-struct Sight<'a> {
-    state: &'a State,
-    reply: Option<&'a Reply>,
+pub(super) struct Sight<'a> {
+    pub state: &'a State,
+    pub reply: Option<&'a Reply>,
 }
 
 impl Sight<'_> {
-    fn row<T: Owned>(&self, id: &T::Id, facts: fn(&State, &T) -> Facts) -> Subject {
+    pub fn row<T: Owned>(&self, id: &T::Id, facts: fn(&State, &T) -> Facts) -> Subject {
         let Some(row) = T::table(self.state).get(id).filter(|it| it.is_there() || T::NOUN != crate::Noun::Image) else {
             return Subject::default();
         };
-        Subject { tenant: Some(row.tenant()), id: id.to_string(), ..named(&row.name(), Some(facts(self.state, row))) }
+        let mut facts = facts(self.state, row);
+        if !facts.is_empty() {
+            facts.extend(super::automation::of_labels(self.state, T::NOUN, (*id).into()));
+        }
+        Subject { tenant: Some(row.tenant()), id: id.to_string(), ..named(&row.name(), Some(facts)) }
     }
 
-    fn made<T: Owned>(&self, tenant: TenantId, name: &str, facts: fn(&State, &T) -> Facts) -> Subject {
+    pub fn made<T: Owned>(&self, tenant: TenantId, name: &str, facts: fn(&State, &T) -> Facts) -> Subject {
         match self.reply.and_then(T::replied) {
             Some(id) => self.row(&id, facts),
             None => Subject { tenant: Some(tenant), ..named(name, None) },
@@ -273,6 +274,7 @@ impl Sight<'_> {
         let hardware = cluster.hardware.clone();
         facts.extend(set([(setting::CPU_MODEL, hardware.cpu_model), (setting::MACHINE_TYPE, hardware.machine_type)]));
         facts.extend(set([(setting::DEFAULT_FLAVOR, cluster.default_flavor.clone())]));
+        facts.extend(set([(crate::AWS_REGION, cluster.aws_region.clone())]));
         facts.extend(cluster.default_image.map(|image| (setting::DEFAULT_IMAGE, name_of::<Image>(self.state, &image))));
         let prices = self.state.prices().iter();
         facts.extend(
@@ -282,7 +284,7 @@ impl Sight<'_> {
     }
 }
 
-fn named(name: &str, facts: Option<Facts>) -> Subject {
+pub(super) fn named(name: &str, facts: Option<Facts>) -> Subject {
     Subject { name: name.into(), facts: facts.unwrap_or_default(), ..Subject::default() }
 }
 

@@ -54,4 +54,9 @@ pub enum ImageCommand {
     AbortUpload { tenant: TenantId, name: String },
     /// Change what new machines of the image need and get.
     Set { image: ImageId, change: crate::NeedsChange },
+    /// Make an image of a VM's root disk. The reply has its id, and is sent before the copy is made. With `stop_grace_millis` a
+    /// running VM is stopped for the copy, and started afterwards.
+    Create { vm: crate::VmId, name: String, stop_grace_millis: Option<u64> },
+    /// Delete an image for its owner, also if disks are made from it. Its bytes go with the last of them.
+    Retire { image: ImageId },
 }

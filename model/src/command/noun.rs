@@ -49,6 +49,16 @@ nouns! {
     VolumeSnapshot = "volume-snapshot",
     StoragePool = "storage-pool",
     SshKey = "ssh-key",
+    KeyPair = "key-pair",
+    Subnet = "subnet",
+    RouteTable = "route-table",
+    InternetGateway = "internet-gateway",
+    NatGateway = "nat-gateway",
+    TargetGroup = "target-group",
+    LaunchTemplate = "launch-template",
+    ScalingGroup = "scaling-group",
+    SecurityRule = "security-rule",
+    AclEntry = "acl-entry",
 }
 
 impl Noun {
@@ -62,7 +72,15 @@ impl Noun {
     pub(crate) const fn may_come_to_exist(self) -> bool {
         matches!(
             self,
-            Self::Address | Self::Setting | Self::Parameter | Self::Flavor | Self::User | Self::Token | Self::SshKey
+            Self::Address
+                | Self::Setting
+                | Self::Parameter
+                | Self::Flavor
+                | Self::User
+                | Self::Token
+                | Self::SshKey
+                | Self::SecurityRule
+                | Self::AclEntry
         )
     }
 }

@@ -72,6 +72,15 @@ pub enum VolumeCommand {
     Expire {
         volume: VolumeId,
     },
+    /// Delete a volume, also if it has snapshots. They stay usable, and the volume's bytes go with the last of them.
+    Retire {
+        volume: VolumeId,
+    },
+    /// Choose whether an attached volume is deleted with its machine.
+    SetEndsWithVm {
+        volume: VolumeId,
+        ends_with_vm: bool,
+    },
 }
 
 /// What a host's probe of a pool has found. It is sent when it changes.

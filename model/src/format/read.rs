@@ -14,7 +14,12 @@ pub(super) struct Reader<'de> {
     only_known: bool,
     /// Remaining memory budget for list elements, in bytes. An empty structure takes one byte of input but many bytes of memory.
     room: usize,
+    /// The number of structures that the reader is inside of.
+    depth: u8,
 }
+
+/// Limits structures within structures. A command can hold another, so input could otherwise exhaust the stack.
+const MOST_DEPTH: u8 = 24;
 
 /// The memory budget is `ROOM_A_BYTE` bytes per byte of input, plus the fixed `ROOM_FOR_ANY`.
 const ROOM_A_BYTE: usize = 32;
@@ -29,7 +34,7 @@ impl de::Error for FormatError {
 impl<'de> Reader<'de> {
     pub fn new(bytes: &'de [u8], only_known: bool) -> Self {
         let room = ROOM_FOR_ANY + bytes.len().saturating_mul(ROOM_A_BYTE);
-        Self { rest: bytes, in_structure: false, only_known, room }
+        Self { rest: bytes, in_structure: false, only_known, room, depth: 0 }
     }
 
     pub fn left(&self) -> usize {
@@ -91,7 +96,10 @@ impl<'de> Reader<'de> {
 
     fn structure<V: Visitor<'de>>(&mut self, fields: usize, visitor: V) -> Result<V::Value, FormatError> {
         let inside = self.bytes()?;
-        let mut reader = Reader { rest: inside, in_structure: true, only_known: self.only_known, room: self.room };
+        if self.depth == MOST_DEPTH {
+            return Err(FormatError::Invalid("it is nested too deeply".into()));
+        }
+        let mut reader = Reader { rest: inside, in_structure: true, depth: self.depth + 1, ..*self };
         let value = visitor.visit_seq(InARow { reader: &mut reader, left: fields })?;
         self.room = reader.room;
         if reader.rest.is_empty() || self.only_known { Ok(value) } else { Err(FormatError::Newer) }

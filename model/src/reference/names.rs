@@ -40,6 +40,10 @@ impl State {
                 self.is_not_being_copied(vm.tenant, name, |of, other| of != vm.id && !may_share(other))?;
                 self.is_not_being_uploaded(vm.tenant, name)
             }),
+            Command::Image(ImageCommand::Create { vm, name, .. }) => seen(vm).map_or(Ok(()), |vm| {
+                self.is_not_being_copied(vm.tenant, name, |_, _| true)?;
+                self.is_not_being_uploaded(vm.tenant, name)
+            }),
             // Only a new upload is checked: one that is under way renews its reservation.
             Command::Image(ImageCommand::ReserveUpload { tenant, name, request, .. })
                 if sees(actor, *tenant) && !self.uploads.contains(request) =>
@@ -81,6 +85,11 @@ impl State {
         name: &str,
         clashes: impl Fn(VmId, CopyKind) -> bool,
     ) -> Result<(), Rejection> {
+        if let Some(row) = self.pending_images_of(tenant).find(|row| row.name == name) {
+            let by =
+                if row.failure().is_some() { "it has failed; 'image delete' removes it" } else { "it is being made" };
+            return is_coming(name, by.into());
+        }
         let makes_it = |vm: &&Vm| {
             let named = vm.backups.pending().and(vm.backups.named.as_ref());
             vm.copies_for().is_none() && named.is_some_and(|(kind, pending)| pending == name && clashes(vm.id, *kind))

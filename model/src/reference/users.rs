@@ -2,8 +2,7 @@
 
 use super::{Reference, Thing, sees};
 use crate::{
-    Actor, Balancer, Image, Network, Noun, Owned, ReplicaState, Scaling, SecurityGroup, Sender, Stage, State, Tenant,
-    Vm,
+    Actor, Balancer, Image, Network, Noun, Owned, ReplicaState, Scaling, SecurityGroup, Stage, State, Tenant, Vm,
 };
 
 type Users<'a> = Box<dyn Iterator<Item = String> + 'a>;
@@ -52,9 +51,8 @@ impl State {
                 told(actor, self.vms_of_tenant(it.tenant).filter(has_it))
             }
             (R::RuleGroup, T::Group(it)) => {
-                let names_it = move |other: &&SecurityGroup| {
-                    other.id != it.id && other.rules.iter().any(|rule| rule.from == Sender::Group(it.id))
-                };
+                let names_it =
+                    move |other: &&SecurityGroup| other.id != it.id && other.named_groups().any(|named| named == it.id);
                 told(actor, self.owned::<SecurityGroup>(it.tenant).filter(names_it))
             }
             (R::TemplateGroup, T::Group(it)) => {

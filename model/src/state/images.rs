@@ -1,9 +1,62 @@
 //! Stores images, finds them by name, and removes a hidden one when the last disk that stands on it is gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{State, forget};
-use crate::{Image, ImageId, NodeId, Noun, TenantId, Vm, VmId};
+use crate::{Image, ImageId, NodeId, Noun, PendingImage, TenantId, Vm, VmId};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PendingIndex {
+    by_tenant: BTreeMap<TenantId, BTreeSet<ImageId>>,
+    /// Those that have not failed.
+    by_vm: BTreeMap<VmId, ImageId>,
+}
+
+impl PendingIndex {
+    pub(super) fn add(&mut self, row: &PendingImage) {
+        self.by_tenant.entry(row.tenant).or_default().insert(row.id);
+        self.by_vm.extend(row.failure().is_none().then_some((row.vm, row.id)));
+    }
+}
+
+impl State {
+    /// Iterates over the tenant's images that are being made or have failed, oldest first.
+    pub fn pending_images_of(&self, tenant: TenantId) -> impl Iterator<Item = &PendingImage> {
+        let ids = self.index.pending_images.by_tenant.get(&tenant).into_iter().flatten();
+        ids.filter_map(|id| self.pending_images.get(id))
+    }
+
+    /// Finds the image that is being made of a machine.
+    pub fn pending_image_of(&self, vm: VmId) -> Option<&PendingImage> {
+        self.pending_images.get(self.index.pending_images.by_vm.get(&vm)?)
+    }
+
+    pub(crate) fn put_pending_image(&mut self, row: PendingImage) {
+        self.remove_pending_image(row.id);
+        self.index.pending_images.add(&row);
+        self.pending_images.put(row.id, row);
+    }
+
+    pub(crate) fn remove_pending_image(&mut self, id: ImageId) {
+        let Some(row) = self.pending_images.remove(&id, &mut self.hash) else { return };
+        forget(&mut self.index.pending_images.by_tenant, row.tenant, id);
+        if row.failure().is_none() {
+            self.index.pending_images.by_vm.remove(&row.vm);
+        }
+    }
+
+    /// Removes the failed images of a tenant that is deleted.
+    pub(super) fn drop_pending_images_of(&mut self, tenant: TenantId) {
+        for id in self.pending_images_of(tenant).map(|row| row.id).collect::<Vec<_>>() {
+            self.remove_pending_image(id);
+            self.drop_all_labels(Noun::Image, id.0);
+        }
+    }
+
+    pub(super) fn unsettle_image_of(&mut self, vm: VmId) {
+        self.unsettled_images.extend(self.index.pending_images.by_vm.get(&vm));
+    }
+}
 
 impl State {
     pub fn vms_of_image(&self, image: ImageId) -> usize {

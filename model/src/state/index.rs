@@ -61,6 +61,9 @@ pub struct Index {
     pub(crate) affinity: super::affinity::Affinity,
     pub(crate) offers: super::surveys::Offers,
     pub(crate) storage: super::volumes::StorageIndex,
+    pub(crate) labels: super::labels::LabelIndex,
+    pub(crate) routed: super::routed::RoutedIndex,
+    pub(crate) pending_images: super::images::PendingIndex,
     pub(crate) reserved: BTreeMap<NodeId, Capacity>,
     /// Capacity of the VMs that are being created on each node. It is reserved already, but not yet part of the node's reported
     /// usage.
@@ -123,6 +126,9 @@ impl Index {
         state.gateways.iter().for_each(|(network, row)| index.add_router(row.node, *network, None));
         state.lingerings.iter().for_each(|(key, row)| index.add_lingering(*key, row));
         index.note_storage(state);
+        index.routed = super::routed::RoutedIndex::of(state);
+        state.labels.iter().for_each(|(thing, row)| index.labels.add(thing, row));
+        state.pending_images.values().for_each(|row| index.pending_images.add(row));
         state.index_names(&mut index);
         state.balancers.values().for_each(|row| index.add_balancer(row));
         state.parameters.iter().for_each(|(key, row)| index.add_parameter(key, row));
@@ -150,7 +156,8 @@ impl Index {
         self.tenant_by_name.insert(row.name.clone(), row.id);
     }
     pub(super) fn add_user(&mut self, row: &User) {
-        self.user_by_token.extend(row.tokens.iter().map(|token| (token.digest, row.name.clone())));
+        self.user_by_token
+            .extend(row.tokens.iter().flat_map(crate::Token::digests).map(|digest| (digest, row.name.clone())));
     }
     pub(super) fn add_node(&mut self, row: &Node) {
         self.node_by_name.insert(row.name.clone(), row.id);

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{Digest, RequestId, Resource, Timestamp};
+use crate::{Digest, Owned, RequestId, Resource, State, TenantId, Timestamp};
 
 /// Receives rows of all types.
 pub trait RowVisitor {
@@ -38,12 +38,24 @@ impl<A: Key, B: Key> Key for (A, B) {
     }
 }
 
+pub(super) fn owned_row<T: Owned>(state: &State, number: u64) -> Option<(TenantId, String, bool)> {
+    T::table(state).get(&T::Id::from(number)).map(|row| (row.tenant(), row.name(), row.is_there()))
+}
+
 /// Indexes the names in a table whose rows have an `owner`.
 macro_rules! index_names {
     (owner, $index:ident, $table:expr) => {
         $table.values().for_each(|row| $index.add_name(row))
     };
     ($whose:ident, $index:ident, $table:expr) => {};
+}
+
+/// Expands to the statement only for a table whose rows have an `owner`.
+macro_rules! if_owned {
+    (owner, $statement:expr) => {
+        $statement
+    };
+    ($whose:ident, $statement:expr) => {};
 }
 
 /// Lets a row be `Owned` if `index_names` covers its table.
@@ -71,6 +83,8 @@ macro_rules! tables {
             woken: BTreeSet<NodeId>,
             /// Volumes and bases that the entry being applied has yet to settle.
             pub(crate) unsettled: BTreeSet<crate::JobId>,
+            /// Pending images whose machines the entry being applied has changed.
+            pub(crate) unsettled_images: BTreeSet<ImageId>,
             /// Rows for the archive that `drain_changes` has not given out yet.
             pub(crate) archived: Vec<RowChange>,
             /// See `take_history`.
@@ -87,6 +101,7 @@ macro_rules! tables {
                     index: Index::default(),
                     woken: BTreeSet::new(),
                     unsettled: BTreeSet::new(),
+                    unsettled_images: BTreeSet::new(),
                     archived: Vec::new(),
                     history: Vec::new(),
                     hash: 0,
@@ -104,6 +119,30 @@ macro_rules! tables {
 
             fn index_names(&self, index: &mut Index) {
                 $($($(index_names!($whose, index, self.$table);)?)?)*
+            }
+
+            /// Returns the tenant and the name of a row of any noun, and whether it is there for its owner.
+            pub(crate) fn owned_row(&self, noun: Noun, number: u64) -> Option<(TenantId, String, bool)> {
+                $($($(if_owned!($whose, if noun == Noun::$Noun {
+                    return tables::owned_row::<$Row>(self, number);
+                });)?)?)*
+                None
+            }
+
+            /// Writes the id of a tenant's thing as people read it: `vm-17`.
+            pub fn id_text(noun: Noun, number: u64) -> String {
+                $($($(if_owned!($whose, if noun == Noun::$Noun {
+                    return <$Key>::from(number).to_string();
+                });)?)?)*
+                format!("{noun}-{number}")
+            }
+
+            /// Returns the rows of tenants that were removed since the last call.
+            fn take_removed(&mut self) -> Vec<(Noun, u64)> {
+                let mut rows = Vec::new();
+                $($($(if_owned!($whose, self.$table.take_removed(|id| rows.push((Noun::$Noun, u64::from(id)))));)?)?)*
+                $(self.$table.take_removed(drop);)*
+                rows
             }
 
             /// Shows every row, in the order of tables and keys.

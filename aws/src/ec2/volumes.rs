@@ -1,0 +1,256 @@
+//! EBS volumes: native volumes, and the root disks that are part of their machines.
+
+use api::{
+    Noun,
+    labels::{Edits, Labeled},
+};
+
+use super::{images::named, instances, snapshots, tags};
+use crate::prelude::*;
+pub(super) use disk::{Disk, find};
+
+mod disk;
+
+pub(crate) const ACTIONS: &[Action] = actions! {
+    CreateVolume => create, "The types `gp2`, `gp3` and `standard` are only stored, with their default rates. Encryption, provisioned \
+        IOPS and multi-attach are refused.";
+    DescribeVolumes => describe, "";
+    DeleteVolume => delete, "A deleted volume holds its quota until its last snapshot is deleted.";
+    AttachVolume => attach, "`Device` is only stored. Linux has the volume as `/dev/disk/by-id/virtio-` and its id without the dash.";
+    DetachVolume => detach, "A root volume is not detached. `Force` does not wait for a lost host, but does for a running guest.";
+    ModifyVolume => modify, "A root disk in the pool `local` grows only while its instance is stopped.";
+    DescribeVolumesModifications => describe_modifications, "";
+};
+
+pub(crate) const ROOT_DEVICE: &str = "/dev/xvda";
+/// The type of a volume that was given none.
+pub(crate) const USUAL_KIND: &str = "gp2";
+/// The part of a machine that has the tags of a root disk that is no volume.
+const ROOT: &str = "root";
+const GIB: u64 = 1 << 30;
+/// The largest native volume.
+const MOST_GIB: u64 = 64 << 10;
+
+/// What a volume's long id stands for, as a native id.
+pub(crate) enum Which {
+    /// The root disk of this machine.
+    Root(String),
+    Volume(String),
+}
+
+pub(crate) fn which(cx: &Call, id: &str) -> Result<Which> {
+    let number = cx.number_in(&VOLUME, id)?;
+    Ok(match number.checked_sub(PART) {
+        Some(vm) => Which::Root(format!("{}-{vm}", INSTANCE.native)),
+        None => Which::Volume(format!("{}-{number}", VOLUME.native)),
+    })
+}
+
+/// Returns the id of a machine's root volume, which is computed if the disk is part of the machine.
+pub(crate) fn root_id(cx: &Call, vm: &proto::Vm) -> String {
+    match vm.volumes.iter().find(|volume| volume.root) {
+        Some(volume) => cx.id(&VOLUME, &volume.id),
+        None => cx.numbered(&VOLUME, PART + number_of(&vm.id)),
+    }
+}
+
+pub(super) fn root_bytes(vm: &proto::Vm) -> u64 {
+    vm.volumes.iter().find(|volume| volume.root).map_or(vm.disk_bytes, |volume| volume.size_bytes)
+}
+
+/// Rounds a size up to whole GiB, of which every volume has one.
+pub(crate) fn gib(bytes: u64) -> u64 {
+    bytes.div_ceil(GIB).max(1)
+}
+
+/// Iterates over a machine's volumes beside its root, each as its native id and its device name.
+pub(crate) fn devices(vm: &proto::Vm) -> impl Iterator<Item = (&str, String)> {
+    let all = vm.details.iter().flat_map(|details| &details.volumes);
+    all.filter(|it| it.slot != 0).map(|it| (it.id.as_str(), device_name(&it.device, it.slot)))
+}
+
+/// Returns the stored device name. A volume that was attached natively is named by its slot.
+pub(crate) fn device_name(stored: &str, slot: u32) -> String {
+    match slot {
+        0 => ROOT_DEVICE.into(),
+        _ if !stored.is_empty() => stored.into(),
+        slot => format!("/dev/vd{}", char::from_u32(u32::from(b'a') + slot).unwrap_or('z')),
+    }
+}
+
+pub(super) async fn machine(cx: &Call, vm: &str) -> Result<proto::Vm> {
+    cx.read("GetVm", proto::GetVmRequest { tenant: cx.tenant(), vm: vm.into(), stale: false }).await
+}
+
+/// Takes a volume's type, and what may come with it only as the type's default.
+pub(crate) fn take_kind(ebs: &Params) -> Result<Option<String>> {
+    let kind = ebs.choice("VolumeType", "gp2|gp3|standard")?;
+    for (name, of_gp3) in [("Iops", 3000), ("Throughput", 125)] {
+        let is_usual = |rate: &i64| *rate == 0 || (*rate == of_gp3 && kind.as_deref().is_none_or(|kind| kind == "gp3"));
+        if let Some(rate) = ebs.integer(name).filter(|rate| !is_usual(rate)) {
+            return Err(Error::unsupported(&ebs.name(name), rate, format!("left out, or {of_gp3} for the type gp3")));
+        }
+    }
+    ebs.only("Encrypted", "false")?;
+    ebs.refuse("KmsKeyId", "left out, because volumes are not encrypted")?;
+    Ok(kind)
+}
+
+async fn create(cx: &Call) -> Answer {
+    let zone = match (cx.take_zone("AvailabilityZone")?, cx.take_zone("AvailabilityZoneId")?) {
+        (Some(zone), None) | (None, Some(zone)) => zone,
+        (None, None) => return Err(Error::missing("AvailabilityZone")),
+        _ => return Err(Error::combination("Give either AvailabilityZone or AvailabilityZoneId.")),
+    };
+    let kind = take_kind(cx)?.unwrap_or_else(|| USUAL_KIND.into());
+    cx.only("MultiAttachEnabled", "false")?;
+    cx.only("TrimOnAttach", "false")?;
+    let size_bytes = cx.number("Size", 1..=MOST_GIB)?.map(|size| size * GIB);
+    let mut body = proto::CreateVolumeRequest { tenant: cx.tenant(), size_bytes, ..Default::default() };
+    let mut edits =
+        tags::take(cx, &[("volume", Noun::Volume, "")])?.on_created().hidden("zone", zone).hidden("type", kind);
+    match cx.text("SnapshotId") {
+        Some(id) => {
+            match snapshots::which(cx, &id)? {
+                snapshots::Which::Image(image) => body.from_image = image,
+                snapshots::Which::Snapshot(snapshot) => body.from_snapshot = snapshot,
+            }
+            edits = edits.hidden("snapshot", id);
+        }
+        None if size_bytes.is_none() => return Err(Error::missing("Size or SnapshotId")),
+        None => {}
+    }
+    let made = cx.change_labeled::<proto::Volume>("CreateVolume", body, &edits).await;
+    let row = made.recode("not-found", SNAPSHOT.missing).recode("quota-exceeded", "VolumeLimitExceeded")?;
+    Ok(Disk::of_volume(cx, row, None).described(cx))
+}
+
+/// Returns the volumes that a request names if they are few, and else all.
+async fn listed(cx: &Call, wanted: &[String]) -> Result<Vec<Disk>> {
+    let mut disks = Vec::new();
+    if (1..=super::images::FEW).contains(&wanted.len()) {
+        for id in wanted {
+            disks.push(find(cx, id).await?);
+        }
+        return Ok(disks);
+    }
+    let vms = instances::all(cx).await?;
+    let by_id: std::collections::BTreeMap<&str, &proto::Vm> = vms.iter().map(|vm| (vm.id.as_str(), vm)).collect();
+    let volumes = all!(cx, "ListVolumes", ListVolumesReply, volumes, proto::ListVolumesRequest::default())?;
+    for row in volumes.into_iter().filter(|row| !disk::is_retired(row)) {
+        let vm = by_id.get(row.vm_id.as_str()).copied();
+        disks.push(Disk::of_volume(cx, row, vm));
+    }
+    disks.extend(vms.iter().filter_map(|vm| Disk::of_root(cx, vm)));
+    Ok(disks)
+}
+
+async fn describe(cx: &Call) -> Answer {
+    let aliases = [("status", "State"), ("attachment.status", "Attachments.State")];
+    let list = cx.listing("Volume", "VolumeId", &aliases)?.among("VolumeIds", "VolumeId", VOLUME.missing)?;
+    // No volume is managed by another service, so either value asks for nothing.
+    cx.flag("IncludeManagedResources");
+    let disks = listed(cx, list.wanted("VolumeIds")).await?;
+    list.page("Volumes", disks.iter().map(|disk| disk.described(cx)).collect())
+}
+
+fn in_use(id: &str, why: &str) -> Error {
+    Error::new("VolumeInUse", format!("The volume '{id}' {why}."))
+}
+
+async fn delete(cx: &Call) -> Answer {
+    let id = cx.required("VolumeId")?;
+    let Which::Volume(native) = which(cx, &id)? else {
+        return Err(find(cx, &id).await.err().unwrap_or_else(|| in_use(&id, "is the root disk of its instance")));
+    };
+    cx.change::<proto::Done>("RetireVolume", named(cx, &native)).await?;
+    Ok(json!({}))
+}
+
+async fn attach(cx: &Call) -> Answer {
+    let (id, device) = (cx.required("VolumeId")?, cx.required("Device")?);
+    cx.only("EbsCardIndex", "0")?;
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'/';
+    if device.len() > 32 || !device.bytes().all(is_plain) {
+        return Err(Error::invalid("Device", device, "a device name such as /dev/sdf"));
+    }
+    let vm = machine(cx, &cx.take_id("InstanceId", &INSTANCE)?).await?;
+    let disk = find(cx, &id).await?;
+    // A repeat of the request finds the volume attached as it asks.
+    if !disk.row.vm_id.is_empty() && (disk.row.root || disk.row.vm_id != vm.id || disk.device != device) {
+        return Err(in_use(&id, "is already attached to an instance"));
+    }
+    if device == ROOT_DEVICE || devices(&vm).any(|(other, name)| name == device && other != disk.row.id) {
+        return Err(Error::invalid("Device", device, "an attachment point that is not in use"));
+    }
+    let zone = vm.details.as_ref().map_or("", |details| details.zone.as_str());
+    if !zone.is_empty() && disk.row.labels.hidden("zone").is_some_and(|own| own != zone) {
+        let why = format!("The volume '{id}' is not in the zone of the instance, {}.", cx.zone_name(zone));
+        return Err(Error::new("InvalidVolume.ZoneMismatch", why));
+    }
+    let edits = Edits::default().on(&disk.row.id, "").hidden("device", &device);
+    let body = proto::AttachVolumeRequest { tenant: cx.tenant(), name: disk.row.id.clone(), vm: vm.id.clone() };
+    let row = cx.change_labeled::<proto::Volume>("AttachVolume", body, &edits).await?;
+    Ok(Disk { row: proto::Volume { vm_id: vm.id, ..row }, device, ..disk }.attachment(cx))
+}
+
+async fn detach(cx: &Call) -> Answer {
+    let (id, device, force) = (cx.required("VolumeId")?, cx.text("Device"), cx.flag("Force") == Some(true));
+    let vm = cx.take_optional_id("InstanceId", &INSTANCE)?;
+    let disk = find(cx, &id).await?;
+    if disk.row.vm_id.is_empty() {
+        return Err(Error::new("IncorrectState", format!("The volume '{id}' is in the '{}' state.", disk.state())));
+    }
+    if vm.is_some_and(|vm| vm != disk.row.vm_id) || device.is_some_and(|device| device != disk.device) {
+        let why = format!("The volume '{id}' is attached to {} as {}.", cx.id(&INSTANCE, &disk.row.vm_id), disk.device);
+        return Err(Error::new("InvalidAttachment.NotFound", why));
+    }
+    if disk.row.root {
+        return Err(Error::new("UnsupportedOperation", format!("The root volume '{id}' cannot be detached.")));
+    }
+    // Nothing takes a volume from a running guest, which may still write to it.
+    let force = force && machine(cx, &disk.row.vm_id).await?.status == "lost";
+    let body = proto::DetachVolumeRequest { tenant: cx.tenant(), name: disk.row.id.clone(), force };
+    cx.change::<proto::Volume>("DetachVolume", body).await?;
+    Ok(Disk { row: proto::Volume { status: "detaching".into(), ..disk.row.clone() }, ..disk }.attachment(cx))
+}
+
+async fn modify(cx: &Call) -> Answer {
+    let id = cx.required("VolumeId")?;
+    let size = cx.number("Size", 1..=MOST_GIB)?;
+    cx.only("MultiAttachEnabled", "false")?;
+    cx.only("TrimOnAttach", "false")?;
+    let disk = find(cx, &id).await?;
+    // Clients send the present rate along with a new type.
+    let iops = cx.integer("Iops").filter(|rate| u64::try_from(*rate).ok() != disk::rates(disk.kind(), disk.size()).0);
+    take_kind(&Params::of(&json!({ "Iops": iops })))?;
+    let kind = take_kind(cx)?.unwrap_or_else(|| disk.kind().into());
+    let size = size.unwrap_or(disk.size());
+    if size < disk.size() {
+        return Err(Error::invalid("Size", size, format!("at least {}, because a volume never shrinks", disk.size())));
+    }
+    let mut edits = Edits::default().on(&disk.row.id, if disk.is_part { ROOT } else { "" }).hidden("type", &kind);
+    // A repeat of the request keeps what the first one noted.
+    if (size, kind.as_str()) != (disk.size(), disk.kind()) || disk.row.labels.hidden(disk::ORIGINAL).is_none() {
+        edits = edits.hidden(disk::ORIGINAL, format!("{} {}", disk.size(), disk.kind()));
+    }
+    let (tenant, name, size_bytes) = (cx.tenant(), disk.row.id.clone(), size * GIB);
+    if size == disk.size() {
+        cx.change::<proto::Done>("ChangeLabels", edits.request(&tenant)).await?;
+    } else if disk.is_part {
+        let body = proto::SetVmRequest { tenant, vm: name, disk_bytes: Some(size_bytes), ..Default::default() };
+        cx.change_labeled::<proto::Vm>("SetVm", body, &edits).await?;
+    } else {
+        let body = proto::GrowVolumeRequest { tenant, name, size_bytes };
+        cx.change_labeled::<proto::Volume>("GrowVolume", body, &edits).await?;
+    }
+    Ok(json!({ "VolumeModification": find(cx, &id).await?.modification() }))
+}
+
+async fn describe_modifications(cx: &Call) -> Answer {
+    let list = cx.listing("VolumeModification", "VolumeId", &[])?;
+    let list = list.among("VolumeIds", "VolumeId", "InvalidVolumeModification.NotFound")?;
+    cx.flag("IncludeManagedResources");
+    let disks = listed(cx, list.wanted("VolumeIds")).await?;
+    list.page("VolumesModifications", disks.iter().filter_map(Disk::modification).collect())
+}

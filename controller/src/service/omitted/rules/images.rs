@@ -1,0 +1,11 @@
+//! The rules for images and snapshots.
+
+use super::{Row, Rule::*};
+
+pub(super) fn rows() -> Vec<Row> {
+    vec![
+        ("CreateImage CreateVolume CreateVolumeSnapshot", "name", Means("its long id")),
+        ("CreateImage", "stop", Means("no")),
+        ("SetVolume", "ends_with_vm", Required),
+    ]
+}

@@ -1,0 +1,102 @@
+//! Stores labels, finds things by their titles, and removes the labels of rows that are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{State, forget};
+use crate::{ImageId, LabelChange, Labels, Noun, Owned, TenantId, Thing};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LabelIndex {
+    /// The numbers of the rows that have each title.
+    titles: BTreeMap<(Noun, TenantId, String), BTreeSet<u64>>,
+    bytes: BTreeMap<TenantId, u64>,
+}
+
+impl LabelIndex {
+    pub(super) fn add(&mut self, thing: &Thing, row: &Labels) {
+        if thing.part.is_empty() && !row.title.is_empty() {
+            self.titles.entry((thing.noun, row.tenant, row.title.clone())).or_default().insert(thing.id);
+        }
+        *self.bytes.entry(row.tenant).or_default() += row.bytes();
+    }
+
+    fn remove(&mut self, thing: &Thing, row: &Labels) {
+        if thing.part.is_empty() {
+            forget(&mut self.titles, (thing.noun, row.tenant, row.title.clone()), thing.id);
+        }
+        let left = self.bytes.remove(&row.tenant).unwrap_or(0).saturating_sub(row.bytes());
+        self.bytes.extend((left > 0).then_some((row.tenant, left)));
+    }
+}
+
+impl State {
+    pub fn labels_of(&self, thing: &Thing) -> Option<&Labels> {
+        self.labels.get(thing)
+    }
+
+    /// Iterates over the labels of a row and of its parts. The row's own come first, under an empty name.
+    pub fn labels_of_parts(&self, noun: Noun, id: u64) -> impl Iterator<Item = (&str, &Labels)> {
+        let all = self.labels.range(Thing::new(noun, id)..);
+        all.take_while(move |(thing, _)| (thing.noun, thing.id) == (noun, id))
+            .map(|(thing, row)| (thing.part.as_str(), row))
+    }
+
+    /// Returns a row's title; empty if it has none.
+    pub fn title_of<T: Owned>(&self, row: &T) -> &str {
+        self.labels_of(&Thing::of(row)).map_or("", |labels| labels.title.as_str())
+    }
+
+    /// Iterates over the tenant's things of this title. Only security groups of different networks can share one.
+    pub fn titled<'a, T: Owned>(&'a self, tenant: TenantId, title: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        let ids = self.ids_titled(T::NOUN, tenant, title);
+        ids.filter_map(move |id| T::table(self).get(&T::Id::from(id))).filter(|row| row.is_there())
+    }
+
+    pub(crate) fn ids_titled(&self, noun: Noun, tenant: TenantId, title: &str) -> impl Iterator<Item = u64> + use<'_> {
+        self.index.labels.titles.get(&(noun, tenant, title.to_owned())).into_iter().flatten().copied()
+    }
+
+    /// Returns the tenant and the name of a row that can have labels, unless it is gone for its owner.
+    pub fn holder_of(&self, noun: Noun, id: u64) -> Option<(TenantId, String)> {
+        let pending = || self.pending_images.get(&ImageId(id)).filter(|_| noun == Noun::Image);
+        let row = self.owned_row(noun, id).and_then(|(tenant, name, is_there)| is_there.then_some((tenant, name)));
+        row.or_else(|| pending().map(|row| (row.tenant, row.name.clone())))
+    }
+
+    /// Returns the size of all labels of a tenant.
+    pub(crate) fn label_bytes(&self, tenant: TenantId) -> u64 {
+        self.index.labels.bytes.get(&tenant).copied().unwrap_or(0)
+    }
+
+    /// Changes the labels of a thing. The caller has checked the change.
+    pub(crate) fn put_labels(&mut self, thing: Thing, tenant: TenantId, change: &LabelChange) {
+        let old = self.labels.get(&thing).cloned().unwrap_or_else(|| Labels { tenant, ..Labels::default() });
+        let new = old.changed(change);
+        self.drop_labels(&thing);
+        if !new.is_empty() {
+            self.index.labels.add(&thing, &new);
+            self.labels.put(thing, new);
+        }
+    }
+
+    pub(crate) fn drop_labels(&mut self, thing: &Thing) {
+        if self.labels.contains(thing)
+            && let Some(row) = self.labels.remove(thing, &mut self.hash)
+        {
+            self.index.labels.remove(thing, &row);
+        }
+    }
+
+    /// Removes the labels of a row and of all its parts.
+    pub(crate) fn drop_all_labels(&mut self, noun: Noun, id: u64) {
+        let parts: Vec<String> = self.labels_of_parts(noun, id).map(|(part, _)| part.to_owned()).collect();
+        parts.into_iter().for_each(|part| self.drop_labels(&Thing::new(noun, id).part(part)));
+    }
+
+    /// Removes the labels of the rows that the entry has removed, so that no handler has to remember them.
+    pub(crate) fn settle_labels(&mut self) {
+        for (noun, id) in self.take_removed() {
+            self.drop_all_labels(noun, id);
+        }
+    }
+}
