@@ -12,7 +12,7 @@ pub use balancer::of_balancer;
 pub use capacity::of_loaded_node;
 pub use controller::of_controller;
 pub use image::{copies, of_image};
-pub use network::{answering, of_floating_ip, of_gateway, of_network};
+pub use network::{answering, of_floating_ip, of_gateway, of_nat_gateway, of_network};
 pub use node::of_node;
 pub use nouns::{NOUNS, Nouns, Seen, Walk};
 pub use tenant::of_tenant;

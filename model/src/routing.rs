@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the VM's own host        by default
-//!   the network's gateway    when that host has no uplink, or the network has one fixed address
+//!   the network's gateway    when that host has no uplink, or the network has a fixed address or NAT gateways
 //!   a host that lingers      for the connections that it translated before the VM moved
 //! ```
 
@@ -14,9 +14,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DesiredNic, FloatingIp, NetworkId, Node, NodeId, NodeState, Outside, Placement, Rule, State, Uplink, Vm, VmId,
-    Wanted, placement::takes_machines,
+    Cidr, DesiredNic, FloatingIp, NetworkId, Node, NodeId, NodeState, Outside, Placement, Rule, State, Uplink, Vm,
+    VmId, Wanted, placement::takes_machines,
 };
+
+pub use way_out::WayOut;
+
+mod subnets;
+mod way_out;
 
 /// The desired state of a network's router on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -36,12 +41,21 @@ pub struct DesiredRouter {
     /// Maps the address of each VM that has moved to another host. This host forwards packets of unknown TCP connections to the
     /// mapped host.
     pub detours: BTreeMap<Ipv4Addr, NodeId>,
+    /// True in a routed network: only the VMs of `floating` and the ranges of `translated` have a way out.
+    pub is_routed: bool,
+    /// The subnets that go out by a NAT gateway, each with its address. Only the host that claims the address translates.
+    pub translated: Vec<(Cidr, Ipv4Addr)>,
 }
 
 impl DesiredRouter {
     /// Returns whether packets go between this router and those of other hosts.
     pub fn has_transit(&self) -> bool {
         self.gateway.is_some() || !self.remote.is_empty() || !self.detours.is_empty()
+    }
+
+    /// Iterates over the subnets that this host translates, each with its NAT gateway's address.
+    pub fn translated_here(&self) -> impl Iterator<Item = &(Cidr, Ipv4Addr)> {
+        self.translated.iter().filter(|(_, address)| self.claims.contains_key(address))
     }
 }
 
@@ -65,7 +79,7 @@ impl State {
     /// Returns the host that answers for a floating IP. The epoch rises whenever that host changes.
     pub fn owner_of(&self, row: &FloatingIp) -> Option<Placement> {
         let not_before = |owner: Placement, epoch: u64| Placement { epoch: owner.epoch.max(epoch), ..owner };
-        if let Some(network) = row.network {
+        if let Some(network) = row.network.or_else(|| Some(self.nat_gateway_with(row.id)?.network)) {
             return Some(not_before(*self.gateways.get(&network)?, row.epoch));
         }
         let vm = self.vms.get(&row.vm?).filter(|vm| vm.wanted != Wanted::Deleted)?;
@@ -79,7 +93,12 @@ impl State {
     /// Returns whether the network has a fixed address, or a VM on a host without an uplink.
     pub fn needs_gateway(&self, network: NetworkId) -> bool {
         let is_cut_off = || self.members(network).any(|node| !self.has_uplink(node));
-        self.goes_out(network) && (self.egress_of(network).is_some() || is_cut_off())
+        self.goes_out(network) && (self.has_fixed_address(network) || is_cut_off())
+    }
+
+    /// Returns whether the network's gateway has addresses of its own, so that VMs without a floating IP go out there.
+    fn has_fixed_address(&self, network: NetworkId) -> bool {
+        self.egress_of(network).is_some() || self.index.routed.nat_gateways.contains_key(&network)
     }
 
     /// Returns whether a needed gateway has no host, or must leave its host. A silent host keeps the gateway until its lease
@@ -92,7 +111,7 @@ impl State {
 
     /// Returns the host that translates the new connections of the network's VMs on `host`.
     pub(crate) fn exit_of(&self, network: NetworkId, host: NodeId) -> Option<NodeId> {
-        match self.has_uplink(host) && self.egress_of(network).is_none() {
+        match self.has_uplink(host) && !self.has_fixed_address(network) {
             true => self.goes_out(network).then_some(host),
             false => self.gateways.get(&network).map(|row| row.node),
         }
@@ -120,12 +139,15 @@ impl State {
             desired.egress = Some(address);
             desired.claims.insert(address, epoch);
         }
+        (desired.is_routed, desired.translated) = (self.is_routed(network), self.translated_subnets(network));
+        let of_nat_gateways = self.nat_gateways_in(network).filter_map(|row| self.floating_ips.get(&row.floating_ip));
+        desired.claims.extend(of_nat_gateways.filter_map(claim));
         for vm in self.routed_vms(node, network, nics).iter().filter_map(|vm| self.vms.get(vm)) {
             let ip = vm.nics.iter().find(|nic| nic.network == network).map(|nic| nic.ip);
             let Some((ip, host)) = ip.zip(vm.placement.map(|placement| placement.node)) else { continue };
             let to = vm.migration.filter(|_| vm.is_moving()).map(|migration| migration.other.node);
             let is_first = vm.nics.first().is_some_and(|nic| nic.network == network);
-            if let Some(row) = self.floating_ip_of(vm.id).filter(|_| is_first) {
+            if let Some(row) = self.working_floating_ip(vm).filter(|_| is_first) {
                 // The guest may send packets before its destination host has learned of the hand-over.
                 let next = to.and_then(|to| if self.has_uplink(to) { Some(to) } else { self.exit_of(network, to) });
                 if claim(row).is_none() && next != Some(node) {
@@ -167,7 +189,7 @@ impl State {
     fn exits(&self, network: NetworkId, vm: &Vm, hosts: [Option<NodeId>; 2]) -> BTreeSet<NodeId> {
         // With a fixed egress address, any gateway can continue another gateway's connections, so no host needs to linger.
         let lingers = |node: &NodeId| {
-            self.egress_of(network).is_none()
+            !self.has_fixed_address(network)
                 && self.lingerings.get(&(vm.id, *node)).is_some_and(|row| row.network == network)
         };
         let exits = hosts.into_iter().flatten().filter_map(|host| self.exit_of(network, host));

@@ -11,6 +11,9 @@ use crate::{
     output::{Rows, health},
 };
 
+mod internet;
+mod nat;
+
 #[derive(Debug, Subcommand)]
 pub enum GatewayCommand {
     /// Lists the networks whose outbound traffic goes through one host; in other networks each host routes for its own machines
@@ -37,11 +40,19 @@ pub enum GatewayCommand {
         #[arg(long)]
         none: bool,
     },
+    /// Internet gateways, which let the floating IPs of a routed network work
+    #[command(subcommand)]
+    Internet(internet::InternetCommand),
+    /// NAT gateways, under whose addresses the subnets of a routed network go out
+    #[command(subcommand)]
+    Nat(nat::NatCommand),
 }
 
 pub async fn run(command: GatewayCommand, context: &Context) -> Result<(), ApiError> {
     match command {
         GatewayCommand::List => list(context).await,
+        GatewayCommand::Internet(command) => internet::run(command, context).await,
+        GatewayCommand::Nat(command) => nat::run(command, context).await,
         GatewayCommand::Set { network, address, no_address } => {
             let body =
                 SetGatewayRequest { tenant: context.tenant.clone(), network, address: address.unwrap_or_default() };
@@ -60,7 +71,9 @@ pub async fn run(command: GatewayCommand, context: &Context) -> Result<(), ApiEr
 async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = list!(context, list_gateways, gateways);
     let row = |row: &Gateway| {
-        let why = if row.address.is_empty() {
+        let why = if row.nat_gateways > 0 {
+            "NAT gateways".into()
+        } else if row.address.is_empty() {
             "a host has no uplink".into()
         } else {
             format!("fixed address {}", row.address)

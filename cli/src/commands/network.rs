@@ -2,7 +2,8 @@
 
 use api::{
     error::ApiError,
-    proto::{CreateNetworkRequest, ExplainTrafficRequest, HostBridge, Network},
+    labels::Labeled,
+    proto::{CreateNetworkRequest, CreateRoutedNetworkRequest, ExplainTrafficRequest, HostBridge, Network, TenantRef},
 };
 use clap::Subcommand;
 
@@ -46,7 +47,13 @@ pub enum NetworkCommand {
         /// Address of the router in that network
         #[arg(long, value_name = "ADDRESS", requires = "provider")]
         router: Option<String>,
+        /// Machines get their addresses from subnets, and their way out from route tables (AWS: a VPC)
+        #[arg(long, conflicts_with_all = ["isolated", "provider", "range6"])]
+        routed: bool,
     },
+    /// Creates the routed network that AWS clients use when they name none, with a public subnet in each zone
+    #[command(after_help = "Example:\n  trefoil network create-default")]
+    CreateDefault,
     /// Lists networks
     #[command(after_help = "Example:\n  trefoil network list")]
     List,
@@ -69,7 +76,7 @@ pub enum NetworkCommand {
         #[arg(long)]
         port: String,
     },
-    /// Deletes a network; refused while a machine is in it
+    /// Deletes a network, a routed one with its subnets, route tables, internet gateway and groups; refused while a machine is in it
     #[command(after_help = "Example:\n  trefoil network delete blue")]
     Delete {
         /// Name or id
@@ -79,7 +86,15 @@ pub enum NetworkCommand {
 
 pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiError> {
     match command {
+        NetworkCommand::Create { name, range, routed: true, .. } => {
+            let body = CreateRoutedNetworkRequest { tenant: context.tenant.clone(), name, range };
+            made(&change!(context, create_routed_network, body)?, context)
+        }
+        NetworkCommand::CreateDefault => {
+            made(&change!(context, create_default_network, TenantRef { tenant: context.tenant.clone() })?, context)
+        }
         NetworkCommand::Create {
+            routed: false,
             name,
             range,
             range6,
@@ -102,8 +117,7 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
                 bridge,
                 range6: range6.unwrap_or_default(),
             };
-            let network = change!(context, create_network, body)?;
-            context.print(&network, || format!("{} '{}' {}", network.id, network.name, ranges(&network)))
+            made(&change!(context, create_network, body)?, context)
         }
         NetworkCommand::List => list(context).await,
         NetworkCommand::Show { network } => show(network, context).await,
@@ -121,6 +135,10 @@ pub async fn run(command: NetworkCommand, context: &Context) -> Result<(), ApiEr
     }
 }
 
+fn made(network: &Network, context: &Context) -> Result<(), ApiError> {
+    context.print(network, || format!("{} '{}' {}", network.id, network.name, ranges(network)))
+}
+
 fn ranges(network: &Network) -> String {
     format!("{} {}", network.range, network.range6).trim_end().into()
 }
@@ -130,6 +148,7 @@ fn way_out(network: &Network) -> String {
         Some(HostBridge { device, vlan: Some(id), .. }) => format!("{device}.{id}"),
         Some(bridge) => bridge.device.clone(),
         None if network.isolated => "no".into(),
+        None if network.routed => "by subnet".into(),
         None => "yes".into(),
     }
 }
@@ -152,6 +171,7 @@ async fn show(name: String, context: &Context) -> Result<(), ApiError> {
         ("vni", network.vni.to_string()),
         ("mtu", if network.mtu == 0 { String::new() } else { network.mtu.to_string() }),
         ("addresses used", used(network)),
+        ("labels", network.labels.text()),
     ];
     context.print(network, || details(&pairs, None))
 }
@@ -161,7 +181,7 @@ async fn list(context: &Context) -> Result<(), ApiError> {
     let row = |it: &Network| {
         vec![
             it.id.clone(),
-            it.name.clone(),
+            it.labels.shown(&it.name).to_owned(),
             ranges(it),
             way_out(it),
             it.vni.to_string(),

@@ -1,6 +1,6 @@
-//! Pages of networks, security groups and floating IPs, and the one that explains traffic.
+//! Pages of networks and floating IPs, and the one that explains traffic.
 
-use api::{error::ApiError, proto};
+use api::{error::ApiError, labels::Labeled, proto};
 use maud::{Markup, html};
 
 use super::{
@@ -9,9 +9,6 @@ use super::{
     visit::ROWS,
     widget::{count, health, or, owner, pager, sentence, share, table},
 };
-use crate::core::url::encoded;
-
-const RULES: &str = "By commas, such as: tcp/443, tcp/22@198.51.100.0/24, icmp, all@group:default";
 
 /// Draws the form that creates a `noun` by `action`.
 fn create(visit: &Visit, noun: &str, action: &str, fields: impl FnOnce(&Form) -> Markup) -> Markup {
@@ -29,9 +26,9 @@ pub(super) async fn networks(visit: &Visit<'_>) -> Result<Page, ApiError> {
     .await?;
     let rows = html! { @for row in &networks {
         tr id=(row.id) {
-            td { (row.name) (owner(visit, &row.tenant)) }
+            td { (row.labels.shown(&row.name)) (owner(visit, &row.tenant)) }
             td { (row.range) small { (row.range6) } }
-            td { @if let Some(bridge) = &row.bridge { @if bridge.physical { "interface " } @else { "bridge " } (bridge.device) @if let Some(vlan) = bridge.vlan { ", VLAN " (vlan) } } @else if row.isolated { "none" } @else { "NAT" } }
+            td { @if let Some(bridge) = &row.bridge { @if bridge.physical { "interface " } @else { "bridge " } (bridge.device) @if let Some(vlan) = bridge.vlan { ", VLAN " (vlan) } } @else if row.routed { a href=(visit.link("/subnets")) { "by subnet" } } @else if row.isolated { "none" } @else { "NAT" } }
             td { (share("Addresses", row.addresses_used.into(), row.addresses_total.into(), count)) }
             td { (health(&row.health)) }
             td { (form::delete(visit, &row.id, &row.name, &format!("DeleteNetwork?name={}", row.id))) }
@@ -80,12 +77,12 @@ fn outbound(visit: &Visit, gateways: &[proto::Gateway], networks: &[proto::Netwo
     let rows = html! { @for row in gateways.iter().take(ROWS) {
         tr {
             td { (row.network) (owner(visit, &row.tenant)) }
-            td { (or(&row.address, "its host's")) }
+            td { (or(&row.address, if row.nat_gateways > 0 { "those of its NAT gateways" } else { "its host's" })) }
             td { (row.node) }
             td { (health(&row.health)) }
         }
     } };
-    let routed: Vec<_> = networks.iter().filter(|row| row.bridge.is_none() && !row.isolated).collect();
+    let routed: Vec<_> = networks.iter().filter(|row| row.bridge.is_none() && !row.isolated && !row.routed).collect();
     let form = Form::new(visit, "gateway");
     let fields = html! {
         (form.tenant())
@@ -127,34 +124,6 @@ pub(super) async fn explain(visit: &Visit<'_>) -> Result<Page, ApiError> {
         }
     };
     Ok(Page::new("Explain traffic", body).watching("security-group").command("network explain"))
-}
-
-pub(super) async fn groups(visit: &Visit<'_>) -> Result<Page, ApiError> {
-    let split = |page: proto::ListSecurityGroupsReply| (page.security_groups, page.next);
-    let (groups, next) = visit.list("ListSecurityGroups", ROWS, split).await?;
-    let rows = html! { @for row in &groups {
-        @let (form, set) = (Form::new(visit, &format!("add-{}", row.id)), format!("SetSecurityGroup?tenant={}&name={}", row.tenant, row.name));
-        tr id=(row.id) {
-            td { (row.name) (owner(visit, &row.tenant)) }
-            td { @for rule in &row.rules { .row.rule {
-                code { (rule) }
-                @if visit.may_change() { (form::button("Remove", rule, &format!("{set}&remove={}", encoded(rule)))) }
-            } } }
-            td {
-                @if visit.may_change() { (form.folded("Add rules", form.text("add", "More rules", "", RULES), "Add", &set)) }
-                (form::delete(visit, &row.id, &row.name, &format!("DeleteSecurityGroup?name={}", row.id)))
-            }
-        }
-    } };
-    let body = html! {
-        p { "A machine lets in only what its groups say. One without groups has the group named 'default'." }
-        (create(visit, "security group", "CreateSecurityGroup", |form| html! {
-            (form.text("name", "Name", "", "")) (form.text("add", "Rules", "", RULES))
-        }))
-        (table("security groups", &["Name", "Lets in", "Actions"], rows))
-        (pager(visit, &next))
-    };
-    Ok(Page::new("Security groups", body).watching("security-group").command("security-group list"))
 }
 
 pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {

@@ -6,6 +6,9 @@ use model::{Command, FloatingIp, GatewayCommand, Network, State, health};
 use super::{Service, call::Call, resolve};
 use crate::core::caller::Caller;
 
+pub(super) mod internet;
+pub(super) mod nat;
+
 impl Service {
     pub(super) async fn gateway_set(&self, call: Call<proto::SetGatewayRequest>) -> Result<proto::Gateway, ApiError> {
         self.changed("SetGateway", call, set, view).await
@@ -46,6 +49,7 @@ fn view(state: &State, network: &Network) -> proto::Gateway {
         node: health::answering(state, placement).map(|node| node.name.clone()).unwrap_or_default(),
         health: super::view::health(judged),
         epoch: placement.map_or(0, |row| row.epoch),
+        nat_gateways: u32::try_from(state.nat_gateways_in(network.id).count()).unwrap_or(u32::MAX),
         address: state.egress_of(network.id).map(|row| row.ip.to_string()).unwrap_or_default(),
     }
 }

@@ -1,7 +1,9 @@
 //! Tenant networks.
 
 use api::{error::ApiError, proto};
-use model::{Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, State, reserved};
+use model::{
+    Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, Request, State, TenantId, reserved,
+};
 
 use super::{Service, call::Call, resolve, view};
 use crate::core::caller::Caller;
@@ -12,6 +14,20 @@ impl Service {
         call: Call<proto::CreateNetworkRequest>,
     ) -> Result<proto::Network, ApiError> {
         self.changed("CreateNetwork", call, create, view::network).await
+    }
+
+    /// Creates the tenant's default network if it lacks one and the cloud has floating IPs. A refusal is no error of the caller's.
+    pub(super) async fn ensure_default_network(&self, caller: &Caller, tenant: TenantId) {
+        let is_due =
+            |state: &State| state.default_network(tenant).is_none() && !state.cluster().floating_pool.is_empty();
+        if !self.core.replica.read(is_due) {
+            return;
+        }
+        let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
+        let command = |_: &State| Ok(Command::Network(NetworkCommand::CreateDefault { tenant }));
+        if let Err(error) = self.core.change(&caller.actor(), request, command).await {
+            tracing::info!(%tenant, %error, "no default network was made");
+        }
     }
 
     pub(super) async fn network_list(
@@ -38,6 +54,24 @@ fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) ->
         text => Some(reserved::range6(text)?),
     };
     Ok(Command::Network(NetworkCommand::Create { tenant, name: body.name.clone(), range, outside, range6 }))
+}
+
+pub(super) fn create_routed(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CreateRoutedNetworkRequest,
+) -> Result<Command, ApiError> {
+    let (tenant, range) = (resolve::tenant(state, caller, &body.tenant)?.id, reserved::range(&body.range)?);
+    Ok(Command::Network(NetworkCommand::CreateRouted { tenant, name: body.name.clone(), range }))
+}
+
+pub(super) fn create_default(state: &State, caller: &Caller, body: &proto::TenantRef) -> Result<Command, ApiError> {
+    Ok(Command::Network(NetworkCommand::CreateDefault { tenant: resolve::tenant(state, caller, &body.tenant)?.id }))
+}
+
+pub(super) fn delete_empty(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
+    Ok(Command::Network(NetworkCommand::DeleteEmpty { network }))
 }
 
 fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiError> {

@@ -28,11 +28,15 @@ impl State {
                 "one that is neither isolated nor a provider network",
             ));
         }
+        if network.routed.is_some() {
+            return Err(check::invalid("network", &network.name, "one that is not routed; that has NAT gateways"));
+        }
         let new = floating_ip.map(|id| self.visible::<FloatingIp>(m, id).cloned()).transpose()?;
         if let Some(row) = &new {
             if row.tenant != network.tenant {
                 return Err(check::missing(Noun::FloatingIp, row.id));
             }
+            self.check_not_of_nat_gateway(row)?;
             if row.vm.is_some() || row.network.is_some_and(|other| other != id) {
                 let by = "it is attached; 'floating-ip set --detach' frees it";
                 return Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), by.into()));

@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Attachment, Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Range6, Rejection, Reply, State, TenantId,
+    Attachment, Cidr, HostBridge, Network, NetworkId, NodeId, Noun, Outside, Range6, Rejection, Reply, Routed, State,
+    TenantId,
 };
 
 impl State {
@@ -15,8 +16,21 @@ impl State {
         (name, range, outside): (&str, Cidr, &Outside),
         range6: Option<Range6>,
     ) -> Applied {
-        check::label("name", name)?;
-        check::not_an_id::<NetworkId>("name", name)?;
+        self.make_network(m, tenant, (name, range, outside), range6, None).map(Reply::Network)
+    }
+
+    pub(super) fn make_network(
+        &mut self,
+        m: EntryContext,
+        tenant: TenantId,
+        (name, range, outside): (&str, Cidr, &Outside),
+        range6: Option<Range6>,
+        routed: Option<Routed>,
+    ) -> Result<NetworkId, Rejection> {
+        if routed.is_none() || !name.is_empty() {
+            check::label("name", name)?;
+            check::not_an_id::<NetworkId>("name", name)?;
+        }
         // Parse the range again: a `Cidr` from the log can hold what the parser refuses.
         if range.to_string().parse() != Ok(range) {
             return Err(check::invalid("range", range, "an aligned IPv4 range with a prefix of 8 to 29"));
@@ -35,7 +49,8 @@ impl State {
                 asked: 1,
             });
         }
-        for network in self.owned::<Network>(tenant) {
+        // Stacks that were written for AWS give many of their VPCs the same range.
+        for network in self.owned::<Network>(tenant).filter(|other| routed.or(other.routed).is_none()) {
             if network.range.overlaps(range) {
                 let allowed = format!("a range that does not overlap {} of network '{}'", network.range, network.name);
                 return Err(check::invalid("range", range, allowed));
@@ -62,15 +77,16 @@ impl State {
         self.put_network(Network {
             id,
             tenant,
-            name: name.into(),
+            name: if name.is_empty() { self.long_name(Noun::Network, id.0) } else { name.into() },
             range,
             vni,
             created_at: m.now,
             outside,
             mtu,
             range6,
+            routed,
         });
-        Ok(Reply::Network(id))
+        Ok(id)
     }
 
     /// Returns the lowest tunnel MTU of all hosts, in bytes; 0 when no host has reported one. Ignores hosts below the IPv6 minimum
@@ -203,6 +219,22 @@ impl State {
         let machines = self.addresses_used(id);
         if machines > 0 {
             return Err(check::in_use(Noun::Network, &network.name, format!("{machines} machines are in it")));
+        }
+        if let Some(gateway) = self.nat_gateways_in(id).next() {
+            return Err(check::in_use(
+                Noun::Network,
+                &network.name,
+                format!("NAT gateway '{}' is in it", gateway.name),
+            ));
+        }
+        if let Some(group) = self.owned::<crate::TargetGroup>(network.tenant).find(|row| row.network == id) {
+            return Err(check::in_use(Noun::Network, &network.name, format!("target group '{}' is in it", group.name)));
+        }
+        self.check_groups_unused(id)?;
+        if network.routed.is_some() {
+            self.remove_parts_of(id);
+        } else {
+            self.remove_groups_of(id);
         }
         self.remove_network(id);
         Ok(Reply::Done)

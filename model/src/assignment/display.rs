@@ -73,6 +73,8 @@ impl fmt::Display for DesiredNetwork {
             Outside::Nat => {}
             Outside::Bridge(bridge) => write!(f, ", on {}", bridge.device)?,
         }
+        f.write_str(if self.router.is_routed { ", routed" } else { "" })?;
+        self.router.translated.iter().try_for_each(|(range, address)| write!(f, ", {range} under {address}"))?;
         self.router.gateway.iter().try_for_each(|gateway| write!(f, ", out by {gateway}"))?;
         self.router.claims.iter().try_for_each(|(ip, epoch)| write!(f, ", answers for {ip} at epoch {epoch}"))?;
         self.router.remote.iter().try_for_each(|(ip, host)| write!(f, ", routes for {ip} on {host}"))?;

@@ -34,9 +34,21 @@ pub fn of_gateway(state: &State, network: &Network) -> Health {
     health.alert("gateway-down", network.id, sentence)
 }
 
+/// A NAT gateway needs a host, and a route from its own subnet to an internet gateway.
+pub fn of_nat_gateway(state: &State, row: &crate::NatGateway) -> Health {
+    if row.deleted_at.is_some() {
+        return Health::new(Grade::Off, "it is deleted");
+    }
+    match state.subnets().get(&row.subnet).and_then(|subnet| state.why_not_public(subnet)) {
+        Some((why, _)) => Health::new(Grade::Down, format!("its {why}"))
+            .remedy("Lead that subnet's default route to an internet gateway."),
+        None => of_way_out(state, state.gateways().get(&row.network).copied()),
+    }
+}
+
 /// An address is no better than what it leads to.
 pub fn of_floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp) -> Health {
-    if row.network.is_some() {
+    if row.network.is_some() || state.nat_gateway_with(row.id).is_some() {
         return of_way_out(state, state.owner_of(row));
     }
     let Some(vm) = row.vm.and_then(|vm| state.vms().get(&vm)).filter(|vm| vm.wanted != Wanted::Deleted) else {
@@ -47,6 +59,10 @@ pub fn of_floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp) ->
         // Stopping a director does not ask for its load balancer's address to be off.
         let grade = if directed.is_some() && machine.grade == Grade::Off { Grade::Down } else { machine.grade };
         return Health { grade, ..machine.through(&format!("machine {}", vm.name)) };
+    }
+    let subnet = vm.nics.first().and_then(|nic| state.subnet_at(nic.network, nic.ip));
+    if let Some((why, _)) = subnet.and_then(|subnet| state.why_not_public(subnet)) {
+        return Health::new(Grade::Off, why);
     }
     let way = of_way_out(state, state.owner_of(row));
     let balancer = directed.map(|row| (row, of_balancer(state, row, &state.director_states(telemetry, row))));

@@ -37,6 +37,7 @@ pub(super) fn place(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let cut_off = state.nodes().values().filter(|node| !node.has_uplink()).flat_map(|node| state.assigned_vms(node.id));
     let mut networks: BTreeSet<NetworkId> = cut_off.flat_map(|vm| &vm.nics).map(|nic| nic.network).collect();
     networks.extend(state.index.floating_by_network.keys().chain(state.gateways().iter().map(|(network, _)| network)));
+    networks.extend(state.index.routed.nat_gateways.keys());
     let mut loads: Option<BTreeMap<NodeId, usize>> = None;
     let all_loads = || {
         let hosts = state.nodes().values().filter(|node| takes_gateways(node));

@@ -21,7 +21,7 @@ use std::{
     path::PathBuf,
 };
 
-use model::DesiredNetwork;
+use model::{DesiredNetwork, routing::DesiredRouter};
 use rtnetlink::{
     LinkMessageBuilder, LinkUnspec, LinkVeth,
     packet_route::link::{InfoData, InfoKind, InfoVeth},
@@ -193,8 +193,8 @@ impl Egress<'_> {
     async fn set_inside(&self, namespace: &Namespace, host_ip: Ipv4Addr) -> Result<()> {
         let what = || format!("lead network {} out", self.names.network);
         // The rules for other routers come later, with the device that they name.
-        nft_in(namespace, translate_once(&DesiredNetwork { router: Default::default(), ..self.desired.clone() }))
-            .await?;
+        let router = DesiredRouter { is_routed: self.desired.router.is_routed, ..DesiredRouter::default() }.into();
+        nft_in(namespace, translate_once(&DesiredNetwork { router, ..self.desired.clone() })).await?;
         // A connection may have been routed through another host for a while, so conntrack must not check its sequence numbers.
         let switches = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"];
         let set = namespace.within(move || switches.iter().try_for_each(|switch| fs::write(switch, "1"))).await;

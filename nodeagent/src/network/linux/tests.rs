@@ -36,6 +36,7 @@ mod routers;
 mod second_kernel;
 mod services;
 mod sockets;
+mod subnets;
 mod uplinks;
 mod vips;
 
