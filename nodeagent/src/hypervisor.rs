@@ -71,7 +71,7 @@ pub struct GuestSpec {
     pub firmware: Firmware,
     pub nics: Vec<GuestNic>,
     pub ssh_keys: Vec<String>,
-    pub user_data: String,
+    pub user_data: Vec<u8>,
     /// Hash of root's password; empty: none.
     pub password_hash: String,
     /// Set when the image is warm (ADR 0064).

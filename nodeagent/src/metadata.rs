@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::{Ipv4Addr, SocketAddr},
+    os::fd::AsFd,
     sync::Arc,
     time::Duration,
 };
@@ -21,7 +22,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use model::{Assignment, DesiredNic, DesiredVm, NetworkId};
+use model::{Assignment, DesiredNic, DesiredVm, MetadataOptions, NetworkId};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, watch},
@@ -54,7 +55,7 @@ struct Asked<'a> {
     body: &'a str,
 }
 
-type Answer = (StatusCode, String);
+type Answer = (StatusCode, Vec<u8>);
 
 struct Service {
     view: Arc<View>,
@@ -122,17 +123,24 @@ async fn attend(listener: TcpListener, network: NetworkId, service: Arc<Service>
 }
 
 async fn talk(stream: TcpStream, network: NetworkId, from: Ipv4Addr, service: Arc<Service>) {
+    // A second handle, because hyper takes the stream.
+    let Ok(socket) = stream.as_fd().try_clone_to_owned() else { return };
+    let socket = Arc::new(std::net::TcpStream::from(socket));
     let answer = |request: Request<Incoming>| {
-        let service = service.clone();
+        let (service, socket) = (service.clone(), socket.clone());
         async move {
             let (head, body) = request.into_parts();
             let (status, text) = match Limited::new(body, MOST_BODY_BYTES).collect().await {
                 Ok(body) => {
                     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
                     let (method, path, headers) = (&head.method, head.uri.path(), &head.headers);
-                    service.answer(&Asked { network, from, method, path, headers, body: &body })
+                    let asked = Asked { network, from, method, path, headers, body: &body };
+                    match socket.set_ttl(service.hop_limit(&asked)) {
+                        Ok(()) => service.answer(&asked),
+                        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, Vec::new()),
+                    }
                 }
-                Err(_) => (StatusCode::PAYLOAD_TOO_LARGE, String::new()),
+                Err(_) => (StatusCode::PAYLOAD_TOO_LARGE, Vec::new()),
             };
             let mut response = Response::new(Full::new(Bytes::from(text)));
             *response.status_mut() = status;
@@ -158,24 +166,36 @@ impl Service {
     fn answer(&self, asked: &Asked) -> Answer {
         let assignment = self.assignment.borrow().clone();
         let Some((vm, lease)) = assignment.as_ref().and_then(|all| guest(all, asked)) else {
-            return (StatusCode::NOT_FOUND, String::new());
+            return (StatusCode::NOT_FOUND, Vec::new());
         };
         if asked.path == "/director" {
             return self.direct(vm, asked);
+        }
+        if vm.metadata.options.off {
+            return (StatusCode::FORBIDDEN, Vec::new());
         }
         let now = clock::boottime_millis() / 1000;
         if asked.path == TOKEN_PATH {
             return self.token(asked, now);
         }
         let token = asked.headers.get("x-aws-ec2-metadata-token").and_then(|token| token.to_str().ok());
+        if token.is_none() && vm.metadata.options.tokens_optional {
+            return told(vm, lease, asked);
+        }
         if !token.is_some_and(|token| self.is_valid(token, asked, now)) {
-            return (StatusCode::UNAUTHORIZED, String::new());
+            return (StatusCode::UNAUTHORIZED, Vec::new());
         }
-        match (asked.method, metadata(vm, lease, asked.path)) {
-            (&Method::GET, Some(text)) => (StatusCode::OK, text),
-            (&Method::GET, None) => (StatusCode::NOT_FOUND, String::new()),
-            _ => (StatusCode::METHOD_NOT_ALLOWED, String::new()),
-        }
+        told(vm, lease, asked)
+    }
+
+    /// Returns the time to live of the answer's packets. With 1 they end at the guest, so that a container or a client behind it
+    /// gets no token. What needs no token has no limit.
+    fn hop_limit(&self, asked: &Asked) -> u32 {
+        let assignment = self.assignment.borrow().clone();
+        let found = assignment.as_ref().and_then(|all| guest(all, asked));
+        let options = found.map(|(vm, _)| vm.metadata.options).unwrap_or_default();
+        let is_open = options.tokens_optional && asked.path != TOKEN_PATH;
+        u32::from(if is_open { MetadataOptions::MOST_HOPS } else { options.hop_limit.max(1) })
     }
 
     /// Notes the director's report, and answers with the configuration that it should have.
@@ -183,22 +203,22 @@ impl Service {
         match &vm.directs {
             Some(desired) if asked.method == Method::POST => {
                 self.view.set_director(vm, asked.body);
-                (StatusCode::OK, director::configuration(asked.from, desired))
+                (StatusCode::OK, director::configuration(asked.from, desired).into())
             }
-            _ => (StatusCode::NOT_FOUND, String::new()),
+            _ => (StatusCode::NOT_FOUND, Vec::new()),
         }
     }
 
     fn token(&self, asked: &Asked, now: u64) -> Answer {
         // Refuses a token to a proxied request, which an outsider may have sent through a guest's web server.
         if asked.headers.contains_key("x-forwarded-for") {
-            return (StatusCode::FORBIDDEN, String::new());
+            return (StatusCode::FORBIDDEN, Vec::new());
         }
         let seconds = asked.headers.get(TOKEN_SECONDS);
         let seconds = seconds.and_then(|text| text.to_str().ok()?.parse().ok());
         match seconds.filter(|seconds| (1..=LONGEST_TOKEN_SECONDS).contains(seconds)) {
-            Some(seconds) if asked.method == Method::PUT => (StatusCode::OK, self.sealed(asked, now + seconds)),
-            _ => (StatusCode::BAD_REQUEST, String::new()),
+            Some(seconds) if asked.method == Method::PUT => (StatusCode::OK, self.sealed(asked, now + seconds).into()),
+            _ => (StatusCode::BAD_REQUEST, Vec::new()),
         }
     }
 
@@ -227,45 +247,84 @@ fn guest<'a>(assignment: &'a Assignment, asked: &Asked) -> Option<(&'a DesiredVm
     Some((assignment.vms.iter().find(has_it)?, lease))
 }
 
+/// Answers a request that has the right to the guest's metadata.
+fn told(vm: &DesiredVm, lease: &DesiredNic, asked: &Asked) -> Answer {
+    match (asked.method, metadata(vm, lease, asked.path)) {
+        (&Method::GET, Some(bytes)) => (StatusCode::OK, bytes),
+        (&Method::GET, None) => (StatusCode::NOT_FOUND, Vec::new()),
+        _ => (StatusCode::METHOD_NOT_ALLOWED, Vec::new()),
+    }
+}
+
 /// Returns the metadata at an EC2-style path; `None` if there is none.
-fn metadata(vm: &DesiredVm, lease: &DesiredNic, path: &str) -> Option<String> {
+fn metadata(vm: &DesiredVm, lease: &DesiredNic, path: &str) -> Option<Vec<u8>> {
     let (version, path) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     let is_version = version == "latest" || version.split('-').all(|part| part.parse::<u16>().is_ok());
-    let path = is_version.then(|| path.trim_end_matches('/'))?;
-    let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-    let floating = lease.floating.map(|ip| ip.to_string()).unwrap_or_default();
-    if let Some(path) = path.strip_prefix("meta-data/public-keys") {
-        let keys = vm.ssh_keys.iter().enumerate();
-        let mut parts = path.trim_start_matches('/').splitn(2, '/');
-        let key = parts.next().and_then(|number| vm.ssh_keys.get(number.parse::<usize>().ok()?));
-        return match (key, parts.next()) {
-            (None, _) if path.is_empty() => text(&keys.map(|(at, _)| format!("{at}=key-{at}\n")).collect::<String>()),
-            (Some(_), None) => text("openssh-key"),
-            (Some(key), Some("openssh-key")) => text(key),
-            _ => None,
-        };
-    }
-    match path {
-        "" => text(if vm.user_data.is_empty() { "meta-data" } else { "meta-data\nuser-data" }),
-        "user-data" => text(&vm.user_data),
-        "meta-data" => {
-            let mut names = vec!["hostname", "instance-id", "local-hostname", "local-ipv4", "mac"];
-            names.extend(lease.floating.map(|_| "public-ipv4"));
-            names.extend((!vm.ssh_keys.is_empty()).then_some("public-keys/"));
-            text(&names.join("\n"))
-        }
-        "meta-data/instance-id" => text(&vm.vm.to_string()),
-        "meta-data/hostname" | "meta-data/local-hostname" => text(&vm.name),
-        "meta-data/local-ipv4" => text(&lease.ip.to_string()),
-        "meta-data/mac" => text(&lease.mac.to_string()),
-        "meta-data/public-ipv4" => text(&floating),
+    let found: Vec<u8> = match is_version.then(|| path.trim_end_matches('/'))? {
+        "" if vm.user_bytes().is_empty() => "meta-data".into(),
+        "" => "meta-data\nuser-data".into(),
+        "user-data" => vm.user_bytes().into(),
+        path => match path.strip_prefix("meta-data/public-keys") {
+            Some(path) => public_keys(vm, path)?.into(),
+            None => entry(vm, lease, path)?.into(),
+        },
+    };
+    Some(found).filter(|bytes| !bytes.is_empty())
+}
+
+fn public_keys(vm: &DesiredVm, path: &str) -> Option<String> {
+    let mut parts = path.trim_start_matches('/').splitn(2, '/');
+    let key = parts.next().and_then(|number| vm.ssh_keys.get(number.parse::<usize>().ok()?));
+    let line = |at| match &vm.metadata.key_pair {
+        pair if at == 0 && !pair.is_empty() => format!("0={pair}\n"),
+        _ => format!("{at}=key-{at}\n"),
+    };
+    match (key, parts.next()) {
+        (None, _) if path.is_empty() => Some((0..vm.ssh_keys.len()).map(line).collect()),
+        (Some(_), None) => Some("openssh-key".into()),
+        (Some(key), Some("openssh-key")) => Some(key.clone()),
         _ => None,
+    }
+}
+
+/// Returns a value below `meta-data`, or the names in a folder.
+fn entry(vm: &DesiredVm, lease: &DesiredNic, path: &str) -> Option<String> {
+    let more = &vm.metadata;
+    let has_long_id = !more.long_id.is_empty();
+    let values = [
+        ("ami-id", more.image_id.clone()),
+        ("ami-launch-index", if has_long_id { more.launch_index.to_string() } else { String::new() }),
+        ("hostname", vm.name.clone()),
+        ("instance-id", if has_long_id { more.long_id.clone() } else { vm.vm.to_string() }),
+        ("instance-type", more.flavor.clone()),
+        ("local-hostname", vm.name.clone()),
+        ("local-ipv4", lease.ip.to_string()),
+        ("mac", lease.mac.to_string()),
+        ("placement/availability-zone", format!("{}{}", more.region, more.zone)),
+        ("placement/region", more.region.clone()),
+        ("public-ipv4", lease.floating.map(|ip| ip.to_string()).unwrap_or_default()),
+    ];
+    let mut values = values.into_iter().filter(|(_, value)| !value.is_empty());
+    match path {
+        "meta-data" => {
+            let mut names: Vec<&str> = values.filter_map(|(name, _)| name.split_inclusive('/').next()).collect();
+            names.dedup();
+            names.extend((!vm.ssh_keys.is_empty()).then_some("public-keys/"));
+            Some(names.join("\n"))
+        }
+        "meta-data/placement" => {
+            Some(values.filter_map(|(name, _)| name.strip_prefix("placement/")).collect::<Vec<_>>().join("\n"))
+        }
+        path => values.find(|(name, _)| path.strip_prefix("meta-data/") == Some(*name)).map(|(_, value)| value),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use model::{NicRef, assignment::DesiredDirector};
+    use model::{
+        NicRef,
+        assignment::{DesiredDirector, DesiredMetadata},
+    };
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
@@ -273,10 +332,15 @@ mod tests {
 
     /// Returns a service with one guest, a load balancer's director at 10.0.0.11 in network 5.
     fn service() -> Service {
+        service_with(DesiredMetadata::default())
+    }
+
+    fn service_with(metadata: DesiredMetadata) -> Service {
         let network = contract::desired(5, &[11, 12], &[]);
         let lease = &network.nics[0];
         let nic = NicRef { network: network.network, mac: lease.mac, slot: 0, leaving: false };
         let director = DesiredDirector {
+            groups: Vec::new(),
             vip: [10, 0, 0, 9].into(),
             peer: None,
             listener: Default::default(),
@@ -287,6 +351,7 @@ mod tests {
             ssh_keys: vec!["ssh-ed25519 AAAA ann".into()],
             user_data: "#cloud-config\n".into(),
             directs: Some(director),
+            metadata: Box::new(metadata),
             ..contract::vm(model::VmId(7), "web")
         };
         let assignment = Assignment { vms: vec![vm], networks: vec![network], ..contract::assignment() };
@@ -299,7 +364,7 @@ mod tests {
         let from = [10, 0, 0, from].into();
         let asked = Asked { network: NetworkId(5), from, method: &method, path, headers: &headers, body: "active\n" };
         let (status, text) = service.answer(&asked);
-        (status.as_u16(), text)
+        (status.as_u16(), text.into_iter().map(char::from).collect())
     }
 
     #[test]
@@ -332,6 +397,55 @@ mod tests {
             assert_eq!(told(path).0, 404, "{path}");
         }
         assert_eq!(get(12, "/latest/user-data", &token).0, 404, "no machine has that address");
+    }
+
+    #[test]
+    fn the_options_decide_who_is_answered() {
+        let with = |options| service_with(DesiredMetadata { options, ..DesiredMetadata::default() });
+        let get = |service: &Service, headers: &[_]| ask(service, 11, Method::GET, "/latest/user-data", headers).0;
+        let open = with(MetadataOptions { tokens_optional: true, ..MetadataOptions::default() });
+        assert_eq!((get(&open, &[]), get(&open, &[("x-aws-ec2-metadata-token", "1-00")])), (200, 401));
+        let off = with(MetadataOptions { off: true, tokens_optional: true, hop_limit: 0 });
+        assert_eq!(get(&off, &[]), 403);
+        assert_eq!(ask(&off, 11, Method::PUT, TOKEN_PATH, &[(TOKEN_SECONDS, "60")]).0, 403);
+    }
+
+    #[test]
+    fn an_unnamed_guest_hears_its_long_id_its_zone_and_its_bytes() {
+        let service = service_with(DesiredMetadata {
+            options: MetadataOptions { tokens_optional: true, ..MetadataOptions::default() },
+            binary_data: vec![0x1f, 0x8b],
+            long_id: "i-c3f9a000000000007".into(),
+            key_pair: "ann".into(),
+            region: "us-east-1".into(),
+            zone: "b".into(),
+            ..DesiredMetadata::default()
+        });
+        let get = |path: &str| ask(&service, 11, Method::GET, &format!("/latest/{path}"), &[]).1;
+        assert_eq!(get("meta-data/instance-id"), "i-c3f9a000000000007");
+        assert_eq!(get("meta-data/placement/"), "availability-zone\nregion");
+        assert_eq!(get("meta-data/placement/availability-zone"), "us-east-1b");
+        assert_eq!(get("meta-data/").matches("placement/\n").count(), 1);
+        assert_eq!(get("meta-data/public-keys/"), "0=ann\n");
+        assert_eq!(get("user-data"), "\u{1f}\u{8b}");
+    }
+
+    #[tokio::test]
+    async fn answers_end_at_the_guest_unless_its_options_say_otherwise() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let data = "/latest/user-data";
+        for (hop_limit, tokens_optional, path, hops) in
+            [(0, false, TOKEN_PATH, 1), (0, false, data, 1), (2, true, TOKEN_PATH, 2), (0, true, data, 64)]
+        {
+            let options = MetadataOptions { off: false, tokens_optional, hop_limit };
+            let service = Arc::new(service_with(DesiredMetadata { options, ..DesiredMetadata::default() }));
+            let mut guest = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            guest.write_all(format!("PUT {path} HTTP/1.1\r\n{TOKEN_SECONDS}: 60\r\n\r\n").as_bytes()).await.unwrap();
+            let stream = listener.accept().await.unwrap().0;
+            let socket = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned().unwrap());
+            talk(stream, NetworkId(5), [10, 0, 0, 11].into(), service).await;
+            assert_eq!(socket.ttl().unwrap(), hops, "{path}");
+        }
     }
 
     #[tokio::test]

@@ -182,7 +182,7 @@ fn a_limited_guest_writes_no_faster_than_its_limit() {
     let h = host.open();
     let write = "dd if=/dev/zero of=/data/f bs=4k count=2000 oflag=direct conv=notrunc";
     let user_data = format!("#!/bin/sh\nexec 2>/dev/ttyS0\necho writing >&2\nwhile :; do {write}; done\n");
-    start(&h, &GuestSpec { user_data, ..host.spec(1) });
+    start(&h, &GuestSpec { user_data: user_data.into(), ..host.spec(1) });
     wait("the guest writes", || String::from_utf8_lossy(&h.console_log(ONE, 1 << 16).unwrap()).contains("writing"));
     h.set_disk_limit(ONE, DiskLimit { operations: 200, bytes: 0 }).unwrap();
     let (before, began) = (host.disk_operations(ONE), std::time::Instant::now());

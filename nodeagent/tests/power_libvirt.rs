@@ -25,7 +25,7 @@ const VM: VmId = VmId(1);
 /// Returns a hypervisor and a guest on it that runs `script` at each boot.
 fn guest(host: &Host, script: &str) -> (Libvirt, GuestSpec) {
     let h = host.open();
-    let spec = GuestSpec { user_data: format!("#!/bin/sh\nexec >/dev/ttyS0\n{script}\n"), ..host.spec(1) };
+    let spec = GuestSpec { user_data: format!("#!/bin/sh\nexec >/dev/ttyS0\n{script}\n").into(), ..host.spec(1) };
     h.make_disk(&spec).unwrap();
     h.start(&spec).unwrap();
     (h, spec)

@@ -13,14 +13,14 @@ use clap::{Args, Subcommand};
 
 use crate::{
     context::{Context, change, read},
-    output::{Rows, printable},
-    quantity::{duration, size_text},
+    quantity::duration,
     wait::{Goal, WaitArgs, until},
 };
 
 pub(super) use cloud_init::user_data;
 pub(super) use create::{CreateArgs, MachineArgs, create};
 pub(super) use hardware::{Hardware, LimitFlags};
+use lines::{sentence, table};
 use page::describe;
 pub(super) use root::tell_left_behind;
 pub(super) use set_aside::SetAsideArgs;
@@ -37,7 +37,9 @@ mod explain;
 mod guest;
 mod hardware;
 mod import;
+mod lines;
 mod list;
+mod metadata;
 mod nic;
 mod page;
 mod root;
@@ -99,7 +101,8 @@ pub enum VmCommand {
     /// Deletes a machine and its disks
     ///
     /// Its data disks go with it, and so do former disks that its node has set aside. A root volume goes too, unless it was created
-    /// with --keep-root or has snapshots. It leaves its load balancers. Its other volumes, backups, snapshots and floating IP stay.
+    /// with --keep-root or has snapshots. It leaves its load balancers. Its other volumes, backups, snapshots and floating IP stay,
+    /// except those that were made to end with it.
     #[command(after_help = "Example:\n  trefoil vm delete web")]
     Delete(delete::DeleteArgs),
     /// Deletes the former disks of a machine, which reverts and recoveries have set aside, and frees their quota
@@ -218,6 +221,12 @@ pub enum VmCommand {
     /// cloud-init then sets the guest up as at a first boot: it runs the user data again, and makes new SSH host keys.
     #[command(after_help = "Example:\n  trefoil vm cloud-init web --ssh-key ~/.ssh/id_ed25519.pub")]
     CloudInit(cloud_init::CloudInitArgs),
+    /// Prints a machine's user data, as its guest gets it
+    #[command(after_help = "Example:\n  trefoil vm user-data web")]
+    UserData(Target),
+    /// Shows or sets how the metadata service answers a machine; takes effect at once
+    #[command(after_help = "Example:\n  trefoil vm metadata web --metadata tokens --hop-limit 2")]
+    Metadata(metadata::MetadataArgs),
     /// Sets a machine's security groups, which say what it lets in
     #[command(after_help = "Example:\n  trefoil vm security-groups web http ssh")]
     SecurityGroups {
@@ -313,6 +322,8 @@ pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> 
         VmCommand::BootOrder(args) => cdrom::boot_order(args, context).await,
         VmCommand::Disk(command) => disk::run(command, context).await,
         VmCommand::CloudInit(args) => cloud_init::run(args, context).await,
+        VmCommand::UserData(target) => metadata::user_data(target.vm, context).await,
+        VmCommand::Metadata(args) => metadata::run(args, context).await,
         VmCommand::List(args) => list::run(args, context).await,
         VmCommand::Show(target) => guest::show(target.vm, context).await,
         VmCommand::History(target) => super::audit::history(target.vm, context).await,
@@ -418,76 +429,4 @@ async fn migrate(args: MigrateArgs, context: &Context) -> Result<(), ApiError> {
 pub(super) async fn follow(vm: Vm, goal: Goal, wait: &WaitArgs, context: &Context) -> Result<(), ApiError> {
     let vm = if wait.wanted(context) { until(context, &vm, goal, wait).await?.unwrap_or(vm) } else { vm };
     context.print(&vm, || sentence(&vm))
-}
-
-fn sentence(vm: &Vm) -> String {
-    let on = if vm.node.is_empty() { String::new() } else { format!(" on {}", vm.node) };
-    let addresses: String = vm.nics.iter().map(|nic| format!(", {}", nic.ip)).collect();
-    let why = Some(why(vm)).filter(|why| !why.is_empty()).map(|why| format!(": {why}")).unwrap_or_default();
-    printable(&format!("{} '{}' {}{on}{addresses}{why}", vm.id, vm.name, vm.status)).into_owned()
-}
-
-/// Returns the machine's health where that says more than its status and reason do.
-fn why(vm: &Vm) -> String {
-    match &vm.health {
-        Some(health) if !health.reason.is_empty() && health.reason != vm.reason => crate::output::health(&vm.health),
-        _ => vm.reason.clone(),
-    }
-}
-
-fn table(vms: &[Vm]) -> Rows {
-    let row = |vm: &Vm| {
-        let addresses: Vec<_> = vm.nics.iter().map(|nic| nic.ip.as_str()).collect();
-        let progress = vm.progress.as_ref().map(|p| format!(" {}%", p.percent)).unwrap_or_default();
-        vec![
-            vm.id.clone(),
-            vm.name.clone(),
-            format!("{}{progress}", vm.status),
-            vm.node.clone(),
-            addresses.join(" "),
-            vm.vcpus.to_string(),
-            size_text(vm.memory_bytes),
-            size_text(vm.disk_bytes),
-            why(vm),
-        ]
-    };
-    Rows::new(&["ID", "NAME", "STATUS", "NODE", "ADDRESS", ">VCPUS", ">MEMORY", ">DISK", "REASON"], vms.iter().map(row))
-        .of_tenants(vms.iter().map(|vm| vm.tenant.as_str()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use api::proto::{Nic, Progress};
-
-    fn vm() -> Vm {
-        Vm {
-            id: "vm-17".into(),
-            name: "web".into(),
-            status: "creating".into(),
-            node: "node-2".into(),
-            vcpus: 1,
-            memory_bytes: 512 << 20,
-            disk_bytes: 3 << 29,
-            nics: vec![Nic {
-                network: "blue".into(),
-                mac: "02:54:00:00:00:01".into(),
-                ip: "10.0.0.2".into(),
-                ..Nic::default()
-            }],
-            progress: Some(Progress { step: "fetch image".into(), percent: 40 }),
-            ..Vm::default()
-        }
-    }
-
-    #[test]
-    fn a_machine_reads_well_as_a_line_and_as_a_row() {
-        assert_eq!(sentence(&vm()), "vm-17 'web' creating on node-2, 10.0.0.2");
-        assert_eq!(
-            table(&[vm()]).render(None),
-            "ID     NAME  STATUS        NODE    ADDRESS   VCPUS   MEMORY     DISK  REASON\n\
-             vm-17  web   creating 40%  node-2  10.0.0.2      1  512 MiB  1.5 GiB"
-        );
-        assert!(describe(&vm()).contains("progress    fetch image 40%"));
-    }
 }

@@ -60,7 +60,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
                 @if visit.may_change() {
                     input id={ "tick-" (vm.id) } type="checkbox" name="_each" value={ (vm.id) " " (vm.name) } aria-label={ "Select " (vm.name) };
                 }
-                a href=(visit.link(&format!("/vms/{}", vm.id))) { (vm.name) } (owner(visit, &vm.tenant))
+                a href=(visit.link(&format!("/vms/{}", vm.id))) { (vm.shown_name()) } (owner(visit, &vm.tenant))
             }
             td { (state(vm)) }
             td { @for nic in &vm.nics { (nic.ip) " " } small { (vm.floating_ip) } }

@@ -84,10 +84,14 @@ impl Service {
         password_hash: &str,
         count: Option<u32>,
     ) -> Result<Vec<proto::Vm>, ApiError> {
+        if asked.least_count > 0 && (count.is_none() || !asked.name.is_empty()) {
+            let why = "least_count is given, but is only for several machines without a name";
+            return Err(ApiError::invalid(why).about("least_count"));
+        }
         let (caller, id, mut made) = (&call.caller, call.id()?, Made::new());
         let order = |state: &State| Order::of(state, caller, asked, password_hash, count);
         let created = async {
-            if asked.network.is_empty() && asked.nics.is_empty() {
+            if order::names_no_network(asked) {
                 self.core.linearize().await?;
                 let first =
                     self.core.replica.read(|state| order(state).ok().filter(|_| !state.requests().contains(&id)));
@@ -115,7 +119,8 @@ impl Service {
                 }
             };
             let rows = state.vms().range(first..VmId(first.0 + u64::from(count.unwrap_or(1))));
-            rows.map(|(_, vm)| vm).filter(|vm| !vm.ghost).map(shown).collect()
+            // With `least_count` fewer may have been made, and the later ids are those of other requests.
+            rows.map(|(_, vm)| vm).filter(|vm| !vm.ghost && is_made_with(vm, first, asked)).map(shown).collect()
         }))
     }
 
@@ -186,6 +191,10 @@ impl Service {
     }
 }
 
+fn is_made_with(vm: &Vm, first: VmId, asked: &proto::CreateVmRequest) -> bool {
+    asked.least_count == 0 || vm.launched.batch == Some(first)
+}
+
 /// Lists what the machine has for the fields that its request left out. It is read from the machine, so that a retry says the same.
 fn chosen(
     state: &State,
@@ -203,7 +212,7 @@ fn chosen(
         ("tenant", asked.tenant.is_empty() && caller.sees_all(), shown.tenant.clone()),
         ("image", asked.image.is_empty(), shown.image.clone()),
         ("flavor", api::former::flavor(asked).is_ok_and(str::is_empty) && !has_size, vm.flavor.clone()),
-        ("network", asked.network.is_empty() && asked.nics.is_empty(), networks.join(", ")),
+        ("network", order::names_no_network(asked), networks.join(", ")),
         ("security_groups", asked.security_groups.is_empty(), shown.security_groups.join(", ")),
         ("ssh_keys", asked.ssh_keys.is_empty(), keys.join(", ")),
     ];

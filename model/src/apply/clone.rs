@@ -8,8 +8,8 @@
 
 use super::{Applied, EntryContext, check, create::Order, snapshot::must_not_be_copied, vm::AfterLoss};
 use crate::{
-    Capacity, CopyKind, DiskLimits, Hardware, Image, ImageId, NewNic, NodeId, NodeState, Phase, Rejection, Reply,
-    Sizing, State, Vm, VmExtras, VmId, Wanted,
+    Capacity, CopyKind, DiskLimits, Hardware, Image, ImageId, Launch, NewNic, NodeId, NodeState, Phase, Rejection,
+    Reply, Sizing, State, Vm, VmExtras, VmId, Wanted,
 };
 
 /// Begins the reason of a clone whose copy has failed.
@@ -51,6 +51,8 @@ impl State {
         let same: Vec<NewNic> =
             staying.map(|nic| NewNic { network: nic.network, ip: None, rates: nic.rates }).collect();
         let (disks, node_label) = (source.disks.iter().cloned().collect(), source.node_label.clone());
+        let subnet = self.subnet_of(&source).filter(|_| nics.is_empty()).map(|subnet| subnet.id);
+        let launch = Launch { subnet, metadata: source.launched.metadata, ..Launch::default() };
         let order = Order {
             name,
             image: ImageId::NONE,
@@ -67,7 +69,7 @@ impl State {
             groups: &source.groups,
             password_hash: "",
             anti_affinity_group: "",
-            extras: &VmExtras { disks, node_label, size, ..VmExtras::default() },
+            extras: &VmExtras { disks, node_label, size, launch, ..VmExtras::default() },
         };
         self.create_local_vms(m, source.tenant, order, None)?;
         if let Some(made) = self.vms.get(&clone) {

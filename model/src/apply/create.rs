@@ -1,9 +1,17 @@
 //! Creates VMs: checks that image, size, hardware and media go together, and makes the rows.
 
-use super::{Applied, EntryContext, check, resize::Priced, vm::AfterLoss};
+use std::net::Ipv4Addr;
+
+use super::{
+    Applied, EntryContext, check, launch,
+    resize::Priced,
+    vm::AfterLoss,
+    volume::{Homes, NewRoot},
+};
 use crate::{
-    Capacity, DataDisks, Devices, DiskLimits, Hardware, Image, ImageId, NewNic, Nic, Rejection, Reply, SecurityGroupId,
-    Sizing, State, TenantId, Vm, VmExtras, VmId, Wanted, amount::size_text, level,
+    Capacity, DataDisks, Devices, DiskLimits, Hardware, Image, ImageId, Launched, Network, NetworkId, NewNic, Nic,
+    Noun, Rejection, Reply, SecurityGroupId, Sizing, State, TenantId, Vm, VmExtras, VmId, Wanted, amount::size_text,
+    level,
 };
 
 /// Limit the VMs that one entry creates, and the total bytes of their keys and user data. No other entry is applied meanwhile.
@@ -27,7 +35,8 @@ pub(super) struct Order<'a> {
 impl Order<'_> {
     fn names(&self, count: Option<u32>) -> Result<Vec<String>, Rejection> {
         let Some(count) = count else { return Ok(vec![self.name.into()]) };
-        let bytes = self.user_data.len() + self.ssh_keys.iter().map(String::len).sum::<usize>();
+        let data = self.user_data.len() + self.extras.launch.user_data.len();
+        let bytes = data + self.ssh_keys.iter().map(String::len).sum::<usize>();
         check::between("count", count.into(), 1, MOST_AT_ONCE)?;
         let most = MOST_BYTES_AT_ONCE / bytes.max(1);
         if count as usize > most {
@@ -51,6 +60,20 @@ pub(super) struct Template {
     extras: VmExtras,
 }
 
+/// An order that has passed all checks.
+struct Plan {
+    names: Vec<String>,
+    template: Template,
+    root: Option<NewRoot>,
+    homes: Homes,
+    /// For each card, the address of each VM.
+    addresses: Vec<Vec<Ipv4Addr>>,
+    /// One for each VM, or none.
+    floating_ips: Vec<Ipv4Addr>,
+    ssh_keys: Vec<String>,
+    key_pair: String,
+}
+
 impl State {
     /// Creates VMs of a load balancer. They hold no data, so their disks are local whatever the default pool is.
     pub(super) fn create_local_vms(
@@ -62,7 +85,22 @@ impl State {
     ) -> Applied {
         let mut extras = order.extras.clone();
         extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
+        extras.launch.floating_ip.get_or_insert(false);
         self.create_vms(m, tenant, Order { extras: &extras, ..order }, count)
+    }
+
+    /// Makes the checks of [`Self::create_local_vms`], and creates nothing.
+    pub(super) fn check_local_vms(
+        &self,
+        m: EntryContext,
+        tenant: TenantId,
+        order: Order,
+        count: Option<u32>,
+    ) -> Result<(), Rejection> {
+        let mut extras = order.extras.clone();
+        extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
+        extras.launch.floating_ip.get_or_insert(false);
+        self.plan_vms(m, tenant, &Order { extras: &extras, ..order }, count).map(drop)
     }
 
     /// Creates the VMs, after all checks have passed for all of them. Replies with the first VM.
@@ -73,7 +111,43 @@ impl State {
         order: Order,
         count: Option<u32>,
     ) -> Applied {
-        let names = order.names(count)?;
+        let mut plan = self.plan_vms(m, tenant, &order, count);
+        if let Some((least, most)) = order.extras.launch.least.zip(count) {
+            check::between("least_count", least.into(), 1, most.into())?;
+            plan = plan.or_else(|_| self.plan_as_many_as_fit(m, tenant, &order, least, most));
+        }
+        let Plan { names, template, root, homes, addresses, floating_ips, ssh_keys, key_pair } = plan?;
+        let (first, extras) = (VmId(self.cluster().last_vm + 1), &template.extras);
+        let launch = &extras.launch;
+        let (user_data, binary_data) = match launch.user_data.is_empty() {
+            true => (order.user_data.into(), Vec::new()),
+            false => launch::text_or_bytes(&launch.user_data),
+        };
+        let batch = order.name.is_empty().then_some(first);
+        let launched = Launched { batch, key_pair, metadata: launch.metadata, binary_data };
+        for (number, name) in names.iter().enumerate() {
+            let id = VmId(first.0 + number as u64);
+            let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
+            let order = Order { name, ssh_keys: &ssh_keys, user_data: &user_data, ..order };
+            self.add_vm(m, tenant, order, (&template, &launched), nics);
+            self.give_storage(m, id, root, extras);
+            self.give_new_volumes(m, (tenant, id), extras, &homes);
+            if let Some(ip) = floating_ips.get(number) {
+                self.put_new_floating_ip(m, tenant, *ip, Some(id), true);
+            }
+        }
+        Ok(Reply::Vm(first))
+    }
+
+    /// Makes all checks for the VMs of an order, and finds their addresses.
+    fn plan_vms(
+        &self,
+        m: EntryContext,
+        tenant: TenantId,
+        order: &Order,
+        count: Option<u32>,
+    ) -> Result<Plan, Rejection> {
+        let (names, launch) = (self.new_names(order, count)?, &order.extras.launch);
         check::seed(order.ssh_keys, order.user_data)?;
         check::anti_affinity_group(order.anti_affinity_group)?;
         order.after_loss.check()?;
@@ -81,19 +155,50 @@ impl State {
         for name in &names {
             self.may_name_vm(tenant, name)?;
         }
-        let mut template = self.check_template(m, tenant, &order)?;
-        let (size, extras) = (template.size, &template.extras);
-        self.within_quota(owner, names.len() as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
-        let (root, size) = self.check_storage(m, (tenant, order.name), extras, size, names.len() as u64)?;
-        template.size = size;
-        let addresses = self.addresses_for(tenant, order.nics, names.len())?;
-        let first = VmId(self.cluster().last_vm + 1);
-        for (number, name) in names.iter().enumerate() {
-            let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
-            self.add_vm(m, tenant, Order { name, ..order }, &template, nics);
-            self.give_storage(m, VmId(first.0 + number as u64), root, extras);
+        let mut template = self.check_template(m, tenant, order)?;
+        let (size, extras, count) = (template.size, &template.extras, names.len());
+        self.within_quota(owner, count as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
+        let (root, own_size) = self.check_storage(m, (tenant, order.name), extras, size, count as u64)?;
+        let homes = self.check_new_volumes(m, tenant, extras, size.disk_bytes, count as u64)?;
+        template.size = own_size;
+        let chosen = self.chosen_subnet(tenant, launch, order.nics)?;
+        let addresses = self.addresses_of_cards(tenant, order.nics, chosen, count)?;
+        let networks: Vec<NetworkId> = order.nics.iter().map(|nic| nic.network).collect();
+        self.check_groups_in(tenant, order.groups, &networks)?;
+        let network = self.visible::<Network>(m, networks[0])?;
+        let subnet = self.subnet_at(network.id, addresses[0][0]);
+        template.extras.node_label = self.node_label_in(subnet, &order.extras.node_label)?;
+        let floating_ips = self.automatic_addresses(m, (network, subnet), launch.floating_ip, count)?;
+        let (ssh_keys, key_pair) = self.keys_with_pair(tenant, order.ssh_keys, launch)?;
+        Ok(Plan { names, template, root, homes, addresses, floating_ips, ssh_keys, key_pair })
+    }
+
+    /// Searches for the largest count that passes the checks, given that `refused` does not.
+    fn plan_as_many_as_fit(
+        &self,
+        m: EntryContext,
+        tenant: TenantId,
+        order: &Order,
+        mut fits: u32,
+        mut refused: u32,
+    ) -> Result<Plan, Rejection> {
+        let mut best = self.plan_vms(m, tenant, order, Some(fits))?;
+        while refused - fits > 1 {
+            let middle = fits.midpoint(refused);
+            match self.plan_vms(m, tenant, order, Some(middle)) {
+                Ok(plan) => (best, fits) = (plan, middle),
+                Err(_) => refused = middle,
+            }
         }
-        Ok(Reply::Vm(first))
+        Ok(best)
+    }
+
+    fn new_names(&self, order: &Order, count: Option<u32>) -> Result<Vec<String>, Rejection> {
+        let names = order.names(count)?;
+        if !order.name.is_empty() || !self.knows(level::AUTOMATION) {
+            return Ok(names);
+        }
+        Ok((self.cluster().last_vm + 1..).take(names.len()).map(|id| self.long_name(Noun::Vm, id)).collect())
     }
 
     /// Checks that image, flavor, groups and extras go together.
@@ -118,6 +223,7 @@ impl State {
         let parts = image.map_or(&[][..], |image| &image.parts.disks);
         let extras = VmExtras { disks: [parts, &order.extras.disks].concat(), ..order.extras.clone() };
         check::extras(&extras)?;
+        extras.launch.check()?;
         self.check_disk_images(m, tenant, order.extras)?;
         self.must_be_runnable(size)?;
         let hardware = self.new_hardware(&extras, size.vcpus, image, installer)?;
@@ -146,7 +252,14 @@ impl State {
         Ok(())
     }
 
-    fn add_vm(&mut self, m: EntryContext, tenant: TenantId, order: Order, template: &Template, nics: Vec<Nic>) {
+    fn add_vm(
+        &mut self,
+        m: EntryContext,
+        tenant: TenantId,
+        order: Order,
+        (template, launched): (&Template, &Launched),
+        nics: Vec<Nic>,
+    ) {
         let id = self.cluster_mut(|cluster| {
             cluster.last_vm += 1;
             VmId(cluster.last_vm)
@@ -186,6 +299,8 @@ impl State {
             included_disk_bytes: priced.included_disk_bytes,
             devices: Devices { cdroms, boot_order: extras.boot_order.clone(), ..Devices::default() },
             disk_images,
+            protected: extras.launch.protected,
+            launched: launched.clone(),
             ..Vm::default()
         };
         self.keep_scheduled(m.now, &mut vm);

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use super::{Applied, EntryContext, check};
+use super::{Applied, EntryContext, check, network::overlap};
 use crate::{
-    DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, TenantId, Vm,
-    VmId, level, placement::Need,
+    DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, Subnet, TenantId,
+    Vm, VmId, level, placement::Need,
 };
 
 impl State {
@@ -14,6 +14,17 @@ impl State {
         &self,
         tenant: TenantId,
         nics: &[NewNic],
+        count: usize,
+    ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
+        self.addresses_of_cards(tenant, nics, None, count)
+    }
+
+    /// As `addresses_for`, with the first card in this subnet.
+    pub(super) fn addresses_of_cards(
+        &self,
+        tenant: TenantId,
+        nics: &[NewNic],
+        subnet: Option<&Subnet>,
         count: usize,
     ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
         check::nics(nics)?;
@@ -27,14 +38,33 @@ impl State {
                     "named once: a machine has one card in a network",
                 ));
             }
+            self.must_be_apart(network, nics[..number].iter().map(|earlier| earlier.network))?;
             check_rates(nic.rates)?;
             match nic.ip {
-                None => self.free_addresses(network, count),
+                None => match subnet.filter(|_| number == 0) {
+                    Some(subnet) => self.free_in_subnet(subnet, count),
+                    None => self.free_addresses(network, count),
+                },
                 Some(_) if count > 1 => Err(check::invalid("count", count, "1 when an address is given")),
                 Some(ip) => self.check_free(network, ip).map(|()| vec![ip]),
             }
         };
         nics.iter().enumerate().map(addresses).collect()
+    }
+
+    /// Refuses a card whose network overlaps that of another card. Only routed networks of a tenant can overlap.
+    fn must_be_apart(&self, network: &Network, others: impl Iterator<Item = NetworkId>) -> Result<(), Rejection> {
+        let ends = |it: &Network| (it.range.first, it.range.broadcast());
+        let clashes = |other: &&Network| {
+            (network.routed.is_some() || other.routed.is_some()) && overlap(ends(network), ends(other))
+        };
+        match others.filter_map(|id| self.networks.get(&id)).find(clashes) {
+            Some(other) => {
+                let allowed = format!("one whose range does not overlap that of network '{}'", other.name);
+                Err(check::invalid("network", &network.name, allowed))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(super) fn make_nic(&mut self, nic: &NewNic, ip: Ipv4Addr) -> Nic {
@@ -55,6 +85,7 @@ impl State {
                 format!("one in which '{}' has no card yet", vm.name),
             ));
         }
+        self.must_be_apart(network, vm.nics.iter().map(|old| old.network))?;
         check::between("nics", vm.nics.len() as u64 + 1, 1, Nic::MOST as u64)?;
         let ip = self.addresses_for(vm.tenant, std::slice::from_ref(nic), 1)?[0][0];
         if let Some(node) = vm.placement.and_then(|placement| self.nodes.get(&placement.node)) {
@@ -86,6 +117,9 @@ impl State {
                 format!("a network of machine '{}', and not its first", vm.name),
             ));
         };
+        if let Some(group) = self.target_groups_of(id).find(|group| group.network == network) {
+            return Err(check::in_use(Noun::Vm, &vm.name, format!("target group '{}' uses that card", group.name)));
+        }
         if let Some(balancer) = self.balancers_of(id).find(|balancer| balancer.network == network) {
             return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' uses that card", balancer.name)));
         }
@@ -137,6 +171,9 @@ impl State {
     }
 
     fn check_free(&self, network: &Network, ip: Ipv4Addr) -> Result<(), Rejection> {
+        if network.routed.is_some() {
+            return self.check_free_in_subnet(network, ip).map(drop);
+        }
         let (first, last) = network.addresses();
         let held = self.index.addresses.get(&network.id).is_some_and(|used| used.contains_key(&ip.into()));
         if held || !(first..=last).contains(&ip) {
@@ -151,6 +188,9 @@ impl State {
 
     /// Returns the lowest free addresses.
     pub(super) fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
+        if network.routed.is_some() {
+            return self.free_in_routed(network, count);
+        }
         let (first, last) = network.addresses();
         let (first, last) = (u32::from(first), u32::from(last));
         let none = BTreeMap::new();

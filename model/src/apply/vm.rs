@@ -63,6 +63,10 @@ impl State {
         }
         if let Some(name) = name.filter(|name| *name != vm.name) {
             self.may_name_vm(vm.tenant, name)?;
+            let is_own = name == self.long_name(Noun::Vm, id.0);
+            if self.knows(crate::level::AUTOMATION) && self.is_long_name(Noun::Vm, name) && !is_own {
+                return Err(check::invalid("name", name, "a name that does not look like an id"));
+            }
             vm.name = name.into();
         }
         let present = vm.root_size().disk_bytes;
@@ -99,15 +103,15 @@ impl State {
     ) -> Applied {
         let vm = self.owned_vm(m, id)?;
         self.directs_nothing(vm)?;
+        let drops_bytes = data.is_some() && !vm.launched.binary_data.is_empty();
         let (keys, data) = (keys.unwrap_or(&vm.ssh_keys), data.unwrap_or(&vm.user_data));
         check::seed(keys, data)?;
-        if keys != vm.ssh_keys || data != vm.user_data {
+        if keys != vm.ssh_keys || data != vm.user_data || drops_bytes {
             let mut vm = Vm { ssh_keys: keys.into(), user_data: data.into(), request: m.request, ..vm.clone() };
-            vm.seed_revision += 1;
-            if vm.existed {
-                // Drop the initial password, or cloud-init would set it again.
-                vm.password_hash.clear();
+            if drops_bytes {
+                vm.launched.binary_data.clear();
             }
+            vm.renew_seed();
             self.put_vm(vm);
         }
         Ok(Reply::Vm(id))
@@ -213,6 +217,10 @@ impl State {
         let mut vm = self.visible_vm(m, id)?.clone();
         self.directs_nothing(&vm)?;
         vm.must_not_be_protected()?;
+        if vm.wanted != Wanted::Deleted {
+            self.leave_tombstone(m.now, &vm);
+        }
+        self.release_automatic_address(m.now, id);
         self.leave_all_balancers(m.now, id);
         self.stop_meter(m.now, crate::Resource::Disks(id));
         self.stop_meter(m.now, crate::Resource::Vm(id));

@@ -10,6 +10,7 @@ pub enum VmCommand {
     /// Create a VM. The reply has its id and is sent before the VM has a host.
     Create {
         tenant: TenantId,
+        /// Empty: each VM is named by its long id.
         name: String,
         /// [`ImageId::NONE`] makes a blank disk.
         image: ImageId,
@@ -109,4 +110,6 @@ pub enum VmCommand {
     SetSchedule { vm: VmId, schedule: Option<crate::Schedule> },
     /// Take the disks of a stopped VM back to one of its backups or snapshots. `discard` is as in `Revert`.
     Restore { vm: VmId, backup: ImageId, discard: bool },
+    /// Change how the metadata service answers the VM, or give a stopped VM other user data.
+    Configure { vm: VmId, change: crate::VmChange },
 }

@@ -157,6 +157,7 @@ pub struct Vm {
     pub copy_of: Option<VmId>,
     /// A root volume is to outlive the VM. Set only while the root disk is local, after a move from a pool.
     pub keeps_root: bool,
+    pub launched: crate::Launched,
 }
 
 /// The rarer options of a new VM, as in [`Vm`].
@@ -177,6 +178,7 @@ pub struct VmExtras {
     pub size: crate::Sizing,
     /// Disks of `disks`, by name, that begin as a copy of an image.
     pub disk_images: Vec<(String, ImageId)>,
+    pub launch: crate::Launch,
 }
 
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.

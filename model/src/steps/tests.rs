@@ -54,6 +54,7 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> DesiredVm {
         nics: vec![NicRef { network: NetworkId(1), mac: Mac::default(), slot: 0, leaving: false }],
         devices: Default::default(),
         disk_images: Vec::new(),
+        metadata: Default::default(),
         ssh_keys: vec![],
         user_data: String::new(),
         deleted: false,

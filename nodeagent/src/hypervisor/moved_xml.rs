@@ -175,7 +175,7 @@ mod tests {
                 slot: 0,
             }],
             ssh_keys: vec![],
-            user_data: String::new(),
+            user_data: Vec::new(),
             firmware: model::Firmware::Uefi,
             warm: None,
             disks: [model::DataDisk { name: "db".into(), bytes: 1 << 30 }].into_iter().collect(),

@@ -40,10 +40,10 @@ pub fn seed_image(spec: &GuestSpec) -> Result<Vec<u8>> {
         return Err(HypervisorError::Permanent(format!("{} bytes of user data are too many for a seed", text_bytes)));
     }
     let vendor_data = vendor_data(spec);
-    let mut files = vec![("meta-data", meta_data.as_str()), ("user-data", &user_data)];
-    files.extend(vendor_data.as_deref().map(|text| ("vendor-data", text)));
+    let mut files = vec![("meta-data", meta_data.as_bytes()), ("user-data", &user_data[..])];
+    files.extend(vendor_data.as_deref().map(|text| ("vendor-data", text.as_bytes())));
     let network_config = network_config(spec);
-    files.extend(network_config.as_deref().map(|text| ("network-config", text)));
+    files.extend(network_config.as_deref().map(|text| ("network-config", text.as_bytes())));
     if spec.hardware.kind != HardwareKind::Virtio {
         return Ok(iso::write("CIDATA", &files, STEP_BYTES));
     }
@@ -89,11 +89,11 @@ fn meta_data(spec: &GuestSpec) -> String {
 }
 
 /// Returns the owner's user data unchanged. Without any, repeats the SSH keys for guests that read only the user data.
-fn user_data(spec: &GuestSpec) -> String {
+fn user_data(spec: &GuestSpec) -> Vec<u8> {
     match (spec.user_data.is_empty(), spec.ssh_keys.is_empty()) {
         (false, _) => spec.user_data.clone(),
         (true, true) => "#cloud-config\n{}\n".into(),
-        (true, false) => format!("#cloud-config\nssh_authorized_keys: {}\n", texts(&spec.ssh_keys)),
+        (true, false) => format!("#cloud-config\nssh_authorized_keys: {}\n", texts(&spec.ssh_keys)).into(),
     }
 }
 
@@ -135,7 +135,7 @@ fn host_name(spec: &GuestSpec) -> String {
     if name.is_empty() { spec.vm.to_string() } else { name.into() }
 }
 
-fn write_volume(files: &[(&str, &str)], text_bytes: usize) -> std::io::Result<Vec<u8>> {
+fn write_volume(files: &[(&str, &[u8])], text_bytes: usize) -> std::io::Result<Vec<u8>> {
     let size = (text_bytes + OVERHEAD_BYTES).next_multiple_of(STEP_BYTES);
     let mut volume = Cursor::new(vec![0; size]);
     // The serial number is fixed, and fatfs without a clock writes 1980 as every date. So equal guests get identical seeds.
@@ -143,7 +143,7 @@ fn write_volume(files: &[(&str, &str)], text_bytes: usize) -> std::io::Result<Ve
     let system = FileSystem::new(&mut volume, FsOptions::new())?;
     for (name, text) in files {
         let mut file = system.root_dir().create_file(name)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(text)?;
         file.flush()?;
     }
     system.unmount()?;
@@ -221,6 +221,15 @@ mod tests {
             &format!("{id}public-keys: [\"k\"]\n"),
             "#!/bin/sh\necho hello\n",
         );
+    }
+
+    #[test]
+    fn user_data_that_is_not_text_arrives_as_it_came() {
+        let gzip = vec![0x1f, 0x8b, 8, 0, 0xff, 0xfe];
+        let image = seed_image(&GuestSpec { user_data: gzip.clone(), ..spec("web", &[], "") }).unwrap();
+        let (system, mut read) = (FileSystem::new(Cursor::new(image), FsOptions::new()).unwrap(), Vec::new());
+        system.root_dir().open_file("user-data").unwrap().read_to_end(&mut read).unwrap();
+        assert_eq!(read, gzip);
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub fn desired(id: u32, lasts: &[u8], peers: &[IpAddr]) -> DesiredNetwork {
         arriving: false,
         secondary: false,
         rates: Default::default(),
+        filter: Default::default(),
     };
     DesiredNetwork {
         network: NetworkId(id.into()),
@@ -97,6 +98,7 @@ pub fn vm(vm: VmId, name: &str) -> DesiredVm {
         volumes: vec![],
         devices: Default::default(),
         disk_images: vec![],
+        metadata: Default::default(),
     }
 }
 

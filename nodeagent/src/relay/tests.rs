@@ -19,7 +19,7 @@ pub fn spec() -> GuestSpec {
         base_parents: vec![],
         nics: vec![],
         ssh_keys: vec![],
-        user_data: String::new(),
+        user_data: Vec::new(),
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),

@@ -202,7 +202,7 @@ impl Host {
                 slot: 0,
             }],
             ssh_keys: vec!["ssh-ed25519 AAAA test".into()],
-            user_data: String::new(),
+            user_data: Vec::new(),
             firmware: Default::default(),
             warm: None,
             password_hash: String::new(),

@@ -71,6 +71,20 @@ pub struct MachineArgs {
     /// tenant's only network, or 'default']
     #[arg(long = "network", value_name = "NETWORK", value_parser = super::nic::parse)]
     nics: Vec<NewNic>,
+    /// Subnet of its first card, in a routed network [default: that of its address, or the network's default one]
+    #[arg(long)]
+    subnet: Option<String>,
+    /// true: it gets a floating IP, which is deleted with it [default: as its subnet says]
+    #[arg(long, value_name = "BOOL")]
+    floating_ip: Option<bool>,
+    /// Key pair of the tenant, whose public key it gets instead of your stored keys
+    #[arg(long, value_name = "NAME")]
+    key_pair: Option<String>,
+    /// Protect it from deletion
+    #[arg(long)]
+    protected: bool,
+    #[command(flatten)]
+    metadata: super::metadata::MetadataFlags,
     /// Public SSH key for the guest, a file of keys, or the name of a stored key; may be given several times [default: your stored
     /// keys; without any, on a terminal, ~/.ssh/id_*.pub]
     #[arg(long = "ssh-key", value_name = "KEY")]
@@ -150,7 +164,12 @@ enum WaitFor {
 pub(super) async fn new(image: String, mut args: CreateArgs, context: &Context) -> Result<(), ApiError> {
     let machine = &mut args.machine;
     let is_blank = image.is_empty() && !machine.cdroms.is_empty();
-    if machine.ssh_keys.is_empty() && !machine.no_ssh_key && !is_blank && context.is_watched() {
+    if machine.ssh_keys.is_empty()
+        && !machine.no_ssh_key
+        && machine.key_pair.is_none()
+        && !is_blank
+        && context.is_watched()
+    {
         let mut files = own_key_files();
         files.retain(|file| ssh_keys(std::slice::from_ref(file)).is_ok());
         if !files.is_empty() && read!(context, list_ssh_keys, Done {}).is_ok_and(|stored| stored.ssh_keys.is_empty()) {
@@ -199,7 +218,12 @@ impl MachineArgs {
             disk_bytes: self.disk.unwrap_or(0),
             nics: self.nics.clone(),
             ssh_keys: given_or_stored(&self.ssh_keys, context).await?,
-            no_ssh_keys: self.no_ssh_key,
+            no_ssh_keys: self.no_ssh_key || self.key_pair.is_some(),
+            key_pair: text(&self.key_pair),
+            subnet: text(&self.subnet),
+            floating_ip: self.floating_ip,
+            protected: self.protected,
+            metadata: self.metadata.options(),
             user_data: self.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
             recovery: self.recovery.clone(),
             disposable: self.disposable,

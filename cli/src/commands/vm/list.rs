@@ -4,12 +4,17 @@ use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 
 use api::{
     error::ApiError,
-    proto::{ListVmsReply, ListVmsRequest},
+    proto::{ListRequest, ListVmsReply, ListVmsRequest},
 };
 use clap::Args;
 
 use super::{millis, sentence, table};
-use crate::{commands::watch, context::Context, output, quantity::duration};
+use crate::{
+    commands::watch,
+    context::{Context, read},
+    output,
+    quantity::duration,
+};
 
 /// Least time between two lists of a watch. Changes that come meanwhile share the next list.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -37,12 +42,22 @@ pub struct ListArgs {
     /// Only machines whose newest backup on another node is older than this, or that have none
     #[arg(long, value_name = "TIME", value_parser = duration)]
     no_backup_within: Option<Duration>,
+    /// Instead, the tenant's machines that were deleted in the last hour
+    #[arg(long, conflicts_with_all = ["node", "node_label", "status", "search", "image", "network", "no_backup_within", "watch"])]
+    deleted: bool,
     /// Go on, with a line for each machine that changes; in JSON, with the whole list
     #[arg(long)]
     watch: bool,
 }
 
 pub async fn run(args: ListArgs, context: &Context) -> Result<(), ApiError> {
+    if args.deleted {
+        // A tenant has no more tombstones than fit on one page.
+        let asked = ListRequest { tenant: context.tenant.clone(), limit: 1000, ..ListRequest::default() };
+        let list = read!(context, list_deleted_vms, asked)?;
+        let list = ListVmsReply { vms: crate::labels::filter(list.vms, &context.labels)?, ..list };
+        return context.print(&list, || table(&list.vms).render(None));
+    }
     let asked = ListVmsRequest {
         tenant: context.tenant.clone(),
         node: args.node.unwrap_or_default(),
@@ -55,7 +70,11 @@ pub async fn run(args: ListArgs, context: &Context) -> Result<(), ApiError> {
         stale: context.stale,
         ..ListVmsRequest::default()
     };
-    let mut shown = context.client.all_vms(asked.clone()).await?;
+    let all = async |asked| {
+        let list = context.client.all_vms(asked).await?;
+        Ok::<_, ApiError>(ListVmsReply { vms: crate::labels::filter(list.vms, &context.labels)?, ..list })
+    };
+    let mut shown = all(asked.clone()).await?;
     output::label(context.format, shown.read_at.as_ref());
     context.print(&shown, || table(&shown.vms).render(None))?;
     if !args.watch {
@@ -64,7 +83,7 @@ pub async fn run(args: ListArgs, context: &Context) -> Result<(), ApiError> {
     let index = |list: &ListVmsReply| list.read_at.as_ref().map(|at| at.index);
     watch::follow(context, index(&shown), async |reply| {
         if reply.events.iter().any(|event| event.kind == "vm" && Some(event.revision) > index(&shown)) {
-            let list = context.client.all_vms(ListVmsRequest { at_least: reply.revision, ..asked.clone() }).await?;
+            let list = all(ListVmsRequest { at_least: reply.revision, ..asked.clone() }).await?;
             let lines = changes(&shown, &list);
             if !lines.is_empty() {
                 context.print(&list, || lines.join("\n"))?;

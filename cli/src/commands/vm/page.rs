@@ -1,6 +1,9 @@
 //! Formats the details of a machine for `vm show`.
 
-use api::proto::{DataDisk, Guest, GuestProcess, Loss, Vm};
+use api::{
+    labels::Labeled,
+    proto::{DataDisk, Guest, GuestProcess, Loss, Vm},
+};
 
 use crate::{
     commands::backup::outcome,
@@ -36,11 +39,14 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
     let maker = (!vm.made_by.is_empty())
         .then(|| format!("load balancer '{}', which deletes it with its disks when it leaves", vm.made_by));
     let has_cd = vm.cdroms.iter().any(|drive| !drive.image.is_empty());
+    let more = vm.details.clone().unwrap_or_default();
+    let automatic = if more.automatic_address { ", which is deleted with it" } else { "" };
     details(
         &[
             ("id", vm.id.clone()),
             ("name", vm.name.clone()),
             ("tenant", vm.tenant.clone()),
+            ("labels", vm.labels.text()),
             ("status", vm.status.clone()),
             ("health", health_and_remedy(&vm.health)),
             ("reason", if health_says_why { String::new() } else { vm.reason.clone() }),
@@ -79,7 +85,11 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("boot order", if has_cd { vm.boot_order.join(", ") } else { String::new() }),
             ("networks", nics.join("\n")),
             ("not done", vm.devices_problem.clone()),
-            ("floating ip", vm.floating_ip.clone()),
+            ("subnet", more.subnet),
+            ("zone", more.zone),
+            ("floating ip", format!("{}{automatic}", vm.floating_ip)),
+            ("key pair", more.key_pair),
+            ("metadata", super::metadata::text(vm)),
             ("security groups", vm.security_groups.join(", ")),
             ("open", super::access::open_text(vm)),
             ("log in", super::access::log_in_text(vm)),

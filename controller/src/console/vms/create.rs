@@ -2,7 +2,7 @@
 //!
 //! The query may name an `image` by its id, and `from=iso` asks for a blank disk.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, labels::Labeled, proto, size_text};
 use maud::{Markup, html};
 
 use super::{BOOT_ORDERS, DISPOSABLE, FIRMWARE, HARDWARE, PRIORITY_HINT, RECOVERIES};
@@ -27,6 +27,8 @@ struct Offer {
     networks: Choices,
     groups: Choices,
     volumes: Choices,
+    subnets: Choices,
+    key_pairs: Choices,
     flavors: Choices,
     pools: Vec<proto::StoragePool>,
     defaults: proto::VmDefaults,
@@ -50,7 +52,17 @@ impl Offer {
         )?;
         let (isos, images) = all.into_iter().partition(|image| image.format == "iso");
         let flavors = choices::flavors(&flavors.flavors);
-        Ok(Self { images, isos, asked, networks, groups, volumes, flavors, pools, defaults })
+        let (subnets, key_pairs) = tokio::try_join!(
+            choices::listed(visit, "ListSubnets", tenant, |page: proto::ListSubnetsReply| (page.subnets, page.next)),
+            choices::listed(visit, "ListKeyPairs", tenant, |page: proto::ListKeyPairsReply| (
+                page.key_pairs,
+                page.next
+            )),
+        )?;
+        let subnet = |it: &proto::Subnet| format!("{} ({} in {})", it.labels.shown(&it.name), it.range, it.network);
+        let subnets = subnets.iter().map(|it| (it.id.clone(), subnet(it))).collect();
+        let key_pairs = key_pairs.iter().map(|it| (it.id.clone(), it.labels.shown(&it.name).to_owned())).collect();
+        Ok(Self { images, isos, asked, networks, groups, volumes, subnets, key_pairs, flavors, pools, defaults })
     }
 
     fn backup(&self) -> Option<&proto::Image> {
@@ -178,6 +190,10 @@ fn network(form: &Form, offer: &Offer) -> Markup {
     };
     html! {
         (form.choice("network", "Network", if is_remembered { "" } else { &offer.defaults.network }, networks))
+        @if !offer.subnets.is_empty() {
+            (form.choice("subnet", "Subnet, in a routed network", "", or_else("The network's default one", offer.subnets.clone())))
+            (form.choice("floating_ip", "Floating IP", "", [("", "As its subnet says"), ("true", "One that is deleted with it"), ("false", "None")]))
+        }
         @if !offer.groups.is_empty() {
             (form.ticks("security_groups", "Security groups", &had.security_groups, &offer.groups, hint))
         } @else if offer.defaults.makes_network {
@@ -196,6 +212,7 @@ fn login(form: &Form, visit: &Visit, offer: &Offer) -> Markup {
         @if stored.is_empty() {
             p.question { a href=(visit.link("/ssh-keys")) { "Store your keys" } ", and each new machine gets them." }
         } @else { (form.tick("no_ssh_keys", "Give it none of my stored keys", false)) }
+        @if !offer.key_pairs.is_empty() { (form.choice("key_pair", "Key pair", "", or_else("None", offer.key_pairs.clone()))) }
         (form.tick("password", "Make a password for root, which is shown once", false))
         (part(form, "Cloud-init", form.lines("user_data", "User data", "A script, or #cloud-config.")))
     }

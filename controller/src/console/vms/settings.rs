@@ -36,6 +36,7 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
         @if is_at_rest { (hardware(visit, &vm, &it)) }
         (recovery(visit, &vm, &it))
         (cloud_init(visit, &vm, &it))
+        (metadata(visit, &vm, &it))
         (super::protection(&vm))
         h2 { "Disks" }
         (devices::disks(visit, &vm, &it, is_at_rest))
@@ -83,6 +84,18 @@ fn recovery(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
         (form.choice("disposable", "Its disk", &vm.disposable.to_string(), [("false", "Has data to keep"), ("true", DISPOSABLE)]))
     };
     form.folded("Change the recovery policy", fields, "Save policy", &format!("SetVmRecovery?{it}"))
+}
+
+fn metadata(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
+    let form = Form::new(visit, "metadata");
+    let options = vm.details.as_ref().and_then(|details| details.metadata).unwrap_or_default();
+    let tokens = [("false", "need a token"), ("true", "are answered without a token too")];
+    let fields = html! {
+        (form.choice("metadata_off", "Metadata service", &options.off.to_string(), [("false", "On"), ("true", "Off")]))
+        (form.choice("tokens_optional", "Requests", &options.tokens_optional.to_string(), tokens))
+        (form.text("hop_limit", "Hop limit of tokens", &options.hop_limit.max(1).to_string(), "1 keeps them from containers; 2 lets those have them."))
+    };
+    form.folded("Change the metadata options", fields, "Save options", &format!("SetVmOptions?{it}"))
 }
 
 fn cloud_init(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {

@@ -48,9 +48,13 @@ fn access(vm: &proto::Vm) -> Markup {
         at => format!("of {}", time(at)),
     };
     let card = |nic: &proto::Nic| format!("{} {} in {}", nic.ip, nic.ip6, nic.network);
+    let more = vm.details.clone().unwrap_or_default();
     facts(&[
         ("Address", vm.nics.iter().map(card).collect::<Vec<_>>().join(", ")),
         ("Floating IP", vm.floating_ip.clone()),
+        ("Subnet", more.subnet),
+        ("Zone", more.zone),
+        ("Key pair", more.key_pair),
         ("Log in", access.log_in),
         ("Lets in", or(&access.open.join(", "), "nothing").into()),
         ("Security groups", vm.security_groups.join(", ")),

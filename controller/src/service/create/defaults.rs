@@ -40,16 +40,22 @@ pub(super) fn image(state: &State, tenant: TenantId) -> Result<&Image, ApiError>
     Err(ApiError::invalid(format!("image is missing, {why}")).about("image"))
 }
 
-/// Returns the tenant's only network, or the one named `default`; `None` if the tenant has no network.
+/// Returns the tenant's only network, or the one named `default`; `None` if the tenant has no network. Routed networks count
+/// only if there is no other, so that an access key changes nothing for the machines that people create.
 pub(super) fn network(state: &State, tenant: TenantId) -> Result<Option<&Network>, ApiError> {
-    let mut all = state.owned::<Network>(tenant);
+    let has_plain = state.owned::<Network>(tenant).any(|it| it.routed.is_none());
+    let mut all = state.owned::<Network>(tenant).filter(|it| it.routed.is_none() || !has_plain);
     match (all.next(), all.next()) {
         (only, None) => Ok(only),
-        _ => state.named(tenant, DEFAULT).map(Some).ok_or_else(|| {
-            let names = resolve::choices("", state.owned::<Network>(tenant).map(|it| it.name.clone()));
-            ApiError::invalid(format!("network is missing, and none is named {DEFAULT}: name one of {names}"))
-                .about("network")
-        }),
+        _ => {
+            state.named(tenant, DEFAULT).or(state.default_network(tenant).filter(|_| !has_plain)).map(Some).ok_or_else(
+                || {
+                    let names = resolve::choices("", state.owned::<Network>(tenant).map(|it| it.name.clone()));
+                    ApiError::invalid(format!("network is missing, and none is named {DEFAULT}: name one of {names}"))
+                        .about("network")
+                },
+            )
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use model::{
 use super::defaults;
 use crate::{
     core::caller::Caller,
-    service::{cdrom, hardware, nic, resolve, ssh_key, vm, volume},
+    service::{cdrom, hardware, launch, nic, resolve, ssh_key, vm, volume},
 };
 
 const MIB: u64 = 1 << 20;
@@ -45,11 +45,13 @@ impl Order {
         let image = reading.image();
         let cdroms: Vec<&Image> = asked.cdroms.iter().filter_map(|name| reading.usable("cdroms", name)).collect();
         // A request that names flavor and network takes nothing from its backup, as in releases that demanded both.
-        let leaves_out = flavor.is_empty() || (asked.network.is_empty() && asked.nics.is_empty());
+        let leaves_out = flavor.is_empty() || names_no_network(asked);
         let spec = image.filter(|image| image.tenant == tenant && leaves_out).and_then(|image| state.spec_for(image));
         let least = defaults::least_size(image.or(cdroms.first().copied()), hardware.kind);
         let (flavor, size) = reading.size(flavor, least, spec.as_ref());
-        let (nics, groups) = (reading.nics(spec.as_ref()), reading.groups(spec.as_ref()));
+        let launch = reading.note(launch::of_new_vm(state, caller, asked)).unwrap_or_default();
+        let home = launch.subnet.and_then(|id| state.subnets().get(&id)).map(|subnet| subnet.network);
+        let (nics, groups) = (reading.nics(spec.as_ref(), home), reading.groups(spec.as_ref()));
         let (disks, disk_images) = reading.data_disks();
         let storage = reading.note(volume::of_new_vm(state, caller, asked)).unwrap_or_default();
         reading.end()?;
@@ -66,6 +68,7 @@ impl Order {
             boot_order: cdrom::boot_order(&asked.boot_order)?,
             size,
             disk_images,
+            launch,
         });
         let (image, lacks_network) = (image.map_or(ImageId::NONE, |image| image.id), nics.is_empty());
         let command = Command::Vm(VmCommand::Create {
@@ -99,6 +102,10 @@ impl Order {
             false => Ok(self.command),
         }
     }
+}
+
+pub(super) fn names_no_network(asked: &proto::CreateVmRequest) -> bool {
+    asked.network.is_empty() && asked.nics.is_empty() && asked.subnet.is_empty()
 }
 
 fn choice(asked: &proto::CreateVmRequest) -> Result<model::HardwareChoice, ApiError> {
@@ -161,8 +168,8 @@ impl<'a> Reading<'a> {
         )
     }
 
-    /// Returns no card if the tenant has no network.
-    fn nics(&mut self, spec: Option<&VmSpec>) -> Vec<NewNic> {
+    /// Returns no card if the tenant has no network. `home` is the network of the request's subnet.
+    fn nics(&mut self, spec: Option<&VmSpec>, home: Option<NetworkId>) -> Vec<NewNic> {
         let (state, caller, asked) = (self.state, self.caller, self.asked);
         let first =
             (!asked.network.is_empty()).then(|| proto::NewNic { network: asked.network.clone(), ..Default::default() });
@@ -171,6 +178,7 @@ impl<'a> Reading<'a> {
             _ if !named.is_empty() => {
                 named.into_iter().filter_map(|nic| self.note(nic::new_nic(state, caller, &asked.tenant, nic))).collect()
             }
+            _ if !asked.subnet.is_empty() => home.into_iter().map(Into::into).collect(),
             Some(spec) => {
                 let card = |had: &model::SpecNic| {
                     let found = resolve::owned::<model::Network>(state, caller, &asked.tenant, &had.network);

@@ -108,6 +108,8 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         security_groups: state.groups_of(vm).map(|group| group.name.clone()).collect(),
         move_failures: vm.move_failure.as_ref().map_or(0, |failure| failure.count),
         cloned_from: vm.copy_of.and_then(|id| state.vms().get(&id)).map(|it| it.name.clone()).unwrap_or_default(),
+        details: Some(super::details::details(state, vm)),
+        labels: crate::service::label::view(state, vm),
         ..hardware(state, vm)
     }
 }

@@ -31,7 +31,7 @@ fn spec() -> GuestSpec {
             slot: 0,
         }],
         ssh_keys: vec!["ssh-ed25519 AAAA ada".into()],
-        user_data: String::new(),
+        user_data: Vec::new(),
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),

@@ -262,7 +262,7 @@ mod tests {
             base_virtual_bytes: 1,
             nics: vec![],
             ssh_keys: vec![],
-            user_data: String::new(),
+            user_data: Vec::new(),
             firmware: Default::default(),
             warm: None,
             password_hash: String::new(),

@@ -13,7 +13,7 @@ const ROOT: usize = 20;
 const DATE: [u8; 7] = [70, 1, 1, 0, 0, 0, 0];
 
 /// Returns a CD of a multiple of `step_bytes`. The folder is one sector, which holds more than thirty short names.
-pub fn write(label: &str, files: &[(&str, &str)], step_bytes: usize) -> Vec<u8> {
+pub fn write(label: &str, files: &[(&str, &[u8])], step_bytes: usize) -> Vec<u8> {
     let mut files: Vec<_> = files.iter().map(|(name, text)| (format!("{}.;1", name.to_uppercase()), text)).collect();
     files.sort();
     let mut cd = vec![0; (ROOT + 1) * SECTOR_BYTES];
@@ -21,7 +21,7 @@ pub fn write(label: &str, files: &[(&str, &str)], step_bytes: usize) -> Vec<u8> 
     let mut folder = [own.clone(), parent].concat();
     for (name, text) in files {
         folder.extend(record(name.as_bytes(), cd.len() / SECTOR_BYTES, text.len(), false));
-        cd.extend(text.bytes());
+        cd.extend_from_slice(text);
         cd.resize(cd.len().next_multiple_of(SECTOR_BYTES), 0);
     }
     cd.resize(cd.len().next_multiple_of(step_bytes), 0);
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn another_program_reads_the_label_and_the_files() {
         let (dir, long) = (tempfile::tempdir().unwrap(), "x".repeat(5000));
-        let cd = write("CIDATA", &[("user-data", &long), ("meta-data", "a: b\n")], 1 << 20);
+        let cd = write("CIDATA", &[("user-data", long.as_bytes()), ("meta-data", "a: b\n".as_bytes())], 1 << 20);
         fs::write(dir.path().join("seed"), cd).unwrap();
         let mut xorriso = Command::new("xorriso");
         xorriso.args(["-osirrox", "on", "-indev", "seed", "-extract", "/", "files", "-pvd_info"]);

@@ -40,7 +40,7 @@ fn spec(vm: u64) -> GuestSpec {
         base_virtual_bytes: 45 << 20,
         nics: vec![],
         ssh_keys: vec![],
-        user_data: String::new(),
+        user_data: Vec::new(),
         firmware: Default::default(),
         warm: None,
         password_hash: String::new(),

@@ -34,7 +34,6 @@ fn guests_reach_the_metadata_service_of_their_network_and_nobody_else_does() {
     let connect = |address: &str| format!("timeout 30 bash -c ': </dev/tcp/{address}/80'");
     assert!(guest.does(&connect("169.254.169.254")) && guest.does(&connect("10.0.0.1")));
     let (stream, peer) = served.accept().expect("the guest's connection");
-    assert_eq!(stream.ttl().expect("a hop limit"), 1, "a guest cannot forward the answers");
     drop(stream);
     assert_eq!(peer.ip(), std::net::IpAddr::from([10, 0, 0, 11]));
     two.shell(&format!(

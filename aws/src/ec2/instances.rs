@@ -1,0 +1,221 @@
+//! Instances: machines, except the directors of load balancers. A terminated one is a machine's tombstone.
+
+use std::collections::BTreeSet;
+
+use api::labels::Labeled;
+
+use crate::prelude::*;
+
+mod attributes;
+mod described;
+mod power;
+mod run;
+
+pub(crate) use described::{state, zone};
+pub(crate) use run::order;
+
+pub(crate) const ACTIONS: &[Action] = actions! {
+    RunInstances => run, "One network interface. Metadata needs tokens unless `HttpTokens` is `optional`. Without `InstanceType`: the default flavor. `/dev/sda1` also means the root disk. Only stored: monitoring, `EbsOptimized`, CPU credits, device names and volume types. Refused: instance profiles, spot, tenancy, placement groups, hibernation, stop protection, IPv6, instance stores, encryption, and a root disk that outlives its instance.";
+    DescribeInstances => describe, "A terminated instance is shown for an hour. One that failed is `stopped`, with a `StateReason`.";
+    DescribeInstanceStatus => describe_status, "`impaired` while its host is lost or it is interrupted. The guest itself is not probed.";
+    StartInstances => start, "An automatic public address outlasts a stop.";
+    StopInstances => stop, "The guest has 30 seconds to shut down, with or without `Force`. No hibernation.";
+    RebootInstances => reboot, "";
+    TerminateInstances => terminate, "The guest is switched off without a shutdown.";
+    MonitorInstances => monitor, "Only stored.";
+    UnmonitorInstances => unmonitor, "Only stored.";
+    DescribeInstanceAttribute => describe_attribute, "`userData` needs a key that may make changes.";
+    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false`, stop protection, shutdown behaviour `terminate`, ENA and SR-IOV.";
+    ModifyInstanceMetadataOptions => modify_metadata, "No IPv6 endpoint, and no tags in the metadata.";
+    DescribeInstanceCreditSpecifications => describe_credits, "";
+    ModifyInstanceCreditSpecification => modify_credits, "Only stored: no instance is throttled.";
+    GetConsoleOutput => console_output, "Always the latest 64 KiB. It needs a key that may make changes.";
+};
+
+use attributes::{
+    describe_attribute, describe_credits, modify_attribute, modify_credits, modify_metadata, monitor, unmonitor,
+};
+use power::{reboot, start, stop, terminate};
+use run::run;
+
+/// Up to this many instances are read one by one. For more, one list is cheaper.
+const MOST_READ_SINGLY: usize = 8;
+const MOST_CONSOLE_BYTES: u32 = 64 << 10;
+const RESERVATION: Kind =
+    Kind::part("r", "reservation", "InvalidReservationID.NotFound", "InvalidReservationID.Malformed");
+
+const FILTERS: &[(&str, &str)] = &[
+    ("instance-state-name", "State.Name"),
+    ("instance-state-code", "State.Code"),
+    ("availability-zone", "Placement.AvailabilityZone"),
+    ("availability-zone-id", "Placement.AvailabilityZoneId"),
+    ("tenancy", "Placement.Tenancy"),
+    ("affinity", "Placement.Affinity"),
+    ("host-id", "Placement.HostId"),
+    ("placement-group-name", "Placement.GroupName"),
+    ("placement-partition-number", "Placement.PartitionNumber"),
+    ("dns-name", "PublicDnsName"),
+    ("ip-address", "PublicIpAddress"),
+    ("group-id", "SecurityGroups.GroupId"),
+    ("group-name", "SecurityGroups.GroupName"),
+    ("instance.group-id", "SecurityGroups.GroupId"),
+    ("instance.group-name", "SecurityGroups.GroupName"),
+    ("launch-index", "AmiLaunchIndex"),
+    ("monitoring-state", "Monitoring.State"),
+    ("owner-id", "_OwnerId"),
+    ("reservation-id", "_ReservationId"),
+    ("reason", "StateTransitionReason"),
+    ("state-reason-code", "StateReason.Code"),
+    ("state-reason-message", "StateReason.Message"),
+    ("product-code", "ProductCodes.ProductCodeId"),
+    ("block-device-mapping.attach-time", "BlockDeviceMappings.Ebs.AttachTime"),
+    ("block-device-mapping.delete-on-termination", "BlockDeviceMappings.Ebs.DeleteOnTermination"),
+    ("block-device-mapping.status", "BlockDeviceMappings.Ebs.Status"),
+    ("block-device-mapping.volume-id", "BlockDeviceMappings.Ebs.VolumeId"),
+    ("network-interface.addresses.private-ip-address", "NetworkInterfaces.PrivateIpAddresses.PrivateIpAddress"),
+    ("network-interface.addresses.private-dns-name", "NetworkInterfaces.PrivateIpAddresses.PrivateDnsName"),
+    ("network-interface.addresses.primary", "NetworkInterfaces.PrivateIpAddresses.Primary"),
+    ("network-interface.addresses.association.public-ip", "NetworkInterfaces.Association.PublicIp"),
+    ("network-interface.addresses.association.ip-owner-id", "NetworkInterfaces.Association.IpOwnerId"),
+    ("network-interface.attachment.instance-id", "InstanceId"),
+    ("network-interface.availability-zone", "Placement.AvailabilityZone"),
+    ("network-interface.group-id", "NetworkInterfaces.Groups.GroupId"),
+    ("network-interface.group-name", "NetworkInterfaces.Groups.GroupName"),
+];
+
+/// Returns what programs need of a machine. Each controller that has this endpoint sends it.
+pub(crate) fn details(vm: &proto::Vm) -> &proto::VmDetails {
+    static NONE: std::sync::LazyLock<proto::VmDetails> = std::sync::LazyLock::new(proto::VmDetails::default);
+    vm.details.as_ref().unwrap_or(&NONE)
+}
+
+fn is_terminated(vm: &proto::Vm) -> bool {
+    vm.status == "deleted"
+}
+
+/// Returns the instances that are not terminated.
+pub(crate) async fn all(cx: &Call) -> Result<Vec<proto::Vm>> {
+    let mut rows = all!(cx, "ListVms", ListVmsReply, vms, proto::ListVmsRequest::default())?;
+    rows.retain(|vm| !details(vm).director);
+    Ok(rows)
+}
+
+/// Returns the instance with this native id, unless it is terminated.
+pub(crate) async fn find(cx: &Call, native: &str) -> Result<proto::Vm> {
+    living(cx, native).await?.ok_or_else(|| INSTANCE.not_found(&cx.id(&INSTANCE, native)))
+}
+
+async fn living(cx: &Call, native: &str) -> Result<Option<proto::Vm>> {
+    let request = proto::GetVmRequest { tenant: cx.tenant(), vm: native.into(), stale: false };
+    Ok(cx.read::<proto::Vm>("GetVm", request).await.optional()?.filter(|vm| !details(vm).director))
+}
+
+/// Returns the instances with these native ids, or all if there is none, terminated ones included. Each must exist.
+async fn named(cx: &Call, ids: &[String]) -> Result<Vec<proto::Vm>> {
+    let wanted: BTreeSet<&String> = ids.iter().collect();
+    let mut rows = Vec::new();
+    if (1..=MOST_READ_SINGLY).contains(&wanted.len()) {
+        for id in &wanted {
+            rows.extend(living(cx, id).await?);
+        }
+    } else {
+        rows = all(cx).await?;
+    }
+    let is_wanted = |vm: &proto::Vm| wanted.is_empty() || wanted.contains(&vm.id);
+    rows.retain(is_wanted);
+    // The tombstones are read last, so that a machine that goes meanwhile is in at least one list.
+    if wanted.is_empty() || rows.len() < wanted.len() {
+        let seen: BTreeSet<String> = rows.iter().map(|vm| vm.id.clone()).collect();
+        let deleted = all!(cx, "ListDeletedVms", ListVmsReply, vms)?;
+        rows.extend(deleted.into_iter().filter(|vm| is_wanted(vm) && !seen.contains(&vm.id)));
+    }
+    match ids.iter().find(|id| rows.len() < wanted.len() && rows.iter().all(|vm| vm.id != **id)) {
+        Some(id) => Err(INSTANCE.not_found(&cx.id(&INSTANCE, id))),
+        None => Ok(rows),
+    }
+}
+
+/// Takes `InstanceIds`, which must name at least one, and returns those instances in the order of the request.
+async fn take_some(cx: &Call) -> Result<Vec<proto::Vm>> {
+    let ids = cx.take_ids("InstanceIds", &INSTANCE)?;
+    if ids.is_empty() {
+        return Err(Error::missing("InstanceIds"));
+    }
+    let mut rows = named(cx, &ids).await?;
+    rows.sort_by_cached_key(|vm| ids.iter().position(|id| *id == vm.id));
+    Ok(rows)
+}
+
+/// Takes `InstanceId`, and returns that instance, even if it is terminated.
+async fn take_one(cx: &Call) -> Result<proto::Vm> {
+    let id = cx.take_id("InstanceId", &INSTANCE)?;
+    let found = named(cx, std::slice::from_ref(&id)).await?.pop();
+    found.ok_or_else(|| INSTANCE.not_found(&cx.id(&INSTANCE, &id)))
+}
+
+/// Refuses a change of an instance that is in none of these states.
+fn must_be(cx: &Call, vm: &proto::Vm, states: &[&str]) -> Result<()> {
+    let (_, name) = state(vm);
+    if states.contains(&name) {
+        return Ok(());
+    }
+    let why = format!("The instance '{}' is {name}, but must be {}.", cx.id(&INSTANCE, &vm.id), states.join(" or "));
+    Err(Error::new("IncorrectInstanceState", why))
+}
+
+fn must_be_alive(cx: &Call, vm: &proto::Vm) -> Result<()> {
+    must_be(cx, vm, &["pending", "running", "stopping", "stopped"])
+}
+
+/// Wraps instances that were launched together.
+fn reservation(instances: Vec<Value>) -> Value {
+    let first = instances.first().unwrap_or(&Value::Null);
+    let (id, owner) = (first["_ReservationId"].clone(), first["_OwnerId"].clone());
+    json!({ "ReservationId": id, "OwnerId": owner, "Groups": [], "Instances": instances })
+}
+
+async fn describe(cx: &Call) -> Answer {
+    let list = cx.listing("Instance", "InstanceId", FILTERS)?;
+    cx.flag("IncludeManagedResources");
+    let rows = named(cx, &cx.take_ids("InstanceIds", &INSTANCE)?).await?;
+    let (page, next) = list.select(rows.iter().map(|vm| described::instance(cx, vm)).collect())?;
+    let together = page.chunk_by(|one, other| one["_ReservationId"] == other["_ReservationId"]);
+    let reservations: Vec<Value> = together.map(|instances| reservation(instances.to_vec())).collect();
+    Ok(json!({ "Reservations": reservations, "NextToken": next }))
+}
+
+async fn describe_status(cx: &Call) -> Answer {
+    let filters = [
+        ("instance-state-name", "InstanceState.Name"),
+        ("instance-state-code", "InstanceState.Code"),
+        ("instance-status.reachability", "InstanceStatus.Details.Status"),
+        ("system-status.reachability", "SystemStatus.Details.Status"),
+    ];
+    let list = cx.listing("InstanceStatus", "InstanceId", &filters)?;
+    cx.flag("IncludeManagedResources");
+    let shows_all = cx.flag("IncludeAllInstances") == Some(true);
+    let rows = named(cx, &cx.take_ids("InstanceIds", &INSTANCE)?).await?;
+    let shown = rows.iter().filter(|vm| shows_all || state(vm).1 == "running");
+    list.page("InstanceStatuses", shown.map(|vm| described::status(cx, vm)).collect())
+}
+
+async fn console_output(cx: &Call) -> Answer {
+    use base64::{Engine, prelude::BASE64_STANDARD};
+
+    cx.flag("Latest");
+    let vm = take_one(cx).await?;
+    let mut log = None;
+    if !vm.node.is_empty() {
+        let request =
+            proto::ConsoleLogRequest { tenant: cx.tenant(), vm: vm.id.clone(), max_bytes: MOST_CONSOLE_BYTES };
+        log = cx.read::<proto::ConsoleLogReply>("ConsoleLog", request).await.optional()?;
+    }
+    let output = log.filter(|it| !it.log.is_empty()).map(|it| BASE64_STANDARD.encode(it.log));
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1000;
+    Ok(json!({ "InstanceId": cx.id(&INSTANCE, &vm.id), "Timestamp": now, "Output": output }))
+}
+
+/// Returns a stored flag, which is false until it is set.
+fn stored_flag(vm: &proto::Vm, key: &str) -> bool {
+    vm.labels.hidden(key) == Some("true")
+}

@@ -1,0 +1,216 @@
+//! A machine as EC2 describes an instance.
+
+use api::labels::Labeled;
+
+use super::{RESERVATION, details, is_terminated, stored_flag};
+use crate::{
+    ec2::{interfaces, tags, volumes},
+    prelude::*,
+};
+
+/// The keys of the values that are only stored.
+pub(super) const CLIENT_TOKEN: &str = "client-token";
+pub(super) const MONITORING: &str = "monitoring";
+pub(super) const EBS_OPTIMIZED: &str = "ebs-optimized";
+pub(super) const CPU_CREDITS: &str = "cpu-credits";
+pub(super) const CAPACITY_RESERVATION: &str = "capacity-reservation";
+pub(super) const NO_DNS_RECORD: &str = "no-dns-record";
+
+/// Returns the code and the name of an instance's state.
+pub(crate) fn state(vm: &proto::Vm) -> (u32, &'static str) {
+    let is_to_run = details(vm).wanted == "running";
+    match vm.status.as_str() {
+        "deleted" => (48, "terminated"),
+        "deleting" => (32, "shutting-down"),
+        "stopped" | "suspended" | "failed" => (80, "stopped"),
+        "migrating" if !is_to_run => (80, "stopped"),
+        _ if !is_to_run => (64, "stopping"),
+        "running" | "rebooting" | "migrating" | "lost" | "interrupted" => (16, "running"),
+        _ => (0, "pending"),
+    }
+}
+
+pub(super) fn state_of(vm: &proto::Vm) -> Value {
+    let (code, name) = state(vm);
+    json!({ "Code": code, "Name": name })
+}
+
+/// Returns the name of an instance's zone.
+pub(crate) fn zone(cx: &Call, vm: &proto::Vm) -> String {
+    cx.zone_name(&interfaces::zone_letter(cx, vm))
+}
+
+pub(super) fn instance(cx: &Call, vm: &proto::Vm) -> Value {
+    let more = details(vm);
+    let cards: Vec<Value> = interfaces::cards(cx, vm);
+    let first = |member: &str| cards.first().map_or(Value::Null, |card| card[member].clone());
+    let (reason, zone) = (reason(vm), interfaces::zone_letter(cx, vm));
+    let is_uefi = vm.firmware == "uefi";
+    let mut instance = json!({
+        "_ReservationId": cx.id(&RESERVATION, if more.batch.is_empty() { &vm.id } else { &more.batch }),
+        "_OwnerId": cx.account(),
+        "InstanceId": cx.id(&INSTANCE, &vm.id),
+        "ImageId": cx.id(&IMAGE, &more.image_id),
+        "InstanceType": vm.flavor,
+        "KeyName": Some(&more.key_pair).filter(|name| !name.is_empty()),
+        "AmiLaunchIndex": more.batch_index,
+        "LaunchTime": vm.created_at_millis,
+        "ClientToken": vm.labels.hidden(CLIENT_TOKEN).unwrap_or_default(),
+        "State": state_of(vm),
+        "StateReason": reason.as_ref().map(|(code, why)| json!({ "Code": code, "Message": format!("{code}: {why}") })),
+        "StateTransitionReason": reason.as_ref().map_or("", |(_, why)| why),
+        "Placement": {
+            "AvailabilityZone": cx.zone_name(&zone), "AvailabilityZoneId": cx.zone_id(&zone), "GroupName": "", "Tenancy": "default",
+        },
+        "VpcId": first("VpcId"),
+        "SubnetId": first("SubnetId"),
+        "PrivateIpAddress": first("PrivateIpAddress"),
+        "PrivateDnsName": more.cards.first().map_or("", |card| &card.dns_name),
+        "PublicIpAddress": Some(&vm.floating_ip).filter(|ip| !ip.is_empty()),
+        "PublicDnsName": vm.floating_ip,
+        "SecurityGroups": interfaces::groups(cx, vm),
+        "SourceDestCheck": first("SourceDestCheck"),
+        "RootDeviceName": volumes::ROOT_DEVICE,
+        "RootDeviceType": "ebs",
+        "BlockDeviceMappings": block_devices(cx, vm),
+        "BootMode": is_uefi.then_some("uefi"),
+        "CurrentInstanceBootMode": if is_uefi { "uefi" } else { "legacy-bios" },
+        "Tags": tags::list(&vm.labels),
+    });
+    instance["NetworkInterfaces"] = cards.into();
+    for (member, value) in options(vm) {
+        instance[member] = value;
+    }
+    instance
+}
+
+/// Lists the members that are only stored, or the same for all instances. Clients fail or see a change if one is missing.
+fn options(vm: &proto::Vm) -> Vec<(&'static str, Value)> {
+    let preference = vm.labels.hidden(CAPACITY_RESERVATION).unwrap_or("open");
+    let names = json!({
+        "HostnameType": "resource-name",
+        "EnableResourceNameDnsARecord": !stored_flag(vm, NO_DNS_RECORD),
+        "EnableResourceNameDnsAAAARecord": false,
+    });
+    vec![
+        ("Architecture", "x86_64".into()),
+        ("Hypervisor", "xen".into()),
+        ("VirtualizationType", "hvm".into()),
+        ("PlatformDetails", "Linux/UNIX".into()),
+        ("UsageOperation", "RunInstances".into()),
+        ("UsageOperationUpdateTime", vm.created_at_millis.into()),
+        ("ProductCodes", json!([])),
+        ("EnaSupport", false.into()),
+        ("EbsOptimized", stored_flag(vm, EBS_OPTIMIZED).into()),
+        ("Monitoring", monitoring(stored_flag(vm, MONITORING))),
+        ("CpuOptions", json!({ "CoreCount": vm.vcpus, "ThreadsPerCore": 1 })),
+        ("CapacityReservationSpecification", json!({ "CapacityReservationPreference": preference })),
+        ("HibernationOptions", json!({ "Configured": false })),
+        ("EnclaveOptions", json!({ "Enabled": false })),
+        ("MetadataOptions", metadata(vm)),
+        ("PrivateDnsNameOptions", names),
+        ("MaintenanceOptions", json!({ "AutoRecovery": if vm.recovery == "none" { "disabled" } else { "default" } })),
+        ("Operator", json!({ "Managed": false })),
+    ]
+}
+
+pub(super) fn monitoring(is_on: bool) -> Value {
+    json!({ "State": if is_on { "enabled" } else { "disabled" } })
+}
+
+pub(super) fn metadata(vm: &proto::Vm) -> Value {
+    let options = details(vm).metadata.unwrap_or_default();
+    json!({
+        "State": "applied",
+        "HttpEndpoint": if options.off { "disabled" } else { "enabled" },
+        "HttpTokens": if options.tokens_optional { "optional" } else { "required" },
+        "HttpPutResponseHopLimit": options.hop_limit.max(1),
+        "HttpProtocolIpv6": "disabled",
+        "InstanceMetadataTags": "disabled",
+    })
+}
+
+/// Returns why an instance does not run, as a code and a sentence.
+fn reason(vm: &proto::Vm) -> Option<(&'static str, String)> {
+    match (state(vm).1, vm.status.as_str()) {
+        (_, "failed") => Some(("Server.InternalError", vm.reason.clone())),
+        ("pending" | "running", _) => None,
+        ("stopped", _) if !vm.reason.is_empty() => Some(("Client.InstanceInitiatedShutdown", vm.reason.clone())),
+        _ => Some(("Client.UserInitiatedShutdown", "User initiated shutdown".into())),
+    }
+}
+
+/// Iterates over the volumes beside the root disk, with the names of their devices.
+pub(super) fn devices(vm: &proto::Vm) -> impl Iterator<Item = (String, &proto::VmVolume)> {
+    let attached = vm.volumes.iter().zip(&details(vm).volumes).filter(|(volume, _)| !volume.root);
+    attached.map(|(volume, at)| (volumes::device_name(&at.device, at.slot), volume))
+}
+
+pub(super) fn block_devices(cx: &Call, vm: &proto::Vm) -> Vec<Value> {
+    if is_terminated(vm) {
+        return Vec::new();
+    }
+    let mapping = |device: &str, id: String, status: &str, ends: bool| {
+        let ebs = json!({ "VolumeId": id, "Status": status, "DeleteOnTermination": ends, "AttachTime": vm.created_at_millis });
+        json!({ "DeviceName": device, "Ebs": ebs })
+    };
+    let root_ends = vm.volumes.iter().all(|volume| !volume.root || volume.ends_with_vm);
+    let root = mapping(volumes::ROOT_DEVICE, volumes::root_id(cx, vm), "attached", root_ends);
+    let others = devices(vm).map(|(device, volume)| {
+        let status = match volume.status.as_str() {
+            "creating" | "attaching" => "attaching",
+            "detaching" => "detaching",
+            _ => "attached",
+        };
+        mapping(&device, cx.id(&VOLUME, &volume.id), status, volume.ends_with_vm)
+    });
+    std::iter::once(root).chain(others).collect()
+}
+
+pub(super) fn status(cx: &Call, vm: &proto::Vm) -> Value {
+    let checked = |is_well: bool| match (state(vm).1, is_well) {
+        ("running", true) => json!({ "Status": "ok", "Details": [{ "Name": "reachability", "Status": "passed" }] }),
+        ("running", false) => {
+            json!({ "Status": "impaired", "Details": [{ "Name": "reachability", "Status": "failed" }] })
+        }
+        _ => json!({ "Status": "not-applicable" }),
+    };
+    let (runs, zone) = (!["lost", "interrupted"].contains(&vm.status.as_str()), interfaces::zone_letter(cx, vm));
+    json!({
+        "InstanceId": cx.id(&INSTANCE, &vm.id),
+        "AvailabilityZone": cx.zone_name(&zone),
+        "AvailabilityZoneId": cx.zone_id(&zone),
+        "InstanceState": state_of(vm),
+        "InstanceStatus": checked(runs),
+        "SystemStatus": checked(runs),
+        "AttachedEbsStatus": checked(vm.volumes.iter().all(|volume| volume.status != "failed")),
+        "Operator": { "Managed": false },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_status_has_its_state_and_a_failure_its_reason() {
+        let vm = |status: &str, wanted: &str| proto::Vm {
+            status: status.into(),
+            reason: "no disk".into(),
+            details: Some(proto::VmDetails { wanted: wanted.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        for (statuses, wanted, name) in [
+            ("pending creating starting resuming", "running", "pending"),
+            ("running rebooting migrating lost interrupted", "running", "running"),
+            ("creating stopping lost", "stopped", "stopping"),
+            ("stopped migrating", "stopped", "stopped"),
+            ("suspended", "suspended", "stopped"),
+            ("failed", "running", "stopped"),
+            ("deleting", "deleted", "shutting-down"),
+        ] {
+            statuses.split(' ').for_each(|status| assert_eq!(state(&vm(status, wanted)).1, name, "{status}"));
+        }
+        assert_eq!(reason(&vm("failed", "running")), Some(("Server.InternalError", "no disk".into())));
+    }
+}
