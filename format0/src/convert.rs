@@ -63,12 +63,9 @@ pub fn state(from: &old::State) -> Result<model::State> {
 
 /// Format 0 let the machines of a network reach each other. Today only a security group does, so each tenant gets one.
 fn default_groups(from: &old::State) -> Vec<SecurityGroup> {
-    let group = |(tenant, id): (&old::Tenant, SecurityGroupId)| SecurityGroup {
-        id,
-        tenant: tenant.id,
-        name: SecurityGroup::DEFAULT.into(),
-        rules: vec![Rule { traffic: Traffic::All, from: Sender::Group(id) }],
-        created_at: from.now(),
+    let group = |(tenant, id): (&old::Tenant, SecurityGroupId)| {
+        let rules = vec![Rule { traffic: Traffic::All, from: Sender::Group(id) }];
+        SecurityGroup::new(id, tenant.id, SecurityGroup::DEFAULT.into(), rules, from.now())
     };
     from.tenants.values().zip((1..).map(SecurityGroupId)).map(group).collect()
 }

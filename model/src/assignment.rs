@@ -14,9 +14,10 @@ use crate::{
     Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
 };
 
-pub use balancer::{DesiredDirector, DesiredVip};
+pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
 pub use devices::DesiredDevices;
 pub use image::{DesiredImage, DesiredParent};
+pub use metadata::DesiredMetadata;
 pub use services::{Services, View, Zone};
 pub use storage::{Contents, DesiredClaim, DesiredFence, DesiredJob, DesiredPool, DesiredStorage, DesiredVolume, Task};
 
@@ -25,6 +26,7 @@ pub mod delta;
 mod devices;
 mod display;
 mod image;
+mod metadata;
 mod services;
 mod storage;
 mod volumes;
@@ -132,6 +134,7 @@ pub struct DesiredVm {
     pub devices: DesiredDevices,
     /// The images that data disks are made from, by the disks' numbers. Empty once the VM has run.
     pub disk_images: Vec<(u64, DesiredImage)>,
+    pub metadata: Box<DesiredMetadata>,
 }
 
 /// A requested copy of the VM's disk.
@@ -245,6 +248,7 @@ pub struct DesiredNic {
     /// True if the card is not the VM's first. Such a card gets no default route.
     pub secondary: bool,
     pub rates: Rates,
+    pub filter: crate::traffic::CardFilter,
 }
 
 impl State {
@@ -359,6 +363,7 @@ impl State {
             disk_images: if own { self.desired_disk_images(node, vm) } else { Vec::new() },
             ssh_keys: vm.ssh_keys.clone(),
             user_data: vm.user_data.clone(),
+            metadata: self.desired_metadata(vm),
             password_hash: vm.password_hash.clone(),
             deleted: own && vm.wanted == Wanted::Deleted,
             directs: self.directed_by(vm.id).map(|balancer| self.desired_director(balancer, vm.id)),
@@ -413,8 +418,20 @@ impl State {
                 let (mac, ip, allowed_ips) = (nic.mac, nic.ip, vec![nic.ip]);
                 let (arriving, secondary, rates) = (!own, number > 0, self.rates_of(nic));
                 let vips = self.desired_vips(vm.id, nic);
-                let desired =
-                    DesiredNic { mac, ip, allowed_ips, hostname, floating, lets_in, vips, arriving, secondary, rates };
+                let filter = self.filter_at(vm, nic);
+                let desired = DesiredNic {
+                    mac,
+                    ip,
+                    allowed_ips,
+                    hostname,
+                    floating,
+                    lets_in,
+                    vips,
+                    arriving,
+                    secondary,
+                    rates,
+                    filter,
+                };
                 nics.entry(nic.network).or_default().push(desired);
             }
         }

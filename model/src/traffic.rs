@@ -1,4 +1,4 @@
-//! Computes the traffic that VMs accept, from their security groups and load balancers. `explain` tells a user what follows.
+//! Computes the traffic that VMs accept and may send, from their security groups and load balancers. `explain` tells a user what follows.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -7,8 +7,10 @@ use crate::{
     assignment::DesiredNic, setting,
 };
 
+pub use egress::CardFilter;
 pub use explain::{Caller, Explanation};
 
+mod egress;
 mod explain;
 mod verdict;
 
@@ -16,9 +18,25 @@ impl State {
     /// Iterates over the VM's security groups. The director of a load balancer has only those that it was given.
     pub fn groups_of(&self, vm: &Vm) -> impl Iterator<Item = &SecurityGroup> {
         let has_default = vm.groups.is_empty() && self.directed_by(vm.id).is_none();
-        let default = has_default.then(|| self.named::<SecurityGroup>(vm.tenant, SecurityGroup::DEFAULT));
+        let default = has_default.then(|| match vm.nics.first().and_then(|nic| self.default_group_of(nic.network)) {
+            Some(id) => self.security_groups().get(&id),
+            None => self.named::<SecurityGroup>(vm.tenant, SecurityGroup::DEFAULT).filter(|it| it.network.is_none()),
+        });
         let own: Vec<_> = vm.groups.iter().filter_map(|id| self.security_groups().get(id)).collect();
         default.flatten().into_iter().chain(own)
+    }
+
+    /// Returns the group that a routed network's machines have when they were given none.
+    pub fn default_group_of(&self, network: NetworkId) -> Option<SecurityGroupId> {
+        self.network_filters().get(&network).map(|filter| filter.default_group)
+    }
+
+    /// Returns whether machines that were given no group have this one: in its network, or in all that are not routed.
+    pub fn is_default_group(&self, group: &SecurityGroup) -> bool {
+        match group.network {
+            Some(network) => self.default_group_of(network) == Some(group.id),
+            None => group.name == SecurityGroup::DEFAULT,
+        }
     }
 
     /// Returns the limits that hold for a card: its own, or the cloud's where that is lower.
@@ -75,9 +93,9 @@ impl State {
         network: NetworkId,
         nics: &[DesiredNic],
     ) -> BTreeMap<SecurityGroupId, Vec<Ipv4Addr>> {
-        let from = nics.iter().flat_map(|nic| &nic.lets_in).map(|rule| rule.from);
-        let group = |from| if let Sender::Group(id) = from { Some((id, Vec::new())) } else { None };
-        let mut named: BTreeMap<_, Vec<Ipv4Addr>> = from.filter_map(group).collect();
+        let rules = nics.iter().flat_map(|nic| nic.lets_in.iter().chain(nic.filter.lets_out.iter().flatten()));
+        let groups = rules.filter_map(|rule| rule.from.group());
+        let mut named: BTreeMap<_, Vec<Ipv4Addr>> = groups.map(|id| (id, Vec::new())).collect();
         if named.is_empty() || !self.knows_addresses(network) {
             return named;
         }

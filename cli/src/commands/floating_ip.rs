@@ -92,7 +92,12 @@ fn print(context: &Context, row: &FloatingIp) -> Result<(), ApiError> {
 async fn list(context: &Context) -> Result<(), ApiError> {
     let reply = list!(context, list_floating_ips, floating_ips);
     let row = |row: &FloatingIp| {
-        let target = if row.network.is_empty() { row.vm.clone() } else { format!("network {}", row.network) };
+        let target = match (row.network.as_str(), row.nat_gateway.as_str()) {
+            ("", "") if row.automatic => format!("{} (automatic)", row.vm),
+            ("", "") => row.vm.clone(),
+            (network, "") => format!("network {network}"),
+            (_, gateway) => format!("NAT gateway {gateway}"),
+        };
         let node = if row.node.is_empty() { "nobody" } else { &row.node };
         vec![row.id.clone(), row.address.clone(), target, row.open.join(","), node.into(), health(&row.health)]
     };

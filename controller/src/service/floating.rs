@@ -23,6 +23,20 @@ impl Service {
         self.changed("SetFloatingIp", call, set, |state, row| self.floating_ip_shown(state, row)).await
     }
 
+    pub(super) async fn floating_ip_attach(
+        &self,
+        call: Call<proto::AttachFloatingIpRequest>,
+    ) -> Result<proto::FloatingIp, ApiError> {
+        self.changed("AttachFloatingIp", call, attach, |state, row| self.floating_ip_shown(state, row)).await
+    }
+
+    pub(super) async fn floating_ip_detach(
+        &self,
+        call: Call<proto::DetachFloatingIpRequest>,
+    ) -> Result<proto::FloatingIp, ApiError> {
+        self.changed("DetachFloatingIp", call, detach, |state, row| self.floating_ip_shown(state, row)).await
+    }
+
     fn floating_ip_shown(&self, state: &State, row: &FloatingIp) -> proto::FloatingIp {
         self.core.with_telemetry(|telemetry| view::floating_ip(state, telemetry, row))
     }
@@ -58,6 +72,23 @@ fn set(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Resul
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::FloatingIp(FloatingIpCommand::Delete { floating_ip }))
+}
+
+fn attach(state: &State, caller: &Caller, body: &proto::AttachFloatingIpRequest) -> Result<Command, ApiError> {
+    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    Ok(Command::FloatingIp(FloatingIpCommand::Replace { floating_ip, vm, if_free: body.if_free }))
+}
+
+fn detach(state: &State, caller: &Caller, body: &proto::DetachFloatingIpRequest) -> Result<Command, ApiError> {
+    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    Ok(Command::FloatingIp(FloatingIpCommand::Detach { floating_ip, vm }))
+}
+
+pub(super) fn release(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    Ok(Command::FloatingIp(FloatingIpCommand::DeleteUnused { floating_ip }))
 }
 
 pub(super) fn set_pool(_: &State, caller: &Caller, body: &proto::FloatingPool) -> Result<Command, ApiError> {

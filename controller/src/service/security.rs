@@ -4,37 +4,39 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use api::{error::ApiError, proto};
 use model::{
-    Balancer, Command, FloatingIp, Nic, Owned, Rule, SecurityGroup, SecurityGroupCommand, SecurityGroupId, Sender,
-    State, Status, Traffic, Vm, VmCommand,
+    Balancer, Command, FloatingIp, Nic, Owned, SecurityGroup, SecurityGroupCommand, SecurityGroupId, State, Status,
+    Traffic, Vm, VmCommand,
     traffic::{Caller as From, Explanation},
 };
 
-use super::{Service, call::Call, resolve, view};
+use super::{Service, call::Call, resolve};
 use crate::core::caller::Caller;
 
-const SENDERS: &str =
-    "an IP address, a range that begins with its first address such as 198.51.100.0/24, or group:NAME";
+pub(super) use rules::{edit, shown};
+
+mod acl;
+mod rules;
 
 impl Service {
     pub(super) async fn security_group_create(
         &self,
         call: Call<proto::SecurityGroupRequest>,
     ) -> Result<proto::SecurityGroup, ApiError> {
-        self.changed("CreateSecurityGroup", call, create, view::security_group).await
+        self.changed("CreateSecurityGroup", call, rules::create, shown).await
     }
 
     pub(super) async fn security_group_set(
         &self,
         call: Call<proto::SecurityGroupRequest>,
     ) -> Result<proto::SecurityGroup, ApiError> {
-        self.changed("SetSecurityGroup", call, set, view::security_group).await
+        self.changed("SetSecurityGroup", call, rules::set, shown).await
     }
 
     pub(super) async fn security_group_list(
         &self,
         call: Call<proto::ListRequest>,
     ) -> Result<proto::ListSecurityGroupsReply, ApiError> {
-        let (security_groups, next, read_at) = self.page_of(call, view::security_group).await?;
+        let (security_groups, next, read_at) = self.page_of(call, shown).await?;
         Ok(proto::ListSecurityGroupsReply { security_groups, next, read_at: Some(read_at) })
     }
 
@@ -148,20 +150,6 @@ fn called<'a>(
     })
 }
 
-fn create(state: &State, caller: &Caller, body: &proto::SecurityGroupRequest) -> Result<Command, ApiError> {
-    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
-    let itself = |name: &str| (name == body.name).then_some(SecurityGroup::ITSELF);
-    let rules = rules(state, caller, &body.tenant, itself, &body.add)?;
-    Ok(Command::SecurityGroup(SecurityGroupCommand::Create { tenant, name: body.name.clone(), rules }))
-}
-
-fn set(state: &State, caller: &Caller, body: &proto::SecurityGroupRequest) -> Result<Command, ApiError> {
-    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
-    let rules = |texts| rules(state, caller, &body.tenant, |_| None, texts);
-    let (add, remove) = (rules(&body.add)?, rules(&body.remove)?);
-    Ok(Command::SecurityGroup(SecurityGroupCommand::Change { group, add, remove }))
-}
-
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
     Ok(Command::SecurityGroup(SecurityGroupCommand::Delete { group }))
@@ -185,30 +173,6 @@ pub(super) fn groups(
     names: &[String],
 ) -> Result<Vec<SecurityGroupId>, ApiError> {
     names.iter().map(|name| resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id)).collect()
-}
-
-/// `coming` resolves the name of a group that does not exist yet to its id.
-fn rules(
-    state: &State,
-    caller: &Caller,
-    tenant: &str,
-    coming: impl Fn(&str) -> Option<SecurityGroupId>,
-    texts: &[String],
-) -> Result<Vec<Rule>, ApiError> {
-    let group = |name: &str| {
-        let known = || resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id);
-        coming(name).map_or_else(known, Ok)
-    };
-    let rule = |text: &String| {
-        let (what, from) = text.split_once('@').map_or((text.as_str(), None), |(what, from)| (what, Some(from)));
-        let sender = |text: &str| match text.strip_prefix("group:") {
-            Some(name) => Ok(Sender::Group(group(name)?)),
-            None => Sender::range(text)
-                .ok_or_else(|| ApiError::invalid(format!("the sender is '{text}', but must be {SENDERS}"))),
-        };
-        Ok(Rule { traffic: traffic(what)?, from: from.map_or(Ok(Sender::Anyone), sender)? })
-    };
-    texts.iter().map(rule).collect()
 }
 
 fn traffic(text: &str) -> Result<Traffic, ApiError> {

@@ -14,44 +14,126 @@ const MOST_RANGES: usize = 64;
 
 impl State {
     pub(super) fn create_floating_ip(&mut self, m: EntryContext, tenant: TenantId, vm: Option<VmId>) -> Applied {
+        self.check_floating_quota(m, tenant, 1)?;
+        self.check_way_in(m, tenant, None, vm)?;
+        let ip = self.free_floating_ips(m, tenant, 1)?[0];
+        vm.into_iter().for_each(|vm| self.release_automatic_address(m.now, vm));
+        Ok(Reply::FloatingIp(self.put_new_floating_ip(m, tenant, ip, vm, false)))
+    }
+
+    fn check_floating_quota(&self, m: EntryContext, tenant: TenantId, asked: u64) -> Result<(), Rejection> {
         let owner = self.visible_tenant(m, tenant)?;
         let (limit, used) =
             (self.setting(setting::TENANT_FLOATING_IPS), self.owned::<FloatingIp>(tenant).count() as u64);
-        if used >= limit {
+        if used + asked > limit {
             let (tenant, what) = (owner.name.clone(), "floating IPs".into());
-            return Err(Rejection::Quota { tenant, what, limit, used, asked: 1 });
+            return Err(Rejection::Quota { tenant, what, limit, used, asked });
         }
-        self.check_way_in(m, tenant, None, vm)?;
+        Ok(())
+    }
+
+    /// Checks that the tenant may have `count` more floating IPs, and returns the pool's first free addresses.
+    pub(super) fn free_floating_ips(
+        &self,
+        m: EntryContext,
+        tenant: TenantId,
+        count: usize,
+    ) -> Result<Vec<Ipv4Addr>, Rejection> {
+        self.check_floating_quota(m, tenant, count as u64)?;
         if self.cluster().floating_pool.is_empty() {
             return Err(Rejection::NoFloatingPool);
         }
         let ranges = self.cluster().floating_pool.iter();
-        let mut pool = ranges.flat_map(|(first, last)| u32::from(*first)..=u32::from(*last)).map(Ipv4Addr::from);
+        let pool = ranges.flat_map(|(first, last)| u32::from(*first)..=u32::from(*last)).map(Ipv4Addr::from);
         // Skip addresses of hosts and controllers: a host would send its own packets for them to the VM.
-        let taken = self.host_addresses();
-        let free = pool.find(|ip| !self.index.floating_ips.contains_key(ip) && !taken.contains(&IpAddr::V4(*ip)));
+        let mut taken = self.host_addresses();
+        // Ranges may overlap, so an address is taken once it is chosen.
+        let free = pool.filter(|ip| !self.index.floating_ips.contains_key(ip) && taken.insert(IpAddr::V4(*ip)));
+        let free: Vec<Ipv4Addr> = free.take(count).collect();
         let network = "the pool of floating IPs, which operators set with 'trefoil floating-ip pool',";
-        let ip = free.ok_or_else(|| Rejection::NoAddress { network: network.into() })?;
+        if free.len() < count { Err(Rejection::NoAddress { network: network.into() }) } else { Ok(free) }
+    }
+
+    /// Stores a floating IP with an address from `free_floating_ips`, and opens its meter.
+    pub(super) fn put_new_floating_ip(
+        &mut self,
+        m: EntryContext,
+        tenant: TenantId,
+        ip: Ipv4Addr,
+        vm: Option<VmId>,
+        automatic: bool,
+    ) -> FloatingIpId {
         let id = self.take_id::<FloatingIp>();
-        let row = FloatingIp { id, tenant, ip, vm, created_at: m.now, network: None, epoch: m.index };
+        let row = FloatingIp { id, tenant, ip, vm, created_at: m.now, network: None, epoch: m.index, automatic };
         self.meter_floating_ip(m.now, &row);
         self.put_floating_ip(row);
-        Ok(Reply::FloatingIp(id))
+        id
+    }
+
+    /// Deletes the VM's floating IP if that is an automatic one.
+    pub(super) fn release_automatic_address(&mut self, now: crate::Timestamp, vm: VmId) {
+        let Some(id) = self.floating_ip_of(vm).filter(|row| row.automatic).map(|row| row.id) else { return };
+        self.stop_meter(now, crate::Resource::FloatingIp(id));
+        self.remove_floating_ip(id);
     }
 
     pub(super) fn set_floating_ip(&mut self, m: EntryContext, id: FloatingIpId, vm: Option<VmId>) -> Applied {
         let row = self.visible::<FloatingIp>(m, id)?;
         self.check_way_in(m, row.tenant, Some(id), vm)?;
-        let row = FloatingIp { vm, network: None, epoch: m.index, ..row.clone() };
+        self.check_not_of_nat_gateway(row)?;
+        // An automatic address that its owner leads elsewhere is kept from then on.
+        let (automatic, new) = (row.automatic && row.vm == vm, vm.filter(|vm| row.vm != Some(*vm)));
+        let row = FloatingIp { vm, network: None, epoch: m.index, automatic, ..row.clone() };
+        new.into_iter().for_each(|vm| self.release_automatic_address(m.now, vm));
         self.put_floating_ip(row);
         Ok(Reply::FloatingIp(id))
     }
 
     pub(super) fn delete_floating_ip(&mut self, m: EntryContext, id: FloatingIpId) -> Applied {
-        self.visible::<FloatingIp>(m, id)?;
+        self.check_not_of_nat_gateway(self.visible::<FloatingIp>(m, id)?)?;
         self.stop_meter(m.now, crate::Resource::FloatingIp(id));
         self.remove_floating_ip(id);
         Ok(Reply::Done)
+    }
+
+    pub(super) fn replace_floating_ip(
+        &mut self,
+        m: EntryContext,
+        id: FloatingIpId,
+        vm: VmId,
+        if_free: bool,
+    ) -> Applied {
+        let row = self.visible::<FloatingIp>(m, id)?;
+        let old = self.floating_ip_of(vm).filter(|old| old.id != id && !old.automatic).cloned();
+        self.check_way_in(m, row.tenant, Some(old.as_ref().map_or(id, |old| old.id)), Some(vm))?;
+        self.check_not_of_nat_gateway(row)?;
+        if if_free && row.vm != Some(vm) {
+            self.check_unused(row)?;
+        }
+        if let Some(old) = old {
+            self.put_floating_ip(FloatingIp { vm: None, epoch: m.index, ..old });
+        }
+        self.set_floating_ip(m, id, Some(vm))
+    }
+
+    pub(super) fn detach_floating_ip(&mut self, m: EntryContext, id: FloatingIpId, vm: VmId) -> Applied {
+        let row = self.visible::<FloatingIp>(m, id)?;
+        if row.vm != Some(vm) {
+            return Err(check::invalid("from", vm, format!("the machine that {} leads to", row.ip)));
+        }
+        self.set_floating_ip(m, id, None)
+    }
+
+    pub(super) fn delete_unused_floating_ip(&mut self, m: EntryContext, id: FloatingIpId) -> Applied {
+        self.check_unused(self.visible::<FloatingIp>(m, id)?)?;
+        self.delete_floating_ip(m, id)
+    }
+
+    fn check_unused(&self, row: &FloatingIp) -> Result<(), Rejection> {
+        let vm = row.vm.and_then(|id| self.vms.get(&id)).map(|vm| format!("it leads to machine '{}'", vm.name));
+        let network = row.network.and_then(|id| self.networks.get(&id));
+        let by = vm.or_else(|| network.map(|network| format!("network '{}' goes out under it", network.name)));
+        by.map_or(Ok(()), |by| Err(check::in_use(Noun::FloatingIp, &row.ip.to_string(), by)))
     }
 
     /// Replaces the pool. Floating IPs that are given out already stay, even outside of the new pool.
@@ -113,9 +195,10 @@ impl State {
             let allowed = "a machine whose network is neither isolated nor on a bridge of the hosts";
             return Err(check::invalid("vm", &vm.name, allowed));
         }
-        match self.index.floating_by_vm.get(&vm.id) {
-            Some(other) if Some(*other) != id => {
-                let by = self.floating_ips.get(other).map(|row| row.ip.to_string()).unwrap_or_default();
+        network.map_or(Ok(()), |network| self.check_internet_gateway(network.id))?;
+        match self.floating_ip_of(vm.id) {
+            Some(other) if Some(other.id) != id && !other.automatic => {
+                let by = other.ip;
                 Err(check::in_use(Noun::Vm, &vm.name, format!("it has the floating IP {by}")))
             }
             _ => Ok(()),

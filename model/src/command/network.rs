@@ -16,8 +16,22 @@ pub enum NetworkCommand {
         outside: Outside,
         range6: Option<Range6>,
     },
-    /// Delete a network. Refused while a VM is in it.
+    /// Delete a network, with its subnets, route tables, internet gateway and security groups. Refused while a VM is in it.
     Delete {
+        network: NetworkId,
+    },
+    /// Create a routed network, with a main route table that has no default route.
+    CreateRouted {
+        tenant: TenantId,
+        name: String,
+        range: Cidr,
+    },
+    /// Create the tenant's default network: a routed one with an internet gateway, and a public subnet in each zone.
+    CreateDefault {
+        tenant: TenantId,
+    },
+    /// Delete a network that has nothing but its main route table and its default security group.
+    DeleteEmpty {
         network: NetworkId,
     },
 }
@@ -42,6 +56,21 @@ pub enum FloatingIpCommand {
     SetPool {
         ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
     },
+    /// Point the floating IP at this VM, in place of the one that the VM has. With `if_free`, refused while it leads elsewhere.
+    Replace {
+        floating_ip: FloatingIpId,
+        vm: VmId,
+        if_free: bool,
+    },
+    /// Point the floating IP at none. Refused unless it leads to this VM.
+    Detach {
+        floating_ip: FloatingIpId,
+        vm: VmId,
+    },
+    /// Delete the floating IP, unless it is in use.
+    DeleteUnused {
+        floating_ip: FloatingIpId,
+    },
 }
 
 /// Security groups.
@@ -61,5 +90,25 @@ pub enum SecurityGroupCommand {
     /// Delete a group. Refused while a VM or another group's rule refers to it.
     Delete {
         group: SecurityGroupId,
+    },
+    /// Create a group that lets nothing in and everything out, then edit it. An empty name stands for its long id.
+    CreateWith {
+        tenant: TenantId,
+        name: String,
+        network: Option<NetworkId>,
+        description: String,
+        edits: Vec<crate::RuleEdit>,
+    },
+    /// Make all of these edits, in order, or none. The rules that they add get `labels`.
+    Edit {
+        group: SecurityGroupId,
+        edits: Vec<crate::RuleEdit>,
+        labels: std::collections::BTreeMap<String, String>,
+    },
+    /// Change the ACL of a routed network. Removals are applied before additions.
+    ChangeAcl {
+        network: NetworkId,
+        add: Vec<crate::AclEntry>,
+        remove: Vec<(crate::Direction, u16)>,
     },
 }

@@ -19,4 +19,6 @@ pub struct FloatingIp {
     /// Log index of the last change of the host that answers for the address, apart from changes that a placement records. See
     /// `State::owner_of`.
     pub epoch: u64,
+    /// True if it was given to a new VM unasked. It is deleted with that VM, or when the VM gets another.
+    pub automatic: bool,
 }

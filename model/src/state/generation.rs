@@ -43,7 +43,7 @@ impl State {
     }
 
     /// Wakes the hosts of these networks: each answers for the names of all VMs in them.
-    pub(super) fn wake_members(&mut self, networks: &[NetworkId]) {
+    pub(crate) fn wake_members(&mut self, networks: &[NetworkId]) {
         let members: BTreeSet<NodeId> = networks.iter().flat_map(|network| self.members(*network)).collect();
         self.woken.extend(members);
     }

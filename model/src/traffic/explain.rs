@@ -8,7 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use super::verdict::Source;
+use super::{egress::Receiver, verdict::Source};
 use crate::{Balancer, Forwarding, Network, Nic, NodeId, Outside, State, Traffic, Vm, setting::TUNNEL_PORTS};
 
 /// The source of traffic to a VM.
@@ -81,6 +81,11 @@ impl State {
 
     /// Explains whether this traffic reaches the VM at the address of this card.
     pub fn explain_traffic_at_card(&self, caller: Caller, to: &Vm, nic: &Nic, traffic: Traffic) -> Explanation {
+        let told = self.arrival_at_card(caller, to, nic, traffic);
+        self.if_sent(told, self.identify(caller, to), to, (nic.ip, Some(nic)), traffic)
+    }
+
+    fn arrival_at_card(&self, caller: Caller, to: &Vm, nic: &Nic, traffic: Traffic) -> Explanation {
         let Some(network) = self.network_of(nic) else { return Explanation::best([], &to.name) };
         let caller = self.identify(caller, to);
         let source = match caller {
@@ -111,6 +116,33 @@ impl State {
 
     /// Explains whether this traffic reaches the VM at its floating IP. Rules that name a group do not count there.
     pub fn explain_traffic_at_floating_ip(&self, caller: Caller, to: &Vm, traffic: Traffic) -> Explanation {
+        let told = self.arrival_at_floating_ip(caller, to, traffic);
+        let Some(row) = self.floating_ip_of(to.id) else { return told };
+        self.if_sent(told, self.identify(caller, to), to, (row.ip, None), traffic)
+    }
+
+    /// Keeps an answer that says yes, unless the caller is a VM that may not send this to the address. `card` has that address.
+    fn if_sent(
+        &self,
+        told: Explanation,
+        caller: Caller,
+        to: &Vm,
+        (ip, card): (Ipv4Addr, Option<&Nic>),
+        traffic: Traffic,
+    ) -> Explanation {
+        let Caller::Vm(vm) = caller else { return told };
+        let (Way::Card(own, _) | Way::Nat(own)) = self.way(vm, ip, card.and_then(|nic| self.network_of(nic))) else {
+            return told;
+        };
+        if !told.reaches || (vm.id == to.id && card.is_some()) {
+            return told;
+        }
+        let member = to.nics.iter().find(|nic| (nic.network, nic.ip) == (own.network, ip));
+        let groups = member.map(|nic| self.neighbour(to, nic, ip.into()).groups).unwrap_or_default();
+        self.barred_from_sending(vm, own, traffic, &Receiver { ip: ip.into(), groups }).unwrap_or(told)
+    }
+
+    fn arrival_at_floating_ip(&self, caller: Caller, to: &Vm, traffic: Traffic) -> Explanation {
         let Some((nic, network)) = to.nics.first().and_then(|nic| Some((nic, self.network_of(nic)?))) else {
             return Explanation::best([], &to.name);
         };
@@ -189,7 +221,7 @@ impl State {
         let ways = directors.into_iter().filter_map(by_director).enumerate();
         let ways = ways.filter(|(at, told)| *at == 0 || told.reaches || !has_address).map(|(_, told)| told);
         let told = Explanation::best(ways, &row.name);
-        match told.reaches && is_served && row.servers.values().all(|server| server.leaves_at.is_some()) {
+        match told.reaches && is_served && self.staying_servers(row).is_empty() {
             true => Explanation {
                 reaches: false,
                 why: format!("load balancer '{}' has no server", row.name),
@@ -322,7 +354,7 @@ impl State {
                 }
             }
         }
-        self.by_rules(to, nic, traffic, source)
+        self.barred_by_acl(nic, source.first).unwrap_or_else(|| self.by_rules(to, nic, traffic, source))
     }
 
     /// Explains a call from outside of a tunnelled network to an address in it.
@@ -357,7 +389,20 @@ impl State {
         let ip = Some(last_bits(from)).filter(|_| self.is_neighbour(Caller::Ipv6(from), to, nic));
         match ip.and_then(|ip| self.holder(network, ip)) {
             Some(vm) if vm.id == to.id => Explanation::yes(format!("'{}' calls itself", to.name)),
-            Some(vm) => self.at_card(to, nic, traffic, &self.neighbour(vm, nic, from.into()), host(vm) != host(to)),
+            Some(vm) => {
+                let told = self.at_card(to, nic, traffic, &self.neighbour(vm, nic, from.into()), host(vm) != host(to));
+                let own = vm.nics.iter().find(|own| own.network == nic.network);
+                let barred = own.zip(network.range6).filter(|_| told.reaches).and_then(|(own, range)| {
+                    let ip = range.address(nic.ip).into();
+                    self.barred_from_sending(
+                        vm,
+                        own,
+                        traffic,
+                        &Receiver { ip, groups: self.neighbour(to, nic, ip).groups },
+                    )
+                });
+                barred.unwrap_or(told)
+            }
             None if ip.is_some() && ip == gateway(network) => as_gateway(to),
             None if network.outside.bridge().is_some() && !has_none(nic) => {
                 self.at_card(to, nic, traffic, &Source::outside(from.into()), true)

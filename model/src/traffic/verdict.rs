@@ -94,14 +94,18 @@ impl State {
     /// Returns the senders that a new rule for this source should name. It never names the default group: all VMs without a group
     /// are in it, so the rule would allow far more than was asked for.
     fn narrowest(&self, source: &Source) -> Sender {
-        let is_own = |id: &&SecurityGroupId| {
-            self.security_groups().get(id).is_some_and(|group| group.name != SecurityGroup::DEFAULT)
-        };
-        match (source.groups.iter().find(is_own), source.first) {
+        self.narrowest_of(&source.groups, Some(source.first).filter(|ip| source.is_fixed && !ip.is_unspecified()))
+    }
+
+    /// Works like `narrowest`, for whoever has these groups and this fixed address.
+    pub(super) fn narrowest_of(&self, groups: &[SecurityGroupId], ip: Option<IpAddr>) -> Sender {
+        let is_own =
+            |id: &&SecurityGroupId| self.security_groups().get(id).is_some_and(|it| !self.is_default_group(it));
+        match (groups.iter().find(is_own), ip) {
             (Some(id), _) => Sender::Group(*id),
-            _ if !source.is_fixed || source.first.is_unspecified() => Sender::Anyone,
-            (None, IpAddr::V4(first)) => Sender::Range { first, prefix: 32 },
-            (None, IpAddr::V6(first)) => Sender::Range6 { first, prefix: 128 },
+            (None, None) => Sender::Anyone,
+            (None, Some(IpAddr::V4(first))) => Sender::Range { first, prefix: 32 },
+            (None, Some(IpAddr::V6(first))) => Sender::Range6 { first, prefix: 128 },
         }
     }
 }

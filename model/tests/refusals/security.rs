@@ -306,3 +306,64 @@ fn what_is_let_in_from_one_cards_network_is_not_let_in_at_another_card() {
     assert_eq!(rules(0).collect::<Vec<_>>(), ["tcp/80@10.0.0.3", "udp/161@10.0.0.0/8"]);
     assert_eq!(rules(1).collect::<Vec<_>>(), ["udp/161@10.0.0.0/8", "udp/161@10.1.0.0/24"]);
 }
+
+fn edit(group: SecurityGroupId, edits: Vec<RuleEdit>) -> Command {
+    Command::SecurityGroup(SecurityGroupCommand::Edit { group, edits, labels: BTreeMap::new() })
+}
+
+fn add(direction: Direction, rule: Rule) -> RuleEdit {
+    RuleEdit::Add { direction, rule, description: String::new(), must_be_new: true }
+}
+
+#[test]
+fn rules_keep_their_numbers_and_a_refused_edit_changes_none() {
+    let mut cloud = Cloud::new();
+    let [ssh, web, ping] = ["tcp/22", "tcp/80", "icmp"].map(|text| rule(text, Sender::Anyone));
+    cloud.group("default", &[ssh, web]).unwrap();
+    let listed = |cloud: &Cloud| {
+        let text = |it: &ListedRule| format!("{} {} {}", it.number, it.direction, cloud.state.rule_text(&it.rule));
+        cloud.state.security_groups().get(&GROUP).unwrap().listed().iter().map(text).collect::<Vec<_>>().join(", ")
+    };
+    assert_eq!(listed(&cloud), "1 out all, 2 in tcp/22, 3 in tcp/80");
+    let remove = RuleEdit::Remove(WhichRule::Equal(Direction::In, ssh));
+    cloud.done(edit(GROUP, vec![remove, add(Direction::In, ping)]));
+    cloud.done(edit(GROUP, vec![RuleEdit::Replace { number: 3, rule: ssh, description: String::new() }]));
+    assert_eq!(listed(&cloud), "1 out all, 3 in tcp/22, 4 in icmp");
+    assert_eq!(cloud.enforced(NODE).0, ["icmp", "tcp/22"]);
+    for wrong in [
+        add(Direction::In, rule("icmp", Sender::range("0.0.0.0/0").unwrap())),
+        add(Direction::Out, rule("icmp", Sender::Group(SecurityGroupId(9)))),
+        RuleEdit::Remove(WhichRule::Number(2, None)),
+        RuleEdit::Remove(WhichRule::Number(1, Some(Direction::In))),
+        RuleEdit::Describe(WhichRule::Number(3, None), "two\nlines".into()),
+    ] {
+        assert!(cloud.apply(edit(GROUP, vec![add(Direction::In, web), wrong.clone()])).is_err(), "{wrong:?}");
+        assert_eq!(listed(&cloud), "1 out all, 3 in tcp/22, 4 in icmp");
+    }
+}
+
+#[test]
+fn a_machine_sends_what_any_of_its_groups_lets_out() {
+    let mut cloud = Cloud::new();
+    let db_group = SecurityGroupId(2);
+    cloud.group("default", &[]).unwrap();
+    cloud.group("db", &[Rule::EVERYTHING]).unwrap();
+    let db = cloud.neighbour(vec![db_group]);
+    let lets_out = |cloud: &Cloud| cloud.state.assignment(NODE).unwrap().networks[0].nics[0].filter.lets_out.clone();
+    let told = |cloud: &Cloud| cloud.explained(Caller::Vm(cloud.state.vms().get(&VmId(1)).unwrap()), db, "tcp/5432");
+    assert_eq!((lets_out(&cloud), told(&cloud).reaches), (None, true));
+
+    cloud.done(edit(GROUP, vec![RuleEdit::Remove(WhichRule::Equal(Direction::Out, Rule::EVERYTHING))]));
+    assert_eq!(lets_out(&cloud), Some(vec![]));
+    assert_eq!(told(&cloud).remedy, "trefoil security-group set default --add-out tcp/5432@group:db");
+    cloud.done(edit(GROUP, vec![add(Direction::Out, rule("tcp/5432", Sender::Group(db_group)))]));
+    assert!(told(&cloud).reaches);
+    assert_eq!(
+        cloud.enforced(NODE).1[&db_group].len(),
+        1,
+        "the host knows the members of a group that only egress names"
+    );
+
+    cloud.done(Command::Vm(VmCommand::SetGroups { vm: VmId(1), groups: vec![GROUP, db_group] }));
+    assert_eq!(lets_out(&cloud), None);
+}

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   bridge  prerouting  own      from a guest's tap   only from its own MAC and IP address
+//!                       leaves   then, if limited     what its security groups let out, and replies
 //!                       opens    then                 records a connection that the guest opens
 //!           forward     admits   to a guest's tap     what its security groups let in, and replies
 //!                       serves   then, to a server    a load balancer's address becomes the guest's own (`vip`)
@@ -51,6 +52,7 @@ pub use opened::FIRST_CLIENT_PORT;
 use opened::Opened;
 
 mod ipv6;
+mod leaves;
 pub mod members;
 mod opened;
 mod provider;
@@ -117,7 +119,8 @@ impl Standing {
         };
         let mut old: Vec<_> = self.of(ids).filter(keep).collect();
         let (table, mut text) = (&self.table, String::new());
-        // A chain is deleted after the map element or chain that jumps to it. A set is deleted after the rules that use it.
+        // A chain is deleted after the map element or chain that jumps to it: `leaves` sorts before `opens`. A set is deleted after the
+        // rules that use it.
         old.sort_by_key(|(_, name)| (!is_chain(name), element_of(name).is_none()));
         for (family, name) in old {
             if let Some((map, key)) = element_of(name) {
@@ -145,7 +148,7 @@ fn id_of(name: &str) -> Option<u64> {
 }
 
 fn is_chain(name: &str) -> bool {
-    element_of(name).is_some() || matches!(part(name, 0), Some("hook" | "opens" | "serves"))
+    element_of(name).is_some() || matches!(part(name, 0), Some("hook" | "leaves" | "opens" | "serves"))
 }
 
 /// Returns the map that leads to the chain, and the key of the element.
@@ -227,7 +230,8 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
     for nic in &desired.nics {
         let tap = names.cloud.tap(nic.mac);
         let vips = vip::Rules::of(names, desired, nic);
-        pieces.extend(vips.pieces);
+        let mut limits = leaves::Rules::of(names, desired, nic);
+        pieces.extend(vips.pieces.into_iter().chain(limits.pieces));
         let opened: Vec<_> = versions.iter().map(|version| Opened::of(names.network.0, &tap, *version)).collect();
         pieces.extend(opened.iter().flat_map(|opened| opened.sets(table)));
 
@@ -239,12 +243,14 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         let mut rules = Vec::from_iter(limit(nic.rates.out_mbit));
         rules.extend(provider::own(desired, nic).into_iter().chain(vips.own).chain(under_its_own_addresses(nic)));
         rules.extend(ipv6::under_its_own_addresses(names, desired, nic));
-        go_on(&mut rules, &opens);
-        pieces.extend([opens, chain(names, "bridge", ("own", &tap), &rules)]);
+        go_on(&mut limits.leaves, &opens);
+        let leaves = (!limits.leaves.is_empty()).then(|| chain(names, "bridge", ("leaves", &tap), &limits.leaves));
+        go_on(&mut rules, leaves.as_ref().unwrap_or(&opens));
+        pieces.extend([opens].into_iter().chain(leaves).chain([chain(names, "bridge", ("own", &tap), &rules)]));
 
         let group = |id| members::set(desired, id, 4);
         let mut rules = Vec::from_iter(limit(nic.rates.in_mbit));
-        rules.extend(vips.admits);
+        rules.extend(limits.admits.into_iter().chain(vips.admits));
         let (services, others): (Vec<_>, Vec<_>) = nic.lets_in.iter().partition(|rule| is_service(&rule.traffic));
         rules.extend(services.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.push("iifname \"tfg*\" accept".into());
@@ -406,6 +412,12 @@ pub fn matched(traffic: &Traffic) -> String {
         Traffic::Icmp => "icmp type echo-request ".into(),
         Traffic::Tcp { first, last } => format!("tcp dport {} ", ports(first, last)),
         Traffic::Udp { first, last } => format!("udp dport {} ", ports(first, last)),
+        Traffic::Protocol(number) => format!("meta l4proto {number} "),
+        // By offsets, because nft refuses the names of ICMP's fields in a rule about the other version of IP.
+        Traffic::IcmpType { is_ipv6, kind, code } => {
+            let code = code.map(|code| format!("@th,8,8 {code} ")).unwrap_or_default();
+            format!("meta l4proto {} @th,0,8 {kind} {code}", if *is_ipv6 { Traffic::ICMPV6 } else { Traffic::ICMP })
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use model::{
-    Sender, Traffic,
+    Cidr, Sender, Traffic,
     routing::{DesiredFloatingIp, DesiredRouter},
 };
 
@@ -45,6 +45,13 @@ pub struct Rules {
 /// `outside` is the namespace's veth to the host, and `inside` is its veth to the network.
 pub fn rules(router: &DesiredRouter, outside: &str, inside: &str) -> Rules {
     let Rules { mut prerouting, mut forward, mut postrouting } = Rules::default();
+    if router.is_routed {
+        // These rules come before all that accept, so that a connection ends with its route.
+        let out = strangers(router, router.translated_here());
+        let _ = writeln!(forward, "    oifname \"{outside}\" {out}drop");
+        let hairpin = strangers(router, router.translated.iter());
+        let _ = writeln!(forward, "    iifname != \"{outside}\" ct direction original ct status dnat {hairpin}drop");
+    }
     if !router.floating.is_empty() {
         // Hairpin NAT: when a machine connects to a neighbour's floating IP, the reply must pass the gateway to be translated
         // back.
@@ -87,7 +94,17 @@ pub fn rules(router: &DesiredRouter, outside: &str, inside: &str) -> Rules {
     if let Some(address) = router.egress {
         let _ = writeln!(postrouting, "    oifname \"{outside}\" snat to {address}");
     }
+    for (range, address) in router.translated_here() {
+        let _ = writeln!(postrouting, "    oifname \"{outside}\" ip saddr {range} snat to {address}");
+    }
     Rules { prerouting, forward, postrouting }
+}
+
+/// Returns the match for senders that neither have a floating IP here nor are in one of these subnets.
+fn strangers<'a>(router: &DesiredRouter, subnets: impl Iterator<Item = &'a (Cidr, Ipv4Addr)>) -> String {
+    let floating = router.floating.iter().map(|it| it.ip.to_string());
+    let known: Vec<String> = floating.chain(subnets.map(|(range, _)| range.to_string())).collect();
+    if known.is_empty() { String::new() } else { format!("ip saddr != {{ {} }} ", known.join(", ")) }
 }
 
 /// Returns whether a connection is translated in a way that the rules no longer have. `own`: the router's own addresses.
@@ -101,6 +118,7 @@ pub fn is_stale(router: &DesiredRouter, own: &[IpAddr], connection: &Connection)
     };
     let is_seen_right = [Some(caller), Some(called), router.egress].contains(&Some(seen_as))
         || own.contains(&seen_as.into())
+        || router.translated_here().any(|(range, address)| *address == seen_as && range.contains(caller))
         || target(seen_as) == Some(caller);
     !(is_led_right && is_seen_right)
 }

@@ -16,6 +16,7 @@ fn desired() -> DesiredNetwork {
         arriving: false,
         secondary: false,
         rates: Default::default(),
+        filter: Default::default(),
     };
     DesiredNetwork {
         network: model::NetworkId(1),

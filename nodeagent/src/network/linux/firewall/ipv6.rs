@@ -59,6 +59,21 @@ pub fn let_in(desired: &DesiredNetwork, nic: &DesiredNic) -> Vec<String> {
     always.into_iter().map(String::from).chain(nic.lets_in.iter().filter_map(by_rule)).collect()
 }
 
+/// Returns the rules for what a guest may send without an egress rule: what IPv6 itself needs, and anything to its own host.
+pub fn to_services(names: &Names, desired: &DesiredNetwork) -> Vec<String> {
+    let Some(range) = desired.range6 else { return Vec::new() };
+    let neighbours = "nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert";
+    vec![
+        format!("icmpv6 type {{ {neighbours}, mld-listener-report, mld2-listener-report, mld-listener-done }} accept"),
+        "ip6 daddr ff02::1:2 udp dport 547 accept".into(),
+        format!(
+            "ip6 daddr {{ {}, {} }} accept",
+            range.address(desired.host_address()),
+            link_local(names.gateway_mac())
+        ),
+    ]
+}
+
 /// Returns the link-local address that follows from a MAC address (RFC 4291, appendix A).
 fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
     [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into()

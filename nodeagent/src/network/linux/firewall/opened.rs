@@ -76,7 +76,7 @@ impl Opened {
         let what = match rule.traffic {
             Traffic::All => "meta l4proto udp ".into(),
             Traffic::Udp { .. } => matched(&rule.traffic).replace("dport", "sport"),
-            Traffic::Icmp | Traffic::Tcp { .. } => return None,
+            Traffic::Icmp | Traffic::Tcp { .. } | Traffic::Protocol(_) | Traffic::IcmpType { .. } => return None,
         };
         let ip = if self.version == 6 { "ip6" } else { "ip" };
         let to = match (rule.from, self.version) {

@@ -1,6 +1,11 @@
-//! Tests security groups: which traffic reaches a guest, and that it stops when the rule is removed.
+//! Tests security groups: which traffic reaches or leaves a guest, and that it stops when the rule is removed.
 
-use model::{Outside, Rule, SecurityGroupId, Sender, assignment::DesiredNetwork};
+use std::{
+    net::{Ipv4Addr, UdpSocket},
+    time::Duration,
+};
+
+use model::{Cidr, Outside, Rule, SecurityGroupId, Sender, assignment::DesiredNetwork, traffic::CardFilter};
 
 use super::hosts::{Guest, lab};
 use crate::network::{Network, contract::desired};
@@ -199,4 +204,115 @@ fn a_member_more_or_less_is_one_element() {
         }
         assert_eq!(one.complete(&networks), [(7, true)]);
     }
+}
+
+/// Sends a datagram to a port of the guest `10.0.0.LAST`. Returns whether it arrives, and whether the answer does.
+fn exchange(from: &Guest, (to, last): (&Guest, u8), port: u16) -> (bool, bool) {
+    let bound = |guest: &Guest, port: u16| {
+        let socket = guest.within(move || UdpSocket::bind(("0.0.0.0", port)).expect("a socket"));
+        socket.set_read_timeout(Some(Duration::from_millis(700))).expect("a time limit");
+        socket
+    };
+    let (client, server) = (bound(from, 0), bound(to, port));
+    let mut arrived = false;
+    for _ in 0..3 {
+        client.send_to(b"?", (Ipv4Addr::new(10, 0, 0, last), port)).expect("a datagram");
+        let Ok((_, caller)) = server.recv_from(&mut [0; 8]) else { continue };
+        arrived = true;
+        server.send_to(b"!", caller).expect("an answer");
+        if client.recv(&mut [0; 8]).is_ok() {
+            return (true, true);
+        }
+    }
+    (arrived, false)
+}
+
+#[test]
+fn a_guest_without_egress_rules_answers_callers_and_opens_nothing() {
+    let Some([one]) = lab() else { return };
+    let lasts = [11, 12, 13];
+    let limited = |lets_in: &[&str], lets_out: &[Rule]| {
+        let lets_in: Vec<Rule> = lets_in.iter().map(|traffic| rule(traffic, Sender::Anyone)).collect();
+        let mut networks = closed(&lets_in, &[12], &lasts);
+        networks[0].nics[1..].iter_mut().for_each(|nic| nic.lets_in = vec![Rule::EVERYTHING]);
+        networks[0].nics[0].filter.lets_out = Some(lets_out.to_vec());
+        one.ensure(&networks);
+        assert_eq!(one.complete(&networks), [(7, true)]);
+    };
+    limited(&["tcp/80", "udp/53", "icmp"], &[]);
+    let [guest, friend, stranger] = lasts.map(|last| Guest::plug(&one, 7, last));
+    for guest in [&guest, &friend, &stranger] {
+        assert!(!guest.lease().is_empty() && guest.reaches(1), "addresses and the gateway are always there");
+        guest.serves(80);
+    }
+    assert!(friend.opens(11, 80) && friend.reaches_with(11, 4000));
+    assert_eq!(exchange(&friend, (&guest, 11), 53), (true, true));
+    assert!(guest.cannot_open(12, 80) && guest.misses(12));
+    assert_eq!(exchange(&guest, (&friend, 12), 53), (false, false));
+
+    // The mirror image of this rule covers every packet.
+    limited(&["all"], &[]);
+    assert!(friend.opens(11, 80) && friend.reaches(11) && guest.cannot_open(12, 80) && guest.misses(12));
+    assert_eq!(exchange(&friend, (&guest, 11), 40000), (true, true));
+    assert_eq!(exchange(&guest, (&friend, 12), 53), (false, false));
+
+    let to_stranger = Sender::range("10.0.0.13").expect("an address");
+    limited(&[], &[rule("tcp/80", Sender::Group(GROUP)), rule("udp/53", to_stranger), rule("icmp/8.0", to_stranger)]);
+    assert!(guest.opens(12, 80) && guest.cannot_open(13, 80) && guest.reaches(13) && guest.misses(12));
+    assert_eq!(exchange(&guest, (&stranger, 13), 53), (true, true));
+    let talk = Talk::begin(&guest, 12, 80);
+    assert!(talk.is_answered());
+    limited(&[], &[rule("icmp/8.1", Sender::Anyone)]);
+    assert!(talk.is_cut() && guest.misses(13), "a connection ends with its rule");
+    drop(talk);
+    one.remove(&[7]);
+    drop((guest, friend, stranger));
+    one.is_as_new();
+}
+
+#[test]
+fn a_closed_acl_keeps_a_guest_inside_its_subnet() {
+    let Some([one]) = lab() else { return };
+    let (lasts, subnet) = ([11, 12, 20], Some(Cidr { first: Ipv4Addr::new(10, 0, 0, 8), prefix: 29 }));
+    let with = |only_from, only_to| {
+        let mut networks = closed(&[], &[], &lasts);
+        networks[0].nics.iter_mut().for_each(|nic| nic.lets_in = vec![Rule::EVERYTHING]);
+        networks[0].nics[0].filter = CardFilter { lets_out: None, only_from, only_to };
+        one.ensure(&networks);
+    };
+    with(subnet, subnet);
+    let [guest, near, far] = lasts.map(|last| Guest::plug(&one, 7, last));
+    assert!([&guest, &near, &far].iter().all(|guest| !guest.lease().is_empty() && guest.reaches(1)));
+    assert!(guest.reaches(12) && near.reaches(11));
+    let both_ways = || [exchange(&far, (&guest, 11), 9), exchange(&guest, (&far, 20), 9)];
+    with(subnet, None);
+    assert_eq!(both_ways(), [(false, false), (true, false)]);
+    with(None, subnet);
+    assert_eq!(both_ways(), [(true, false), (false, false)]);
+    with(None, None);
+    assert_eq!(both_ways(), [(true, true); 2]);
+    one.remove(&[7]);
+    drop((guest, near, far));
+    one.is_as_new();
+}
+
+#[test]
+fn the_kernel_takes_each_kind_of_rule_in_both_directions() {
+    let Some([one]) = lab() else { return };
+    let kinds =
+        "all icmp icmp/all icmp/3 icmp/3.4 icmpv6/all icmpv6/128 protocol/0 protocol/47 tcp/0-65535 udp/0 udp/1-65535";
+    let ranges =
+        ["0.0.0.0/0", "198.51.100.0/24", "::/0", "2001:db8::/32"].map(|it| Sender::range(it).expect("a range"));
+    let peers = || [Sender::Anyone, Sender::Group(GROUP)].into_iter().chain(ranges);
+    let rules: Vec<Rule> = kinds.split(' ').flat_map(|kind| peers().map(move |peer| rule(kind, peer))).collect();
+    let mut networks = closed(&rules, &[11], &[11]);
+    networks[0].nics[0].filter.lets_out = Some(rules.clone());
+    crate::network::contract::float(&mut networks[0], Ipv4Addr::new(192, 0, 2, 100), 11, &[]);
+    networks[0].router.floating[0].lets_in = rules;
+    for range6 in [None, Some("fd00:7::/64".parse().expect("a range"))] {
+        networks[0].range6 = range6;
+        one.ensure(&networks);
+    }
+    one.remove(&[7]);
+    one.is_as_new();
 }

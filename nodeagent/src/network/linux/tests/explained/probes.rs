@@ -88,7 +88,7 @@ impl Prober {
                     socket.set_nonblocking(true)?;
                     runtime.spawn(echo(UdpSocket::from_std(socket)?, vm, arrivals));
                 }
-                Traffic::Icmp | Traffic::All => {}
+                _ => {}
             }
             Ok(())
         };
@@ -106,7 +106,7 @@ impl Prober {
             let (kind, protocol, port) = match traffic {
                 Traffic::Tcp { first, .. } => (SockType::Stream, SockProtocol::Tcp, first),
                 Traffic::Udp { first, .. } => (SockType::Datagram, SockProtocol::Udp, first),
-                Traffic::Icmp | Traffic::All => (SockType::Datagram, icmp, 0),
+                _ => (SockType::Datagram, icmp, 0),
             };
             let file = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, protocol)?;
             bind(file.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(from.unwrap_or(any), own)))?;
