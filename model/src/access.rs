@@ -137,6 +137,9 @@ impl Command {
                 B::Grow { .. } | B::Leave { .. } => Right::Scaler,
                 B::SetImage { .. } => Right::Operator,
                 B::Keep { .. } => Right::Member,
+                B::CreateForGroups { .. } | B::Listen { .. } | B::StopListening { .. } | B::Configure { .. } => {
+                    Right::Member
+                }
                 B::Release { .. } | B::Prefer { .. } => Right::Controller,
             },
             Self::Image(command) => match command {

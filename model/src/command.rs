@@ -141,6 +141,12 @@ impl Command {
             }
             Self::Flavor(FlavorCommand::Create { disk_limit, .. }) if !disk_limit.is_none() => level::HARDWARE,
             Self::Balancer(BalancerCommand::Keep { .. } | BalancerCommand::Prefer { .. }) => level::BALANCING,
+            Self::Balancer(
+                BalancerCommand::CreateForGroups { .. }
+                | BalancerCommand::Listen { .. }
+                | BalancerCommand::StopListening { .. }
+                | BalancerCommand::Configure { .. },
+            ) => level::AUTOMATION,
             Self::Vm(VmCommand::NotePassword { .. }) => level::HARDWARE,
             Self::Vm(VmCommand::ForgetSetAside { .. }) => level::BILLING,
             Self::Host(HostCommand::Report { reports, .. }) => reports.iter().map(Report::level).fold(1, u32::max),

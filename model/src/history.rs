@@ -86,6 +86,11 @@ impl State {
             (vm.ssh_keys, vm.user_data, vm.launched.binary_data, vm.password_hash) = Default::default();
             encode(&vm)
         });
+        self.template_versions.keep(|row| {
+            let mut row = row.clone();
+            (row.machine.launch.user_data, row.machine.source) = Default::default();
+            encode(&row)
+        });
         self.balancers.keep(|row| {
             let mut row = row.clone();
             if let Some(scaling) = &mut row.scaling {

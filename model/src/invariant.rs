@@ -43,6 +43,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ("each card has a slot of its own, and a card that changes is there", machine::cards_have_slots),
     ("a backup is due exactly for a machine with a schedule", machine::schedules_are_due),
     ("a machine's type and firmware fit its kind of hardware", machine::hardware_fits_its_kind),
+    ("a target group has its targets in its network, and knows its load balancer", target_groups_are_whole),
     ("labels belong to a row of their tenant", label::labels_have_rows),
     ("subnets, route tables and internet gateways fit their network", routed::parts_fit_their_network),
     ("an address of a routed network is in a subnet", routed::addresses_are_in_subnets),
@@ -284,6 +285,22 @@ fn balancers_are_whole(state: &State) -> Result<(), String> {
         }
         if !held.insert((row.network, row.vip)) {
             return Err(format!("{} has {} which another has too", row.id, row.vip));
+        }
+    }
+    Ok(())
+}
+
+fn target_groups_are_whole(state: &State) -> Result<(), String> {
+    for group in state.target_groups().values() {
+        let is_near =
+            |id| state.vms().get(&id).is_some_and(|vm| vm.nics.iter().any(|nic| nic.network == group.network));
+        if let Some(target) = group.targets.keys().find(|target| !is_near(target.vm)) {
+            return Err(format!("{} cannot be a target of {}", target.vm, group.id));
+        }
+        let balancers = state.owned::<crate::Balancer>(group.tenant);
+        let leading = balancers.filter(|row| row.listeners().any(|(_, listener)| listener.group == group.id));
+        if !leading.map(|row| row.id).eq(group.balancer) || !state.networks().contains(&group.network) {
+            return Err(format!("{} names {:?} and {}", group.id, group.balancer, group.network));
         }
     }
     Ok(())

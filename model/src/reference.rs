@@ -63,6 +63,8 @@ references! {
     BalancerNetwork -> Network: refuses(1, "{} is in it", "{} are in it");
     /// A machine has a card in a network.
     Card -> Network: refuses(1, "{} is in it", "{} are in it");
+    /// A target group has its targets in a network.
+    TargetGroupNetwork -> Network: refuses(level::AUTOMATION, "{} is in it", "{} are in it");
     /// A network goes out under a floating IP.
     GatewayNetwork -> Network: Guard::Yields("its floating IP stays, detached");
 
@@ -145,6 +147,8 @@ references! {
     );
     /// A machine serves a load balancer.
     Server -> Vm: Guard::Yields("the load balancer goes on with its other servers");
+    /// A machine is a target of a target group.
+    Target -> Vm: Guard::Yields("the group goes on with its other targets");
     /// A floating IP leads to a machine.
     FloatingIpTarget -> Vm: Guard::Yields("the floating IP stays, detached");
     /// A backup or a snapshot is of a machine.
@@ -267,7 +271,9 @@ impl State {
 
     fn taken_by(&self, command: &Command) -> Option<Thing<'_>> {
         match command {
-            Command::Network(NetworkCommand::Delete { network }) => self.networks.get(network).map(Thing::Network),
+            Command::Network(NetworkCommand::Delete { network } | NetworkCommand::DeleteEmpty { network }) => {
+                self.networks.get(network).map(Thing::Network)
+            }
             Command::Image(ImageCommand::Delete { image } | ImageCommand::Retire { image }) => {
                 self.images.get(image).filter(|it| !it.hidden).map(Thing::Image)
             }

@@ -28,7 +28,9 @@ mod queue;
 mod replies;
 mod routed;
 mod routers;
+mod rows;
 mod surveys;
+mod targets;
 mod templates;
 mod vni;
 mod volumes;
@@ -98,8 +100,8 @@ tables! {
     45 launch_templates: crate::LaunchTemplateId, crate::LaunchTemplate => launch_templates watched as LaunchTemplate: owner;
     46 scaling_groups: crate::ScalingGroupId, crate::ScalingGroup => scaling_groups watched as ScalingGroup: owner;
     47 deleted_vms: (TenantId, (Timestamp, VmId)), crate::DeletedVm;
-    51 network_filters: NetworkId, crate::NetworkFilter => network_filters;
-    53 template_versions: (crate::LaunchTemplateId, u64), crate::TemplateVersion => template_versions;
+    48 network_filters: NetworkId, crate::NetworkFilter => network_filters;
+    49 template_versions: (crate::LaunchTemplateId, u64), crate::TemplateVersion => template_versions;
 }
 
 /// Read access to the state.
@@ -444,46 +446,5 @@ impl State {
     fn renumber_hosts(&mut self, vms: impl Iterator<Item = VmId>) {
         let hosts: BTreeSet<NodeId> = vms.filter_map(|vm| self.vms.get(&vm)).flat_map(Vm::hosts).collect();
         hosts.into_iter().for_each(|host| self.renumber_node(host));
-    }
-
-    pub(crate) fn drop_upload(&mut self, request: RequestId) -> Option<Upload> {
-        self.uploads.remove(&request, &mut self.hash)
-    }
-    pub(crate) fn drop_join_token(&mut self, token: &Digest) {
-        self.join_tokens.remove(token, &mut self.hash);
-    }
-    pub(crate) fn drop_ssh_key(&mut self, key: &(Digest, String)) {
-        self.ssh_keys.remove(key, &mut self.hash);
-    }
-    pub(crate) fn drop_flavor(&mut self, name: &str) {
-        self.flavors.remove(&name.to_owned(), &mut self.hash);
-    }
-    pub(crate) fn put_parameter(&mut self, key: (TenantId, String), row: Parameter) {
-        if let Some(old) = self.parameters.get(&key) {
-            self.index.remove_parameter(&key, old);
-        }
-        self.index.add_parameter(&key, &row);
-        self.parameters.put(key, row);
-    }
-    pub(crate) fn drop_parameter(&mut self, key: &(TenantId, String)) {
-        if let Some(row) = self.parameters.remove(key, &mut self.hash) {
-            self.index.remove_parameter(key, &row);
-        }
-    }
-    pub(crate) fn drop_line(&mut self, key: &(TenantId, u64)) {
-        self.lines.remove(key, &mut self.hash);
-    }
-    pub(crate) fn take_credits(&mut self, tenant: TenantId) -> Vec<Credit> {
-        let keys: Vec<_> = self.credits.range((tenant, 0)..=(tenant, u64::MAX)).map(|(key, _)| *key).collect();
-        keys.iter().filter_map(|key| self.credits.remove(key, &mut self.hash)).collect()
-    }
-    pub(crate) fn put_meter(&mut self, row: Meter) {
-        self.index.add_meter(&row);
-        self.meters.put(row.resource, row);
-    }
-    pub(crate) fn drop_meter(&mut self, resource: Resource) -> Option<Meter> {
-        let row = self.meters.remove(&resource, &mut self.hash)?;
-        forget(&mut self.index.meters_by_tenant, row.tenant, resource);
-        Some(row)
     }
 }

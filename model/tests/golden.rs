@@ -5,6 +5,8 @@ use std::{fmt::Write, fs, path::Path};
 
 use proptest::prelude::*;
 
+#[path = "golden/automation.rs"]
+mod automation;
 #[path = "golden/examples.rs"]
 mod examples;
 #[path = "golden/level2.rs"]
@@ -56,8 +58,8 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-const COMMANDS: usize = 146;
-const TABLES: u8 = 37;
+const COMMANDS: usize = 203;
+const TABLES: u8 = 50;
 /// The tables of feature level 1.
 const FIRST_TABLES: u8 = 28;
 
@@ -148,6 +150,8 @@ fn rows_of_level_2_are_encoded_as_ever() {
     changes.extend(state.drain_changes());
     level2::add_everyday(&mut state);
     changes.extend(state.drain_changes());
+    automation::add(&mut state);
+    changes.extend(state.drain_changes());
     assert!(
         (FIRST_TABLES..TABLES).all(|table| changes.iter().any(|change| change.table == table)),
         "every table has a row"
@@ -159,7 +163,7 @@ fn rows_of_level_2_are_encoded_as_ever() {
 
 #[test]
 fn every_command_of_level_2_says_so() {
-    assert!(level2::commands().iter().all(|command| command.level() == 2));
+    assert!(level2::commands().iter().chain(&automation::commands()).all(|command| command.level() == 2));
 }
 
 #[test]

@@ -31,8 +31,14 @@ mod gateways;
 mod hardware;
 #[path = "refusals/health.rs"]
 mod health_table;
+#[path = "refusals/images.rs"]
+mod images;
 #[path = "refusals/invoices.rs"]
 mod invoices;
+#[path = "refusals/labels.rs"]
+mod labels;
+#[path = "refusals/launch.rs"]
+mod launch;
 #[path = "refusals/limits.rs"]
 mod limits;
 #[path = "refusals/machines.rs"]
@@ -45,6 +51,8 @@ mod nics;
 mod references;
 #[path = "refusals/room.rs"]
 mod room;
+#[path = "refusals/routed.rs"]
+mod routed;
 #[path = "refusals/safety.rs"]
 mod safe_copies;
 #[path = "refusals/security.rs"]

@@ -45,6 +45,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "ListInternetGateways", "GetInternetGateway", "ListNatGateways", "ListDeletedNatGateways", "GetNatGateway",
         "ListLaunchTemplates", "GetLaunchTemplate", "ListTemplateVersions", "GetTemplateVersion", "ListScalingGroups",
         "GetScalingGroup",
+        "ListTargetGroups", "GetTargetGroup",
     ]),
     (CallRight::ReadAll, &[
         "ExplainVm", "GetFloatingPool", "ListNodes", "GetNode", "GetDrain", "SuggestMoves", "GetRecovery",
@@ -83,6 +84,8 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "CreateLaunchTemplate", "DeleteLaunchTemplate", "AddTemplateVersion", "SetDefaultTemplateVersion",
         "DeleteTemplateVersions", "CreateScalingGroup", "ChangeScalingGroup", "RemoveGroupMembers",
         "DeleteScalingGroup",
+        "CreateTargetGroup", "SetTargetGroup", "AddTargets", "RemoveTargets", "DeleteTargetGroup",
+        "CreateGroupBalancer", "ConfigureBalancer", "CreateListener", "SetListener", "DeleteListener",
     ]),
     (CallRight::Admin, &[
         "CreateUser", "DeleteUser",

@@ -143,6 +143,17 @@ pub(super) fn of_balancer(state: &State, row: &Balancer) -> Facts {
     ];
     facts.extend(it.check_port.map(|port| ("check port", port.to_string())));
     facts.extend(it.ports.iter().map(|(front, back)| ("ports", format!("{front}:{back}"))));
+    if row.front.is_some() {
+        let group = |id| name_of::<crate::TargetGroup>(state, &id);
+        facts = row.listeners().map(|(_, it)| ("listeners", format!("{} to {}", it.port, group(it.group)))).collect();
+    }
+    facts.extend(row.protected.then(|| ("protected", "yes".into())));
+    if let Some(director) = state.vms().get(&row.director).filter(|_| state.quorum().level >= crate::level::AUTOMATION)
+    {
+        facts.extend(
+            director.groups.iter().map(|id| ("directors' security groups", name_of::<SecurityGroup>(state, id))),
+        );
+    }
     let staying = row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
     facts.extend(
         staying.map(|(id, server)| ("servers", format!("{} (weight {})", name_of::<Vm>(state, id), server.weight))),

@@ -38,6 +38,7 @@ creations! {
     SecurityGroup: SecurityGroupCommand::Create,
     SecurityGroup: SecurityGroupCommand::CreateWith,
     Balancer: BalancerCommand::Create,
+    Balancer: BalancerCommand::CreateForGroups,
     Volume: VolumeCommand::Create,
     KeyPair: KeyPairCommand::Create,
     Subnet: SubnetCommand::Create,

@@ -59,6 +59,7 @@ nouns! {
     ScalingGroup = "scaling-group",
     SecurityRule = "security-rule",
     AclEntry = "acl-entry",
+    Listener = "listener",
 }
 
 impl Noun {
@@ -81,6 +82,7 @@ impl Noun {
                 | Self::SshKey
                 | Self::SecurityRule
                 | Self::AclEntry
+                | Self::Listener
         )
     }
 }

@@ -62,7 +62,7 @@ impl State {
         self.balancer_called(tenant, name).map_or(Ok(()), |row| exists(Noun::Balancer, &row.name))
     }
 
-    fn may_name_balancer(&self, tenant: TenantId, name: &str, pair: bool) -> Result<(), Rejection> {
+    pub(crate) fn may_name_balancer(&self, tenant: TenantId, name: &str, pair: bool) -> Result<(), Rejection> {
         if self.named::<Balancer>(tenant, name).is_some() {
             return exists(Noun::Balancer, name);
         }

@@ -19,6 +19,10 @@ impl State {
                 let held = self.index.addresses.get(&it.id).into_iter().flatten();
                 told(actor, held.filter_map(|(_, vm)| self.vms.get(vm)))
             }
+            (R::TargetGroupNetwork, T::Network(it)) => {
+                told(actor, self.owned::<crate::TargetGroup>(it.tenant).filter(move |row| row.network == it.id))
+            }
+            (R::Target, T::Vm(it)) => told(actor, self.target_groups_of(it.id)),
             (R::GatewayNetwork, T::Network(it)) => told(actor, self.egress_of(it.id)),
             (R::Disk | R::BackupDisk, T::Image(it)) => {
                 let made = self.index.vms_by_image.get(&it.id).into_iter().flatten().filter_map(|vm| self.vms.get(vm));
@@ -158,6 +162,7 @@ fn word(noun: Noun) -> &'static str {
         Noun::SecurityGroup => "security group",
         Noun::FloatingIp => "floating IP",
         Noun::VolumeSnapshot => "snapshot",
+        Noun::TargetGroup => "target group",
         other => other.word(),
     }
 }

@@ -31,6 +31,7 @@ pub struct Index {
     pub(crate) balancers_by_vm: BTreeMap<VmId, BTreeSet<BalancerId>>,
     /// Draining servers of load balancers, sorted by the end of their drain time.
     pub(crate) leaving_servers: BTreeSet<(Timestamp, BalancerId, VmId)>,
+    pub(crate) targets: super::targets::TargetIndex,
     /// VNIs of all networks.
     pub(crate) vnis: BTreeSet<u32>,
     /// VNIs of deleted networks that each host may not have cleaned up yet, as `(generation, VNI)`. The generation is the first of
@@ -131,6 +132,7 @@ impl Index {
         state.pending_images.values().for_each(|row| index.pending_images.add(row));
         state.index_names(&mut index);
         state.balancers.values().for_each(|row| index.add_balancer(row));
+        state.target_groups.values().for_each(|row| index.targets.add(row));
         state.parameters.iter().for_each(|(key, row)| index.add_parameter(key, row));
         state.meters.values().for_each(|row| index.add_meter(row));
         state.requests.iter().for_each(|(id, row)| index.add_request(*id, row));

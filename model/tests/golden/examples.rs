@@ -20,7 +20,7 @@ pub fn state() -> State {
 
 pub fn entries() -> Vec<Entry> {
     let commands = start().into_iter().chain(life()).chain(end()).chain(people()).chain(crate::level2::commands());
-    commands.enumerate().map(|(i, command)| entry(i as u64, command)).collect()
+    commands.chain(crate::automation::commands()).enumerate().map(|(i, command)| entry(i as u64, command)).collect()
 }
 
 fn entry(i: u64, command: Command) -> Entry {

@@ -73,7 +73,7 @@ pub fn add(state: &mut State) {
 /// Returns the last example of this name. Those for `add_everyday` count only if there is no other.
 pub fn example(name: &str) -> Command {
     let mut all: Vec<Command> = examples::entries().into_iter().map(|it| it.command).collect();
-    all.rotate_right(everyday_commands().len());
+    all.rotate_right(everyday_commands().len() + crate::automation::commands().len());
     all.into_iter().rfind(|it| examples::name(it) == name).unwrap()
 }
 

@@ -144,5 +144,33 @@ pub fn name(command: &Command) -> &'static str {
         Command::User(U::ReadBackupFiles { .. }) => "user.read-backup-files",
         Command::Cloud(C::SetDefaultFlavor { .. }) => "cloud.set-default-flavor",
         Command::Cloud(C::SetDefaultImage { .. }) => "cloud.set-default-image",
+        Command::Cloud(C::SetRegion { .. }) => "cloud.set-region",
+        Command::User(U::CreateAccessKey { .. }) => "user.create-access-key",
+        Command::Vm(V::Configure { .. }) => "vm.configure",
+        Command::Image(I::Create { .. }) => "image.create",
+        Command::Image(I::Retire { .. }) => "image.retire",
+        Command::Network(W::CreateRouted { .. }) => "network.create-routed",
+        Command::Network(W::CreateDefault { .. }) => "network.create-default",
+        Command::Network(W::DeleteEmpty { .. }) => "network.delete-empty",
+        Command::FloatingIp(F::Replace { .. }) => "floating-ip.replace",
+        Command::FloatingIp(F::Detach { .. }) => "floating-ip.detach",
+        Command::FloatingIp(F::DeleteUnused { .. }) => "floating-ip.delete-unused",
+        Command::SecurityGroup(S::CreateWith { .. }) => "security-group.create-with",
+        Command::SecurityGroup(S::Edit { .. }) => "security-group.edit",
+        Command::SecurityGroup(S::ChangeAcl { .. }) => "security-group.change-acl",
+        Command::Balancer(B::CreateForGroups { .. }) => "balancer.create-for-groups",
+        Command::Balancer(B::Listen { .. }) => "balancer.listen",
+        Command::Balancer(B::StopListening { .. }) => "balancer.stop-listening",
+        Command::Balancer(B::Configure { .. }) => "balancer.configure",
+        Command::Label(_)
+        | Command::Labelled(_)
+        | Command::KeyPair(_)
+        | Command::Subnet(_)
+        | Command::RouteTable(_)
+        | Command::InternetGateway(_)
+        | Command::NatGateway(_)
+        | Command::TargetGroup(_)
+        | Command::LaunchTemplate(_)
+        | Command::ScalingGroup(_) => crate::automation::name(command),
     }
 }

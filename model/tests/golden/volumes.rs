@@ -23,6 +23,8 @@ pub fn name(command: &VolumeCommand) -> &'static str {
         V::Delete { .. } => "volume.delete",
         V::PlaceJob { .. } => "volume.place-job",
         V::Expire { .. } => "volume.expire",
+        V::Retire { .. } => "volume.retire",
+        V::SetEndsWithVm { .. } => "volume.set-ends-with-vm",
     }
 }
 

@@ -88,7 +88,24 @@ fn group(name: &str, rules: Vec<Rule>) -> Command {
 }
 
 fn make_at_level_2(reference: Reference, cloud: &mut Cloud) -> Option<(Command, &'static str)> {
-    volumes::make(reference, cloud).or_else(|| everyday::make(reference, cloud))
+    let of_targets = |cloud: &mut Cloud, network| {
+        let (name, check) = ("pool".into(), TargetCheck::default());
+        let create = TargetGroupCommand::Create { tenant: ACME, name, network, port: 80, check, drain_millis: 0 };
+        cloud.done(Command::TargetGroup(create));
+    };
+    match reference {
+        Reference::TargetGroupNetwork => {
+            of_targets(cloud, WIDE);
+            Some((Command::Network(NetworkCommand::DeleteEmpty { network: WIDE }), "target group 'pool'"))
+        }
+        Reference::Target => {
+            of_targets(cloud, NetworkId(1));
+            let targets = vec![GroupTarget { vm: VM, port: 0 }];
+            cloud.done(Command::TargetGroup(TargetGroupCommand::Add { group: TargetGroupId(1), targets }));
+            Some((Command::Vm(VmCommand::Delete { vm: VM, force: false }), "target group 'pool'"))
+        }
+        _ => volumes::make(reference, cloud).or_else(|| everyday::make(reference, cloud)),
+    }
 }
 
 /// Makes the reference. Returns the command that deletes what it refers to, and the name of its user.
