@@ -8,6 +8,8 @@ use crate::proto::{ChangeLabelsRequest, Label, LabelChange, LabelEdit, LabelEdit
 
 /// Begins the key of a label that only stores a value, and that lists do not show.
 pub const HIDDEN: &str = model::Labels::HIDDEN;
+/// The hexadecimal digits at the end of a long id.
+const LONG_ID_DIGITS: usize = 17;
 
 /// Changes of labels that go with another call, into its log entry. Each builder acts on the target that was named last, at first
 /// on what the call creates.
@@ -50,6 +52,12 @@ impl Edits {
     #[must_use]
     pub fn hidden(self, key: &str, value: impl Into<String>) -> Self {
         self.label(format!("{HIDDEN}{key}"), value)
+    }
+
+    /// Removes a label.
+    #[must_use]
+    pub fn unlabel(self, key: &str) -> Self {
+        self.changed(|change| change.remove.push(LabelRemoval { key: key.into(), value: None }))
     }
 
     /// Removes a stored value.
@@ -140,9 +148,10 @@ pub trait Labeled {
         if self.title().is_empty() { name } else { self.title() }
     }
 
-    /// Returns what a list calls the thing: its title, else its label `Name`, else `name`.
+    /// Returns what a list calls the thing: its title, else its label `Name` if `name` is only a long id, else `name`.
     fn shown<'a>(&'a self, name: &'a str) -> &'a str {
-        self.name_or(self.value("Name").filter(|value| !value.is_empty()).unwrap_or(name))
+        let is_long_id = name.bytes().rev().take_while(u8::is_ascii_hexdigit).count() >= LONG_ID_DIGITS;
+        self.name_or(self.value("Name").filter(|value| is_long_id && !value.is_empty()).unwrap_or(name))
     }
 
     /// Returns whether it has all of `wanted`, each `KEY` or `KEY=VALUE`.
@@ -194,6 +203,12 @@ mod tests {
         for (wanted, has) in [("env", true), ("env=a=b Name=", true), ("env=", false), ("env team", false)] {
             assert_eq!(labels.has_all(&wanted.split(' ').map(String::from).collect::<Vec<_>>()), has, "{wanted}");
         }
-        assert_eq!(labels.shown("web"), "web");
+    }
+
+    #[test]
+    fn the_label_name_stands_only_for_a_name_that_nobody_chose() {
+        let labels = Labels { values: vec![Label { key: "Name".into(), value: "shop".into() }], ..Labels::default() };
+        assert_eq!(["web", "i-c3f9a000000000017"].map(|name| labels.shown(name)), ["web", "shop"]);
+        assert_eq!(Labels { title: "Web".into(), ..labels }.shown("web"), "Web");
     }
 }

@@ -122,6 +122,11 @@ impl proto::DataDisk {
 }
 
 impl proto::Vm {
+    /// Returns what a list calls the machine: its name, unless that is only its long id and a label says more.
+    pub fn shown_name(&self) -> &str {
+        labels::Labeled::shown(&self.labels, &self.name)
+    }
+
     /// Describes the virtual hardware for people: `Westmere, pc-i440fx-7.2, I/O thread, 2 queues a card`.
     pub fn hardware_text(&self) -> String {
         let named = |name: &str, otherwise: &str| Some(if name.is_empty() { otherwise } else { name }.to_owned());

@@ -20,6 +20,7 @@ pub mod image;
 pub mod invoice;
 pub mod key_pair;
 pub mod label;
+pub mod launch_template;
 pub mod lb;
 pub mod login;
 pub mod network;
@@ -30,6 +31,7 @@ pub mod quarantine;
 pub mod quorum;
 pub mod recovery;
 pub mod route_table;
+pub mod scaling_group;
 pub mod security_group;
 pub mod setting;
 #[cfg(all(feature = "controller", feature = "agent"))]
@@ -99,6 +101,12 @@ pub enum Command {
     /// Load balancers: one address for several machines
     #[command(subcommand)]
     Lb(lb::LbCommand),
+    /// Descriptions of new machines, in numbered versions, for scaling groups
+    #[command(subcommand)]
+    LaunchTemplate(launch_template::LaunchTemplateCommand),
+    /// Groups of like machines that the cloud creates, replaces and deletes
+    #[command(subcommand)]
+    ScalingGroup(scaling_group::ScalingGroupCommand),
     /// Rules for the traffic that machines let in
     #[command(subcommand)]
     SecurityGroup(security_group::SecurityGroupCommand),
@@ -229,6 +237,8 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Subnet(command) => subnet::run(command, &context()?).await,
         Command::RouteTable(command) => route_table::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,
+        Command::LaunchTemplate(command) => launch_template::run(command, &context()?).await,
+        Command::ScalingGroup(command) => scaling_group::run(command, &context()?).await,
         Command::SecurityGroup(command) => security_group::run(command, &context()?).await,
         Command::Gateway(command) => gateway::run(command, &context()?).await,
         Command::FloatingIp(command) => floating_ip::run(command, &context()?).await,

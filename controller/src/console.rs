@@ -36,6 +36,7 @@ mod hosts;
 mod images;
 mod key_pairs;
 mod labels;
+mod launch_templates;
 mod manual;
 mod money;
 mod networks;
@@ -47,6 +48,8 @@ mod prices;
 mod quarantine;
 mod reference;
 mod routing;
+mod scaling_groups;
+mod security_groups;
 mod session;
 mod submit;
 mod tasks;
@@ -162,7 +165,11 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
     let lacks_tenant = visit.tenant().is_none();
     match *parts {
         ["vms", "new"] if visit.tenants.is_empty() => vms::create::page(visit).boxed(),
-        ["vms" | "volumes" | "load-balancers", "new"] | ["networks", "explain"] | ["parameters"] if lacks_tenant => {
+        ["vms" | "volumes" | "load-balancers" | "launch-templates" | "scaling-groups", "new"]
+        | ["networks", "explain"]
+        | ["parameters"]
+            if lacks_tenant =>
+        {
             ready(Ok(frame::choose_tenant(visit))).boxed()
         }
         [""] => overview::page(visit).boxed(),
@@ -183,11 +190,17 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["networks"] => networks::networks(visit).boxed(),
         ["subnets"] => routing::page(visit).boxed(),
         ["networks", "explain"] => networks::explain(visit).boxed(),
-        ["security-groups"] => networks::groups(visit).boxed(),
+        ["security-groups"] => security_groups::page(visit).boxed(),
         ["floating-ips"] => networks::floating_ips(visit).boxed(),
         ["load-balancers"] => balancers::list(visit).boxed(),
         ["load-balancers", "new"] => balancers::new(visit).boxed(),
         ["load-balancers", balancer] => balancers::show(visit, balancer).boxed(),
+        ["launch-templates"] => launch_templates::list(visit).boxed(),
+        ["launch-templates", "new"] => launch_templates::new(visit).boxed(),
+        ["launch-templates", template] => launch_templates::show(visit, template).boxed(),
+        ["scaling-groups"] => scaling_groups::list(visit).boxed(),
+        ["scaling-groups", "new"] => scaling_groups::new(visit).boxed(),
+        ["scaling-groups", group] => scaling_groups::show(visit, group).boxed(),
         ["tasks"] => tasks::page(visit).boxed(),
         ["activity"] => people::activity(visit).boxed(),
         ["bill"] if lacks_tenant => money::bills(visit).boxed(),

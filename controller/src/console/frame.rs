@@ -20,6 +20,8 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("security-groups", "Security groups"),
     ("floating-ips", "Floating IPs"),
     ("load-balancers", "Load balancers"),
+    ("scaling-groups", "Scaling groups"),
+    ("launch-templates", "Launch templates"),
     ("tasks", "Tasks"),
     ("activity", "Activity"),
     ("bill", "Bill"),

@@ -52,7 +52,8 @@ fn colour(word: &str) -> &'static str {
         "running" | "up" | "in" | "active" | "leader" | "voter" | "ok" | "ready" | "attached" => "good",
         "failed" | "lost" | "interrupted" | "out" | "fail-open" | "unreachable" | "silent" | "agent-away" | "down"
         | "lacking" => "bad",
-        "stopped" | "suspended" | "off" => "rest",
+        "in-service" | "done" => "good",
+        "stopped" | "suspended" | "off" | "cancelled" => "rest",
         _ => "busy",
     }
 }
@@ -95,6 +96,8 @@ pub(super) fn place_of(id: &str) -> Option<String> {
         "vol" => format!("/volumes/{id}"),
         "pool" => format!("/storage-pools/{id}"),
         "lb" => format!("/load-balancers/{id}"),
+        "lt" => format!("/launch-templates/{id}"),
+        "asg" => format!("/scaling-groups/{id}"),
         "img" => format!("/images/{id}"),
         "net" => "/networks".into(),
         "subnet" | "rtb" | "igw" | "nat" => "/subnets".into(),

@@ -30,7 +30,8 @@ pub(super) fn document(routes: &[Route]) -> Value {
         about("The field of the request that it is about."),
         about("With the codes stale and precondition: what is in the way, such as not-stopped."),
     );
-    let properties = json!({ "code": text, "error": text, "field": field, "detail": detail });
+    let noun = about("The kind of thing that is missing, exists already or is in use.");
+    let properties = json!({ "code": text, "error": text, "field": field, "detail": detail, "noun": noun });
     let error = json!({ "type": "object", "required": ["code", "error"], "properties": properties });
     schemas.insert("Error".into(), error);
     json!({

@@ -190,30 +190,43 @@ calls! { |it, call|
     list_networks(ListRequest) -> ListNetworksReply = it.network_list(call).await;
     get_network(NamedRef) -> Network = it.one_of(call, view::network).await;
     delete_network(NamedRef) -> Done = it.do_change("DeleteNetwork", call, network::delete).await;
-    create_routed_network(CreateRoutedNetworkRequest) -> Network = it.changed("CreateRoutedNetwork", call, network::create_routed, view::network).await;
-    create_default_network(TenantRef) -> Network = it.changed("CreateDefaultNetwork", call, network::create_default, view::network).await;
+    create_routed_network(CreateRoutedNetworkRequest) -> Network =
+        it.changed("CreateRoutedNetwork", call, network::create_routed, view::network).await;
+    create_default_network(TenantRef) -> Network =
+        it.changed("CreateDefaultNetwork", call, network::create_default, view::network).await;
     delete_empty_network(NamedRef) -> Done = it.do_change("DeleteEmptyNetwork", call, network::delete_empty).await;
     list_zones(ListRequest) -> ListZonesReply = it.zone_list(call).await;
-    create_subnet(CreateSubnetRequest) -> Subnet = it.changed("CreateSubnet", call, super::subnet::create, super::subnet::view).await;
+    create_subnet(CreateSubnetRequest) -> Subnet =
+        it.changed("CreateSubnet", call, super::subnet::create, super::subnet::view).await;
     list_subnets(ListRequest) -> ListSubnetsReply = it.subnet_list(call).await;
     get_subnet(NamedRef) -> Subnet = it.one_of(call, super::subnet::view).await;
-    set_subnet(SetSubnetRequest) -> Subnet = it.changed("SetSubnet", call, super::subnet::set, super::subnet::view).await;
+    set_subnet(SetSubnetRequest) -> Subnet =
+        it.changed("SetSubnet", call, super::subnet::set, super::subnet::view).await;
     delete_subnet(NamedRef) -> Done = it.do_change("DeleteSubnet", call, super::subnet::delete).await;
-    create_route_table(CreateRouteTableRequest) -> RouteTable = it.changed("CreateRouteTable", call, super::route_table::create, super::route_table::view).await;
+    create_route_table(CreateRouteTableRequest) -> RouteTable =
+        it.changed("CreateRouteTable", call, super::route_table::create, super::route_table::view).await;
     list_route_tables(ListRequest) -> ListRouteTablesReply = it.route_table_list(call).await;
     get_route_table(NamedRef) -> RouteTable = it.one_of(call, super::route_table::view).await;
-    create_route(CreateRouteRequest) -> RouteTable = it.changed("CreateRoute", call, super::route_table::create_route, super::route_table::view).await;
-    delete_route(NamedRef) -> RouteTable = it.changed("DeleteRoute", call, super::route_table::delete_route, super::route_table::view).await;
+    create_route(CreateRouteRequest) -> RouteTable =
+        it.changed("CreateRoute", call, super::route_table::create_route, super::route_table::view).await;
+    delete_route(NamedRef) -> RouteTable =
+        it.changed("DeleteRoute", call, super::route_table::delete_route, super::route_table::view).await;
     associate_route_table(AssociateRouteTableRequest) -> RouteTableAssociation = it.route_table_associate(call).await;
-    disassociate_route_table(DisassociateRouteTableRequest) -> Subnet = it.changed("DisassociateRouteTable", call, super::route_table::disassociate, super::subnet::view).await;
+    disassociate_route_table(DisassociateRouteTableRequest) -> Subnet =
+        it.changed("DisassociateRouteTable", call, super::route_table::disassociate, super::subnet::view).await;
     delete_route_table(NamedRef) -> Done = it.do_change("DeleteRouteTable", call, super::route_table::delete).await;
-    create_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("CreateInternetGateway", call, super::gateway::internet::create, super::gateway::internet::view).await;
+    create_internet_gateway(InternetGatewayRequest) -> InternetGateway =
+        it.changed("CreateInternetGateway", call, super::gateway::internet::create, super::gateway::internet::view).await;
     list_internet_gateways(ListRequest) -> ListInternetGatewaysReply = it.internet_gateway_list(call).await;
     get_internet_gateway(NamedRef) -> InternetGateway = it.one_of(call, super::gateway::internet::view).await;
-    attach_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("AttachInternetGateway", call, super::gateway::internet::attach, super::gateway::internet::view).await;
-    detach_internet_gateway(InternetGatewayRequest) -> InternetGateway = it.changed("DetachInternetGateway", call, super::gateway::internet::detach, super::gateway::internet::view).await;
-    delete_internet_gateway(NamedRef) -> Done = it.do_change("DeleteInternetGateway", call, super::gateway::internet::delete).await;
-    create_nat_gateway(CreateNatGatewayRequest) -> NatGateway = it.changed("CreateNatGateway", call, super::gateway::nat::create, super::gateway::nat::view).await;
+    attach_internet_gateway(InternetGatewayRequest) -> InternetGateway =
+        it.changed("AttachInternetGateway", call, super::gateway::internet::attach, super::gateway::internet::view).await;
+    detach_internet_gateway(InternetGatewayRequest) -> InternetGateway =
+        it.changed("DetachInternetGateway", call, super::gateway::internet::detach, super::gateway::internet::view).await;
+    delete_internet_gateway(NamedRef) -> Done =
+        it.do_change("DeleteInternetGateway", call, super::gateway::internet::delete).await;
+    create_nat_gateway(CreateNatGatewayRequest) -> NatGateway =
+        it.changed("CreateNatGateway", call, super::gateway::nat::create, super::gateway::nat::view).await;
     list_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list(call).await;
     list_deleted_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list_deleted(call).await;
     get_nat_gateway(NamedRef) -> NatGateway = it.one_of(call, super::gateway::nat::view).await;
@@ -225,10 +238,54 @@ calls! { |it, call|
     leave_balancer(BalancerServerRequest) -> Balancer = it.balancer_leave(call).await;
     scale_balancer(ScaleBalancerRequest) -> Balancer = it.balancer_scale(call).await;
     grow_balancer(GrowBalancerRequest) -> Balancer = it.balancer_grow(call).await;
+    create_launch_template(LaunchTemplateRequest) -> LaunchTemplate =
+        it.changed("CreateLaunchTemplate", call, super::launch_template::create, super::launch_template::shown).await;
+    list_launch_templates(ListRequest) -> ListLaunchTemplatesReply = it.launch_template_list(call).await;
+    get_launch_template(NamedRef) -> LaunchTemplate = it.one_of(call, super::launch_template::shown).await;
+    delete_launch_template(NamedRef) -> Done =
+        it.do_change("DeleteLaunchTemplate", call, super::launch_template::delete).await;
+    add_template_version(LaunchTemplateRequest) -> TemplateVersion = it.template_version_add(call).await;
+    list_template_versions(ListTemplateVersionsRequest) -> ListTemplateVersionsReply =
+        it.template_version_list(call).await;
+    get_template_version(TemplateVersionRef) -> TemplateVersion = it.template_version_get(call).await;
+    set_default_template_version(SetDefaultTemplateVersionRequest) -> LaunchTemplate =
+        it.changed("SetDefaultTemplateVersion", call, super::launch_template::set_default, super::launch_template::shown).await;
+    delete_template_versions(DeleteTemplateVersionsRequest) -> LaunchTemplate =
+        it.changed("DeleteTemplateVersions", call, super::launch_template::delete_versions, super::launch_template::shown).await;
+    create_scaling_group(ScalingGroupRequest) -> ScalingGroup =
+        it.changed("CreateScalingGroup", call, super::scaling_group::create, super::scaling_group::shown).await;
+    list_scaling_groups(ListRequest) -> ListScalingGroupsReply = it.scaling_group_list(call).await;
+    get_scaling_group(NamedRef) -> ScalingGroup = it.one_of(call, super::scaling_group::shown).await;
+    change_scaling_group(ScalingGroupRequest) -> ScalingGroup =
+        it.changed("ChangeScalingGroup", call, super::scaling_group::change, super::scaling_group::shown).await;
+    remove_group_members(RemoveGroupMembersRequest) -> ScalingGroup =
+        it.changed("RemoveGroupMembers", call, super::scaling_group::remove_members, super::scaling_group::shown).await;
+    delete_scaling_group(DeleteScalingGroupRequest) -> Done =
+        it.do_change("DeleteScalingGroup", call, super::scaling_group::delete).await;
     list_balancers(ListRequest) -> ListBalancersReply = it.balancer_list(call).await;
     get_balancer(NamedRef) -> Balancer = it.balancer_get(call).await;
     delete_balancer(NamedRef) -> Done = it.do_change("DeleteBalancer", call, balancer::delete).await;
     set_balancer_image(NamedRef) -> Done = it.do_change("SetBalancerImage", call, balancer::set_image).await;
+    create_group_balancer(CreateGroupBalancerRequest) -> Balancer =
+        it.changed("CreateGroupBalancer", call, balancer::front::create, super::view::balancer).await;
+    configure_balancer(ConfigureBalancerRequest) -> Balancer = it.balancer_configure(call).await;
+    create_listener(ListenerRequest) -> Balancer =
+        it.changed("CreateListener", call, balancer::front::listen, super::view::balancer).await;
+    set_listener(ListenerRequest) -> Balancer =
+        it.changed("SetListener", call, balancer::front::set, super::view::balancer).await;
+    delete_listener(ListenerRequest) -> Balancer =
+        it.changed("DeleteListener", call, balancer::front::stop, super::view::balancer).await;
+    create_target_group(TargetGroupRequest) -> TargetGroup =
+        it.changed("CreateTargetGroup", call, super::target_group::create, super::target_group::shown).await;
+    set_target_group(TargetGroupRequest) -> TargetGroup =
+        it.changed("SetTargetGroup", call, super::target_group::set, super::target_group::shown).await;
+    add_targets(TargetsRequest) -> TargetGroup =
+        it.changed("AddTargets", call, super::target_group::add, super::target_group::shown).await;
+    remove_targets(TargetsRequest) -> TargetGroup =
+        it.changed("RemoveTargets", call, super::target_group::remove, super::target_group::shown).await;
+    list_target_groups(ListRequest) -> ListTargetGroupsReply = it.target_group_list(call).await;
+    get_target_group(NamedRef) -> TargetGroup = it.target_group_get(call).await;
+    delete_target_group(NamedRef) -> Done = it.do_change("DeleteTargetGroup", call, super::target_group::delete).await;
     create_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_create(call).await;
     set_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_set(call).await;
     list_security_groups(ListRequest) -> ListSecurityGroupsReply = it.security_group_list(call).await;

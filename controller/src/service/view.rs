@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use api::proto;
 use model::{
     Capacity, Firmware, Flavor, FloatingIp, HypervisorKind, Image, ImageFormat, Network, NodeId, Outside, Quota,
-    Rehearsal, Rehearsed, SecurityGroup, Sender, State, Telemetry, Tenant, Traffic, Vm,
+    Rehearsal, Rehearsed, Sender, State, Telemetry, Tenant, Traffic, Vm,
     health::{self, Health},
     placement::Failed,
     plan::Verdict,
@@ -94,6 +94,17 @@ pub(crate) fn floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp
         network: row.network.and_then(|id| state.networks().get(&id)).map(|row| row.name.clone()).unwrap_or_default(),
         epoch: owner.map_or(0, |owner| owner.epoch),
         health: health(health::of_floating_ip(state, telemetry, row)),
+        automatic: row.automatic,
+        nat_gateway: state.nat_gateway_with(row.id).map(|gateway| gateway.id.to_string()).unwrap_or_default(),
+        vm_id: vm.map(|vm| vm.id.to_string()).unwrap_or_default(),
+        private_address: {
+            let gateway = || state.nat_gateway_with(row.id).map(|gateway| gateway.ip);
+            vm.and_then(|vm| vm.nics.first())
+                .map(|nic| nic.ip)
+                .or_else(gateway)
+                .map(|ip| ip.to_string())
+                .unwrap_or_default()
+        },
     }
 }
 
@@ -110,16 +121,6 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
     }
     let ssh = Traffic::Tcp { first: 22, last: 22 };
     state.explain_traffic(model::traffic::Caller::Outside(Ipv4Addr::UNSPECIFIED), vm, ssh).remedy
-}
-
-pub(crate) fn security_group(state: &State, group: &SecurityGroup) -> proto::SecurityGroup {
-    proto::SecurityGroup {
-        labels: super::label::view(state, group),
-        id: group.id.to_string(),
-        tenant: tenant_name(state, group.tenant),
-        name: group.name.clone(),
-        rules: group.rules.iter().map(|rule| state.rule_text(rule)).collect(),
-    }
 }
 
 pub(crate) fn network(state: &State, network: &Network) -> proto::Network {

@@ -34,8 +34,9 @@ fn each_field_has_a_rule_and_each_rule_a_field() {
     let items = all_fields().filter_map(|(_, it)| it.shape.kind().as_message().filter(|_| it.shape.is_list()).cloned());
     let inner: BTreeSet<String> = items.flat_map(|item| paths(&item, "")).map(|(path, _)| path).collect();
     assert_eq!(
-        Vec::from_iter(inner),
-        ["image", "ip", "name", "network", "rate_in_mbit", "rate_out_mbit", "size_bytes"]
+        Vec::from_iter(inner).join(" "),
+        "action description device direction ends_with_vm image ip key kind name network noun number part rate_in_mbit \
+         rate_out_mbit rule size_bytes snapshot value"
     );
 }
 
@@ -49,6 +50,8 @@ fn a_call_that_sets_something_takes_no_absent_value_for_zero() {
         "enforce",
         "add",
         "remove",
+        "add_out",
+        "remove_out",
         "off",
         "from_millis",
         "expected_version",
@@ -73,6 +76,7 @@ fn sample(call: &str, field: &Field) -> Json {
         (_, "memory_bytes" | "disk_bytes" | "size_bytes") => return json!(1 << 30),
         ("SetSetting", "value") => return json!(2),
         (_, "vms") => return json!(["web"]),
+        (_, "things") => return json!(["vm:web"]),
         _ if field.shape.is_list() => return json!([]),
         ("SetSetting", "name") => model::setting::TENANT_PARAMETERS,
         ("SetTextSetting", "name") => model::setting::CPU_MODEL,
