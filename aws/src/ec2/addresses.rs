@@ -12,7 +12,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     DescribeAddresses => describe, "";
     DescribeAddressesAttribute => describe_attribute, "No address has a reverse DNS record.";
     AssociateAddress => associate, "Only an instance's first interface takes an address. Its automatic address is released.";
-    DisassociateAddress => disassociate, "The instance gets no automatic address in its place.";
+    DisassociateAddress => disassociate, "An instance that was launched with an automatic address gets a new one.";
     ReleaseAddress => release, "";
 };
 

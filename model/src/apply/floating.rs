@@ -107,13 +107,26 @@ impl State {
         let old = self.floating_ip_of(vm).filter(|old| old.id != id && !old.automatic).cloned();
         self.check_way_in(m, row.tenant, Some(old.as_ref().map_or(id, |old| old.id)), Some(vm))?;
         self.check_not_of_nat_gateway(row)?;
-        if if_free && row.vm != Some(vm) {
+        let left = row.vm;
+        if if_free && left != Some(vm) {
             self.check_unused(row)?;
         }
         if let Some(old) = old {
             self.put_floating_ip(FloatingIp { vm: None, epoch: m.index, ..old });
         }
-        self.set_floating_ip(m, id, Some(vm))
+        let reply = self.set_floating_ip(m, id, Some(vm))?;
+        left.into_iter().for_each(|vm| self.renew_automatic_address(m, vm));
+        Ok(reply)
+    }
+
+    /// Gives a new automatic floating IP to a VM that began with one and has none now, if quota and pool have room. Without one,
+    /// Terraform would replace the machine.
+    fn renew_automatic_address(&mut self, m: EntryContext, id: VmId) {
+        let vm = self.vms.get(&id).filter(|vm| vm.launched.is_public && vm.wanted != crate::Wanted::Deleted);
+        let Some(tenant) = vm.map(|vm| vm.tenant).filter(|_| self.floating_ip_of(id).is_none()) else { return };
+        if let Ok(free) = self.free_floating_ips(m, tenant, 1) {
+            self.put_new_floating_ip(m, tenant, free[0], Some(id), true);
+        }
     }
 
     pub(super) fn detach_floating_ip(&mut self, m: EntryContext, id: FloatingIpId, vm: VmId) -> Applied {
@@ -121,7 +134,9 @@ impl State {
         if row.vm != Some(vm) {
             return Err(check::invalid("from", vm, format!("the machine that {} leads to", row.ip)));
         }
-        self.set_floating_ip(m, id, None)
+        let reply = self.set_floating_ip(m, id, None)?;
+        self.renew_automatic_address(m, vm);
+        Ok(reply)
     }
 
     pub(super) fn delete_unused_floating_ip(&mut self, m: EntryContext, id: FloatingIpId) -> Applied {

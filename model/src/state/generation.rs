@@ -48,6 +48,18 @@ impl State {
         self.woken.extend(members);
     }
 
+    /// Stores or removes what filters a network, and wakes its hosts.
+    pub(crate) fn set_network_filter(&mut self, network: NetworkId, row: Option<crate::NetworkFilter>) {
+        match row {
+            Some(row) => drop(self.network_filters.put(network, row)),
+            None if self.network_filters.contains(&network) => {
+                drop(self.network_filters.remove(&network, &mut self.hash))
+            }
+            None => return,
+        }
+        self.wake_members(&[network]);
+    }
+
     /// Wakes the hosts that share a network with this host's VMs.
     pub(crate) fn renumber_neighbours(&mut self, node: NodeId) {
         let networks: BTreeSet<NetworkId> = self

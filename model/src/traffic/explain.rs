@@ -153,6 +153,15 @@ impl State {
             return Explanation::never(has_no_way_out(vm));
         }
         let Some(row) = self.floating_ip_of(to.id) else { return self.is_private(to, nic, network) };
+        if let Some((why, remedy)) = self.subnet_at(nic.network, nic.ip).and_then(|it| self.why_not_public(it)) {
+            return Explanation { reaches: false, why: format!("{} leads nowhere: {why}", row.ip), remedy };
+        }
+        if let Caller::Vm(vm) = caller
+            && let Way::Nat(_) = self.way(vm, row.ip, None)
+            && let Some((why, remedy)) = self.why_no_way_out(vm)
+        {
+            return Explanation { reaches: false, why: format!("'{}' has no way out: {why}", vm.name), remedy };
+        }
         let owner = self.owner_of(row).map(|owner| owner.node);
         let judge = |source: &Source, crosses: bool| {
             let told = self.at_card(to, nic, traffic, source, crosses || owner != host(to));
@@ -299,7 +308,7 @@ impl State {
 
     /// Returns the host that translates what the VM sends from its first card.
     fn exit_for(&self, vm: &Vm, nic: &Nic) -> Option<NodeId> {
-        let owner = self.floating_ip_of(vm.id).and_then(|row| self.owner_of(row));
+        let owner = self.working_floating_ip(vm).and_then(|row| self.owner_of(row));
         owner.map(|owner| owner.node).or_else(|| self.exit_of(nic.network, host(vm)?))
     }
 
@@ -313,6 +322,13 @@ impl State {
             Way::Card(_, network) => Err(format!("'{}' looks for {to} in its own network '{}'", vm.name, network.name)),
             Way::Nat(_) if (first..=last).any(|port| u16::try_from(port).is_ok_and(|port| has_udp(traffic, port))) => {
                 Err(format!("udp/{first}-{last} is for the hosts' tunnels, and does not leave a network"))
+            }
+            Way::Nat(nic) if self.is_routed(nic.network) => {
+                match (self.way_out(nic.network, nic.ip), self.working_floating_ip(vm)) {
+                    (crate::routing::WayOut::Nat(address), _) => Ok(Source::outside(address.into())),
+                    (_, Some(row)) => Ok(Source::outside(row.ip.into())),
+                    (_, None) => Err(has_no_way_out(vm)),
+                }
             }
             Way::Nat(nic) => Ok(match self.floating_ip_of(vm.id).or_else(|| self.egress_of(nic.network)) {
                 Some(row) => Source::outside(row.ip.into()),

@@ -10,7 +10,9 @@ def address(allocation):
 tags = [{"Key": "run", "Value": f'{RUN} <&>"'}]
 made = ec2.allocate_address(Domain="vpc", TagSpecifications=[{"ResourceType": "elastic-ip", "Tags": tags}])
 first, ip = made["AllocationId"], made["PublicIp"]
-second = ec2.allocate_address()["AllocationId"]
+second = ec2.allocate_address(PublicIpv4Pool="amazon", NetworkBorderGroup=ec2.meta.region_name)["AllocationId"]
+page = ec2.describe_addresses_attribute(MaxResults=1)
+assert [row["AllocationId"] for row in ec2.describe_addresses_attribute(NextToken=page["NextToken"])["Addresses"]] == [second]
 assert address(first)["Tags"] == tags and "AssociationId" not in address(first)
 assert ip in [row["address"] for row in trefoil("floating-ip", "list")["floating_ips"]]
 assert ec2.describe_addresses_attribute(AllocationIds=[first], Attribute="domain-name")["Addresses"][0]["PublicIp"] == ip
@@ -36,7 +38,10 @@ old = ec2.associate_address(PublicIp=ip, InstanceId=web)["AssociationId"]
 assert instance(web)["PublicIpAddress"] == ip and (address(first)["InstanceId"], address(first)["AssociationId"]) == (web, old)
 with refused("Resource.AlreadyAssociated"):
     ec2.associate_address(AllocationId=first, InstanceId=inner, AllowReassociation=False)
-new = ec2.associate_address(AllocationId=first, NetworkInterfaceId=card)["AssociationId"]
+new = ec2.associate_address(AllocationId=first, NetworkInterfaceId=card, PrivateIpAddress="10.78.1.4")["AssociationId"]
+assert instance(web)["PublicIpAddress"] != ip
+with refused("InvalidParameterValue", "PrivateIpAddress"):
+    ec2.associate_address(AllocationId=first, InstanceId=inner, PrivateIpAddress="10.78.1.5")
 with refused("InvalidAssociationID.NotFound"):
     ec2.disassociate_address(AssociationId=old)
 (found,) = ec2.describe_addresses(Filters=[{"Name": "association-id", "Values": [new]}])["Addresses"]
@@ -46,6 +51,9 @@ with refused("InvalidIPAddress.InUse"):
 for _ in range(2):
     ec2.disassociate_address(AssociationId=new)
 assert "PublicIpAddress" not in instance(inner)
+ec2.associate_address(AllocationId=first, InstanceId=inner)
+ec2.disassociate_address(PublicIp=ip)
+assert "InstanceId" not in address(first)
 
 # A second address frees the first. In the default VPC, one that is in use can be released.
 for one in (first, second):

@@ -114,6 +114,26 @@ with refused("InvalidSecurityGroupRuleId.NotFound"):
     ec2.describe_security_group_rules(SecurityGroupRuleIds=[ssh])
 ec2.authorize_security_group_ingress(GroupName=name, IpProtocol="tcp", FromPort=22, ToPort=22, CidrIp="0.0.0.0/0")
 assert group(twin)["IpPermissions"][0]["FromPort"] == 22
+ec2.revoke_security_group_ingress(GroupName=name, IpProtocol="tcp", FromPort=22, ToPort=22, CidrIp="0.0.0.0/0")
+owner = group(twin)["OwnerId"]
+source = {"GroupName": name, "SourceSecurityGroupName": "default", "SourceSecurityGroupOwnerId": owner}
+assert len(ec2.authorize_security_group_ingress(**source)["SecurityGroupRules"]) == 3
+ec2.revoke_security_group_ingress(**source)
+assert group(twin)["IpPermissions"] == []
+
+(peer,) = let_in(web, tcp(1, UserIdGroupPairs=[{"GroupId": db, "UserId": owner, "VpcId": vpc}]))
+assert peer["ReferencedGroupInfo"]["GroupId"] == db and found(**{"ip-permission.group-name": "db"}) == [web]
+peer = peer["SecurityGroupRuleId"]
+for change, reads in [({"CidrIpv6": "2001:db8::1/32"}, "2001:db8::/32"), ({"ReferencedGroupId": default}, default)]:
+    replaced = [{"SecurityGroupRuleId": peer, "SecurityGroupRule": {"IpProtocol": "-1"} | change}]
+    ec2.modify_security_group_rules(GroupId=web, SecurityGroupRules=replaced)
+    assert reads in str(rules(web)[peer]) and len(rules(web)) == 3
+outbound = [{"IpProtocol": "-1", "IpRanges": [{"CidrIp": "0.0.0.0/0", "Description": "out"}]}]
+ec2.update_security_group_rule_descriptions_egress(GroupId=web, IpPermissions=outbound)
+assert group(web)["IpPermissionsEgress"][0]["IpRanges"] == outbound[0]["IpRanges"]
+page = ec2.describe_security_group_rules(MaxResults=5)
+rest = ec2.describe_security_group_rules(NextToken=page["NextToken"])["SecurityGroupRules"]
+assert len(page["SecurityGroupRules"]) == 5 and page["SecurityGroupRules"] + rest == ec2.describe_security_group_rules()["SecurityGroupRules"]
 
 # What the rules and the ACL mean for two machines.
 caller, server = (launch(SubnetId=subnet, SecurityGroupIds=[own]) for subnet, own in zip(subnets, [web, db], strict=True))
@@ -142,6 +162,7 @@ def acl():
     return ec2.describe_network_acls(Filters=by_vpc)["NetworkAcls"][0]
 
 
+assert ec2.describe_network_acls(NetworkAclIds=[acl()["NetworkAclId"]])["NetworkAcls"] == [acl()]
 assert sorted(it["SubnetId"] for it in acl()["Associations"]) == subnets
 entries = [(it["Egress"], it["RuleNumber"], it["RuleAction"]) for it in acl()["Entries"]]
 assert entries == [(True, 100, "allow"), (True, 32767, "deny"), (False, 100, "allow"), (False, 32767, "deny")]
@@ -155,7 +176,7 @@ with refused("InvalidNetworkAclEntry.NotFound"):
 for wrong in [{"RuleAction": "deny"}, {"Protocol": "6"}, {"CidrBlock": "10.0.0.0/8"}]:
     with refused("UnsupportedOperation"):
         ec2.create_network_acl_entry(**allow | {"CidrBlock": "0.0.0.0/0"} | wrong)
-ec2.create_network_acl_entry(**allow, Ipv6CidrBlock="::/0", PortRange={"From": 0, "To": 0})
+ec2.create_network_acl_entry(**allow, Ipv6CidrBlock="::/0", PortRange={"From": 0, "To": 0}, IcmpTypeCode={"Type": 0, "Code": 0})
 assert "ACL" in told()["why"] and trefoil("security-group", "acl", vpc)["entries"] == ["in/100", "out/100/ipv6"]
 ec2.replace_network_acl_entry(**allow, CidrBlock="0.0.0.0/0")
 assert told()["reaches"]

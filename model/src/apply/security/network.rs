@@ -23,7 +23,7 @@ impl State {
         self.put_labels(Thing::new(Noun::SecurityGroup, id.0), tenant, &change);
         let entry = |direction| AclEntry { direction, number: AclEntry::FIRST, is_ipv6: false };
         let acl = [Direction::In, Direction::Out].map(entry).into();
-        self.network_filters.put(network, NetworkFilter { default_group: id, acl });
+        self.set_network_filter(network, Some(NetworkFilter { default_group: id, acl }));
     }
 
     /// Checks that a network has no group other than its default one.
@@ -45,9 +45,7 @@ impl State {
     pub(in crate::apply) fn remove_groups_of(&mut self, network: NetworkId) {
         let groups: Vec<SecurityGroupId> = self.groups_in(network).map(|group| group.id).collect();
         groups.into_iter().for_each(|id| self.remove_security_group(id));
-        if self.network_filters.contains(&network) {
-            self.network_filters.remove(&network, &mut self.hash);
-        }
+        self.set_network_filter(network, None);
     }
 
     pub(in crate::apply) fn change_acl(
@@ -76,8 +74,7 @@ impl State {
             let count = row.acl.iter().filter(|it| it.direction == direction).count();
             check::between("entries", count as u64, 0, MOST_ENTRIES as u64)?;
         }
-        self.network_filters.put(id, row);
-        self.wake_members(&[id]);
+        self.set_network_filter(id, Some(row));
         Ok(Reply::Network(id))
     }
 
