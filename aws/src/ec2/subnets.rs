@@ -113,7 +113,7 @@ async fn modify_attribute(cx: &Call) -> Answer {
         return Err(Error::combination("The request names no attribute."));
     }
     OFF.iter().try_for_each(|name| cx.only(name, "false"))?;
-    cx.only("PrivateDnsHostnameTypeOnLaunch", "ip-name")?;
+    cx.only("PrivateDnsHostnameTypeOnLaunch", "resource-name")?;
     cx.only("DisableLniAtDeviceIndex.Value", "true")?;
     let Some(public_addresses) = cx.flag("MapPublicIpOnLaunch.Value") else {
         return cx.read::<proto::Subnet>("GetSubnet", vpcs::named(cx, name)).await.map(|_| json!({}));
@@ -148,7 +148,7 @@ fn described(cx: &Call, row: &proto::Subnet) -> Value {
         "Ipv6Native": false,
         "EnableDns64": false,
         "PrivateDnsNameOptionsOnLaunch": {
-            "HostnameType": "ip-name",
+            "HostnameType": "resource-name",
             "EnableResourceNameDnsARecord": false,
             "EnableResourceNameDnsAAAARecord": false,
         },

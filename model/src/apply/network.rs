@@ -230,6 +230,13 @@ impl State {
         if let Some(group) = self.owned::<crate::TargetGroup>(network.tenant).find(|row| row.network == id) {
             return Err(check::in_use(Noun::Network, &network.name, format!("target group '{}' is in it", group.name)));
         }
+        if let Some(group) = self.owned::<crate::ScalingGroup>(network.tenant).find(|row| row.network == id) {
+            return Err(check::in_use(
+                Noun::Network,
+                &network.name,
+                format!("scaling group '{}' is in it", group.name),
+            ));
+        }
         self.check_groups_unused(id)?;
         if network.routed.is_some() {
             self.remove_parts_of(id);

@@ -67,7 +67,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Names what has an address of the subnet, and the load balancers that list it.
+    /// Names what has an address of the subnet, and the load balancers and scaling groups that list it.
     pub(crate) fn subnet_users<'a>(&'a self, subnet: &'a Subnet) -> impl Iterator<Item = String> + 'a {
         let vms = self.held_in(subnet).filter_map(|(_, vm)| self.vms.get(&vm));
         let vms = vms.map(|vm| match self.directed_by(vm.id) {
@@ -78,6 +78,8 @@ impl State {
         let lists_it = |row: &&Balancer| row.front.iter().any(|front| front.subnets.contains(&subnet.id));
         let balancers = self.owned::<Balancer>(subnet.tenant).filter(lists_it);
         let others = gateways.map(|row| format!("NAT gateway '{}'", row.name));
-        vms.chain(others).chain(balancers.map(|row| format!("load balancer '{}'", row.name)))
+        let groups = self.owned::<crate::ScalingGroup>(subnet.tenant).filter(|row| row.subnets.contains(&subnet.id));
+        let groups = groups.map(|row| format!("scaling group '{}'", row.name));
+        vms.chain(others).chain(balancers.map(|row| format!("load balancer '{}'", row.name))).chain(groups)
     }
 }

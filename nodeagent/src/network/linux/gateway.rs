@@ -189,8 +189,7 @@ pub async fn listen(names: Names, known: Option<u64>) -> Result<Option<(u64, Tcp
     let open = || -> io::Result<TcpListener> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80))?;
         setsockopt(&listener, BindToDevice, &INSIDE.into())?;
-        // Answers end at the guest, so that a container or a client behind it gets no token.
-        listener.set_ttl(1)?;
+
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     };
