@@ -3,3 +3,4 @@
 pub(crate) mod autoscaler;
 mod membership;
 pub(crate) mod plan_loop;
+mod scaling_groups;

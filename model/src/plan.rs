@@ -28,6 +28,8 @@ use ranking::LoadRanking;
 
 /// Limits what one planner proposes at once: enough to keep the log busy, few enough to re-plan on fresh facts soon.
 const BATCH: usize = 256;
+/// Limits the scaling groups that one plan tends. Each may create dozens of machines.
+const TENDED: usize = 16;
 
 /// Limits the VMs that one plan places. The limit is high, so that placing them costs more than ranking ten thousand nodes, which
 /// each plan does once.
@@ -53,6 +55,7 @@ const ALL_BLAMED_AFTER_NANOS: u64 = 10 * BLAMED_AFTER_NANOS;
 pub fn plan(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut commands = watch(state, telemetry);
     commands.extend(press(state, now));
+    commands.extend(tend(state, now));
     commands.extend(work(state, telemetry, now));
     commands
 }
@@ -77,6 +80,12 @@ pub fn press(state: &State, now: Timestamp) -> Vec<Command> {
     commands.extend(jobs::overdue(state, now));
     commands.extend(gateways::lingered(state, now));
     commands.into_iter().collect()
+}
+
+/// Finds the scaling groups in which a step is due. Looks at every member of every group.
+pub fn tend(state: &State, now: Timestamp) -> Vec<Command> {
+    let due = state.scaling_groups().values().filter(|row| state.upkeep(row, now).is_some());
+    due.take(TENDED).map(|row| Command::ScalingGroup(crate::ScalingGroupCommand::Tend { group: row.id })).collect()
 }
 
 /// Plans all other work: storage jobs, placements, moves, rehearsals and replicas. Looks only at pending items.
@@ -160,7 +169,10 @@ fn recover(state: &State) -> Vec<Command> {
 /// Finds servers of load balancers whose drain time is over.
 fn release(state: &State, now: Timestamp) -> Vec<Command> {
     let over = state.index.leaving_servers.iter().take_while(|(at, ..)| *at <= now).take(BATCH);
-    over.map(|(_, balancer, vm)| Command::Balancer(BalancerCommand::Release { balancer: *balancer, vm: *vm })).collect()
+    let groups = state.drained_target_groups(now, BATCH).into_iter();
+    over.map(|(_, balancer, vm)| Command::Balancer(BalancerCommand::Release { balancer: *balancer, vm: *vm }))
+        .chain(groups.map(|group| Command::TargetGroup(crate::TargetGroupCommand::Release { group })))
+        .collect()
 }
 
 /// Finds deadlines that passed, back-offs that ended and backups that are due.

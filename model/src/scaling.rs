@@ -3,6 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use crate::Load;
+pub use tracker::Tracker;
+pub(crate) use upkeep::Upkeep;
+
+mod tracker;
+mod upkeep;
 
 /// A server as the API shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,6 +25,7 @@ pub(crate) fn start(core: &Arc<Core>, socket: &Path) -> Result<()> {
         &core.credentials.identity().ca_pem,
         &token,
     )?;
+    tokio::spawn(super::scaling_groups::run(core.clone(), client.clone()));
     let core = core.clone();
     tokio::spawn(async move {
         loop {

@@ -111,6 +111,7 @@ async fn watch(core: &Core, term: u64) {
         if watched.elapsed() >= WATCH {
             watched = Instant::now();
             commands.extend(plan::watch(state, telemetry));
+            commands.extend(plan::tend(state, now));
         }
         commands
     };

@@ -99,7 +99,7 @@ impl State {
     }
 
     /// Returns why the VMs on a lost host wait for it, whatever their policies say.
-    fn machines_stay(&self, node: &Node) -> Option<String> {
+    pub(crate) fn machines_stay(&self, node: &Node) -> Option<String> {
         match self.cluster().auto_recovery {
             _ if node.maintenance => Some(format!("{} is in maintenance", node.name)),
             _ if node.shut_down => Some(format!("{} was shut down as planned", node.name)),

@@ -1,0 +1,174 @@
+//! Pages of scaling groups.
+
+use api::{
+    error::ApiError,
+    labels::Labeled,
+    proto,
+    quantity::{duration_text, exact_duration_text},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit,
+    choices::{self, Choices},
+    form::{self, Form},
+    visit::ROWS,
+    widget::{facts, health, or, owner, pager, remedy, status, table, time},
+};
+use crate::core::url::encoded;
+
+const VERSION_HINT: &str = "A number, default or latest.";
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let split = |page: proto::ListScalingGroupsReply| (page.scaling_groups, page.next);
+    let (groups, next) = visit.list("ListScalingGroups", ROWS, split).await?;
+    let rows = html! { @for row in &groups {
+        tr id=(row.id) {
+            td { a href=(visit.link(&format!("/scaling-groups/{}", row.id))) { (row.labels.shown(&row.name)) } (owner(visit, &row.tenant)) }
+            td { (health(&row.health)) }
+            td { (names(row.template.as_slice())) }
+            td { (size(row)) }
+            td.number { (row.members.len()) }
+        }
+    } };
+    let body = html! {
+        @if visit.may_change() { p { a.button.primary href=(visit.link("/scaling-groups/new")) { "New scaling group" } } }
+        (table("scaling groups", &["Name", "Health", "Template", "Size", ">Members"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Scaling groups", body).watching("scaling-group").command("scaling-group list"))
+}
+
+fn size(row: &proto::ScalingGroup) -> String {
+    format!("{} ({} to {})", row.desired, row.min, row.max)
+}
+
+fn names(parts: &[proto::GroupPart]) -> String {
+    parts.iter().map(|it| or(&it.name, "(deleted)")).collect::<Vec<_>>().join(", ")
+}
+
+async fn templates(visit: &Visit<'_>, tenant: &str) -> Result<Choices, ApiError> {
+    let split = |page: proto::ListLaunchTemplatesReply| (page.launch_templates, page.next);
+    let all = choices::listed(visit, "ListLaunchTemplates", tenant, split).await?;
+    Ok(all.iter().map(|it| (it.id.clone(), it.labels.shown(&it.name).to_owned())).collect())
+}
+
+pub(super) async fn new(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let tenant = visit.asked("tenant");
+    let (templates, networks) = tokio::try_join!(templates(visit, tenant), choices::networks(visit, tenant))?;
+    let form = Form::new(visit, "new");
+    let fields = html! {
+        (form.tenant())
+        (form.text("name", "Name", "", ""))
+        (form.choice("template", "Launch template", "", templates.clone()))
+        (form.text("version", "Its version", "default", VERSION_HINT))
+        (form.choice("network", "Network", "", networks))
+        (form.text("subnets", "Subnets", "", "Names, by commas. Empty: all that the network has."))
+        .pair {
+            (form.text("min", "Fewest machines", "1", ""))
+            (form.text("max", "Most machines", "4", ""))
+        }
+        (form.text("attach", "Target groups", "", "Names, by commas."))
+        p { button.primary name="_do" value="CreateScalingGroup?_then=/scaling-groups/{id}" { "Create scaling group" } }
+    };
+    let body = html! {
+        @if templates.is_empty() {
+            p.notice { "A scaling group needs a launch template. " a href=(visit.link("/launch-templates/new")) { "Create one" } "." }
+        } @else { (form.around(fields)) }
+    };
+    let command = "scaling-group create NAME --template TEMPLATE --network NETWORK --max 4";
+    Ok(Page::new("New scaling group", body).watching("launch-template").command(command))
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let row: proto::ScalingGroup = visit.read("GetScalingGroup", visit.named(name)).await?;
+    let (it, may_change) = (format!("tenant={}&name={}", row.tenant, row.id), visit.may_change() && !row.deleting);
+    let members = html! { @for member in &row.members {
+        @let (id, called) = (&member.id, or(&member.name, &member.id));
+        tr {
+            td { a href=(visit.link(&format!("/vms/{id}"))) { (called) } }
+            td { (status(&member.stage)) @if member.protected { small { "protected" } } }
+            td { (member.zone) }
+            td.number { (member.version) }
+            td { @if may_change {
+                @let form = Form::new(visit, &format!("replace-{id}"));
+                (form.confirmed("Replace", called, "Its disks are deleted.", &format!("Replace {called}"), &format!("RemoveGroupMembers?{it}&vms={id}")))
+            } }
+        }
+    } };
+    let activities = html! { @for activity in &row.activities {
+        tr {
+            td { (time(activity.started_at_millis)) }
+            td { (activity.kind) " " (activity.vm) small { (activity.cause) } }
+            td { (status(&activity.state)) small { (activity.reason) } }
+        }
+    } };
+    let target = row.policy.as_ref().map(|it| format!("{} %", f64::from(it.cpu_permille) / 10.0));
+    let replaced =
+        row.replaces_unhealthy.then(|| format!("replaced, after a grace of {}", duration_text(row.grace_millis)));
+    let forms = if may_change { Some(changes(visit, &row, &it).await?) } else { None };
+    let body = html! {
+        p { (health(&row.health)) }
+        (remedy(row.health.as_ref()))
+        (facts(&[
+            ("Launch template", format!("{}, version {}", names(row.template.as_slice()), row.version)),
+            ("Size", size(&row)),
+            ("CPU target", target.unwrap_or_default()),
+            ("Network", names(row.network.as_slice())),
+            ("Subnets", names(&row.subnets)),
+            ("Target groups", names(&row.target_groups)),
+            ("Unhealthy targets", replaced.unwrap_or_default()),
+            ("Labels", row.labels.text()),
+        ]))
+        h2 { "Members" }
+        (table("members", &["Machine", "Stage", "Zone", ">Version", "Actions"], members))
+        @if let Some(forms) = forms { (forms) }
+        h2 { "Activities" }
+        (table("activities", &["Started", "What", "State"], activities))
+    };
+    let page = Page::new(row.labels.name_or(&row.name), body);
+    Ok(page.watching(&row.id).command(&format!("scaling-group show {}", row.name)))
+}
+
+async fn changes(visit: &Visit<'_>, row: &proto::ScalingGroup, it: &str) -> Result<Markup, ApiError> {
+    let (templates, action) = (templates(visit, &row.tenant).await?, format!("ChangeScalingGroup?{it}"));
+    let [sizes, template, cpu, targets, deletion] =
+        ["size", "template", "cpu", "targets", "delete"].map(|id| Form::new(visit, id));
+    let size_fields = html! {
+        (sizes.text("desired", "Desired number of machines", &row.desired.to_string(), "Machines that are too many are deleted."))
+        .pair {
+            (sizes.text("min", "Fewest machines", &row.min.to_string(), ""))
+            (sizes.text("max", "Most machines", &row.max.to_string(), ""))
+        }
+    };
+    let template_fields = html! {
+        (template.choice("template", "Launch template of new machines", row.template.as_ref().map_or("", |it| &it.id), templates))
+        (template.text("version", "Its version", &row.version, VERSION_HINT))
+    };
+    let policy = row.policy.clone().unwrap_or_default();
+    let permille = row.policy.as_ref().map_or(600, |it| it.cpu_permille).to_string();
+    let cpu_fields = html! {
+        input type="hidden" name="policy.name" value=(policy.name);
+        (cpu.text("policy.cpu_permille", "CPU target", &permille, "In thousandths: 600 is 60 %."))
+        (cpu.text("policy.warmup_millis", "Warm-up time", &policy.warmup_millis.map(exact_duration_text).unwrap_or_default(), "A new machine's load counts after it."))
+        (cpu.tick("policy.only_grows", "Never shrink the group", policy.only_grows))
+        (cpu.tick("policy.paused", "Pause the target", policy.paused))
+    };
+    let target_fields = html! {
+        (targets.text("attach", "Target groups to join", "", "Names, by commas."))
+        (targets.text("detach", "Target groups to leave", "", "Names, by commas."))
+        (targets.choice("replaces_unhealthy", "A machine that fails their check", &row.replaces_unhealthy.to_string(), [("false", "stays"), ("true", "is replaced")]))
+        (targets.text("grace_millis", "Time for a new machine to pass", &exact_duration_text(row.grace_millis), ""))
+    };
+    let (called, warning) = (row.labels.name_or(&row.name), "Its machines are deleted too, with their disks.");
+    Ok(html! {
+        (sizes.folded("Change the size", size_fields, "Save size", &action))
+        (template.folded("Change the template", template_fields, "Save template", &action))
+        (cpu.folded("CPU target", cpu_fields, "Save CPU target", &action))
+        (targets.folded("Target groups", target_fields, "Save target groups", &action))
+        (deletion.confirmed("Delete", called, warning, &format!("Delete {called}"), &format!("DeleteScalingGroup?{it}&force=true&_then=/scaling-groups")))
+        @if row.policy.is_some() {
+            .row.aside { (form::button("Remove the CPU target", called, &format!("{action}&removes_policy={}", encoded(&policy.name)))) }
+        }
+    })
+}

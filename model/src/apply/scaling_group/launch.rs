@@ -1,0 +1,157 @@
+//! Turns a group's template into a machine. It goes the way of a member's `vm create`, with the same checks, quota and bill.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    Actor, Command, GroupMember, ImageId, LabelChange, LabelTarget, Labels, Launch, LaunchTemplate, MachineTemplate,
+    MemberStage, Noun, Recovery, Rejection, Reply, Role, ScalingGroup, Sizing, State, StoragePoolId, SubnetId, Thing,
+    VmCommand, VmExtras, VmId,
+    apply::{EntryContext, check, create::Order, vm::AfterLoss},
+};
+
+impl MachineTemplate {
+    fn needed_image(&self) -> Result<ImageId, Rejection> {
+        let incomplete = || check::invalid("launch template", "incomplete", "one with an image and a flavor");
+        self.image.filter(|_| !self.flavor.is_empty()).ok_or_else(incomplete)
+    }
+
+    /// A machine without volumes holds no data: it has a local disk, and is made anew when its host is lost.
+    fn after_loss(&self) -> AfterLoss {
+        let disposable = self.launch.volumes.is_empty();
+        let recovery = if disposable { Recovery::Available } else { Recovery::default() };
+        AfterLoss { recovery, disposable, priority: 0 }
+    }
+}
+
+impl State {
+    /// Checks a group's next member, except for quota and addresses, which come and go.
+    pub(super) fn check_launch(
+        &self,
+        m: EntryContext,
+        row: &ScalingGroup,
+        template: &LaunchTemplate,
+    ) -> Result<(), Rejection> {
+        let machine = &self.version_of(template, row.version)?.1.machine;
+        let (actor, extras) = (member_of(row), self.extras_of(row, machine, row.subnets.first().copied())?);
+        let order = Order {
+            name: "",
+            image: machine.needed_image()?,
+            flavor: &machine.flavor,
+            nics: &[row.network.into()],
+            ssh_keys: &[],
+            user_data: "",
+            after_loss: machine.after_loss(),
+            groups: &machine.groups,
+            password_hash: "",
+            anti_affinity_group: "",
+            extras: &extras,
+        };
+        self.check_groups_in(row.tenant, &machine.groups, &[row.network])?;
+        self.check_template(EntryContext { actor: &actor, ..m }, row.tenant, &order).map(drop)
+    }
+
+    /// Creates a machine in the emptiest subnet that takes it.
+    pub(super) fn make_member(
+        &mut self,
+        m: EntryContext,
+        row: &ScalingGroup,
+    ) -> Result<(VmId, GroupMember), Rejection> {
+        let template = self.visible::<LaunchTemplate>(m, row.template)?;
+        let (version, found) = self.version_of(template, row.version)?;
+        let machine = found.machine.clone();
+        let mut subnets: Vec<Option<SubnetId>> = row.subnets.iter().copied().map(Some).collect();
+        subnets.sort_by_key(|id| row.members.values().filter(|it| it.stage.stays() && it.subnet == *id).count());
+        let actor = member_of(row);
+        let mut subnets = subnets.into_iter();
+        let mut subnet = subnets.next().flatten();
+        loop {
+            let command = self.creation(row, version, &machine, subnet)?;
+            match self.dispatch(EntryContext { actor: &actor, ..m }, &command) {
+                Ok(Reply::Vm(vm)) => {
+                    let (template, network, protected) = (row.template, row.network, row.protects_new);
+                    let stage = MemberStage::Launching;
+                    return Ok((
+                        vm,
+                        GroupMember { template, version, network, subnet, stage, since: m.now, protected },
+                    ));
+                }
+                Ok(reply) => return Err(Rejection::Stale(format!("the creation of a machine replied '{reply}'"))),
+                Err(refusal) => subnet = subnets.next().ok_or(refusal)?,
+            }
+        }
+    }
+
+    fn extras_of(
+        &self,
+        row: &ScalingGroup,
+        machine: &MachineTemplate,
+        subnet: Option<SubnetId>,
+    ) -> Result<VmExtras, Rejection> {
+        let key_pair = self.key_pair_of(row.tenant, machine)?.map(|pair| pair.id);
+        let mut extras = VmExtras {
+            launch: Launch { subnet, key_pair, ..machine.launch.clone() },
+            size: Sizing { disk_bytes: machine.disk_bytes, ..Sizing::default() },
+            ..VmExtras::default()
+        };
+        extras.storage.pool = machine.after_loss().disposable.then_some(StoragePoolId::LOCAL);
+        Ok(extras)
+    }
+
+    fn creation(
+        &self,
+        row: &ScalingGroup,
+        version: u64,
+        machine: &MachineTemplate,
+        subnet: Option<SubnetId>,
+    ) -> Result<Command, Rejection> {
+        let AfterLoss { recovery, disposable, priority } = machine.after_loss();
+        let name = format!("{}-{}", row.name, self.cluster().last_vm + 1);
+        let is_named = !self.is_long_name(Noun::ScalingGroup, &row.name) && self.may_name_vm(row.tenant, &name).is_ok();
+        let create = Command::Vm(VmCommand::Create {
+            tenant: row.tenant,
+            name: if is_named { name } else { String::new() },
+            image: machine.needed_image()?,
+            flavor: machine.flavor.clone(),
+            nics: vec![row.network.into()],
+            ssh_keys: Vec::new(),
+            user_data: String::new(),
+            recovery,
+            disposable,
+            priority,
+            password_hash: String::new(),
+            anti_affinity_group: String::new(),
+            count: None,
+            extras: Box::new(self.extras_of(row, machine, subnet)?),
+            groups: machine.groups.clone(),
+        });
+        let mut labels = machine.labels.clone();
+        self.add_labels_of_group(row, version, labels.entry((Noun::Vm, String::new())).or_default());
+        Ok(labels.into_iter().fold(create, |command, ((noun, part), set)| {
+            command.with_label_change(LabelTarget::Made { noun, part }, LabelChange { set, ..LabelChange::default() })
+        }))
+    }
+
+    /// Adds the labels that the group passes on. They win over the template's. Those that tell the machine's origin come last,
+    /// as far as there is room.
+    fn add_labels_of_group(&self, row: &ScalingGroup, version: u64, labels: &mut BTreeMap<String, String>) {
+        let own = self.labels_of(&Thing::of(row)).into_iter().flat_map(Labels::visible);
+        labels.extend(
+            own.filter(|(key, _)| row.passed_on.contains(*key)).map(|(key, value)| (key.clone(), value.clone())),
+        );
+        let origin = [
+            (
+                ScalingGroup::LABEL,
+                Some(self.title_of(row)).filter(|title| !title.is_empty()).unwrap_or(&row.name).to_owned(),
+            ),
+            ("aws:ec2launchtemplate:id", self.long_name(Noun::LaunchTemplate, row.template.0)),
+            ("aws:ec2launchtemplate:version", version.to_string()),
+        ];
+        let room = Labels::MOST.saturating_sub(labels.keys().filter(|key| !key.starts_with(Labels::HIDDEN)).count());
+        labels.extend(origin.into_iter().take(room).map(|(key, value)| (key.to_owned(), value)));
+    }
+}
+
+/// Returns who creates the group's machines: the tenant, so that they get nothing that the tenant may not use.
+fn member_of(row: &ScalingGroup) -> Actor {
+    Actor::User { name: String::new(), role: Role::Member(row.tenant) }
+}

@@ -1,0 +1,137 @@
+//! Carries out the steps of `State::upkeep`, and records them as a group's activities.
+
+use crate::{
+    ActivityEnd, LaunchFailure, MemberStage, Rejection, Reply, ScalingActivity, ScalingGroup, ScalingGroupId, State,
+    Status, Timestamp, Vm, VmId,
+    apply::{Applied, EntryContext, check},
+    scaling::Upkeep,
+};
+
+/// Limits the steps of one entry, because recoveries wait behind it.
+const MOST_STEPS: usize = 32;
+
+impl ScalingGroup {
+    fn begin(&mut self, now: Timestamp, is_launch: bool, vm: Option<VmId>, cause: &str) {
+        let number = self.activities.last().map_or(1, |last| last.number + 1);
+        if self.activities.len() >= Self::MOST_ACTIVITIES {
+            self.activities.remove(0);
+        }
+        let cause = check::printable(cause);
+        self.activities.push(ScalingActivity { number, is_launch, vm, cause, started_at: now, end: None });
+    }
+
+    fn finish(&mut self, now: Timestamp, vm: Option<VmId>, end: ActivityEnd) {
+        if let Some(open) = self.activities.iter_mut().rfind(|it| it.vm == vm && it.end.is_none()) {
+            open.end = Some((now, end));
+        }
+    }
+
+    fn fail(&mut self, now: Timestamp, vm: Option<VmId>, reason: &str) {
+        let (reason, in_a_row) = (check::printable(reason), self.failure.as_ref().map_or(1, |last| last.in_a_row + 1));
+        self.finish(now, vm, ActivityEnd::Failed(reason.clone()));
+        self.failure = Some(LaunchFailure { in_a_row, at: now, reason });
+    }
+
+    fn enter(&mut self, now: Timestamp, vm: VmId, stage: MemberStage) {
+        if let Some(member) = self.members.get_mut(&vm) {
+            (member.stage, member.since) = (stage, now);
+        }
+    }
+
+    fn size_as_cause(&self) -> String {
+        let present = self.members.values().filter(|it| it.stage.stays() && self.has_place_for(it)).count();
+        format!("the group has {present} machines in its subnets, and should have {}", self.desired)
+    }
+}
+
+impl State {
+    pub(super) fn tend(&mut self, m: EntryContext, id: ScalingGroupId) -> Applied {
+        let mut row = self.visible::<ScalingGroup>(m, id)?.clone();
+        for taken in 0..MOST_STEPS {
+            match self.upkeep(&row, m.now) {
+                None if taken == 0 => return Err(Rejection::Stale(format!("nothing is due in {id}"))),
+                None => break,
+                Some(Upkeep::Launch) => self.launch_member(m, &mut row),
+                Some(Upkeep::Serve(vm)) => self.put_into_service(m, &mut row, vm),
+                Some(Upkeep::Drop(vm, why)) => {
+                    if row.members.get(&vm).is_some_and(|member| member.stage == MemberStage::Launching) {
+                        row.fail(m.now, Some(vm), &format!("{vm} never ran: {why}"));
+                    }
+                    self.dismiss(m, &mut row, vm, &why, true);
+                }
+                Some(Upkeep::Retire(vm)) => {
+                    let cause = row.size_as_cause();
+                    self.dismiss(m, &mut row, vm, &cause, false);
+                }
+                Some(Upkeep::Delete(vm)) => self.delete_member(m, &mut row, vm),
+                Some(Upkeep::Forget(vm)) => {
+                    row.members.remove(&vm);
+                    row.finish(m.now, Some(vm), ActivityEnd::Done);
+                }
+                Some(Upkeep::End) => {
+                    self.remove_owned::<ScalingGroup>(id);
+                    return Ok(Reply::Done);
+                }
+            }
+        }
+        self.put_owned(row);
+        Ok(Reply::Done)
+    }
+
+    fn launch_member(&mut self, m: EntryContext, row: &mut ScalingGroup) {
+        let cause = row.size_as_cause();
+        match self.make_member(m, row) {
+            Ok((vm, member)) => {
+                row.members.insert(vm, member);
+                row.begin(m.now, true, Some(vm), &cause);
+            }
+            Err(refusal) => {
+                row.begin(m.now, true, None, &cause);
+                row.fail(m.now, None, &refusal.to_string());
+            }
+        }
+    }
+
+    fn put_into_service(&mut self, m: EntryContext, row: &mut ScalingGroup, vm: VmId) {
+        let is_here = row.members.get(&vm).is_some_and(|member| member.network == row.network);
+        let groups: Vec<_> =
+            row.target_groups.iter().copied().filter(|id| is_here && self.target_groups.contains(id)).collect();
+        if let Err(refusal) = groups.into_iter().try_for_each(|id| self.add_target(m, id, vm)) {
+            let why = format!("it cannot join a target group: {refusal}");
+            row.fail(m.now, Some(vm), &why);
+            return self.dismiss(m, row, vm, &why, true);
+        }
+        row.enter(m.now, vm, MemberStage::InService);
+        row.finish(m.now, Some(vm), ActivityEnd::Done);
+        row.failure = None;
+    }
+
+    /// Begins the end of a member. Unless `at_once`, its open connections get the drain time of its target groups.
+    pub(super) fn dismiss(&mut self, m: EntryContext, row: &mut ScalingGroup, vm: VmId, cause: &str, at_once: bool) {
+        let Some(stage) = row.members.get(&vm).map(|member| member.stage) else { return };
+        if stage.stays() {
+            row.finish(m.now, Some(vm), ActivityEnd::Cancelled);
+            row.begin(m.now, false, Some(vm), cause);
+            row.enter(m.now, vm, MemberStage::Draining);
+        }
+        row.target_groups.iter().for_each(|id| self.drain_target(m.now, *id, vm, at_once));
+        if at_once && stage != MemberStage::Deleting {
+            self.delete_member(m, row, vm);
+        }
+    }
+
+    fn delete_member(&mut self, m: EntryContext, row: &mut ScalingGroup, id: VmId) {
+        row.enter(m.now, id, MemberStage::Deleting);
+        let Some(vm) = self.vms.get(&id).filter(|vm| !vm.ghost) else { return };
+        let is_lost = vm.status() == Status::Lost;
+        // As in EC2, protection from deletion holds against people, and not against the machine's group.
+        if vm.protected {
+            let vm = Vm { protected: false, ..vm.clone() };
+            self.put_vm(vm);
+        }
+        if let Err(refusal) = self.delete_vm(m, id, is_lost) {
+            row.members.remove(&id);
+            row.finish(m.now, Some(id), ActivityEnd::Failed(check::printable(&refusal.to_string())));
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Scaling groups: a number of like machines, which the cloud creates, replaces and deletes (ADR 0114).
+//!
+//! ```text
+//!   Launching ──runs──► InService ──► Draining ──out of its target groups──► Deleting ──machine is gone──► no member
+//!       └──────────────── fails, or is not needed ────────────────────────────┘
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    LaunchTemplateId, NetworkId, SubnetId, TargetGroupId, TenantId, Timestamp, VersionChoice, VmId, id::id,
+    owned::owned,
+};
+
+id!(
+    /// A scaling group.
+    ScalingGroupId, "asg"
+);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScalingGroup {
+    pub id: ScalingGroupId,
+    pub tenant: TenantId,
+    pub name: String,
+    /// For new members. Those that exist stay as they are.
+    pub template: LaunchTemplateId,
+    pub version: VersionChoice,
+    pub min: u32,
+    pub max: u32,
+    pub desired: u32,
+    pub network: NetworkId,
+    /// The members are spread over these. Empty in a network that is not routed.
+    pub subnets: Vec<SubnetId>,
+    pub target_groups: Vec<TargetGroupId>,
+    /// A member that fails the check of a target group is replaced, once it has run for `grace_millis`.
+    pub replaces_unhealthy: bool,
+    pub grace_millis: u64,
+    /// The time for which a new member's load does not count; `None`: the cooldown.
+    pub warmup_millis: Option<u64>,
+    /// The time after a change of `desired` in which a request that honours the cooldown is refused.
+    pub cooldown_millis: u64,
+    /// New members are not deleted to shrink the group.
+    pub protects_new: bool,
+    /// Decides which member goes, among those of the fullest subnets.
+    pub removal: Vec<Removal>,
+    pub policy: Option<CpuPolicy>,
+    /// The keys of the group's labels that new members get too.
+    pub passed_on: BTreeSet<String>,
+    pub members: BTreeMap<VmId, GroupMember>,
+    /// Set while the last launch has failed.
+    pub failure: Option<LaunchFailure>,
+    /// The last launches and deletions, oldest first.
+    pub activities: Vec<ScalingActivity>,
+    /// The group goes with its last member.
+    pub deleting: bool,
+    pub resized_at: Timestamp,
+    pub created_at: Timestamp,
+}
+
+owned!(ScalingGroup, ScalingGroupId, scaling_groups);
+
+impl ScalingGroup {
+    /// Limits a tenant's groups, because the leader looks at all groups ten times a second.
+    pub const MOST: u64 = 100;
+    /// Limits `max` to the servers of one load balancer.
+    pub const MOST_MEMBERS: u64 = 250;
+    /// Limits the subnets, and the target groups.
+    pub const MOST_NAMED: u64 = 16;
+    /// Limits the activities that are kept, because the row is written at each step of a member.
+    pub const MOST_ACTIVITIES: usize = 50;
+    pub const USUAL_COOLDOWN_MILLIS: u64 = 300_000;
+    /// The label by which AWS clients find a group's machines.
+    pub const LABEL: &str = "aws:autoscaling:groupName";
+
+    /// Returns why the group launches no more machines.
+    pub fn halted(&self) -> Option<&str> {
+        self.failure.as_ref().filter(|it| it.in_a_row >= LaunchFailure::HALTING).map(|it| it.reason.as_str())
+    }
+
+    /// Returns whether a member is in the group's network and in one of its subnets.
+    pub fn has_place_for(&self, member: &GroupMember) -> bool {
+        member.network == self.network && member.subnet.is_none_or(|subnet| self.subnets.contains(&subnet))
+    }
+}
+
+/// A machine of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupMember {
+    pub template: LaunchTemplateId,
+    pub version: u64,
+    pub network: NetworkId,
+    pub subnet: Option<SubnetId>,
+    pub stage: MemberStage,
+    /// The start of the stage.
+    pub since: Timestamp,
+    /// It is not deleted to shrink the group.
+    pub protected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberStage {
+    Launching,
+    InService,
+    Draining,
+    Deleting,
+}
+
+impl MemberStage {
+    /// Returns whether the member counts toward the group's size.
+    pub fn stays(self) -> bool {
+        matches!(self, Self::Launching | Self::InService)
+    }
+}
+
+impl fmt::Display for MemberStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Launching => "launching",
+            Self::InService => "in-service",
+            Self::Draining => "draining",
+            Self::Deleting => "deleting",
+        })
+    }
+}
+
+/// A rule for the member that goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    /// As `OldestTemplate`, then as `Oldest`. It also decides what other rules leave open.
+    Default,
+    Oldest,
+    Newest,
+    /// One of another template than the group's, or else of the lowest version.
+    OldestTemplate,
+}
+
+impl fmt::Display for Removal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Default => "default",
+            Self::Oldest => "oldest",
+            Self::Newest => "newest",
+            Self::OldestTemplate => "oldest-template",
+        })
+    }
+}
+
+impl FromStr for Removal {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let all = [Self::Default, Self::Oldest, Self::Newest, Self::OldestTemplate];
+        all.into_iter().find(|it| it.to_string() == text).ok_or(())
+    }
+}
+
+/// Lets the autoscaler set `desired`, so that the members' mean CPU load is near a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CpuPolicy {
+    pub name: String,
+    pub cpu_permille: u32,
+    pub only_grows: bool,
+    pub paused: bool,
+    /// `None`: the group's.
+    pub warmup_millis: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchFailure {
+    pub in_a_row: u32,
+    pub at: Timestamp,
+    pub reason: String,
+}
+
+impl LaunchFailure {
+    /// The number of failures in a row after which a group waits for a change of itself or of its template.
+    pub const HALTING: u32 = 3;
+    /// The pause before the next launch.
+    pub const PAUSE_MILLIS: u64 = 10_000;
+}
+
+/// The launch or the deletion of a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScalingActivity {
+    /// Counts the group's activities, from 1.
+    pub number: u64,
+    pub is_launch: bool,
+    /// `None` for a launch that was refused.
+    pub vm: Option<VmId>,
+    pub cause: String,
+    pub started_at: Timestamp,
+    pub end: Option<(Timestamp, ActivityEnd)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ActivityEnd {
+    Done,
+    /// The machine had to go before it ran.
+    Cancelled,
+    Failed(String),
+}
+
+/// Settings of a group, as in [`ScalingGroup`]. What is `None` or empty stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScalingChange {
+    pub template: Option<LaunchTemplateId>,
+    pub version: Option<VersionChoice>,
+    pub min: Option<u32>,
+    pub max: Option<u32>,
+    /// Without it, `desired` moves only as far as new bounds demand.
+    pub desired: Option<u32>,
+    /// Members that are elsewhere are replaced.
+    pub place: Option<(NetworkId, Vec<SubnetId>)>,
+    pub attach: Vec<TargetGroupId>,
+    pub detach: Vec<TargetGroupId>,
+    pub replaces_unhealthy: Option<bool>,
+    pub grace_millis: Option<u64>,
+    pub warmup_millis: Option<u64>,
+    /// Return the warm-up time to the cooldown.
+    pub clears_warmup: bool,
+    pub cooldown_millis: Option<u64>,
+    /// Refuse the change during the cooldown.
+    pub honours_cooldown: bool,
+    pub protects_new: Option<bool>,
+    pub removal: Option<Vec<Removal>>,
+    /// Refused if the group has a policy of another name, unless `removes_policy` names that.
+    pub policy: Option<CpuPolicy>,
+    pub removes_policy: Option<String>,
+    /// Says for keys of labels whether new members get them.
+    pub passed_on: BTreeMap<String, bool>,
+    pub protected: BTreeMap<VmId, bool>,
+}
+
+/// Commands that change scaling groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScalingGroupCommand {
+    /// Create a group. The settings must have a template and a place.
+    Create { tenant: TenantId, name: String, settings: Box<ScalingChange> },
+    /// Change a group, and let it try again if it is halted.
+    Set { group: ScalingGroupId, change: Box<ScalingChange> },
+    /// Delete members. With `shrink` they are not replaced.
+    Remove { group: ScalingGroupId, vms: Vec<VmId>, shrink: bool },
+    /// Delete a group. Refused while it has members, unless `force` deletes these too.
+    Delete { group: ScalingGroupId, force: bool },
+    /// Take the steps that are due: see `State::upkeep`.
+    Tend { group: ScalingGroupId },
+    /// Follow the CPU policy, unless `desired` is no longer `from`.
+    Resize { group: ScalingGroupId, from: u32, to: u32 },
+    /// Replace a member that fails its health check.
+    Replace { group: ScalingGroupId, vm: VmId },
+}

@@ -1,0 +1,107 @@
+//! Finds what is due in a scaling group. The planner proposes `Tend` while anything is, and `apply` asks again (ADR 0114).
+
+use std::collections::BTreeMap;
+
+use crate::{
+    GroupMember, LaunchFailure, MemberStage, Removal, ScalingGroup, State, Status, SubnetId, Timestamp, Vm, VmId,
+    Wanted,
+};
+
+/// The next step of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Upkeep {
+    /// The member runs: it joins the target groups.
+    Serve(VmId),
+    /// The member is of no use, for this reason.
+    Drop(VmId, String),
+    /// The member is not needed.
+    Retire(VmId),
+    /// The member's connections have had their time.
+    Delete(VmId),
+    /// The member's machine is gone.
+    Forget(VmId),
+    Launch,
+    /// The group was deleted, and has no member left.
+    End,
+}
+
+impl State {
+    pub(crate) fn upkeep(&self, row: &ScalingGroup, now: Timestamp) -> Option<Upkeep> {
+        // After a loss of the quorum, machines may exist of which the state knows nothing yet.
+        if self.quorum().rebuilding.is_some() {
+            return None;
+        }
+        if let Some(step) = row.members.iter().find_map(|(id, member)| self.step_of_member(row, *id, member)) {
+            return Some(step);
+        }
+        if row.deleting {
+            return row.members.is_empty().then_some(Upkeep::End);
+        }
+        let (placed, astray): (Vec<_>, Vec<_>) =
+            row.members.iter().filter(|(_, member)| member.stage.stays()).partition(|(_, it)| row.has_place_for(it));
+        let desired = row.desired as usize;
+        // A member in a former subnet serves until its successor does.
+        let serving = placed.iter().filter(|(_, member)| member.stage == MemberStage::InService).count();
+        let spare = if serving + astray.len() > desired { first_to_go(row, &astray) } else { None };
+        let spare = spare.or_else(|| if placed.len() > desired { first_to_go(row, &placed) } else { None });
+        let has_waited = |failure: &LaunchFailure| now.millis_since(failure.at) >= LaunchFailure::PAUSE_MILLIS;
+        let may_launch = row.halted().is_none() && row.failure.as_ref().is_none_or(has_waited);
+        spare.map(Upkeep::Retire).or((placed.len() < desired && may_launch).then_some(Upkeep::Launch))
+    }
+
+    fn step_of_member(&self, row: &ScalingGroup, id: VmId, member: &GroupMember) -> Option<Upkeep> {
+        let vm = self.vms().get(&id).filter(|vm| !vm.ghost);
+        match (member.stage, vm) {
+            (MemberStage::Deleting, vm) => vm.is_none().then_some(Upkeep::Forget(id)),
+            (MemberStage::Draining, _) => {
+                let drains = self.target_groups_of(id).any(|group| row.target_groups.contains(&group.id));
+                (!drains).then_some(Upkeep::Delete(id))
+            }
+            (_, None) => Some(Upkeep::Drop(id, "it was deleted".into())),
+            (stage, Some(vm)) => match self.defect_of(vm) {
+                Some(why) => Some(Upkeep::Drop(id, why)),
+                None => (stage == MemberStage::Launching && vm.keeps_running()).then_some(Upkeep::Serve(id)),
+            },
+        }
+    }
+
+    /// Returns why a machine will not run again by itself.
+    fn defect_of(&self, vm: &Vm) -> Option<String> {
+        let host = || self.nodes().get(&vm.placement?.node);
+        match (vm.wanted, vm.status()) {
+            (Wanted::Deleted, _) => Some("it was deleted".into()),
+            (Wanted::Stopped, _) => Some("it was stopped".into()),
+            (Wanted::Suspended, _) => Some("it was suspended".into()),
+            (_, Status::Failed) if vm.retry_at.is_none() => Some(format!("it failed: {}", vm.reason)),
+            // Recovery re-creates the other machines of a lost host.
+            (_, Status::Lost) if !vm.recovery.moves() => {
+                host().filter(|node| self.machines_stay(node).is_none()).map(|_| "its host is lost".into())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the group that made the machine, and will delete it.
+    pub fn scaling_group_of(&self, vm: &Vm) -> Option<&ScalingGroup> {
+        self.owned::<ScalingGroup>(vm.tenant).find(|row| row.members.contains_key(&vm.id))
+    }
+}
+
+/// Chooses a member without protection: one that does not run yet, then one of the fullest subnet, then by the group's rules.
+fn first_to_go(row: &ScalingGroup, members: &[(&VmId, &GroupMember)]) -> Option<VmId> {
+    let mut sizes = BTreeMap::<Option<SubnetId>, u64>::new();
+    members.iter().for_each(|(_, member)| *sizes.entry(member.subnet).or_default() += 1);
+    let rank = |id: VmId, member: &GroupMember| {
+        let age_of_template = if member.template == row.template { member.version } else { 0 };
+        let by_rule = |rule: &Removal| match rule {
+            Removal::Default => (age_of_template, id.0),
+            Removal::Oldest => (0, id.0),
+            Removal::Newest => (0, u64::MAX - id.0),
+            Removal::OldestTemplate => (age_of_template, 0),
+        };
+        let by_rules: Vec<(u64, u64)> = row.removal.iter().chain(&[Removal::Default]).map(by_rule).collect();
+        (member.stage == MemberStage::InService, u64::MAX - sizes[&member.subnet], by_rules)
+    };
+    let free = members.iter().filter(|(_, member)| !member.protected);
+    free.min_by_key(|(id, member)| rank(**id, member)).map(|(id, _)| **id)
+}

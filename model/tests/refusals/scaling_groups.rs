@@ -1,0 +1,160 @@
+//! Scaling groups: the planner's steps, and what stops them.
+
+use super::*;
+
+const GROUP: ScalingGroupId = ScalingGroupId(1);
+const TEMPLATE: LaunchTemplateId = LaunchTemplateId(1);
+
+fn machine() -> Box<MachineTemplate> {
+    Box::new(MachineTemplate { image: Some(ImageId(1)), flavor: "tiny".into(), ..Default::default() })
+}
+
+impl Cloud {
+    /// Has a group in a network with four free addresses.
+    fn with_scaling_group(desired: u32) -> Self {
+        let mut cloud = Self::new();
+        let (tenant, name) = (TenantId(1), String::from("app"));
+        if cloud.state.quorum().level < level::AUTOMATION {
+            cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::AUTOMATION }));
+        }
+        let create = LaunchTemplateCommand::Create {
+            tenant,
+            name: name.clone(),
+            description: String::new(),
+            machine: machine(),
+        };
+        cloud.done(Command::LaunchTemplate(create));
+        let place = Some((NetworkId(1), vec![]));
+        let settings = ScalingChange {
+            template: Some(TEMPLATE),
+            max: Some(9),
+            desired: Some(desired),
+            place,
+            ..Default::default()
+        };
+        cloud.done(Command::ScalingGroup(ScalingGroupCommand::Create { tenant, name, settings: settings.into() }));
+        cloud
+    }
+
+    fn scaling_group(&self) -> &ScalingGroup {
+        self.state.scaling_groups().get(&GROUP).unwrap()
+    }
+
+    fn set_scaling_group(&mut self, change: ScalingChange) -> Applied {
+        self.apply(Command::ScalingGroup(ScalingGroupCommand::Set { group: GROUP, change: change.into() }))
+    }
+
+    /// Lets seconds pass, and does what the planner proposes in each. Returns the number of its commands.
+    fn tend_for(&mut self, seconds: u64) -> usize {
+        let mut proposed = 0;
+        for _ in 0..seconds {
+            self.index += 1;
+            for command in plan::tend(&self.state, Timestamp(self.index * 1000)) {
+                self.done(command);
+                proposed += 1;
+            }
+        }
+        invariant::check(&self.state).unwrap();
+        proposed
+    }
+
+    fn member_is(&mut self, id: u64, phase: Phase) {
+        let vm = VmId(id);
+        if self.state.vms().get(&vm).unwrap().placement.is_none() {
+            self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));
+        }
+        let epoch = self.state.vms().get(&vm).unwrap().placement.unwrap().epoch;
+        let report = VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: "broken".into(), retry: false };
+        self.done(Command::Host(HostCommand::Report {
+            node: NodeId(2),
+            incarnation: 1,
+            reports: vec![Report::Vm(report)],
+        }));
+    }
+
+    fn stages(&self) -> String {
+        let stage = |(vm, member): (&VmId, &GroupMember)| format!("{} {}", vm.0, member.stage);
+        self.scaling_group().members.iter().map(stage).collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[test]
+fn a_group_gets_its_size_and_replaces_a_member_that_stops() {
+    let mut cloud = Cloud::with_scaling_group(2);
+    assert_eq!((cloud.tend_for(5), &*cloud.stages()), (1, "2 launching, 3 launching"));
+    assert!(is_stale(&cloud.apply(Command::ScalingGroup(ScalingGroupCommand::Tend { group: GROUP }))), "a stale plan");
+    [2, 3].into_iter().for_each(|vm| cloud.member_is(vm, Phase::Running));
+    assert_eq!((cloud.tend_for(5), &*cloud.stages()), (1, "2 in-service, 3 in-service"));
+    cloud.member_is(2, Phase::Stopped);
+    assert_eq!((cloud.tend_for(5), &*cloud.stages()), (1, "2 deleting, 3 in-service, 4 launching"));
+    cloud.member_is(2, Phase::Absent);
+    assert_eq!((cloud.tend_for(5), &*cloud.stages()), (1, "3 in-service, 4 launching"));
+    assert_eq!(cloud.scaling_group().failure, None);
+}
+
+#[test]
+fn a_group_halts_after_three_failed_launches_until_it_or_its_template_changes() {
+    let mut cloud = Cloud::with_scaling_group(5);
+    assert_eq!((cloud.tend_for(5), cloud.scaling_group().halted()), (1, None), "it pauses after a failure");
+    assert_eq!((cloud.tend_for(100), cloud.scaling_group().members.len()), (2, 4));
+    assert!(cloud.scaling_group().halted().unwrap().contains("no free address"));
+    cloud.set_scaling_group(ScalingChange::default()).unwrap();
+    assert_eq!(cloud.tend_for(100), 3);
+    let version =
+        LaunchTemplateCommand::AddVersion { template: TEMPLATE, description: String::new(), machine: machine() };
+    assert_eq!(cloud.apply(Command::LaunchTemplate(version)), Ok(Reply::Version(2)));
+    assert_eq!(cloud.tend_for(100), 3);
+}
+
+#[test]
+fn a_machine_that_fails_before_it_runs_is_a_failed_launch() {
+    let mut cloud = Cloud::with_scaling_group(1);
+    for vm in 2..5 {
+        cloud.tend_for(15);
+        cloud.member_is(vm, Phase::Failed);
+    }
+    cloud.tend_for(100);
+    assert!(cloud.scaling_group().halted().unwrap().contains("broken"));
+    assert_eq!((&*cloud.stages(), cloud.state.vms().len()), ("", 1));
+}
+
+#[test]
+fn a_group_shrinks_by_its_rules_and_spares_the_protected() {
+    let mut cloud = Cloud::with_scaling_group(3);
+    cloud.tend_for(1);
+    (2..5).for_each(|vm| cloud.member_is(vm, Phase::Running));
+    let (removal, protected) = (Some(vec![Removal::Newest]), [(VmId(4), true)].into());
+    cloud.set_scaling_group(ScalingChange { desired: Some(2), removal, protected, ..Default::default() }).unwrap();
+    cloud.tend_for(2);
+    assert_eq!(cloud.stages(), "2 in-service, 3 deleting, 4 in-service");
+    cloud.set_scaling_group(ScalingChange { max: Some(0), ..Default::default() }).unwrap();
+    cloud.tend_for(2);
+    assert_eq!((cloud.scaling_group().desired, &*cloud.stages()), (0, "2 deleting, 3 deleting, 4 in-service"));
+    let delete = |force| Command::ScalingGroup(ScalingGroupCommand::Delete { group: GROUP, force });
+    assert!(matches!(cloud.apply(delete(false)), Err(Rejection::InUse { .. })));
+    cloud.done(delete(true));
+    (2..5).for_each(|vm| cloud.member_is(vm, Phase::Absent));
+    cloud.tend_for(2);
+    assert_eq!((cloud.state.scaling_groups().len(), cloud.state.vms().len()), (0, 1));
+}
+
+#[test]
+fn the_autoscaler_changes_only_what_it_has_seen_and_is_asked_to() {
+    let mut cloud = Cloud::with_scaling_group(1);
+    cloud.tend_for(1);
+    cloud.member_is(2, Phase::Running);
+    cloud.tend_for(1);
+    let resize = |from, to| Command::ScalingGroup(ScalingGroupCommand::Resize { group: GROUP, from, to });
+    let replace = Command::ScalingGroup(ScalingGroupCommand::Replace { group: GROUP, vm: VmId(2) });
+    assert!(is_stale(&cloud.apply(resize(1, 2))) && is_stale(&cloud.apply(replace.clone())));
+    let policy =
+        CpuPolicy { name: "cpu".into(), cpu_permille: 500, only_grows: false, paused: false, warmup_millis: None };
+    let change = ScalingChange { policy: Some(policy), replaces_unhealthy: Some(true), ..Default::default() };
+    cloud.set_scaling_group(change).unwrap();
+    assert!(is_stale(&cloud.apply(resize(2, 3))) && is_stale(&cloud.apply(resize(1, 10))));
+    cloud.done(resize(1, 2));
+    cloud.done(replace.clone());
+    assert!(is_stale(&cloud.apply(replace)));
+    cloud.tend_for(1);
+    assert_eq!(cloud.stages(), "2 deleting, 3 launching, 4 launching");
+}
