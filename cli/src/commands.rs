@@ -41,6 +41,7 @@ pub mod ssh_key;
 pub mod stats;
 pub mod storage_pool;
 pub mod subnet;
+pub mod target_group;
 pub mod task;
 pub mod tenant;
 pub mod token;
@@ -101,6 +102,9 @@ pub enum Command {
     /// Load balancers: one address for several machines
     #[command(subcommand)]
     Lb(lb::LbCommand),
+    /// Servers with their health check, to which a port of a load balancer leads
+    #[command(subcommand)]
+    TargetGroup(target_group::TargetGroupCommand),
     /// Descriptions of new machines, in numbered versions, for scaling groups
     #[command(subcommand)]
     LaunchTemplate(launch_template::LaunchTemplateCommand),
@@ -237,6 +241,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::Subnet(command) => subnet::run(command, &context()?).await,
         Command::RouteTable(command) => route_table::run(command, &context()?).await,
         Command::Lb(command) => lb::run(command, &context()?).await,
+        Command::TargetGroup(command) => target_group::run(command, &context()?).await,
         Command::LaunchTemplate(command) => launch_template::run(command, &context()?).await,
         Command::ScalingGroup(command) => scaling_group::run(command, &context()?).await,
         Command::SecurityGroup(command) => security_group::run(command, &context()?).await,

@@ -52,6 +52,7 @@ mod scaling_groups;
 mod security_groups;
 mod session;
 mod submit;
+mod target_groups;
 mod tasks;
 mod visit;
 mod vms;
@@ -195,6 +196,8 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["load-balancers"] => balancers::list(visit).boxed(),
         ["load-balancers", "new"] => balancers::new(visit).boxed(),
         ["load-balancers", balancer] => balancers::show(visit, balancer).boxed(),
+        ["target-groups"] => target_groups::list(visit).boxed(),
+        ["target-groups", group] => target_groups::show(visit, group).boxed(),
         ["launch-templates"] => launch_templates::list(visit).boxed(),
         ["launch-templates", "new"] => launch_templates::new(visit).boxed(),
         ["launch-templates", template] => launch_templates::show(visit, template).boxed(),

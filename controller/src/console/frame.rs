@@ -20,6 +20,7 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("security-groups", "Security groups"),
     ("floating-ips", "Floating IPs"),
     ("load-balancers", "Load balancers"),
+    ("target-groups", "Target groups"),
     ("scaling-groups", "Scaling groups"),
     ("launch-templates", "Launch templates"),
     ("tasks", "Tasks"),

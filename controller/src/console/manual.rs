@@ -25,6 +25,7 @@ const PAGES: &[(&str, &str, &str)] = pages! {
     "security-groups" => "using/security-groups.md",
     "floating-ips" => "using/floating-ips.md",
     "load-balancers" => "using/load-balancers.md",
+    "target-groups" => "using/target-groups.md",
     "scaling-groups" => "using/autoscaling.md",
     "launch-templates" => "using/autoscaling.md",
     "bill" => "using/bills.md",

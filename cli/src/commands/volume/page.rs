@@ -1,6 +1,9 @@
 //! Formats volumes: as a line, as rows, and in detail.
 
-use api::proto::{CephClient, Volume};
+use api::{
+    labels::Labeled,
+    proto::{CephClient, Volume},
+};
 
 use super::follow::because;
 use crate::{
@@ -35,7 +38,7 @@ pub(super) fn table(volumes: &[Volume]) -> Rows {
         let percent = volume.progress.as_ref().map(|it| format!(" {}%", it.percent)).unwrap_or_default();
         vec![
             volume.id.clone(),
-            volume.name.clone(),
+            volume.labels.shown(&volume.name).into(),
             format!("{}{percent}", volume.status),
             volume.storage_pool.clone(),
             size_text(volume.size_bytes),
@@ -58,6 +61,7 @@ pub(super) fn describe(volume: &Volume) -> String {
         &[
             ("id", volume.id.clone()),
             ("name", volume.name.clone()),
+            ("labels", volume.labels.text()),
             ("tenant", volume.tenant.clone()),
             ("status", volume.status.clone()),
             ("health", health_and_remedy(&volume.health)),

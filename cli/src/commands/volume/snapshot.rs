@@ -2,6 +2,7 @@
 
 use api::{
     error::ApiError,
+    labels::Labeled,
     proto::{
         CreateVolumeSnapshotRequest, ListVolumeSnapshotsReply, ListVolumeSnapshotsRequest, NamedRef, VolumeSnapshot,
     },
@@ -121,7 +122,7 @@ fn table(snapshots: &[VolumeSnapshot]) -> Rows {
     let row = |snapshot: &VolumeSnapshot| {
         vec![
             snapshot.id.clone(),
-            snapshot.name.clone(),
+            snapshot.labels.shown(&snapshot.name).into(),
             snapshot.volume.clone(),
             snapshot.status.clone(),
             moment_text(snapshot.created_at_millis),
