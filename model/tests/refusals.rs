@@ -55,8 +55,12 @@ mod room;
 mod routed;
 #[path = "refusals/safety.rs"]
 mod safe_copies;
+#[path = "refusals/scaling_groups.rs"]
+mod scaling_groups;
 #[path = "refusals/security.rs"]
 mod security;
+#[path = "refusals/target_groups.rs"]
+mod target_groups;
 #[path = "refusals/tokens.rs"]
 mod tokens;
 #[path = "refusals/vnis.rs"]

@@ -1,6 +1,6 @@
 //! Pages of images: the list with the ways to import one, and one image with its settings and its sharing.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, labels::Labeled, proto, size_text};
 use maud::{Markup, html};
 
 use super::{
@@ -35,7 +35,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let rows = html! { @for image in &images {
         tr id=(image.id) {
             td {
-                a href=(visit.link(&format!("/images/{}", image.id))) { (image.name) }
+                a href=(visit.link(&format!("/images/{}", image.id))) { (image.labels.shown(&image.name)) }
                 @if is_own(visit, image) { (owner(visit, &image.tenant)) } @else { small { "of " (image.tenant) } }
             }
             td { (kind(image)) small { (sharing(image)) } }
@@ -155,6 +155,12 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let image: proto::Image = visit.read("GetImage", visit.named(name)).await?;
     let (needs, is_iso) = (image.needs.clone().unwrap_or_default(), image.format == "iso");
     let size = |bytes| if bytes == 0 { String::new() } else { size_text(bytes) };
+    if image.status != "ready" {
+        let delete =
+            form::delete(visit, &image.id, &image.name, &format!("DeleteImage?name={}&_then=/images", image.id));
+        let body = html! { p { (health(&image.health)) } (remedy(image.health.as_ref())) (delete) };
+        return Ok(Page::new(&image.name, body).watching(&image.id).command(&format!("image show {}", image.name)));
+    }
     let body = html! {
         p { (health(&image.health)) }
         (remedy(image.health.as_ref()))
@@ -185,7 +191,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 
 fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Markup {
     let it = format!("name={}&tenant={}", image.id, image.tenant);
-    let [set, share] = ["set", "share"].map(|id| Form::new(visit, id));
+    let [set, share, retire] = ["set", "share", "retire"].map(|id| Form::new(visit, id));
+    let retiring = "This deletes the image for good, also if machines are made from it. They keep running.";
     let of_set = html! {
         (set.choice("hardware", "Kind of hardware", &needs.hardware, HARDWARE))
         (set.choice("firmware", "Firmware", &needs.firmware, FIRMWARE))
@@ -209,6 +216,7 @@ fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Ma
         }
         (share.folded("Share", tenants, "Share image", &format!("ShareImage?{it}")))
         (set.folded("Change what new machines get", of_set, "Save", &format!("SetImage?{it}&_clear=login")))
+        (retire.asking("Retire", retiring, "Retire image", &format!("RetireImage?{it}&_then=/images")))
         (form::delete(visit, &image.id, &image.name, &format!("DeleteImage?{it}&_then=/images")))
     }
 }

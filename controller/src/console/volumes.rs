@@ -1,6 +1,6 @@
 //! Pages for volumes: the list, the creation form, a volume with its snapshots, and the volumes of a machine.
 
-use api::{error::ApiError, proto, size_text};
+use api::{error::ApiError, labels::Labeled, proto, size_text};
 use maud::{Markup, html};
 
 use super::{
@@ -24,7 +24,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let (volumes, next) = visit.rows("ListVolumes", ROWS, ask, split).await?;
     let rows = html! { @for volume in &volumes {
         tr id=(volume.id) {
-            td { (link(visit, &volume.id, &volume.name)) (owner(visit, &volume.tenant)) }
+            td { (link(visit, &volume.id, volume.labels.shown(&volume.name))) (owner(visit, &volume.tenant)) }
             td { (state(volume)) }
             td.number { (volume.size_text()) }
             td { (volume.storage_pool) small { (volume.node) } }
@@ -125,6 +125,10 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
                 (form::delete(visit, &volume.id, &volume.name, &format!("DeleteVolume?name={}&_then=/volumes", volume.id)))
             } @else {
                 p.faint { "It can be deleted when no machine has it, and it has no snapshots." }
+                @if !is_attached {
+                    (Form::new(visit, "retire").confirmed("Retire", &volume.name, "This deletes the volume. Its snapshots stay usable.",
+                        "Retire volume", &format!("RetireVolume?name={}&_then=/volumes", volume.id)))
+                }
             }
         }
         h2 { "Snapshots" }
@@ -210,7 +214,7 @@ fn changes(visit: &Visit, volume: &proto::Volume) -> Markup {
 fn snapshot_table(visit: &Visit, snapshots: &[proto::VolumeSnapshot]) -> Markup {
     let rows = html! { @for row in snapshots {
         tr id=(row.id) {
-            td { (row.name) }
+            td { (row.labels.shown(&row.name)) }
             td { (status(&row.status)) (progress(row.progress.as_ref())) small { (row.reason) } }
             td.number { (size_text(row.size_bytes)) }
             td { (time(row.created_at_millis)) }
