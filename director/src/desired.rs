@@ -1,6 +1,10 @@
 //! The director's desired state, in the format that its host writes. `testdata/desired.txt` is an example.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddrV4},
+    time::Duration,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DesiredState {
@@ -18,6 +22,18 @@ pub struct DesiredState {
     pub min_healthy: usize,
     /// The weight of each server, by address. Weight 0 means that the server is draining.
     pub servers: BTreeMap<Ipv4Addr, u16>,
+    /// The target groups, by id. A load balancer has these or servers of its own.
+    pub groups: BTreeMap<String, Group>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    /// The ports of the load balancer that lead here.
+    pub ports: Vec<u16>,
+    /// Without a port, each target is checked at its own.
+    pub check: Check,
+    /// The weight of each target. Weight 0 means that it is draining.
+    pub targets: BTreeMap<SocketAddrV4, u16>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +47,42 @@ pub struct Check {
     pub rise: u8,
     /// Consecutive failed checks after which a server is unhealthy.
     pub fall: u8,
+    /// The ranges of HTTP statuses that pass. None: 200 to 399.
+    pub statuses: Vec<(u16, u16)>,
+}
+
+impl Check {
+    /// Takes in a line if it is about the check. Returns `None` for one that cannot be read.
+    fn read(&mut self, words: &[&str]) -> Option<()> {
+        let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
+        match *words {
+            ["check", interval, timeout, rise, fall] => {
+                (self.interval, self.timeout) = (millis(interval)?, millis(timeout)?);
+                (self.rise, self.fall) = (rise.parse().ok()?, fall.parse().ok()?);
+            }
+            ["check-port", port] => self.ports.push(port.parse().ok()?),
+            ["check-path", path] => self.path = Some(path.into()),
+            ["check-status", first, last] => self.statuses.push((first.parse().ok()?, last.parse().ok()?)),
+            _ => {}
+        }
+        Some(())
+    }
+
+    pub fn passes(&self, status: u16) -> bool {
+        let ranges: &[(u16, u16)] = if self.statuses.is_empty() { &[(200, 399)] } else { &self.statuses };
+        ranges.iter().any(|(first, last)| (*first..=*last).contains(&status))
+    }
+}
+
+impl Group {
+    fn read(&mut self, words: &[&str]) -> Option<()> {
+        match *words {
+            ["listen", port] => self.ports.push(port.parse().ok()?),
+            ["target", address, weight] => drop(self.targets.insert(address.parse().ok()?, weight.parse().ok()?)),
+            _ => self.check.read(words)?,
+        }
+        Some(())
+    }
 }
 
 impl DesiredState {
@@ -39,25 +91,20 @@ impl DesiredState {
     pub fn read(text: &str) -> Option<Self> {
         let (mut addresses, mut nat, mut peer, mut min_healthy) = (None, false, None, 0);
         let (mut ports, mut servers, mut check) = (BTreeMap::new(), BTreeMap::new(), Check::default());
-        let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
+        let mut groups: BTreeMap<String, Group> = BTreeMap::new();
         for line in text.strip_suffix("\nend\n")?.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["address", vip, own] => addresses = vip.parse().ok().zip(own.parse().ok()),
                 ["method", method] => nat = method == "NAT",
                 ["peer", ip] => peer = Some(ip.parse().ok()?),
                 ["port", own, to] => drop(ports.insert(own.parse().ok()?, to.parse().ok()?)),
-                ["check", interval, timeout, rise, fall] => {
-                    (check.interval, check.timeout) = (millis(interval)?, millis(timeout)?);
-                    (check.rise, check.fall) = (rise.parse().ok()?, fall.parse().ok()?);
-                }
-                ["check-port", port] => check.ports.push(port.parse().ok()?),
-                ["check-path", path] => check.path = Some(path.into()),
                 ["min-healthy", count] => min_healthy = count.parse().ok()?,
                 ["server", ip, weight] => drop(servers.insert(ip.parse().ok()?, weight.parse().ok()?)),
-                _ => {}
+                ["group", id, ref words @ ..] => groups.entry(id.into()).or_default().read(words)?,
+                ref words => check.read(words)?,
             }
         }
-        addresses.map(|(vip, own)| Self { vip, own, nat, peer, ports, check, min_healthy, servers })
+        addresses.map(|(vip, own)| Self { vip, own, nat, peer, ports, check, min_healthy, servers, groups })
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddrV4},
     sync::{Arc, Mutex, Weak, mpsc::SyncSender},
     thread,
     time::{Duration, Instant},
@@ -15,6 +15,7 @@ use std::{
 
 use crate::{
     desired::{Check, DesiredState},
+    lvs::Connections,
     probe::probe,
 };
 
@@ -57,39 +58,49 @@ impl Health {
         }
         changes
     }
+
+    /// Returns the state and the reason, as a report has them.
+    pub fn told(&self) -> (&'static str, &str) {
+        match self.state {
+            State::Joining => ("joining", &self.reason),
+            State::In => ("in", ""),
+            State::Out => ("out", &self.reason),
+        }
+    }
 }
 
 pub type Servers = BTreeMap<Ipv4Addr, Health>;
 type Checked = Mutex<(Check, Health)>;
 
 /// Runs health checks on one thread per server, so that a silent server delays no other.
-pub struct Checks {
-    servers: BTreeMap<Ipv4Addr, Arc<Checked>>,
+pub struct Checks<K> {
+    servers: BTreeMap<K, Arc<Checked>>,
     wake: SyncSender<()>,
 }
 
-impl Checks {
+impl<K: Ord + Copy> Checks<K> {
     pub fn new(wake: SyncSender<()>) -> Self {
         Self { servers: BTreeMap::new(), wake }
     }
 
-    /// Checks the servers in `desired` from now on, and returns their health. A server keeps its state when the check's settings
+    /// Checks these servers from now on, each at the address and in the way that `how` gives, and returns their health. A server keeps its state when the check's settings
     /// change.
-    pub fn follow(&mut self, desired: &DesiredState) -> Servers {
-        self.servers.retain(|ip, _| desired.servers.contains_key(ip));
-        let health = |&ip: &Ipv4Addr| {
-            let server = self.servers.entry(ip).or_insert_with(|| {
-                let server = Arc::new(Mutex::new((desired.check.clone(), Health::default())));
+    pub fn follow(&mut self, servers: &BTreeMap<K, u16>, how: impl Fn(&K) -> (Ipv4Addr, Check)) -> BTreeMap<K, Health> {
+        self.servers.retain(|key, _| servers.contains_key(key));
+        let health = |key: &K| {
+            let (ip, desired) = how(key);
+            let server = self.servers.entry(*key).or_insert_with(|| {
+                let server = Arc::new(Mutex::new((desired.clone(), Health::default())));
                 let (checked, wake) = (Arc::downgrade(&server), self.wake.clone());
                 let thread = thread::Builder::new().stack_size(STACK_BYTES);
                 thread.spawn(move || keep_checking(ip, &checked, &wake)).expect("there is memory for 250 threads");
                 server
             });
             let (check, health) = &mut *server.lock().expect("a panic ends the program");
-            check.clone_from(&desired.check);
-            (ip, health.clone())
+            *check = desired;
+            (*key, health.clone())
         };
-        desired.servers.keys().map(health).collect()
+        servers.keys().map(health).collect()
     }
 }
 
@@ -108,50 +119,59 @@ fn keep_checking(ip: Ipv4Addr, server: &Weak<Checked>, wake: &SyncSender<()>) {
 }
 
 /// Counts the servers in this state, except those that are draining.
-fn count(desired: &DesiredState, servers: &Servers, state: State) -> usize {
-    servers.iter().filter(|(ip, health)| desired.servers[ip] > 0 && health.state == state).count()
+fn count<K: Ord>(weights: &BTreeMap<K, u16>, servers: &BTreeMap<K, Health>, state: State) -> usize {
+    servers.iter().filter(|(key, health)| weights[*key] > 0 && health.state == state).count()
 }
 
 /// Returns each server's share of new connections.
 ///
 /// When too few are healthy, the check may be wrong or all may be busy: those that are out are used too. Those that never passed
 /// may still boot, and are used only when there are no others.
-pub fn weights(desired: &DesiredState, servers: &Servers) -> BTreeMap<Ipv4Addr, u16> {
-    let (healthy, out) = (count(desired, servers, State::In), count(desired, servers, State::Out));
+pub fn shares<K: Ord + Copy>(
+    weights: &BTreeMap<K, u16>,
+    min_healthy: usize,
+    servers: &BTreeMap<K, Health>,
+) -> BTreeMap<K, u16> {
+    let (healthy, out) = (count(weights, servers, State::In), count(weights, servers, State::Out));
     let is_used = |health: &Health| match health.state {
         State::In => true,
-        State::Out => healthy < desired.min_healthy,
-        State::Joining => healthy < desired.min_healthy && healthy + out == 0,
+        State::Out => healthy < min_healthy,
+        State::Joining => healthy < min_healthy && healthy + out == 0,
     };
-    servers.iter().map(|(ip, health)| (*ip, if is_used(health) { desired.servers[ip] } else { 0 })).collect()
+    servers.iter().map(|(key, health)| (*key, if is_used(health) { weights[key] } else { 0 })).collect()
+}
+
+/// Returns the shares of the load balancer's own servers.
+pub fn weights(desired: &DesiredState, servers: &Servers) -> BTreeMap<Ipv4Addr, u16> {
+    shares(&desired.servers, desired.min_healthy, servers)
+}
+
+pub fn status<K: Ord>(weights: &BTreeMap<K, u16>, min_healthy: usize, servers: &BTreeMap<K, Health>) -> &'static str {
+    match count(weights, servers, State::Out) + count(weights, servers, State::Joining) {
+        0 => "active",
+        _ if count(weights, servers, State::In) < min_healthy => "fail-open",
+        _ => "degraded",
+    }
 }
 
 /// Writes the status of the load balancer, then a line for each server: address, state, open connections, reason.
-pub fn report(desired: &DesiredState, servers: &Servers, connections: &BTreeMap<Ipv4Addr, u64>) -> String {
-    let failing = count(desired, servers, State::Out) + count(desired, servers, State::Joining);
-    let status = match failing {
-        0 => "active",
-        _ if count(desired, servers, State::In) < desired.min_healthy => "fail-open",
-        _ => "degraded",
-    };
+pub fn report(desired: &DesiredState, servers: &Servers, connections: &Connections) -> String {
+    let status = status(&desired.servers, desired.min_healthy, servers);
     let line = |(ip, health): (&Ipv4Addr, &Health)| {
-        let (state, reason) = match health.state {
-            State::Joining => ("joining", &*health.reason),
-            State::In => ("in", ""),
-            State::Out => ("out", &*health.reason),
-        };
-        format!("{ip} {state} {} {reason}\n", connections.get(ip).unwrap_or(&0))
+        let (state, reason) = health.told();
+        let ports = connections.range(SocketAddrV4::new(*ip, 0)..=SocketAddrV4::new(*ip, u16::MAX));
+        format!("{ip} {state} {} {reason}\n", ports.map(|(_, open)| open).sum::<u64>())
     };
     format!("{status}\n{}", servers.iter().map(line).collect::<String>())
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use crate::desired::tests::example;
 
     /// Returns the health after these passes and failures.
-    fn after(results: &str) -> Health {
+    pub fn after(results: &str) -> Health {
         let (mut health, check) = (Health::default(), Check { rise: 3, fall: 2, ..Check::default() });
         for result in results.chars() {
             health.note(if result == '+' { Ok(()) } else { Err("refused".into()) }, &check);

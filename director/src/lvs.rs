@@ -23,8 +23,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Real servers by virtual server.
 type Table = BTreeMap<SocketAddrV4, BTreeMap<SocketAddrV4, Real>>;
-/// Open connections by server.
-type Connections = BTreeMap<Ipv4Addr, u64>;
+/// Open connections by real server.
+pub type Connections = BTreeMap<SocketAddrV4, u64>;
+/// The weight of each target, by the port of its listener.
+pub type Routes = BTreeMap<u16, BTreeMap<SocketAddrV4, u16>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Real {
@@ -53,8 +55,9 @@ impl Lvs {
         &mut self,
         desired: &DesiredState,
         weights: &BTreeMap<Ipv4Addr, u16>,
+        routes: &Routes,
     ) -> io::Result<Option<Connections>> {
-        let wanted = table(desired, weights);
+        let wanted = table(desired, weights, routes);
         let (found, connections) = read(&fs::read_to_string("/proc/net/ip_vs")?);
         let is_right = found == wanted;
         self.configure(wanted, is_right)?;
@@ -137,7 +140,7 @@ fn run<'a>(program: &str, arguments: impl IntoIterator<Item = &'a str>) -> io::R
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("{program} ended with {status}"))) }
 }
 
-fn table(desired: &DesiredState, weights: &BTreeMap<Ipv4Addr, u16>) -> Table {
+fn table(desired: &DesiredState, weights: &BTreeMap<Ipv4Addr, u16>, routes: &Routes) -> Table {
     let mut table = Table::new();
     for (address, nat) in [(desired.vip, desired.nat), (desired.own, true)] {
         for (&port, &to) in &desired.ports {
@@ -145,6 +148,11 @@ fn table(desired: &DesiredState, weights: &BTreeMap<Ipv4Addr, u16>) -> Table {
                 // Direct routing leaves the packet as it is. The server's host changes the port.
                 let server = SocketAddrV4::new(ip, if nat { to } else { port });
                 table.entry(SocketAddrV4::new(address, port)).or_default().insert(server, Real { nat, weight });
+            }
+        }
+        for (&port, targets) in routes {
+            for (&target, &weight) in targets {
+                table.entry(SocketAddrV4::new(address, port)).or_default().insert(target, Real { nat: true, weight });
             }
         }
     }
@@ -166,7 +174,7 @@ fn read(text: &str) -> (Table, Connections) {
                     continue;
                 };
                 table.entry(service).or_default().insert(server, Real { nat: method == "Masq", weight });
-                *connections.entry(*server.ip()).or_default() += open.parse().unwrap_or(0);
+                *connections.entry(server).or_default() += open.parse().unwrap_or(0);
             }
             _ => {}
         }
@@ -227,7 +235,7 @@ mod tests {
                -> 0A000004:1F90      Masq    0      0          0
                -> 0A000002:1F90      Masq    3      2          0",
         );
-        assert_eq!(found, table(&example(), &example().servers));
-        assert_eq!(connections.into_values().collect::<Vec<_>>(), [9, 1]);
+        assert_eq!(found, table(&example(), &example().servers, &Routes::new()));
+        assert_eq!(connections.into_values().collect::<Vec<_>>(), [7, 2, 1, 0]);
     }
 }

@@ -8,6 +8,7 @@
 //! A director whose host does not answer keeps the last desired state. Only `lvs` knows how connections are forwarded.
 
 mod desired;
+mod groups;
 mod health;
 mod host;
 mod lvs;
@@ -21,13 +22,16 @@ const PAUSE: Duration = Duration::from_millis(500);
 fn main() {
     let (wake, woken) = mpsc::sync_channel(1);
     let host = host::Host::start_polling(wake.clone());
+    let mut targets = groups::Groups::new(wake.clone());
     let (mut checks, mut lvs) = (health::Checks::new(wake), lvs::Lvs::default());
     loop {
         let _ = woken.recv_timeout(PAUSE);
         let Some(desired) = host.desired() else { continue };
-        let servers = checks.follow(&desired);
-        match lvs.forward(&desired, &health::weights(&desired, &servers)) {
-            Ok(Some(connections)) => host.tell(health::report(&desired, &servers, &connections)),
+        let servers = checks.follow(&desired.servers, |ip| (*ip, desired.check.clone()));
+        let healths = targets.follow(&desired);
+        match lvs.forward(&desired, &health::weights(&desired, &servers), &groups::routes(&desired, &healths)) {
+            Ok(Some(open)) if desired.groups.is_empty() => host.tell(health::report(&desired, &servers, &open)),
+            Ok(Some(open)) => host.tell(groups::report(&desired, &healths, &open)),
             // The report is delayed until the kernel's table matches it.
             Ok(None) => {}
             Err(error) => host.tell(format!("failed {error}\n")),

@@ -40,7 +40,7 @@ fn check_server(server: SocketAddr, check: &Check) -> io::Result<()> {
     }
     let status = str::from_utf8(&head[9..12]).ok().and_then(|status| status.parse::<u16>().ok());
     match status.filter(|_| head.starts_with(b"HTTP/")) {
-        Some(200..400) => Ok(()),
+        Some(status) if check.passes(status) => Ok(()),
         Some(status) => Err(io::Error::other(format!("HTTP status {status}"))),
         None => Err(io::Error::other("the answer is not HTTP")),
     }

@@ -31,7 +31,7 @@ pub struct DirectorReport {
 }
 
 impl DirectorReport {
-    /// Reads the text of `director/src/health.rs`, and counts only the servers that `stay`. Returns `None` for any other text, such
+    /// Reads the text of `director/src/health.rs`, and counts targets, and the servers that `stay`. Returns `None` for any other text, such
     /// as the empty one of a director that does not forward yet.
     pub fn read(text: &str, stays: impl Fn(Ipv4Addr) -> bool) -> Option<Self> {
         let (head, servers) = text.split_once('\n')?;
@@ -43,7 +43,8 @@ impl DirectorReport {
         let count = |state: &str| {
             let is_counted = |line: &&str| {
                 let mut words = line.split(' ');
-                words.next().and_then(|ip| ip.parse().ok()).is_some_and(&stays) && words.next() == Some(state)
+                words.next().is_some_and(|who| who.starts_with("tg-") || who.parse().is_ok_and(&stays))
+                    && words.next() == Some(state)
             };
             u16::try_from(servers.lines().filter(is_counted).count()).unwrap_or(u16::MAX)
         };
@@ -129,6 +130,8 @@ mod tests {
             "degraded\n10.0.0.2 in 3 \n10.0.0.3 out 0 port 80: refused\n10.0.0.4 joining 0 \n10.0.0.9 in 1 \nodd in\n";
         assert_eq!(read(text), Some(DirectorReport { failed: false, servers_in: 1, servers_out: 1 }));
         assert_eq!(read("failed nft: no such file\n"), Some(DirectorReport { failed: true, ..Default::default() }));
+        let targets = "degraded\ntg-1/10.0.0.9:80 in 0 \ntg-1/10.0.0.3:80 leaving 2 \ntg-2/10.0.0.3:22 out 0 refused\n";
+        assert_eq!(read(targets), read(text));
         assert_eq!((read(""), read("odd\n")), (None, None));
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use model::{
     Check, DesiredVm, Forwarding, Power, VmId,
-    assignment::DesiredDirector,
+    assignment::{DesiredDirector, DesiredGroup},
     director::{DirectorReport, DirectorStatus},
 };
 
@@ -96,7 +96,21 @@ pub fn configuration(own: Ipv4Addr, desired: &DesiredDirector) -> String {
     }
     lines.push(format!("min-healthy {}", it.min_healthy));
     lines.extend(desired.servers.iter().map(|(ip, weight)| format!("server {ip} {weight}")));
+    lines.extend(desired.groups.iter().flat_map(group_lines));
     lines.join("\n") + "\nend\n"
+}
+
+/// Each line begins with the group, so that a director which knows no groups skips it.
+fn group_lines(DesiredGroup { id, ports, check, targets }: &DesiredGroup) -> Vec<String> {
+    let mut lines: Vec<String> = ports.iter().map(|port| format!("listen {port}")).collect();
+    lines.push(format!("check {} {} {} {}", check.interval_millis, check.timeout_millis, check.rise, check.fall));
+    lines.extend(check.port.map(|port| format!("check-port {port}")));
+    if let Check::Http(path) = &check.kind {
+        lines.push(format!("check-path {path}"));
+        lines.extend(check.statuses.0.iter().map(|(first, last)| format!("check-status {first} {last}")));
+    }
+    lines.extend(targets.iter().map(|(target, weight)| format!("target {target} {weight}")));
+    lines.into_iter().map(|line| format!("group {id} {line}")).collect()
 }
 
 #[cfg(test)]
@@ -109,7 +123,8 @@ mod tests {
     fn silence_lasts_through_reboots_and_begins_anew_after_a_stop() {
         let ip = |last| Ipv4Addr::new(10, 0, 0, last);
         let servers = [(ip(2), 1), (ip(4), 0)].into();
-        let directs = Some(DesiredDirector { vip: ip(9), peer: None, listener: Listener::default(), servers });
+        let directs =
+            Some(DesiredDirector { vip: ip(9), peer: None, listener: Listener::default(), servers, groups: vec![] });
         let mut vms =
             [DesiredVm { directs, power: Power::Running, ..crate::network::contract::vm(VmId(7), "lb-shop") }];
         let (mut directors, began) = (Directors::default(), Instant::now());
@@ -138,8 +153,36 @@ mod tests {
         let ip = |last| Ipv4Addr::new(10, 0, 0, last);
         let listener =
             Listener { ports: [(80, 8080)].into(), check: Check::Http("/health".into()), ..Listener::default() };
-        let desired =
-            DesiredDirector { vip: ip(9), peer: Some(ip(7)), listener, servers: [(ip(2), 3), (ip(4), 0)].into() };
+        let desired = DesiredDirector {
+            vip: ip(9),
+            peer: Some(ip(7)),
+            listener,
+            servers: [(ip(2), 3), (ip(4), 0)].into(),
+            groups: vec![],
+        };
         assert_eq!(configuration(ip(8), &desired), include_str!("../../director/testdata/desired.txt"));
+    }
+
+    #[test]
+    fn groups_are_written_as_the_director_is_tested_with() {
+        let target = |text: &str, weight| (text.parse().unwrap(), weight);
+        let (kind, statuses) = (Check::Http("/health".into()), "200,404".parse().unwrap());
+        let web = DesiredGroup {
+            id: model::TargetGroupId(1),
+            ports: vec![80, 8080],
+            check: model::TargetCheck { kind, statuses, port: Some(81), ..Default::default() },
+            targets: [target("10.0.0.2:80", 1), target("10.0.0.4:88", 0)].into(),
+        };
+        let targets = [target("10.0.0.2:22", 1)].into();
+        let ssh = DesiredGroup { id: model::TargetGroupId(2), ports: vec![2222], check: Default::default(), targets };
+        let listener = Listener { ports: [].into(), forwarding: Forwarding::Nat, ..Listener::default() };
+        let desired = DesiredDirector {
+            vip: [10, 0, 0, 9].into(),
+            peer: None,
+            listener,
+            servers: [].into(),
+            groups: vec![web, ssh],
+        };
+        assert_eq!(configuration([10, 0, 0, 8].into(), &desired), include_str!("../../director/testdata/groups.txt"));
     }
 }

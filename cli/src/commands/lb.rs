@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::{
     RequestId, defaults,
     error::ApiError,
+    labels::Labeled,
     proto::{Balancer, BalancerRequest, BalancerServer, BalancerServerRequest, Director, Done, NamedRef},
 };
 use clap::{Args, Subcommand};
@@ -19,6 +20,7 @@ use crate::{
 use super::image::packaged;
 
 mod autoscale;
+mod listeners;
 mod scale;
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +44,33 @@ pub enum LbCommand {
         /// Two directors on different nodes: when one fails, the other takes the address in seconds (VRRP)
         #[arg(long)]
         pair: bool,
+        #[command(flatten)]
+        groups: listeners::GroupArgs,
     },
+    /// Leads a TCP port to a target group, for a load balancer that was created with --target-groups
+    #[command(after_help = "Example:\n  trefoil lb listen shop --port 80 --target-group web")]
+    Listen {
+        #[command(flatten)]
+        lb: Named,
+        /// Port of the load balancer; one that has a listener gets the new group
+        #[arg(long)]
+        port: u32,
+        /// Target group, name or id
+        #[arg(long, value_name = "GROUP")]
+        target_group: String,
+    },
+    /// Removes a listener; its target group stays
+    #[command(after_help = "Example:\n  trefoil lb unlisten shop --port 80")]
+    Unlisten {
+        #[command(flatten)]
+        lb: Named,
+        /// Port of the load balancer
+        #[arg(long)]
+        port: u32,
+    },
+    /// Protects a load balancer against deletion, or sets who may call it
+    #[command(after_help = "Example:\n  trefoil lb configure shop --protect yes")]
+    Configure(listeners::ConfigureArgs),
     /// Changes ports, forwarding, health check or drain time; changes nothing without an option
     #[command(after_help = "Example:\n  trefoil lb set shop --drain 5m")]
     Set {
@@ -187,14 +215,22 @@ impl Options {
     }
 }
 
-fn millis(time: Duration) -> u64 {
+pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> {
     let tenant = context.tenant.clone();
     match command {
-        LbCommand::Create { name, network, options, flavor, pair } => {
+        LbCommand::Create { name, network, flavor, pair, groups, .. } if groups.target_groups => {
+            print(context, &listeners::create((name, network), (flavor, pair), groups, context).await?)
+        }
+        LbCommand::Listen { lb, port, target_group } => {
+            print(context, &listeners::listen(lb.lb, port, target_group, context).await?)
+        }
+        LbCommand::Unlisten { lb, port } => print(context, &listeners::unlisten(lb.lb, port, context).await?),
+        LbCommand::Configure(args) => print(context, &listeners::configure(args, context).await?),
+        LbCommand::Create { name, network, options, flavor, pair, .. } => {
             let network = network_or_default(network, context).await?;
             let body = BalancerRequest { network, flavor, pair, ..options.request(tenant, name) };
             print(context, &create(body, context).await?)
@@ -239,7 +275,7 @@ pub async fn run(command: LbCommand, context: &Context) -> Result<(), ApiError> 
 }
 
 /// Returns the given network, or the one that the tenant's machines get.
-async fn network_or_default(given: Option<String>, context: &Context) -> Result<String, ApiError> {
+pub(super) async fn network_or_default(given: Option<String>, context: &Context) -> Result<String, ApiError> {
     if let Some(network) = given {
         return Ok(network);
     }
@@ -298,6 +334,9 @@ fn print(context: &Context, lb: &Balancer) -> Result<(), ApiError> {
 }
 
 fn summary(lb: &Balancer) -> String {
+    if let Some(front) = &lb.front {
+        return format!("{} '{}' at {}, {}", lb.id, lb.labels.shown(&lb.name), lb.address, listeners::text(front));
+    }
     let servers = if lb.servers.len() == 1 { "1 server".into() } else { format!("{} servers", lb.servers.len()) };
     format!("{} '{}' at {} port {}, {servers}", lb.id, lb.name, lb.address, lb.ports.join(", "))
 }
@@ -323,7 +362,7 @@ fn page(lb: &Balancer) -> String {
     };
     let prepare = format!("sysctl net.ipv4.conf.all.arp_announce=2; ip address add {}/32 dev lo", lb.address);
     let mut details = vec![
-        ("load balancer", format!("{} '{}'", lb.id, lb.name)),
+        ("load balancer", format!("{} '{}'", lb.id, lb.labels.shown(&lb.name))),
         ("status", lb.status.clone()),
         (
             "reason",
@@ -338,7 +377,13 @@ fn page(lb: &Balancer) -> String {
         ("check", check_text(lb)),
         ("drain time", duration_text(lb.drain_millis)),
         ("director", lb.directors.iter().map(director).collect::<Vec<_>>().join("; ")),
+        ("protected", if lb.protected { "yes" } else { "" }.into()),
+        ("labels", lb.labels.text()),
     ];
+    if let Some(front) = &lb.front {
+        details.retain(|(what, _)| !["ports", "check", "drain time"].contains(what));
+        return format!("{}\n\n{}", output::details(&details, None), listeners::table(front));
+    }
     details.extend(lb.scaling.iter().flat_map(scale::details));
     let head = output::details(&details, None);
     let row = |server: &BalancerServer| {
@@ -371,10 +416,10 @@ async fn list(context: &Context) -> Result<(), ApiError> {
     let row = |lb: &Balancer| {
         vec![
             lb.id.clone(),
-            lb.name.clone(),
+            lb.labels.shown(&lb.name).to_owned(),
             lb.address.clone(),
             lb.ports.join(","),
-            lb.servers.len().to_string(),
+            if lb.front.is_some() { "-".into() } else { lb.servers.len().to_string() },
             lb.status.clone(),
             output::health(&lb.health),
         ]

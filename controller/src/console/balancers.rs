@@ -2,6 +2,7 @@
 
 use api::{
     error::ApiError,
+    labels::Labeled,
     proto,
     quantity::{duration_text, exact_duration_text},
 };
@@ -11,7 +12,7 @@ use super::{
     Page, Visit, backups,
     choices::{self, Choices, or_else},
     form::{self, Form},
-    graphs,
+    graphs, target_groups,
     visit::ROWS,
     widget::{facts, health, owner, pager, remedy, status, status_with, table},
 };
@@ -24,17 +25,18 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
         visit.list("ListBalancers", ROWS, |page: proto::ListBalancersReply| (page.balancers, page.next)).await?;
     let rows = html! { @for row in &balancers {
         tr id=(row.id) {
-            td { a href=(visit.link(&format!("/load-balancers/{}", row.id))) { (row.name) } (owner(visit, &row.tenant)) }
+            td { a href=(visit.link(&format!("/load-balancers/{}", row.id))) { (row.labels.shown(&row.name)) } (owner(visit, &row.tenant)) }
             td { (health(&row.health)) }
             td { (row.address) small { (row.floating_ip) } }
             td { (row.ports.join(", ")) }
-            td.number { (row.servers.len()) }
+            td.number { @if row.front.is_none() { (row.servers.len()) } }
         }
     } };
     let body = html! {
         @if visit.may_change() { p { a.button.primary href=(visit.link("/load-balancers/new")) { "New load balancer" } } }
         (table("load balancers", &["Name", "Health", "Address", "Ports", ">Servers"], rows))
         (pager(visit, &next))
+        p { "For ports with different servers, see " a href=(visit.link("/target-groups")) { "target groups" } "." }
     };
     Ok(Page::new("Load balancers", body).watching("lb").command("lb list"))
 }
@@ -75,6 +77,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
     let scaling = |by: &proto::Scaling| {
         format!("{} to {} servers, at {}", by.min, by.max, model::Load::of(by.cpu_percent, by.connections))
     };
+    let own = |text: String| if lb.front.is_none() { text } else { String::new() };
     let rule = lb.scaling.clone().unwrap_or_default();
     let user_data = if rule.user_data_bytes > 0 { api::size_text(rule.user_data_bytes) } else { String::new() };
     let body = html! {
@@ -88,8 +91,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Address", format!("{} in {}", lb.address, lb.network)),
             ("Floating IP", lb.floating_ip.clone()),
             ("Ports", lb.ports.join(", ")),
-            ("Health check", lb.check.clone()),
-            ("Drain time", duration_text(lb.drain_millis)),
+            ("Health check", own(lb.check.clone())),
+            ("Drain time", own(duration_text(lb.drain_millis))),
             ("Scaling", lb.scaling.as_ref().map(scaling).unwrap_or_default()),
             ("Scaling halted", rule.halted.clone()),
             ("Cannot grow", rule.refusal.clone()),
@@ -100,13 +103,19 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             ("Their user data", user_data),
             ("Forwarding", lb.forwarding.clone()),
             ("Directors", lb.directors.iter().map(|it| &*it.vm).collect::<Vec<_>>().join(", ")),
+            ("Protected", if lb.protected { "yes" } else { "" }.into()),
+            ("Labels", lb.labels.text()),
         ]))
-        h2 { "Servers" }
-        (table("servers", &["Machine", "State", ">Weight", ">Connections", "Actions"], rows))
-        @if visit.may_change() { (changes(visit, &lb, &it).await?) }
+        @if lb.front.is_some() {
+            (target_groups::listeners(visit, &lb, &it).await?)
+        } @else {
+            h2 { "Servers" }
+            (table("servers", &["Machine", "State", ">Weight", ">Connections", "Actions"], rows))
+            @if visit.may_change() { (changes(visit, &lb, &it).await?) }
+        }
         (graphs::of_balancer(visit, &lb).await)
     };
-    Ok(Page::new(&lb.name, body).watching(&lb.id).command(&format!("lb show {}", lb.name)))
+    Ok(Page::new(lb.labels.shown(&lb.name), body).watching(&lb.id).command(&format!("lb show {}", lb.name)))
 }
 
 async fn changes(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Markup, ApiError> {
@@ -140,6 +149,7 @@ async fn changes(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Ma
         (deletion.confirmed("Delete", &lb.name, &warning, &format!("Delete {}", lb.name), &format!("DeleteBalancer?{it}&_then=/load-balancers")))
         .row.aside {
             @if lb.floating_ip.is_empty() { (form::button("Give it a floating IP", "", &format!("CreateFloatingIp?tenant={}&vm={}", lb.tenant, lb.directors.first().map_or(&lb.name, |it| &it.vm)))) }
+            @if lb.protected { (form::button("Allow deletion", &lb.name, &format!("ConfigureBalancer?{it}&protected=false"))) }
             @if lb.scaling.is_some() { (form::button("Turn autoscaling off", &lb.name, &format!("ScaleBalancer?{it}&off=true"))) }
             @if !made.is_empty() { (form::button("Remove and keep the servers that it created", &lb.name, &keep)) }
         }

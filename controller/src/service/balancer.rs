@@ -10,7 +10,8 @@ use model::{
 use super::{Service, call::Call, omitted::Omitted, resolve, security, view};
 use crate::core::caller::Caller;
 
-mod show;
+pub(super) mod front;
+pub(super) mod show;
 
 impl Service {
     pub(super) async fn balancer_create(
@@ -69,11 +70,16 @@ impl Service {
     }
 }
 
-fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<Command, ApiError> {
+fn must_have_image(state: &State) -> Result<(), ApiError> {
     if state.cluster().director_image.is_none() {
         let how = "an operator imports one and names it with 'lb image'";
         return Err(ApiError::new("precondition", format!("this cloud has no image for load balancers yet: {how}")));
     }
+    Ok(())
+}
+
+fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<Command, ApiError> {
+    must_have_image(state)?;
     Ok(Command::Balancer(BalancerCommand::Create {
         tenant: resolve::tenant(state, caller, &body.tenant)?.id,
         name: body.name.clone(),
@@ -121,7 +127,7 @@ fn listener(old: &Listener, body: &proto::BalancerRequest) -> Result<Listener, A
     })
 }
 
-fn small(field: &str, number: u32) -> Result<u16, ApiError> {
+pub(super) fn small(field: &str, number: u32) -> Result<u16, ApiError> {
     number.try_into().map_err(|_| ApiError::invalid(format!("{field} is '{number}', but must be below 65536")))
 }
 
@@ -265,7 +271,7 @@ fn ports(texts: &[String]) -> Result<BTreeMap<u16, u16>, ApiError> {
     texts.iter().map(port).collect()
 }
 
-fn check(text: &str) -> Result<Check, ApiError> {
+pub(super) fn check(text: &str) -> Result<Check, ApiError> {
     let (kind, path) = text.trim().split_at(text.trim().find(':').unwrap_or(text.trim().len()));
     (kind.to_ascii_lowercase() + path)
         .parse()

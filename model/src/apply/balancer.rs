@@ -1,20 +1,25 @@
 //! Load balancers: creates them together with their director VM, and adds and removes servers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use super::{Applied, EntryContext, check, create, vm};
 use crate::{
-    Balancer, BalancerCommand, BalancerId, Check, FloatingIp, Forwarding, ImageId, Listener, NetworkId, Noun, Recovery,
-    Rejection, Reply, Scaling, Server, State, Status, TenantId, Timestamp, Vm, VmId, setting,
+    Balancer, BalancerCommand, BalancerId, Check, FloatingIp, Forwarding, ImageId, Listener, Network, NetworkId,
+    NewNic, Noun, Recovery, Rejection, Reply, Scaling, SecurityGroupId, Server, State, Status, TenantId, Timestamp, Vm,
+    VmExtras, VmId, setting,
 };
 
+mod front;
 mod scaling;
 
 const MOST_PORTS: u64 = 16;
 /// Limits the servers of a load balancer, because a director has a thread for each server.
-const MOST_SERVERS: u64 = 250;
+pub(super) const MOST_SERVERS: u64 = 250;
 const MOST_WEIGHT: u64 = 100;
-const MOST_DRAIN_MILLIS: u64 = 3_600_000;
+pub(super) const MOST_DRAIN_MILLIS: u64 = 3_600_000;
 /// Limits a load balancer's name. The names of its VMs add a suffix to it and must still be valid.
 const MOST_NAME_CHARS: usize = 48;
 
@@ -60,9 +65,38 @@ impl Balancer {
     }
 }
 
+fn director_order<'a>(
+    (name, anti_affinity_group): (&'a str, &'a str),
+    (image, flavor): (ImageId, &'a str),
+    nics: &'a [NewNic],
+    groups: &'a [SecurityGroupId],
+    extras: &'a VmExtras,
+) -> create::Order<'a> {
+    let after_loss = vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: Balancer::PRIORITY };
+    create::Order {
+        name,
+        image,
+        flavor,
+        nics,
+        ssh_keys: &[],
+        user_data: "",
+        after_loss,
+        groups,
+        password_hash: "",
+        anti_affinity_group,
+        extras,
+    }
+}
+
 impl State {
     pub(super) fn apply_balancer(&mut self, m: EntryContext, command: &BalancerCommand) -> Applied {
         use BalancerCommand as C;
+        if let C::Set { balancer, .. } | C::Join { balancer, .. } | C::SetScaling { balancer, .. } = command
+            && let Some(row) = self.visible::<Balancer>(m, *balancer).ok().filter(|row| row.front.is_some())
+        {
+            let how = "see 'trefoil target-group' and 'trefoil lb listen'";
+            return Err(Rejection::Stale(format!("load balancer '{}' leads to target groups: {how}", row.name)));
+        }
         match command {
             C::Create { tenant, name, network, flavor, listener, pair } => {
                 self.create_balancer(m, *tenant, name, (*network, flavor, *pair), listener)
@@ -77,6 +111,16 @@ impl State {
             C::SetImage { image } => self.set_director_image(*image),
             C::Keep { balancer, vms, now } => self.keep_servers(m, *balancer, vms, *now),
             C::Prefer { balancer, director } => self.prefer_director(m, *balancer, *director),
+            C::CreateForGroups { tenant, name, network, flavor, pair, front } => {
+                self.create_balancer_for_groups(m, *tenant, name, (*network, flavor, *pair), front)
+            }
+            C::Listen { balancer, number, port, group, labels } => {
+                self.listen(m, *balancer, *number, (*port, *group), labels)
+            }
+            C::StopListening { balancer, number } => self.stop_listening(m, *balancer, *number),
+            C::Configure { balancer, protected, groups } => {
+                self.configure_balancer(m, *balancer, *protected, groups.as_deref())
+            }
         }
     }
 
@@ -88,59 +132,68 @@ impl State {
         (network, flavor, pair): (NetworkId, &str, bool),
         listener: &Listener,
     ) -> Applied {
+        self.may_create_balancer(m, tenant, name)?;
+        listener.check()?;
+        let vip = self.vip_in(self.network_for_balancing(tenant, network)?, pair)?;
+        let (image, vm_name) = (self.director_image()?, format!("lb-{name}"));
+        let (nics, extras) = ([network.into()], VmExtras::default());
+        let made = director_order((&vm_name, if pair { &vm_name } else { "" }), (image, flavor), &nics, &[], &extras);
+        let Reply::Vm(director) = self.create_local_vms(m, tenant, made, pair.then_some(2))? else {
+            return Err(Rejection::Stale("a director is a machine".into()));
+        };
+        let row = self.new_balancer(m, (tenant, name), (network, vip), (director, pair), listener.clone());
+        let id = row.id;
+        self.put_balancer(row);
+        Ok(Reply::Balancer(id))
+    }
+
+    fn may_create_balancer(&self, m: EntryContext, tenant: TenantId, name: &str) -> Result<(), Rejection> {
         self.may_create::<Balancer>(m, tenant, name, (self.setting(setting::TENANT_BALANCERS), "load balancers"))?;
         if name.len() > MOST_NAME_CHARS {
             return Err(check::invalid("name", name, format!("at most {MOST_NAME_CHARS} characters")));
         }
-        listener.check()?;
-        let own = self.networks.get(&network).filter(|network| network.tenant == tenant);
-        let own = own.ok_or_else(|| check::missing(Noun::Network, network))?;
-        if !self.knows_addresses(network) {
-            return Err(check::invalid("network", &own.name, "one whose addresses the cloud gives out"));
-        }
-        // The VIP is the last of these addresses; the directors get the ones before it.
-        let vip = self.free_addresses(own, 2 + usize::from(pair)).ok().and_then(|mut free| free.pop());
-        let vip = vip.ok_or_else(|| Rejection::NoAddress { network: format!("network '{}'", own.name) })?;
+        Ok(())
+    }
+
+    /// Returns the free address after those that the directors will get.
+    fn vip_in(&self, network: &Network, pair: bool) -> Result<Ipv4Addr, Rejection> {
+        let vip = self.free_addresses(network, 2 + usize::from(pair)).ok().and_then(|mut free| free.pop());
+        vip.ok_or_else(|| Rejection::NoAddress { network: format!("network '{}'", network.name) })
+    }
+
+    fn director_image(&self) -> Result<ImageId, Rejection> {
         let image = self.cluster().director_image.filter(|image| self.images.contains(image));
-        let image = image.ok_or_else(|| {
+        image.ok_or_else(|| {
             Rejection::Stale("this cloud has no image for load balancers: an operator sets it with 'lb image'".into())
-        })?;
-        let after_loss =
-            vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: Balancer::PRIORITY };
-        let (vm_name, groups) = (format!("lb-{name}"), &[]);
-        let made = create::Order {
-            name: &vm_name,
-            image,
-            flavor,
-            nics: &[network.into()],
-            ssh_keys: &[],
-            user_data: "",
-            after_loss,
-            groups,
-            password_hash: "",
-            anti_affinity_group: if pair { &vm_name } else { "" },
-            extras: &Default::default(),
-        };
-        let Reply::Vm(director) = self.create_local_vms(m, tenant, made, pair.then_some(2))? else {
-            return Err(Rejection::Stale("a director is a machine".into()));
-        };
-        let id = self.take_id::<Balancer>();
-        self.put_balancer(Balancer {
-            id,
+        })
+    }
+
+    /// Takes an id, and returns the row of a load balancer without servers.
+    fn new_balancer(
+        &mut self,
+        m: EntryContext,
+        (tenant, name): (TenantId, &str),
+        (network, vip): (NetworkId, Ipv4Addr),
+        (director, pair): (VmId, bool),
+        listener: Listener,
+    ) -> Balancer {
+        Balancer {
+            id: self.take_id::<Balancer>(),
             tenant,
             name: name.into(),
             network,
             vip,
             director,
             partner: pair.then_some(VmId(director.0 + 1)),
-            listener: listener.clone(),
+            listener,
             servers: BTreeMap::new(),
             created_at: m.now,
             scaling: None,
             failed: Vec::new(),
             preferred: None,
-        });
-        Ok(Reply::Balancer(id))
+            front: None,
+            protected: false,
+        }
     }
 
     fn set_balancer(&mut self, m: EntryContext, id: BalancerId, listener: &Listener) -> Applied {
@@ -234,7 +287,12 @@ impl State {
 
     fn delete_balancer(&mut self, m: EntryContext, id: BalancerId) -> Applied {
         let row = self.visible::<Balancer>(m, id)?.clone();
+        if row.protected {
+            let how = format!("it is protected: see 'trefoil lb configure {} --protect no'", row.name);
+            return Err(check::in_use(Noun::Balancer, &row.name, how));
+        }
         self.remove_balancer(id);
+        row.listeners().for_each(|(_, listener)| self.lead_to(listener.group, None));
         let made = row.servers.iter().filter(|(_, server)| server.made).map(|(vm, _)| *vm);
         made.chain(row.directors()).try_for_each(|vm| self.delete_vm(m, vm, false).map(drop))?;
         Ok(Reply::Done)
@@ -263,8 +321,10 @@ impl State {
         by.map_or(Ok(()), |by| Err(check::in_use(Noun::Vm, &vm.name, by)))
     }
 
-    /// Takes a VM that is deleted out of all load balancers.
+    /// Takes a VM that is deleted out of all load balancers and target groups.
     pub(super) fn leave_all_balancers(&mut self, now: Timestamp, vm: VmId) {
+        let groups: Vec<_> = self.target_groups_of(vm).map(|group| group.id).collect();
+        groups.into_iter().for_each(|group| self.drain_target(now, group, vm, true));
         let rows: Vec<Balancer> = self.balancers_of(vm).cloned().collect();
         for mut row in rows {
             row.servers.remove(&vm);
@@ -299,7 +359,7 @@ impl State {
     }
 
     /// Stores a load balancer whose servers have changed. The charge for its director depends on the number of servers.
-    fn change_servers(&mut self, now: Timestamp, row: Balancer) {
+    pub(super) fn change_servers(&mut self, now: Timestamp, row: Balancer) {
         let director = row.director;
         self.put_balancer(row);
         if let Some(vm) = self.vms.get(&director).cloned() {

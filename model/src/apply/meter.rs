@@ -29,7 +29,7 @@ impl State {
             None => drop(self.stop_meter(now, resource)),
             Some((status, permille)) => {
                 let directed = self.directed_by(vm.id).filter(|balancer| balancer.director == vm.id);
-                let servers = directed.map_or(0, |balancer| balancer.servers.len() as u64);
+                let servers = directed.map_or(0, |balancer| self.server_count(balancer) as u64);
                 let share = 1000 + servers * self.setting(setting::BILL_SERVER);
                 let weight = vm.billed_weight_milli().saturating_mul(share) / 1000;
                 let weight_milli = weight.saturating_mul(self.setting(permille)) / 1000;

@@ -1,10 +1,16 @@
 //! The load balancer parts of an assignment: a director's desired state, and what a network card may do with a VIP.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddrV4},
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Balancer, Forwarding, Listener, Mac, Nic, Server, State, Vm, VmId};
+use crate::{
+    Balancer, Forwarding, GroupTarget, Listener, Mac, Nic, Server, State, TargetCheck, TargetGroup, TargetGroupId,
+    Timestamp, Traffic, Vm, VmId,
+};
 
 /// The desired state of a load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,6 +21,18 @@ pub struct DesiredDirector {
     pub listener: Listener,
     /// Maps each server's address to its weight. Weight 0 means no new connections.
     pub servers: BTreeMap<Ipv4Addr, u16>,
+    pub groups: Vec<DesiredGroup>,
+}
+
+/// A target group, as its director knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DesiredGroup {
+    pub id: TargetGroupId,
+    /// The ports of the load balancer that lead here.
+    pub ports: Vec<u16>,
+    pub check: TargetCheck,
+    /// Maps each target to its weight. Weight 0 means no new connections.
+    pub targets: BTreeMap<SocketAddrV4, u16>,
 }
 
 /// The role of a network card in the traffic of a VIP.
@@ -50,7 +68,35 @@ impl State {
             peer: balancer.directors().find(|vm| *vm != director).and_then(ip),
             listener: balancer.listener.clone(),
             servers: balancer.servers.iter().filter_map(server).collect(),
+            groups: self.target_groups_behind(balancer).map(|group| self.desired_group(balancer, group)).collect(),
         }
+    }
+
+    fn desired_group(&self, balancer: &Balancer, group: &TargetGroup) -> DesiredGroup {
+        let target = |(target, leaves_at): (&GroupTarget, &Option<Timestamp>)| {
+            let nic = self.nic_at(balancer, target.vm).filter(|_| !self.bars(balancer, *target))?;
+            Some((SocketAddrV4::new(nic.ip, target.port), u16::from(leaves_at.is_none())))
+        };
+        DesiredGroup {
+            id: group.id,
+            ports: balancer.listeners().filter(|(_, it)| it.group == group.id).map(|(_, it)| it.port).collect(),
+            check: group.check.clone(),
+            targets: group.targets.iter().filter_map(target).collect(),
+        }
+    }
+
+    /// Returns whether a target gets nothing because it does not let everybody in, while the load balancer does. A target sees
+    /// only the director's address, so a rule for the network's range would otherwise open it to the world.
+    pub fn bars(&self, balancer: &Balancer, target: GroupTarget) -> bool {
+        let is_bridged = self.networks().get(&balancer.network).is_some_and(|it| it.outside.bridge().is_some());
+        let is_public = is_bridged || balancer.directors().any(|vm| self.floating_ip_of(vm).is_some());
+        let is_open = is_public && self.vms().get(&balancer.director).is_some_and(|vm| vm.groups.is_empty());
+        let traffic = Traffic::Tcp { first: target.port, last: target.port };
+        let admits_all = |vm: &Vm| {
+            let mut rules = self.groups_of(vm).flat_map(|group| &group.rules);
+            rules.any(|rule| rule.from.is_all_ipv4() && rule.traffic.covers(&traffic))
+        };
+        is_open && !self.vms().get(&target.vm).is_some_and(admits_all)
     }
 
     pub(crate) fn desired_vips(&self, vm: VmId, nic: &Nic) -> Vec<DesiredVip> {

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BalancerId, ImageId, Listener, NetworkId, Scaling, TenantId, VmId};
+use crate::{
+    BalancerId, ImageId, LabelChange, Listener, NetworkId, NewFront, Scaling, SecurityGroupId, TargetGroupId, TenantId,
+    VmId,
+};
 
 /// Load balancers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,5 +74,33 @@ pub enum BalancerCommand {
     Prefer {
         balancer: BalancerId,
         director: VmId,
+    },
+    /// Create a load balancer without listeners, which will lead to target groups.
+    CreateForGroups {
+        tenant: TenantId,
+        name: String,
+        network: NetworkId,
+        flavor: String,
+        pair: bool,
+        front: NewFront,
+    },
+    /// Add a listener, or change what is given of the one with this number.
+    Listen {
+        balancer: BalancerId,
+        number: Option<u32>,
+        port: Option<u16>,
+        group: Option<TargetGroupId>,
+        labels: LabelChange,
+    },
+    /// Remove a listener.
+    StopListening {
+        balancer: BalancerId,
+        number: u32,
+    },
+    /// Change what is given: the protection against deletion, and the directors' security groups.
+    Configure {
+        balancer: BalancerId,
+        protected: Option<bool>,
+        groups: Option<Vec<SecurityGroupId>>,
     },
 }

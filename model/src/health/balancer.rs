@@ -65,7 +65,12 @@ fn of_director(state: &State, vm: &Vm, director: DirectorState) -> Health {
 /// `checks` counts the servers that pass their check, and those that passed it once and fail it now. Also returns whether the
 /// finding needs a person.
 fn of_servers(state: &State, row: &Balancer, checks: Option<(usize, usize)>) -> (Health, bool) {
-    let (name, all) = (&row.name, row.staying());
+    let (name, servers) = (&row.name, state.staying_servers(row));
+    let all = servers.len();
+    if all == 0 && row.front.is_some() {
+        let remedy = "See 'trefoil lb listen --help' and 'trefoil target-group add --help'.".to_owned();
+        return (Health::new(Grade::Down, "no listener leads to a target").remedy(remedy), true);
+    }
     if all == 0 {
         let remedy = format!("Add one with 'trefoil lb add {name} MACHINE', or see 'trefoil lb scale --help'.");
         return (Health::new(Grade::Down, "it has no servers").remedy(remedy), true);
@@ -73,7 +78,7 @@ fn of_servers(state: &State, row: &Balancer, checks: Option<(usize, usize)>) -> 
     let staying = || row.servers.iter().filter(|(_, server)| server.leaves_at.is_none());
     // The state may know sooner than a director that a server is gone.
     let is_gone = |vm: &&Vm| matches!(of_vm(state, vm).grade, Grade::Off | Grade::Down);
-    let gone = staying().filter_map(|(id, _)| state.vms().get(id)).filter(is_gone).count();
+    let gone = servers.iter().filter_map(|id| state.vms().get(id)).filter(is_gone).count();
     let (good, reason) = match checks {
         Some((passing, _)) => {
             let good = passing.min(all - gone);
@@ -86,8 +91,9 @@ fn of_servers(state: &State, row: &Balancer, checks: Option<(usize, usize)>) -> 
     if good == all {
         return (Health::new(Grade::Ok, reason), false);
     }
+    let show = if row.front.is_some() { "target-group show GROUP".into() } else { format!("lb show {name}") };
     let health = Health::new(if good == 0 { Grade::Down } else { Grade::Degraded }, reason)
-        .remedy(format!("'trefoil lb show {name}' says why each server is out."));
+        .remedy(format!("'trefoil {show}' says why each server is out."));
     // New servers need time to boot, and autoscaling replaces one that never passes.
     let made = staying().filter(|(_, server)| server.made).count();
     let only_boots = gone == 0 && checks.is_some_and(|(_, out)| out == 0) && all - good <= made;

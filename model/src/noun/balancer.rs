@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BalancerId, ImageId, NetworkId, SecurityGroupId, TenantId, Timestamp, VmId};
+use crate::{
+    BalancerId, FloatingIpId, ImageId, NetworkId, SecurityGroupId, SubnetId, TargetGroupId, TenantId, Timestamp, VmId,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
@@ -27,6 +29,47 @@ pub struct Balancer {
     pub failed: Vec<VmId>,
     /// The director of a pair that last took over from the other; `None` if none has.
     pub preferred: Option<VmId>,
+    /// Set if it leads to target groups. It then has no servers of its own, and `listener.ports` follows from its listeners.
+    pub front: Option<Front>,
+    /// It cannot be deleted while this is set.
+    pub protected: bool,
+}
+
+/// The listeners of a load balancer that leads to target groups (ADR 0113).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Front {
+    /// The first two hold the directors.
+    pub subnets: Vec<SubnetId>,
+    /// By number. A listener keeps its number when its port changes.
+    pub listeners: BTreeMap<u32, GroupListener>,
+    pub last_number: u32,
+}
+
+impl Front {
+    /// Names the part of a load balancer that has the labels of a listener.
+    pub fn part(number: u32) -> String {
+        format!("listener-{number}")
+    }
+}
+
+/// Leads a TCP port of a load balancer to a target group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupListener {
+    pub port: u16,
+    pub group: TargetGroupId,
+}
+
+/// The place of a new load balancer that will lead to target groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewFront {
+    /// At most one in each zone. With two or more, there is a pair of directors.
+    pub subnets: Vec<SubnetId>,
+    /// The directors' security groups. Without any, they let everybody in at the listeners' ports.
+    pub groups: Vec<SecurityGroupId>,
+    /// True to give it a floating IP that is deleted with it.
+    pub public: bool,
+    /// An unused floating IP to take instead, which outlasts it.
+    pub floating_ip: Option<FloatingIpId>,
 }
 
 impl Balancer {
@@ -37,6 +80,11 @@ impl Balancer {
 
     pub fn directors(&self) -> impl Iterator<Item = VmId> + use<> {
         [self.director].into_iter().chain(self.partner)
+    }
+
+    /// Iterates over the listeners that lead to target groups, with their numbers.
+    pub fn listeners(&self) -> impl Iterator<Item = (u32, GroupListener)> {
+        self.front.iter().flat_map(|front| &front.listeners).map(|(number, listener)| (*number, *listener))
     }
 
     pub fn is_directed_by(&self, vm: VmId) -> bool {

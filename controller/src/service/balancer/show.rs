@@ -38,12 +38,7 @@ impl Service {
         let Call { caller, body, .. } = call;
         let look = |state: &State| {
             let row = resolve::owned::<Balancer>(state, &caller, &body.tenant, &body.name)?;
-            let host = |id| {
-                let vm = state.vms().get(&id).filter(|vm| vm.keeps_running())?;
-                Some((id, transfer::Target::from(state.nodes().get(&vm.placement?.node)?)))
-            };
-            let hosts: Vec<_> = row.directors().filter_map(host).collect();
-            Ok::<_, ApiError>((row.id, with_template(state, row, &caller), hosts))
+            Ok::<_, ApiError>((row.id, with_template(state, row, &caller), hosts(state, row)))
         };
         let (found, read_at) = self.core.read(body.stale.into(), look).await?;
         let (id, mut shown, hosts) = found?;
@@ -57,13 +52,7 @@ impl Service {
         if !hosts.is_empty() {
             (shown.status, shown.reason) = ("silent".into(), "its director boots, or is not heard".into());
         }
-        let mut reports = Vec::new();
-        for (director, target) in hosts {
-            match transfer::director_report(&self.core, &target, director).await {
-                Ok(report) => reports.push((director, report)),
-                Err(error) => tracing::debug!(%director, %error, "a director's report cannot be had"),
-            }
-        }
+        let mut reports = self.director_reports(hosts).await;
         // The last report gives the status, so a director that works must come after one that has failed.
         reports.sort_by_key(|(_, report)| !report.starts_with("failed"));
         reports.iter().for_each(|(_, report)| tell(&mut shown, report));
@@ -75,6 +64,30 @@ impl Service {
         });
         Ok(shown)
     }
+
+    /// Asks the hosts for their directors' reports.
+    pub(in crate::service) async fn director_reports(
+        &self,
+        hosts: Vec<(VmId, transfer::Target)>,
+    ) -> Vec<(VmId, String)> {
+        let mut reports = Vec::new();
+        for (director, target) in hosts {
+            match transfer::director_report(&self.core, &target, director).await {
+                Ok(report) => reports.push((director, report)),
+                Err(error) => tracing::debug!(%director, %error, "a director's report cannot be had"),
+            }
+        }
+        reports
+    }
+}
+
+/// Finds the host of each director that runs.
+pub(in crate::service) fn hosts(state: &State, row: &Balancer) -> Vec<(VmId, transfer::Target)> {
+    let host = |id| {
+        let vm = state.vms().get(&id).filter(|vm| vm.keeps_running())?;
+        Some((id, transfer::Target::from(state.nodes().get(&vm.placement?.node)?)))
+    };
+    row.directors().filter_map(host).collect()
 }
 
 /// Shows the load balancer with the keys of its template, and with its user data if the caller may change that.
@@ -123,9 +136,12 @@ fn judge(
 /// Limits the length of a failure reason in a director's report.
 const MOST_REASON_CHARS: usize = 100;
 
+pub(in crate::service) fn plain(text: &str) -> String {
+    text.chars().filter(|c| matches!(c, ' '..='~')).take(MOST_REASON_CHARS).collect()
+}
+
 /// Adds a director's report (`director/src/health.rs`). It comes from a guest, so only known words and plain text pass.
 fn tell(shown: &mut proto::Balancer, report: &str) {
-    let plain = |text: &str| text.chars().filter(|c| matches!(c, ' '..='~')).take(MOST_REASON_CHARS).collect();
     let Some((head, servers)) = report.split_once('\n') else { return };
     let (status @ ("active" | "degraded" | "fail-open" | "failed"), reason) =
         head.split_once(' ').unwrap_or((head, ""))

@@ -1,9 +1,10 @@
 //! Converts a load balancer to its API message.
 
 use api::proto;
-use model::{Balancer, Load, Scaling, Server, State, Telemetry, Vm, VmId, health::of_balancer};
+use model::{Balancer, Front, GroupListener, Load, Scaling, Server, State, Telemetry, Vm, VmId, health::of_balancer};
 
 use super::{health, image_name, node_name, tenant_name};
+use crate::service::target_group::called;
 
 /// Shows the load balancer without its directors' reports.
 pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
@@ -28,10 +29,12 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
             connections: 0,
             leaves_at_millis: server.leaves_at.unwrap_or_default().0,
             made: server.made,
+            vm_id: vm.id.to_string(),
             reason: if vm.keeps_running() { String::new() } else { format!("its machine is {}", vm.status()) },
         })
     };
     let port = |(own, to): (&u16, &u16)| if own == to { own.to_string() } else { format!("{own}:{to}") };
+    let floating_ip = row.directors().find_map(|vm| state.floating_ip_of(vm));
     proto::Balancer {
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
@@ -56,12 +59,26 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         scaling: row.scaling.as_ref().map(|rule| scaling(state, row, rule)),
         health: health(of_balancer(state, row, &state.director_states(&Telemetry::default(), row))),
         deletes: Vec::new(),
-        floating_ip: row
-            .directors()
-            .find_map(|vm| state.floating_ip_of(vm))
-            .map(|it| it.ip.to_string())
-            .unwrap_or_default(),
+        floating_ip: floating_ip.map(|it| it.ip.to_string()).unwrap_or_default(),
+        floating_ip_id: floating_ip.filter(|it| !it.automatic).map(|it| it.id.to_string()).unwrap_or_default(),
+        front: row.front.as_ref().map(|it| front(state, it)),
+        protected: row.protected,
+        network_id: row.network.to_string(),
+        created_at_millis: row.created_at.0,
+        security_group_ids: directors.first().iter().flat_map(|vm| &vm.groups).map(ToString::to_string).collect(),
+        labels: crate::service::label::view(state, row),
     }
+}
+
+fn front(state: &State, front: &Front) -> proto::BalancerFront {
+    let listener = |(number, it): (&u32, &GroupListener)| proto::BalancerListener {
+        number: *number,
+        port: it.port.into(),
+        target_group: state.target_groups().get(&it.group).map(|row| called(state, row)).unwrap_or_default(),
+        target_group_id: it.group.to_string(),
+    };
+    let subnet_ids = front.subnets.iter().map(ToString::to_string).collect();
+    proto::BalancerFront { subnet_ids, listeners: front.listeners.iter().map(listener).collect() }
 }
 
 /// Leaves out keys and user data, which are too long for lists.

@@ -64,7 +64,9 @@ fn told(desired: &DesiredNetwork, inside: &Inside) -> String {
     }
     for (vip, (director, ports)) in &desired.services.directors {
         let ports = ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let _ = writeln!(called, "    tcp dport {{ {ports} }} ip daddr {vip} dnat to {director}");
+        if !ports.is_empty() {
+            let _ = writeln!(called, "    tcp dport {{ {ports} }} ip daddr {vip} dnat to {director}");
+        }
         let _ = writeln!(called, "    ip protocol icmp ip daddr {vip} dnat to {director}");
     }
     // Connection tracking lies between the first two chains, so it sees the view's port in both directions.

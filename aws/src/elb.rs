@@ -1,0 +1,77 @@
+//! Elastic Load Balancing, version 2: network load balancers with TCP listeners (ADR 0113).
+
+use crate::prelude::*;
+
+pub(crate) use arns::{target_group_arn, target_group_id};
+
+mod arns;
+mod attributes;
+mod balancers;
+mod groups;
+mod listeners;
+mod tags;
+mod targets;
+
+pub(crate) const ACTIONS: &[Action] = actions! {
+    CreateLoadBalancer => balancers::create, "Only the type `network`, with IPv4. It has one address for all its subnets, which is also its `DNSName`, so at most one `AllocationId`. Its directors are machines of the flavor `tiny`, and count against the quota.";
+    DescribeLoadBalancers => balancers::describe, "One from `lb create` shows with a listener for each port, and one target group of its name.";
+    DeleteLoadBalancer => balancers::delete, "";
+    SetSecurityGroups => balancers::set_security_groups, "Also for a load balancer that was created without any.";
+    DescribeCapacityReservation => balancers::describe_capacity, "Nothing is ever reserved.";
+    DescribeLoadBalancerAttributes => attributes::of_balancer, "";
+    ModifyLoadBalancerAttributes => attributes::modify_balancer, "Deletion protection is enforced. The cross-zone and DNS attributes are only stored: all zones are always used. Others must have their default.";
+    CreateTargetGroup => groups::create, "Only TCP, instances, and TCP or HTTP checks. A new target needs one pass, whatever `HealthyThresholdCount` is.";
+    DescribeTargetGroups => groups::describe, "";
+    ModifyTargetGroup => groups::modify, "";
+    DeleteTargetGroup => groups::delete, "";
+    DescribeTargetGroupAttributes => attributes::of_group, "`preserve_client_ip.enabled` reads `false`: targets see a director's address.";
+    ModifyTargetGroupAttributes => attributes::modify_group, "The deregistration delay is enforced, and connections always end after it. `target_health_state.*`, cross-zone and connection termination are only stored. Others must have their default.";
+    RegisterTargets => targets::register, "An instance need not run yet. The groups of one load balancer have at most 250 targets together.";
+    DeregisterTargets => targets::deregister, "";
+    DescribeTargetHealth => targets::describe_health, "A target of a public load balancer without a security group is `unhealthy` unless a rule lets `0.0.0.0/0` in.";
+    CreateListener => listeners::create, "Only TCP, forwarded to one target group; at most 16. `SslPolicy` is only stored.";
+    DescribeListeners => listeners::describe, "";
+    ModifyListener => listeners::modify, "The ports of a load balancer from `lb create` change only by `lb set`.";
+    DeleteListener => listeners::delete, "";
+    DescribeRules => listeners::describe_rules, "Each listener has only its default rule.";
+    DescribeListenerAttributes => attributes::of_listener, "The idle timeout reads 350 s. An idle connection lasts longer.";
+    ModifyListenerAttributes => attributes::modify_listener, "Only the default.";
+    AddTags => tags::add, "";
+    RemoveTags => tags::remove, "";
+    DescribeTags => tags::describe, "";
+};
+
+fn named(cx: &Call, name: &str) -> proto::NamedRef {
+    proto::NamedRef { tenant: cx.tenant(), name: name.into(), stale: false }
+}
+
+/// Takes the name of a new load balancer or target group.
+fn take_name(cx: &Call) -> Result<String> {
+    let name = cx.required("Name")?;
+    let is_plain = name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    if !is_plain || name.starts_with('-') || name.ends_with('-') {
+        return Err(Error::invalid("Name", name, "up to 32 letters, digits and hyphens, with no hyphen first or last"));
+    }
+    Ok(name)
+}
+
+fn take_port(params: &Params, name: &str) -> Result<Option<u32>> {
+    Ok(params.number(name, 1..=65535)?.and_then(|port| port.try_into().ok()))
+}
+
+/// Returns the word for what a native refusal finds invalid, with which its sentence begins.
+fn invalid_field(error: &Error) -> &str {
+    error.message.split_once(" is '").filter(|_| error.native().is_some()).map_or("", |(field, _)| field)
+}
+
+fn misconfigured(message: impl Into<String>) -> Error {
+    Error::new("InvalidConfigurationRequest", message)
+}
+
+/// Refuses a request that has more than one of these parameters.
+fn at_most_one(cx: &Call, names: &[&str]) -> Result<()> {
+    if names.iter().filter(|name| cx.refuse(name, "").is_err()).count() > 1 {
+        return Err(Error::combination(format!("Only one of {} may be given.", names.join(", "))));
+    }
+    Ok(())
+}

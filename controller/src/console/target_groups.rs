@@ -1,0 +1,149 @@
+//! Pages of target groups, and the listeners of a load balancer that leads to them.
+
+use api::{
+    error::ApiError,
+    labels::Labeled,
+    proto,
+    quantity::{duration_text, exact_duration_text},
+};
+use maud::{Markup, html};
+
+use super::{
+    Page, Visit, choices,
+    form::{self, Form},
+    visit::ROWS,
+    widget::{facts, owner, pager, status, table},
+};
+
+const CHECK_HINT: &str = "tcp, or http:/PATH";
+
+pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
+    let split = |page: proto::ListTargetGroupsReply| (page.target_groups, page.next);
+    let (groups, next) = visit.list("ListTargetGroups", ROWS, split).await?;
+    let networks = choices::networks(visit, visit.asked("tenant")).await?;
+    let rows = html! { @for row in &groups {
+        tr id=(row.id) {
+            td { a href=(visit.link(&format!("/target-groups/{}", row.id))) { (row.labels.shown(&row.name)) } (owner(visit, &row.tenant)) }
+            td { (row.balancer) }
+            td.number { (row.port) }
+            td.number { (row.targets.len()) }
+        }
+    } };
+    let (group, balancer) = (Form::new(visit, "new-group"), Form::new(visit, "new-balancer"));
+    let of_group = html! {
+        (group.tenant())
+        (group.text("name", "Name", "", ""))
+        (group.choice("network", "Network of its targets", "", networks.clone()))
+        (group.text("port", "Port of its targets", "80", ""))
+        (group.text("check", "Health check", "tcp", CHECK_HINT))
+    };
+    let of_balancer = html! {
+        (balancer.tenant())
+        (balancer.text("name", "Name", "", ""))
+        (balancer.choice("network", "Network", "", networks.clone()))
+        (balancer.text("subnets", "Subnets", "", "By commas, at most one in each zone. Two make a pair of directors."))
+        (balancer.tick("public", "Give it a floating IP", false))
+    };
+    let body = html! {
+        p { "With target groups, each port of a load balancer has servers and a health check of its own." }
+        @if visit.may_change() && !networks.is_empty() {
+            (group.folded("New target group", of_group, "Create target group", "CreateTargetGroup?_then=/target-groups/{id}"))
+            (balancer.folded("New load balancer for groups", of_balancer, "Create load balancer", "CreateGroupBalancer?_then=/load-balancers/{id}"))
+        }
+        (table("target groups", &["Name", "Load balancer", ">Port", ">Targets"], rows))
+        (pager(visit, &next))
+    };
+    Ok(Page::new("Target groups", body).watching("target-group").command("target-group list"))
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError> {
+    let group: proto::TargetGroup = visit.read("GetTargetGroup", visit.named(name)).await?;
+    let (it, name) = (format!("tenant={}&name={}", group.tenant, group.id), group.labels.shown(&group.name));
+    let rows = html! { @for target in &group.targets {
+        @let removal = format!("RemoveTargets?{it}&targets={}:{}", target.vm_id, target.port);
+        tr {
+            td { (target.vm) small { (target.address) ":" (target.port) } }
+            td { (status(&target.state)) small { (target.reason) } }
+            td.number { (target.connections) }
+            td { @if visit.may_change() { (form::button("Remove", &target.vm, &removal)) } }
+        }
+    } };
+    let machines = choices::machines(visit, &group.tenant, &group.network).await?;
+    let form = Form::new(visit, "add");
+    let targets = html! {
+        (form.ticks("targets", &format!("Machines in {}", group.network), &[], &machines, "Each needs a rule that lets the load balancer in."))
+        (form.text("targets.more", "More targets", "", "MACHINE or MACHINE:PORT, by commas."))
+    };
+    let body = html! {
+        (facts(&[
+            ("Network", group.network.clone()),
+            ("Port", group.port.to_string()),
+            ("Load balancer", group.balancer.clone()),
+            ("Health check", group.check.clone()),
+            ("Drain time", duration_text(group.drain_millis)),
+            ("Labels", group.labels.text()),
+        ]))
+        h2 { "Targets" }
+        (table("targets", &["Machine", "State", ">Connections", "Actions"], rows))
+        @if visit.may_change() {
+            (form.folded("Add targets", targets, "Add", &format!("AddTargets?{it}")))
+            (settings(visit, &group, &it))
+            (form::delete(visit, &group.id, name, &format!("DeleteTargetGroup?{it}&_then=/target-groups")))
+        }
+    };
+    Ok(Page::new(name, body).watching(&group.id).command(&format!("target-group show {}", group.name)))
+}
+
+fn settings(visit: &Visit, group: &proto::TargetGroup, it: &str) -> Markup {
+    let form = Form::new(visit, "set");
+    let fields = html! {
+        .pair {
+            (form.text("check", "Health check", &group.check, CHECK_HINT))
+            (form.text("check_port", "Port to check", &group.check_port.to_string(), "0: each target's own."))
+        }
+        .pair {
+            (form.text("check_interval_millis", "Time between checks", &exact_duration_text(group.check_interval_millis), ""))
+            (form.text("check_timeout_millis", "Time to answer", &exact_duration_text(group.check_timeout_millis), ""))
+        }
+        .pair {
+            (form.text("rise", "Passes to come in", &group.rise.to_string(), ""))
+            (form.text("fall", "Failures to go out", &group.fall.to_string(), ""))
+        }
+        .pair {
+            (form.text("check_statuses", "HTTP statuses that pass", &group.check_statuses, ""))
+            (form.text("drain_millis", "Drain time", &exact_duration_text(group.drain_millis), "For a target that leaves."))
+        }
+    };
+    form.folded("Change the check", fields, "Save changes", &format!("SetTargetGroup?{it}"))
+}
+
+/// Draws the listeners of a load balancer, and the ways to change them. `it` names the load balancer in an action.
+pub(super) async fn listeners(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Markup, ApiError> {
+    let split = |page: proto::ListTargetGroupsReply| (page.target_groups, page.next);
+    let groups = choices::listed(visit, "ListTargetGroups", &lb.tenant, split).await?;
+    let fits = |row: &&proto::TargetGroup| {
+        row.network_id == lb.network_id && ["", lb.id.as_str()].contains(&row.balancer_id.as_str())
+    };
+    let groups = groups.iter().filter(fits).map(|row| (&row.id, row.labels.shown(&row.name)));
+    let rows = html! { @for row in lb.front.iter().flat_map(|front| &front.listeners) {
+        @let removal = format!("DeleteListener?{it}&listener={}", row.number);
+        tr {
+            td.number { (row.port) }
+            td { a href=(visit.link(&format!("/target-groups/{}", row.target_group_id))) { (row.target_group) } }
+            td { @if visit.may_change() { (form::button("Remove", &format!("port {}", row.port), &removal)) } }
+        }
+    } };
+    let (form, name) = (Form::new(visit, "listen"), lb.labels.shown(&lb.name));
+    let fields =
+        html! { (form.text("port", "TCP port", "80", "")) (form.choice("target_group", "Target group", "", groups)) };
+    let protection = if lb.protected { "Allow deletion" } else { "Protect against deletion" };
+    Ok(html! {
+        h2 { "Listeners" }
+        (table("listeners", &[">Port", "Target group", "Actions"], rows))
+        @if visit.may_change() {
+            (form.folded("Add a listener", fields, "Add", &format!("CreateListener?{it}")))
+            (form::delete(visit, &lb.id, name, &format!("DeleteBalancer?{it}&_then=/load-balancers")))
+            .row.aside { (form::button(protection, name, &format!("ConfigureBalancer?{it}&protected={}", !lb.protected))) }
+        }
+    })
+}

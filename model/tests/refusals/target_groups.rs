@@ -1,0 +1,111 @@
+//! Tests target groups: what their director is told, who lets it in, and what remains after deletion.
+
+use super::*;
+use model::{assignment::DesiredGroup, plan};
+
+const TENANT: TenantId = TenantId(1);
+const LB: BalancerId = BalancerId(1);
+const WEB: TargetGroupId = TargetGroupId(1);
+const SSH: TargetGroupId = TargetGroupId(2);
+
+fn create(name: &str, public: bool) -> Command {
+    let (name, flavor, front) = (name.into(), "tiny".into(), NewFront { public, ..NewFront::default() });
+    let network = NetworkId(1);
+    Command::Balancer(BalancerCommand::CreateForGroups { tenant: TENANT, name, network, flavor, pair: false, front })
+}
+
+fn listen(balancer: BalancerId, port: u16, group: TargetGroupId) -> Command {
+    let (port, group, labels) = (Some(port), Some(group), LabelChange::default());
+    Command::Balancer(BalancerCommand::Listen { balancer, number: None, port, group, labels })
+}
+
+/// Returns a cloud whose machine is a target of two groups behind one load balancer.
+fn cloud() -> Cloud {
+    let mut cloud = Cloud::new();
+    cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::AUTOMATION }));
+    cloud.done(Command::Balancer(BalancerCommand::SetImage { image: ImageId(1) }));
+    cloud.done(create("shop", false));
+    let director = cloud.state.balancers().get(&LB).unwrap().director;
+    cloud.done(Command::Vm(VmCommand::Place { vm: director, node: NodeId(2) }));
+    for (group, name, port, outer) in [(WEB, "www", 80, 80), (SSH, "ssh", 22, 2222)] {
+        let (name, network, check) = (name.into(), NetworkId(1), TargetCheck::default());
+        let create = TargetGroupCommand::Create { tenant: TENANT, name, network, port, check, drain_millis: 60_000 };
+        cloud.done(Command::TargetGroup(create));
+        cloud.done(Command::TargetGroup(TargetGroupCommand::Add {
+            group,
+            targets: vec![GroupTarget { vm: VM, port: 0 }],
+        }));
+        cloud.done(listen(LB, outer, group));
+    }
+    cloud
+}
+
+/// Describes what the director is told, with one text for each group.
+fn told(cloud: &Cloud) -> Vec<String> {
+    invariant::check(&cloud.state).unwrap();
+    let vms = cloud.state.assignment(NodeId(2)).unwrap().vms;
+    let text = |group: &DesiredGroup| format!("{:?} {:?}", group.ports, group.targets);
+    vms.into_iter().find_map(|vm| vm.directs).unwrap().groups.iter().map(text).collect()
+}
+
+#[test]
+fn each_listener_leads_to_its_group_and_a_target_drains() {
+    let mut cloud = cloud();
+    assert_eq!(told(&cloud), ["[80] {10.0.0.2:80: 1}", "[2222] {10.0.0.2:22: 1}"]);
+    assert_eq!(cloud.state.lets_in(cloud.vm()), [], "a target lets no director in by itself");
+
+    let targets = vec![GroupTarget { vm: VM, port: 80 }];
+    cloud.done(Command::TargetGroup(TargetGroupCommand::Remove { group: WEB, targets, now: false }));
+    assert_eq!(told(&cloud)[0], "[80] {10.0.0.2:80: 0}");
+    let release = Command::TargetGroup(TargetGroupCommand::Release { group: WEB });
+    assert!(!plan::press(&cloud.state, cloud.state.now()).contains(&release));
+    assert!(plan::press(&cloud.state, cloud.state.now().plus_millis(60_000)).contains(&release));
+    assert!(is_stale(&cloud.apply(release.clone())), "its time is not over");
+    cloud.index += 60;
+    cloud.done(release);
+    assert_eq!(told(&cloud), ["[80] {}", "[2222] {10.0.0.2:22: 1}"]);
+
+    cloud.done(Command::Vm(VmCommand::Delete { vm: VM, force: false }));
+    assert_eq!(told(&cloud), ["[80] {}", "[2222] {}"]);
+}
+
+#[test]
+fn a_group_has_one_load_balancer_and_outlasts_it() {
+    let mut cloud = cloud();
+    cloud.done(create("other", false));
+    let delete = Command::TargetGroup(TargetGroupCommand::Delete { group: WEB });
+    assert!(matches!(cloud.apply(listen(BalancerId(2), 80, WEB)), Err(Rejection::InUse { .. })));
+    assert!(matches!(cloud.apply(listen(LB, 80, SSH)), Err(Rejection::Exists { .. })));
+    cloud.done(listen(LB, 81, WEB));
+    cloud.done(Command::Balancer(BalancerCommand::StopListening { balancer: LB, number: 1 }));
+    assert!(
+        matches!(cloud.apply(delete.clone()), Err(Rejection::InUse { .. })),
+        "the other listener still leads to it"
+    );
+    assert!(is_stale(&cloud.apply(Command::Balancer(BalancerCommand::Join {
+        balancer: LB,
+        vms: vec![VM],
+        weight: 1
+    }))));
+    cloud.done(Command::Balancer(BalancerCommand::Delete { balancer: LB }));
+    cloud.done(delete);
+    cloud.done(listen(BalancerId(2), 22, SSH));
+    invariant::check(&cloud.state).unwrap();
+}
+
+#[test]
+fn a_public_load_balancer_without_a_group_reaches_only_targets_that_let_everybody_in() {
+    let mut cloud = cloud();
+    let vms = cloud.state.vms().len();
+    assert!(cloud.apply(create("public", true)).is_err() && cloud.state.vms().len() == vms, "there is no pool");
+    let (pool, director) = ([198, 51, 100, 1].into(), cloud.state.balancers().get(&LB).unwrap().director);
+    cloud.done(Command::FloatingIp(FloatingIpCommand::SetPool { ranges: vec![(pool, pool)] }));
+    cloud.done(Command::FloatingIp(FloatingIpCommand::Create { tenant: TENANT, vm: Some(director) }));
+    let tcp = |port, from| Rule { traffic: Traffic::Tcp { first: port, last: port }, from };
+    let rules = vec![tcp(80, Sender::Anyone), tcp(22, Sender::Range { first: [10, 0, 0, 0].into(), prefix: 8 })];
+    cloud.done(Command::SecurityGroup(SecurityGroupCommand::Create { tenant: TENANT, name: "default".into(), rules }));
+    assert_eq!(told(&cloud), ["[80] {10.0.0.2:80: 1}", "[2222] {}"]);
+    let groups = Some(vec![SecurityGroupId(1)]);
+    cloud.done(Command::Balancer(BalancerCommand::Configure { balancer: LB, protected: None, groups }));
+    assert_eq!(told(&cloud)[1], "[2222] {10.0.0.2:22: 1}");
+}
