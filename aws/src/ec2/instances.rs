@@ -11,7 +11,7 @@ mod described;
 mod power;
 mod run;
 
-pub(crate) use described::{state, zone};
+pub(crate) use described::state;
 pub(crate) use run::order;
 
 pub(crate) const ACTIONS: &[Action] = actions! {
@@ -25,7 +25,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     MonitorInstances => monitor, "Only stored.";
     UnmonitorInstances => unmonitor, "Only stored.";
     DescribeInstanceAttribute => describe_attribute, "`userData` needs a key that may make changes.";
-    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false`, stop protection, shutdown behaviour `terminate`, ENA and SR-IOV.";
+    ModifyInstanceAttribute => modify_attribute, "With new user data, cloud-init sets the guest up again at its next start. Refused: `SourceDestCheck=false`, stop protection, shutdown behaviour `terminate`, and SR-IOV.";
     ModifyInstanceMetadataOptions => modify_metadata, "No IPv6 endpoint, and no tags in the metadata.";
     DescribeInstanceCreditSpecifications => describe_credits, "";
     ModifyInstanceCreditSpecification => modify_credits, "Only stored: no instance is throttled.";

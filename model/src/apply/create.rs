@@ -124,7 +124,8 @@ impl State {
             false => launch::text_or_bytes(&launch.user_data),
         };
         let batch = order.name.is_empty().then_some(first);
-        let launched = Launched { batch, key_pair, metadata: launch.metadata, binary_data };
+        let is_public = !floating_ips.is_empty();
+        let launched = Launched { batch, key_pair, metadata: launch.metadata, binary_data, is_public };
         for (number, name) in names.iter().enumerate() {
             let id = VmId(first.0 + number as u64);
             let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();

@@ -73,6 +73,8 @@ pub struct Launched {
     pub metadata: MetadataOptions,
     /// User data that is not text. The VM's `user_data` is then empty.
     pub binary_data: Vec<u8>,
+    /// True if the VM began with an automatic floating IP. It gets a new one when an Elastic IP is taken from it.
+    pub is_public: bool,
 }
 
 /// A change of a VM's options. `None` leaves a value as it is.

@@ -21,7 +21,7 @@ const FIXED: [(&str, &str, &str); 5] = [
     ("SourceDestCheck", "Value", "true"),
     ("InstanceInitiatedShutdownBehavior", "Value", "stop"),
     ("DisableApiStop", "Value", "false"),
-    ("EnaSupport", "Value", "false"),
+    ("EnaSupport", "Value", "true"),
     ("EnclaveOptions", "Enabled", "false"),
 ];
 const CHANGEABLE: [&str; 6] =
@@ -41,7 +41,7 @@ pub(super) async fn describe_attribute(cx: &Call) -> Answer {
         "sourceDestCheck" => ("SourceDestCheck", value(true.into())),
         "instanceInitiatedShutdownBehavior" => ("InstanceInitiatedShutdownBehavior", value("stop".into())),
         "disableApiStop" => ("DisableApiStop", value(false.into())),
-        "enaSupport" => ("EnaSupport", value(false.into())),
+        "enaSupport" => ("EnaSupport", value(true.into())),
         "sriovNetSupport" => ("SriovNetSupport", json!({})),
         "enclaveOptions" => ("EnclaveOptions", json!({ "Enabled": false })),
         "productCodes" => ("ProductCodes", json!([])),

@@ -35,11 +35,6 @@ pub(super) fn state_of(vm: &proto::Vm) -> Value {
     json!({ "Code": code, "Name": name })
 }
 
-/// Returns the name of an instance's zone.
-pub(crate) fn zone(cx: &Call, vm: &proto::Vm) -> String {
-    cx.zone_name(&interfaces::zone_letter(cx, vm))
-}
-
 pub(super) fn instance(cx: &Call, vm: &proto::Vm) -> Value {
     let more = details(vm);
     let cards: Vec<Value> = interfaces::cards(cx, vm);
@@ -100,7 +95,7 @@ fn options(vm: &proto::Vm) -> Vec<(&'static str, Value)> {
         ("UsageOperation", "RunInstances".into()),
         ("UsageOperationUpdateTime", vm.created_at_millis.into()),
         ("ProductCodes", json!([])),
-        ("EnaSupport", false.into()),
+        ("EnaSupport", true.into()),
         ("EbsOptimized", stored_flag(vm, EBS_OPTIMIZED).into()),
         ("Monitoring", monitoring(stored_flag(vm, MONITORING))),
         ("CpuOptions", json!({ "CoreCount": vm.vcpus, "ThreadsPerCore": 1 })),
