@@ -15,8 +15,7 @@ const MOST_VALUES: usize = 200;
 const MOST_VALUE_CHARS: usize = 255;
 
 pub(crate) struct Filter {
-    pub name: String,
-    pub values: Vec<String>,
+    values: Vec<String>,
     /// The members that lead to what is compared.
     path: Vec<String>,
     /// Its type.
@@ -44,16 +43,17 @@ pub(crate) fn take(params: &Params, model: &Model, shape: &str, aliases: &[(&str
     let filter = |(params, values): (&Params, Vec<String>)| {
         let name = params.required("Name")?;
         let alias = aliases.iter().find(|(alias, _)| plain(alias) == plain(&name)).map(|(_, path)| *path);
-        let tag = name.strip_prefix("tag:").filter(|_| model.has(Some(shape), "Tags")).map(str::to_owned);
+        let tag = name.strip_prefix("tag:").filter(|_| alias.is_none()).map(str::to_owned);
+        // `tag` finds both `Tags` and `TagSet`.
         let path = alias.unwrap_or(match name.as_str() {
-            "tag-key" => "Tags.Key",
-            _ if tag.is_some() || name == "tag-value" => "Tags.Value",
+            "tag-key" => "tag.key",
+            _ if tag.is_some() || name == "tag-value" => "tag.value",
             name => name,
         });
         let found = resolve(model, shape, path)
             .or_else(|| Some((alias?.split('.').map(str::to_owned).collect(), String::new())));
         let (path, kind) = found.ok_or_else(|| unknown(model, shape, aliases, &name))?;
-        Ok(Filter { name, values, path, kind, tag })
+        Ok(Filter { values, path, kind, tag })
     };
     given.into_iter().map(filter).collect()
 }

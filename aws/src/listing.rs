@@ -72,11 +72,6 @@ impl Listing {
         self.named.iter().find(|named| named.parameter == parameter).map_or(&[], |named| &named.values)
     }
 
-    /// Returns the values of a filter.
-    pub fn values(&self, name: &str) -> Option<&[String]> {
-        self.filters.iter().find(|filter| filter.name == name).map(|filter| &filter.values[..])
-    }
-
     /// Returns the page of rows that the request asks for, and the cursor of the next.
     pub fn select(&self, mut rows: Vec<Value>) -> Result<(Vec<Value>, Option<String>)> {
         for Named { member, values, missing, .. } in &self.named {

@@ -160,6 +160,11 @@ impl Params {
         with_lists(tree)
     }
 
+    /// Adds parameters at or below `name`, as if the request had them.
+    pub fn put(&self, name: &str, tree: &Value) {
+        flatten(&joined(&self.path, name), tree, &mut self.left());
+    }
+
     /// Takes a parameter that is absent or has one of the values in `allowed`, which `|` separates.
     pub fn choice(&self, name: &str, allowed: &str) -> Result<Option<String>> {
         match self.text(name) {

@@ -14,7 +14,8 @@ use super::Core;
 /// The autoscaler's name in the audit trail. No user can have it.
 pub(crate) const AUTOSCALER: &str = "(autoscaler)";
 /// The only calls that the autoscaler's token reaches.
-const AUTOSCALER_CALLS: [&str; 5] = ["ListBalancers", "GetBalancer", "GetVm", "GrowBalancer", "LeaveBalancer"];
+const AUTOSCALER_CALLS: [&str; 6] =
+    ["ListBalancers", "GetBalancer", "GetVm", "GrowBalancer", "LeaveBalancer", "GetTargetGroup"];
 
 /// Stands for the name of the token of an import that this controller runs. No token can have it.
 const IMPORT: &str = "(import)";
