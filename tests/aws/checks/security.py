@@ -29,8 +29,8 @@ def let_in(group_id, *permissions, **more):
     return answer["SecurityGroupRules"]
 
 
-vpc = ec2.create_vpc(CidrBlock="10.77.0.0/16")["Vpc"]["VpcId"]
-subnets = [ec2.create_subnet(VpcId=vpc, CidrBlock=f"10.77.{n}.0/24")["Subnet"]["SubnetId"] for n in (1, 2)]
+vpc = ec2.create_vpc(CidrBlock="10.79.0.0/16")["Vpc"]["VpcId"]
+subnets = [ec2.create_subnet(VpcId=vpc, CidrBlock=f"10.79.{n}.0/24")["Subnet"]["SubnetId"] for n in (1, 2)]
 
 # Groups.
 (default,) = found(**{"vpc-id": vpc, "group-name": "default"})
