@@ -12,6 +12,7 @@ pub use explain::{Caller, Explanation};
 
 mod egress;
 mod explain;
+mod listeners;
 mod verdict;
 
 impl State {

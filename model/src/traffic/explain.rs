@@ -230,6 +230,9 @@ impl State {
         let ways = directors.into_iter().filter_map(by_director).enumerate();
         let ways = ways.filter(|(at, told)| *at == 0 || told.reaches || !has_address).map(|(_, told)| told);
         let told = Explanation::best(ways, &row.name);
+        if let Some(blocked) = self.blocked_listener(row, traffic).filter(|_| told.reaches) {
+            return blocked;
+        }
         match told.reaches && is_served && self.staying_servers(row).is_empty() {
             true => Explanation {
                 reaches: false,
