@@ -68,6 +68,7 @@ const FILTERS: &[(&str, &str)] = &[
     ("state-reason-code", "StateReason.Code"),
     ("state-reason-message", "StateReason.Message"),
     ("product-code", "ProductCodes.ProductCodeId"),
+    ("product-code.type", "ProductCodes.ProductCodeType"),
     ("block-device-mapping.attach-time", "BlockDeviceMappings.Ebs.AttachTime"),
     ("block-device-mapping.delete-on-termination", "BlockDeviceMappings.Ebs.DeleteOnTermination"),
     ("block-device-mapping.status", "BlockDeviceMappings.Ebs.Status"),

@@ -1,9 +1,13 @@
 //! Starts, stops, reboots and terminates instances. All are checked first, and then each machine's change is one log entry.
 
 use api::defaults::GRACE_MILLIS;
+use futures::future::try_join_all;
 
 use super::{described::state_of, is_terminated, must_be, must_be_alive, take_some};
 use crate::prelude::*;
+
+/// Changes that are under way together. They share the log's syncs, so that a thousand fit into the time that a client waits.
+const AT_ONCE: usize = 32;
 
 pub(super) async fn start(cx: &Call) -> Answer {
     Ok(json!({ "StartingInstances": set_power(cx, "running", 0).await? }))
@@ -20,17 +24,17 @@ pub(super) async fn stop(cx: &Call) -> Answer {
 async fn set_power(cx: &Call, wanted: &str, grace_millis: u64) -> Result<Vec<Value>> {
     let (rows, mut changes) = (take_some(cx).await?, Vec::new());
     rows.iter().try_for_each(|vm| must_be_alive(cx, vm))?;
-    for before in &rows {
-        let request = proto::SetVmPowerRequest {
-            tenant: cx.tenant(),
-            vm: before.id.clone(),
-            wanted: wanted.into(),
-            grace_millis,
-        };
-        let after: proto::Vm = cx.change("SetVmPower", request).await.recode("stale", "IncorrectInstanceState")?;
-        changes.push(change(cx, before, state_of(&after)));
+    for some in rows.chunks(AT_ONCE) {
+        changes.extend(try_join_all(some.iter().map(|vm| set_power_of(cx, vm, wanted, grace_millis))).await?);
     }
     Ok(changes)
+}
+
+async fn set_power_of(cx: &Call, vm: &proto::Vm, wanted: &str, grace_millis: u64) -> Result<Value> {
+    let request =
+        proto::SetVmPowerRequest { tenant: cx.tenant(), vm: vm.id.clone(), wanted: wanted.into(), grace_millis };
+    let after: proto::Vm = cx.change("SetVmPower", request).await.recode("stale", "IncorrectInstanceState")?;
+    Ok(change(cx, vm, state_of(&after)))
 }
 
 pub(super) async fn reboot(cx: &Call) -> Answer {
@@ -38,11 +42,15 @@ pub(super) async fn reboot(cx: &Call) -> Answer {
     // EC2 ignores terminated instances. One that reboots has what was asked for.
     rows.retain(|vm| !is_terminated(vm) && vm.status != "rebooting");
     rows.iter().try_for_each(|vm| must_be(cx, vm, &["running"]))?;
-    for vm in rows {
-        let request = proto::RebootVmRequest { tenant: cx.tenant(), vm: vm.id, grace_millis: GRACE_MILLIS };
-        cx.change::<proto::Vm>("RebootVm", request).await.recode("stale", "IncorrectInstanceState")?;
+    for some in rows.chunks(AT_ONCE) {
+        try_join_all(some.iter().map(|vm| reboot_one(cx, vm))).await?;
     }
     Ok(json!({}))
+}
+
+async fn reboot_one(cx: &Call, vm: &proto::Vm) -> Result<proto::Vm> {
+    let request = proto::RebootVmRequest { tenant: cx.tenant(), vm: vm.id.clone(), grace_millis: GRACE_MILLIS };
+    cx.change("RebootVm", request).await.recode("stale", "IncorrectInstanceState")
 }
 
 pub(super) async fn terminate(cx: &Call) -> Answer {
@@ -57,16 +65,19 @@ pub(super) async fn terminate(cx: &Call) -> Answer {
         );
         return Err(Error::new("OperationNotPermitted", why));
     }
-    for before in &rows {
-        let mut after = json!({ "Code": 48, "Name": "terminated" });
-        if !is_terminated(before) {
-            let request = proto::DeleteVmRequest { tenant: cx.tenant(), vm: before.id.clone(), force: false };
-            cx.change::<proto::Done>("DeleteVm", request).await.recode("in-use", "OperationNotPermitted").optional()?;
-            after = json!({ "Code": 32, "Name": "shutting-down" });
-        }
-        changes.push(change(cx, before, after));
+    for some in rows.chunks(AT_ONCE) {
+        changes.extend(try_join_all(some.iter().map(|vm| terminate_one(cx, vm))).await?);
     }
     Ok(json!({ "TerminatingInstances": changes }))
+}
+
+async fn terminate_one(cx: &Call, vm: &proto::Vm) -> Result<Value> {
+    if is_terminated(vm) {
+        return Ok(change(cx, vm, state_of(vm)));
+    }
+    let request = proto::DeleteVmRequest { tenant: cx.tenant(), vm: vm.id.clone(), force: false };
+    cx.change::<proto::Done>("DeleteVm", request).await.recode("in-use", "OperationNotPermitted").optional()?;
+    Ok(change(cx, vm, json!({ "Code": 32, "Name": "shutting-down" })))
 }
 
 fn change(cx: &Call, before: &proto::Vm, after: Value) -> Value {

@@ -40,6 +40,12 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
         .then(|| format!("load balancer '{}', which deletes it with its disks when it leaves", vm.made_by));
     let has_cd = vm.cdroms.iter().any(|drive| !drive.image.is_empty());
     let more = vm.details.clone().unwrap_or_default();
+    // An older controller sends only the names, and no titles.
+    let groups = if vm.details.is_some() {
+        more.groups.iter().map(|it| it.name.clone()).collect()
+    } else {
+        vm.security_groups.clone()
+    };
     let automatic = if more.automatic_address { ", which is deleted with it" } else { "" };
     details(
         &[
@@ -90,7 +96,7 @@ pub(super) fn describe_with(vm: &Vm, guest: Option<&Guest>) -> String {
             ("floating ip", format!("{}{automatic}", vm.floating_ip)),
             ("key pair", more.key_pair),
             ("metadata", super::metadata::text(vm)),
-            ("security groups", vm.security_groups.join(", ")),
+            ("security groups", groups.join(", ")),
             ("open", super::access::open_text(vm)),
             ("log in", super::access::log_in_text(vm)),
             ("usage", usage.unwrap_or_default()),

@@ -57,7 +57,7 @@ fn access(vm: &proto::Vm) -> Markup {
         ("Key pair", more.key_pair),
         ("Log in", access.log_in),
         ("Lets in", or(&access.open.join(", "), "nothing").into()),
-        ("Security groups", vm.security_groups.join(", ")),
+        ("Security groups", more.groups.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")),
         ("Node", vm.node.clone()),
         ("Node label", vm.node_label.clone()),
         ("Affinity group", vm.affinity_group.clone()),

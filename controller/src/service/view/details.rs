@@ -43,6 +43,7 @@ pub(crate) fn deleted_vm(state: &State, tenant: TenantId, row: &DeletedVm) -> pr
         image: image_name(state, row.image, tenant),
         vcpus: row.size.vcpus,
         memory_bytes: row.size.memory_bytes,
+        disk_bytes: row.size.disk_bytes,
         created_at_millis: row.created_at.0,
         changed_at_millis: row.deleted_at.0,
         details: Some(proto::VmDetails { zone, wanted, ..launched(row.id, row.image, &row.launched) }),
