@@ -14,7 +14,7 @@ use crate::accept::everyday::samples;
 const PAGES: &str = "/login / /vms /vms/new /vms/new?from=iso /vms/web /vms/web?period=day /vms/web/console /vms/web/screen \
     /vms/web/settings /vms/web/details /vms/web/history /vms/spare?recover=true /vms/spare/settings /vms/pooled /vms/pooled/settings \
     /vms/fresh/settings /vms?text=web /top /images /images/debian-13 /backups /backups?of=vm-1 /backups/files/files?path=/etc \
-    /networks /networks/explain?from=spare&to=web&traffic=tcp/80 /security-groups /floating-ips /load-balancers \
+    /networks /subnets /networks/explain?from=spare&to=web&traffic=tcp/80 /security-groups /floating-ips /load-balancers \
     /load-balancers/new /load-balancers/shop /tasks /activity /bill /bill/invoice-1 /prices /ssh-keys /access /parameters \
     /api/images /nodes /nodes/node-2 /nodes/rebalance /tenants /recovery /quarantine /quorum /quorum/check /settings \
     /volumes /volumes/new /volumes/db /volumes/scratch /storage-pools /storage-pools/fast /storage-pools/local";
