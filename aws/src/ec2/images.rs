@@ -13,7 +13,7 @@ use crate::{clock, prelude::*};
 
 pub(crate) const ACTIONS: &[Action] = actions! {
     CreateImage => create, "Holds only the root disk: exclude each other volume with `NoDevice`. Without `NoReboot`, a running \
-        instance is stopped for the copy and started afterwards.";
+        instance is stopped for the copy and started afterwards. The image fails if the instance is terminated before it is available.";
     DescribeImages => describe, "The owner `amazon` means public images. Backups and ISOs are not listed.";
     DeregisterImage => deregister, "Always deletes the image's snapshot too.";
     DescribeImageAttribute => describe_attribute, "";
@@ -104,11 +104,11 @@ fn take_mappings(cx: &Call, vm: &proto::Vm) -> Result<Option<String>> {
     let (mut kind, mut excluded) = (None, Vec::new());
     for mapping in cx.each("BlockDeviceMappings") {
         let device = mapping.required("DeviceName")?;
-        if device == ROOT_DEVICE && !mapping.has("NoDevice") {
+        if volumes::is_root(&device) && !mapping.has("NoDevice") {
             kind = volumes::take_kind(&mapping.within("Ebs"))?;
             mapping.only("Ebs.DeleteOnTermination", "true")?;
             mapping.only("Ebs.VolumeSize", &gib(volumes::root_bytes(vm)).to_string())?;
-        } else if device != ROOT_DEVICE && mapping.text_or_empty("NoDevice").is_some() {
+        } else if !volumes::is_root(&device) && mapping.text_or_empty("NoDevice").is_some() {
             excluded.push(device);
         } else {
             let allowed = format!("{ROOT_DEVICE} without NoDevice, or another device with NoDevice");

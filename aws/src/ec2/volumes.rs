@@ -58,6 +58,11 @@ pub(super) fn root_bytes(vm: &proto::Vm) -> u64 {
     vm.volumes.iter().find(|volume| volume.root).map_or(vm.disk_bytes, |volume| volume.size_bytes)
 }
 
+/// Returns whether a request means the root disk by this device name. AWS's images differ in theirs.
+pub(crate) fn is_root(device: &str) -> bool {
+    [ROOT_DEVICE, "/dev/sda1"].contains(&device)
+}
+
 /// Rounds a size up to whole GiB, of which every volume has one.
 pub(crate) fn gib(bytes: u64) -> u64 {
     bytes.div_ceil(GIB).max(1)
@@ -180,7 +185,7 @@ async fn attach(cx: &Call) -> Answer {
     if !disk.row.vm_id.is_empty() && (disk.row.root || disk.row.vm_id != vm.id || disk.device != device) {
         return Err(in_use(&id, "is already attached to an instance"));
     }
-    if device == ROOT_DEVICE || devices(&vm).any(|(other, name)| name == device && other != disk.row.id) {
+    if is_root(&device) || devices(&vm).any(|(other, name)| name == device && other != disk.row.id) {
         return Err(Error::invalid("Device", device, "an attachment point that is not in use"));
     }
     let zone = vm.details.as_ref().map_or("", |details| details.zone.as_str());

@@ -139,7 +139,7 @@ def check_image(machine):
     with refused("UnsupportedOperation", "/dev/sdf"):
         ec2.create_image(InstanceId=machine, Name="with a volume")
     with refused("InvalidAMIName.Malformed"):
-        ec2.create_image(InstanceId=machine, Name="a")
+        ec2.create_image(InstanceId=machine, Name="a" * 129)
     ebs = {"VolumeType": "gp3", "VolumeSize": 1, "DeleteOnTermination": True, "Iops": 3000, "Throughput": 125}
     root = {"DeviceName": "/dev/xvda", "Ebs": ebs}
     wish = {"InstanceId": machine, "BlockDeviceMappings": [root, {"DeviceName": "/dev/sdf", "NoDevice": ""}]}
@@ -206,6 +206,16 @@ def check_native(machine):
     trefoil("image", "retire", "native")
 
 
+def check_growth_of_root(machine):
+    root = reaches(machine, "running")["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]
+    with refused("IncorrectInstanceState"):
+        ec2.modify_volume(VolumeId=root, Size=2)
+    ec2.stop_instances(InstanceIds=[machine])
+    reaches(machine, "stopped")
+    ec2.modify_volume(VolumeId=root, Size=2)
+    assert volume(root)["Size"] == 2
+
+
 machine = launch()
 zone = reaches(machine, "running")["Placement"]["AvailabilityZone"]
 other_zone = next(row for row in ec2.describe_availability_zones()["AvailabilityZones"] if row["ZoneName"] != zone)
@@ -217,6 +227,7 @@ gold = check_image(machine)
 check_attributes(gold)
 child = check_retirement(gold)
 check_native(child)
+check_growth_of_root(child)
 
 assert ec2.detach_volume(VolumeId=data, InstanceId=machine, Device="/dev/sdf", Force=True)["State"] == "detaching"
 becomes(volume, data, "available")
