@@ -381,6 +381,10 @@ impl State {
         let (name, is_first) = (&to.name, to.nics.first().is_some_and(|first| first.network == nic.network));
         let goes_out =
             to.nics.first().and_then(|nic| self.network_of(nic)).is_some_and(|it| it.outside == Outside::Nat);
+        let closed = self.subnet_at(nic.network, nic.ip).filter(|_| is_first).and_then(|it| self.why_not_public(it));
+        if let Some((why, _)) = closed {
+            return Explanation::never(format!("nobody outside its network reaches '{name}': {why}"));
+        }
         match self.floating_ip_of(to.id) {
             Some(row) => Explanation::never(format!(
                 "{} is reached only inside network '{}'; from outside, '{name}' has the floating IP {}",

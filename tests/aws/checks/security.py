@@ -133,7 +133,8 @@ ec2.update_security_group_rule_descriptions_egress(GroupId=web, IpPermissions=ou
 assert group(web)["IpPermissionsEgress"][0]["IpRanges"] == outbound[0]["IpRanges"]
 page = ec2.describe_security_group_rules(MaxResults=5)
 rest = ec2.describe_security_group_rules(NextToken=page["NextToken"])["SecurityGroupRules"]
-assert len(page["SecurityGroupRules"]) == 5 and page["SecurityGroupRules"] + rest == ec2.describe_security_group_rules()["SecurityGroupRules"]
+assert len(page["SecurityGroupRules"]) == 5
+assert page["SecurityGroupRules"] + rest == ec2.describe_security_group_rules()["SecurityGroupRules"]
 
 # What the rules and the ACL mean for two machines.
 caller, server = (launch(SubnetId=subnet, SecurityGroupIds=[own]) for subnet, own in zip(subnets, [web, db], strict=True))
