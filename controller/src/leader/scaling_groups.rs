@@ -104,7 +104,7 @@ async fn replacement(
         else {
             continue;
         };
-        let mut failing = read.targets.iter().filter(|target| target.state == "out");
+        let mut failing = read.targets.iter().filter(|target| matches!(&*target.state, "out" | "barred"));
         if let Some(vm) = failing.find_map(|target| target.vm_id.parse().ok().filter(|vm| members.contains(vm))) {
             return Some(ScalingGroupCommand::Replace { group, vm });
         }

@@ -70,6 +70,7 @@ impl State {
         let host = || self.nodes().get(&vm.placement?.node);
         match (vm.wanted, vm.status()) {
             (Wanted::Deleted, _) => Some("it was deleted".into()),
+            (Wanted::Stopped, _) if self.pending_image_of(vm.id).is_some_and(|image| image.restarts) => None,
             (Wanted::Stopped, _) => Some("it was stopped".into()),
             (Wanted::Suspended, _) => Some("it was suspended".into()),
             (_, Status::Failed) if vm.retry_at.is_none() => Some(format!("it failed: {}", vm.reason)),
