@@ -1,5 +1,10 @@
 //! Elastic Load Balancing, version 2: network load balancers with TCP listeners (ADR 0113).
 
+use api::{
+    client::{LABELS_KEY, OMIT_KEY},
+    labels::Edits,
+};
+
 use crate::prelude::*;
 
 pub(crate) use arns::{target_group_arn, target_group_id};
@@ -43,6 +48,11 @@ pub(crate) const ACTIONS: &[Action] = actions! {
 
 fn named(cx: &Call, name: &str) -> proto::NamedRef {
     proto::NamedRef { tenant: cx.tenant(), name: name.into(), stale: false }
+}
+
+/// Returns the metadata of a call that leaves out a field, and changes labels.
+fn without(field: &str, labels: &Edits) -> Vec<(&'static str, String)> {
+    [(OMIT_KEY, field.to_owned())].into_iter().chain(labels.header().map(|header| (LABELS_KEY, header))).collect()
 }
 
 /// Takes the name of a new load balancer or target group.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::labels::{Edits, Labeled};
 
-use super::{balancers, groups, listeners};
+use super::{balancers, groups, listeners, without};
 use crate::prelude::*;
 
 /// What an attribute may be.
@@ -116,7 +116,7 @@ pub(super) async fn modify_balancer(cx: &Call) -> Answer {
     let protected = values.remove(PROTECTION).map(|value| value == "true");
     let labels = stored(&name, "", values);
     let request = proto::ConfigureBalancerRequest { tenant: cx.tenant(), name, protected, security_groups: Vec::new() };
-    Ok(balancer_answer(&cx.change_labeled("ConfigureBalancer", request, &labels).await?))
+    Ok(balancer_answer(&cx.change_with("ConfigureBalancer", request, &without("security_groups", &labels)).await?))
 }
 
 pub(super) async fn of_group(cx: &Call) -> Answer {

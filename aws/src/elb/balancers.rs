@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::{Noun, labels::Labeled};
 
-use super::{arns, at_most_one, invalid_field, misconfigured, named, tags, take_name};
+use super::{arns, at_most_one, invalid_field, misconfigured, named, tags, take_name, without};
 use crate::{ec2::subnets, prelude::*};
 
 const MOST_SUBNETS: usize = 26;
@@ -68,7 +68,10 @@ pub(super) async fn create(cx: &Call) -> Answer {
             let why = format!("A load balancer named '{name}' exists, with other settings.");
             return Err(Error::new("DuplicateLoadBalancerName", why));
         }
-        None => cx.change_labeled("CreateGroupBalancer", request, &labels.title(name)).await.map_err(refusal)?,
+        None => cx
+            .change_with("CreateGroupBalancer", request, &without("flavor", &labels.title(name)))
+            .await
+            .map_err(refusal)?,
     };
     Ok(json!({ "LoadBalancers": [described(cx, &row, &chosen)] }))
 }

@@ -184,11 +184,18 @@ assert elb.modify_listener_attributes(ListenerArn=listener, Attributes=idle)["At
 with refused(INVALID, "350"):
     elb.modify_listener_attributes(ListenerArn=listener, Attributes=pairs({"tcp.idle_timeout.seconds": "60"}))
 
+route_table = ec2.describe_route_tables(Filters=[{"Name": "vpc-id", "Values": [vpc]}])["RouteTables"][0]["RouteTableId"]
+ec2.create_route(RouteTableId=route_table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway)
+EXPLAIN = ("network", "explain", "198.51.100.7", "--to", native["id"], "--port", "80")
+assert "its target" in command(*EXPLAIN).stdout
+
 # A rule for the VPC's range must not open a target to the world. Simulated directors report nothing, so the others stay initial.
 ec2.authorize_security_group_ingress(GroupId=back, IpProtocol="tcp", FromPort=8080, ToPort=8080, CidrIp="10.8.0.0/16")
 ec2.authorize_security_group_ingress(GroupId=back, IpProtocol="tcp", FromPort=80, ToPort=80, CidrIp="0.0.0.0/0")
 assert {port: state for port, (state, _) in health(web).items()} == {80: "initial", 8080: "unhealthy"}
-assert elb.set_security_groups(LoadBalancerArn=shop, SecurityGroups=[front])["SecurityGroupIds"] == [front]
+assert "its target" not in command(*EXPLAIN).stdout
+enforced = {"EnforceSecurityGroupInboundRulesOnPrivateLinkTraffic": "on"}
+assert elb.set_security_groups(LoadBalancerArn=shop, SecurityGroups=[front], **enforced)["SecurityGroupIds"] == [front]
 assert health(web)[8080][0] == "initial" and balancer_of(shop)["SecurityGroups"] == [front]
 elb.deregister_targets(TargetGroupArn=web, Targets=[{"Id": machine, "Port": 8080}, {"Id": machine, "Port": 9}])
 assert health(web).get(8080, ("draining",))[0] == "draining"
