@@ -18,6 +18,9 @@ use storage::{
     state::{Batch, StateStore},
 };
 
+#[path = "../../model/tests/golden/automation.rs"]
+#[allow(dead_code, reason = "the golden test of the model needs more of it")]
+mod automation;
 #[path = "../../model/tests/golden/examples.rs"]
 #[allow(dead_code, reason = "the golden test of the model needs more of it")]
 mod examples;

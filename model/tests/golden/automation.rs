@@ -95,7 +95,7 @@ fn of_machines() -> Vec<Command> {
         key_pair(),
         key_pair().unlabelled().clone(),
         Command::KeyPair(KeyPairCommand::Delete { key_pair: KeyPairId(1) }),
-        Command::User(UserCommand::CreateAccessKey { name: "ci".into(), scope, token, valid_millis: Some(9), key }),
+        Command::User(UserCommand::CreateAccessKey { name: "ci".into(), scope, token, valid_millis: Some(9000), key }),
         Command::Cloud(CloudCommand::SetRegion { name: "eu-central-1".into() }),
         Command::Vm(VmCommand::Configure { vm, change: options }),
         Command::Image(ImageCommand::Create { vm, name: "gold".into(), stop_grace_millis: Some(30_000) }),
@@ -251,6 +251,8 @@ pub fn add(state: &mut State) {
         let entry = Entry { at: Timestamp(0), request: None, actor, command };
         state.apply(index, &entry).unwrap_or_else(|refusal| panic!("{told}: {refusal}"))
     };
+    let quota = Quota { networks: 10, ..state.tenants().get(&TENANT).unwrap().quota };
+    done(state, Command::Tenant(TenantCommand::SetQuota { tenant: TENANT, quota }));
     let ranges = vec![([198, 51, 100, 1].into(), [198, 51, 100, 9].into())];
     done(state, Command::FloatingIp(FloatingIpCommand::SetPool { ranges }));
     for command in [key_pair(), launch_template(), example("user.create-access-key"), example("cloud.set-region")] {
@@ -263,9 +265,15 @@ pub fn add(state: &mut State) {
     done(state, target_group(network));
     let (name, settings) = ("web".into(), settings(network, subnet));
     done(state, Command::ScalingGroup(ScalingGroupCommand::Create { tenant: TENANT, name, settings }));
-    // Deleting the clone that waits leaves a tombstone, and frees its source for another copy.
+    // The copy for the waiting clone has to end before another begins. The clone leaves a tombstone.
     let id = |name| state.named::<Vm>(TENANT, name).unwrap().id;
     let (clone, vm) = (id("twin"), id("blank"));
+    let source = state.vms().get(&vm).unwrap();
+    let (Placement { node, epoch }, number) = (source.placement.unwrap(), source.backups.asked);
+    let reports = vec![Report::Backup(command::BackupReport { vm, epoch, number, outcome: Err("full".into()) })];
+    let incarnation = state.nodes().get(&node).unwrap().incarnation;
+    let command = Command::Host(HostCommand::Report { node, incarnation, reports });
+    state.apply(5900, &Entry { at: Timestamp(0), request: None, actor: Actor::Node(node), command }).unwrap();
     done(state, Command::Vm(VmCommand::Delete { vm: clone, force: false }));
     done(state, Command::Image(ImageCommand::Create { vm, name: String::new(), stop_grace_millis: None }));
 }
