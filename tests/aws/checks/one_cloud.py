@@ -28,7 +28,8 @@ address = reaches(first, "running")["PrivateIpAddress"]
 assert (shown["name"], shown["flavor"], shown["nics"][0]["ip"]) == (first, TYPE, address), shown
 assert trefoil("subnet", "show", subnet)["range"] == "10.40.1.0/24"
 assert shown["id"] in [line["resource"] for line in trefoil("bill", "show")["lines"]]
-assert (f"{tenant}-ci", "vm create") in [(row["user"], row["action"]) for row in trefoil("audit", "list", "--on", shown["id"])["records"]]
+records = trefoil("audit", "list", "--on", shown["id"])["records"]
+assert [(row["user"], row["token"]) for row in records if row["action"].startswith("vm create")] == [(f"{tenant}-ci", "ci")], records
 
 trefoil("security-group", "set", group, "--add", "tcp/443")
 assert rules(group) == [443]
@@ -65,7 +66,7 @@ assert (second["State"]["Name"], second["PrivateIpAddress"]) == ("running", made
 assert ec2.describe_subnets(SubnetIds=[second["SubnetId"]])["Subnets"][0]["CidrBlock"] == "10.41.0.0/24"
 assert rules(group) == [22]
 ec2.authorize_security_group_ingress(GroupId=group, IpProtocol="tcp", FromPort=80, ToPort=80, CidrIp="0.0.0.0/0")
-assert "tcp/80" in trefoil("vm", "show", RUN)["access"]["open"]
+assert "tcp/80@0.0.0.0/0" in trefoil("vm", "show", RUN)["access"]["open"]
 
 trefoil("floating-ip", "create", "--vm", RUN)
 (floating,) = ec2.describe_addresses(Filters=[{"Name": "instance-id", "Values": [machine]}])["Addresses"]
