@@ -46,11 +46,10 @@ repeating, invocation = boto3.client("ec2"), str(uuid.uuid4())
 
 
 def repeat(request, **_):
-    del request.headers["amz-sdk-invocation-id"]
     request.headers["amz-sdk-invocation-id"] = invocation
 
 
-repeating.meta.events.register("before-sign", repeat)
+repeating.meta.events.register("before-send", repeat)
 small, again = (repeating.create_key_pair(KeyName="small", KeyType="ed25519") for _ in range(2))
 assert (again["KeyPairId"], again["KeyMaterial"]) == (small["KeyPairId"], small["KeyMaterial"])
 assert described("small")["PublicKey"].split()[:2] == public_of(small["KeyMaterial"])
