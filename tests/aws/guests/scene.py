@@ -34,7 +34,7 @@ def go_outside():
 
     def connect():
         stream = socket.socket(socket.AF_UNIX)
-        stream.connect(f"{os.environ['TREFOIL_DIR']}/c1/http.sock")
+        stream.connect(f"{os.environ['TREFOIL_DIR']}/c1/data/http.sock")
         return stream
 
     Relay(connect, urlsplit(os.environ["AWS_ENDPOINT_URL"]).port)
