@@ -177,6 +177,9 @@ fn set(message: &mut DynamicMessage, name: &str, text: &str) -> Result<bool, Str
             let parts = text.split(|c| c == ',' && name != "ssh_keys").map(str::trim);
             items.extend(parts.filter(|part| !part.is_empty()).map(|part| Value::String(part.into())));
         }
+        (Value::List(items), Kind::Uint64) => {
+            items.push(Value::U64(text.trim().parse().map_err(|_| format!("'{text}' is not a whole number"))?));
+        }
         (value, _) => *value = parsed(&field, text)?,
     }
     Ok(true)

@@ -34,6 +34,11 @@ impl Asked {
             let field =
                 field.ok_or_else(|| ApiError::invalid(format!("there is no field '{name}' in {}", shape.name())))?;
             let value = match field.kind() {
+                // Without a body, the query names a list of texts once for each item.
+                Kind::String if field.is_list() && body.trim().is_empty() => {
+                    let before = asked.message.get_field(&field).as_list().map(<[Value]>::to_vec).unwrap_or_default();
+                    Some(Value::List([before, vec![Value::String(text.clone())]].concat()))
+                }
                 _ if field.is_list() => None,
                 Kind::String => Some(Value::String(text.clone())),
                 Kind::Uint32 => text.parse().ok().map(Value::U32),
@@ -85,6 +90,13 @@ mod tests {
             let asked = Asked::read(rules.method.input(), body.as_bytes(), Vec::new()).unwrap();
             assert_eq!(rules.refuse_zeros(&asked.message, &asked.given).is_err(), refused, "{call} {body}");
         }
+    }
+
+    #[test]
+    fn a_query_gives_a_list_of_texts_item_by_item() {
+        let fields = ["env=test", "team"].map(|text| ("labels".to_owned(), text.to_owned()));
+        let asked = Asked::read(Rules::of("ListLabels").unwrap().method.input(), b"", fields.into()).unwrap();
+        assert_eq!(asked.message.transcode_to::<api::proto::ListLabelsRequest>().unwrap().labels, ["env=test", "team"]);
     }
 
     #[test]
