@@ -36,8 +36,10 @@ impl Asked {
             let value = match field.kind() {
                 // Without a body, the query names a list of texts once for each item.
                 Kind::String if field.is_list() && body.trim().is_empty() => {
-                    let before = asked.message.get_field(&field).as_list().map(<[Value]>::to_vec).unwrap_or_default();
-                    Some(Value::List([before, vec![Value::String(text.clone())]].concat()))
+                    let list = asked.message.get_field_mut(&field).as_list_mut();
+                    let mut items = list.map(std::mem::take).unwrap_or_default();
+                    items.push(Value::String(text.clone()));
+                    Some(Value::List(items))
                 }
                 _ if field.is_list() => None,
                 Kind::String => Some(Value::String(text.clone())),
