@@ -305,10 +305,10 @@ mod tests {
         });
         let founded = founded.await.unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let running =
-            tokio::spawn(run(RunArgs { data: data.clone(), http: None, certificate: None, oidc: None }, async {
-                drop(stopped.await)
-            }));
+        let running = tokio::spawn(run(
+            RunArgs { data: data.clone(), http: None, http_url: None, certificate: None, oidc: None },
+            async { drop(stopped.await) },
+        ));
 
         let places = [listen.to_string(), format!("unix:{}", data.join("api.sock").display())];
         for (number, place) in places.into_iter().enumerate() {

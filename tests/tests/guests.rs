@@ -165,7 +165,7 @@ fn debians_cloud_init_reads_the_seeds() {
             warm: None,
             nics: nics.to_vec(),
             ssh_keys: vec![KEY.into()],
-            user_data: String::new(),
+            user_data: Vec::new(),
             password_hash: "$6$a$b".into(),
             disks: Default::default(),
             base_parts: Default::default(),

@@ -151,7 +151,12 @@ fn a_join_token_is_not_a_users_token() {
 
 #[test]
 fn the_exit_status_tells_the_kind_of_trouble() {
-    let status = |line: &str| format!("{:?}", main(line.split_whitespace().map(OsString::from)));
+    let status = |line: &str| {
+        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
+        // The stack of a program's first thread. Without optimisation the commands need more than a test's.
+        let thread = std::thread::Builder::new().stack_size(8 << 20);
+        format!("{:?}", thread.spawn(move || main(words)).unwrap().join().unwrap())
+    };
     let of = |status: u8| format!("{:?}", ExitCode::from(status));
     assert_eq!(status("trefoil --version"), of(0));
     assert_eq!(status("trefoil vm frobnicate"), of(2));

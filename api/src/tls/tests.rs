@@ -227,3 +227,15 @@ async fn an_endpoint_has_two_forms() {
         assert!(connect(bad, &client_tls_ca(&ca.ca_pem)).is_err(), "{bad}");
     }
 }
+
+#[test]
+fn a_certificate_for_http_also_names_its_hosts() {
+    let (ca, hosts) = (authority(), ["cloud.example.org".to_owned(), "2001:db8::1".to_owned()]);
+    let own = ca.issue("controller-1").unwrap();
+    let der = certificate_der(&ca.certify_for_hosts(&own.key_pem, "controller-1", &hosts).unwrap().cert_pem).unwrap();
+    let der = tokio_rustls::rustls::pki_types::CertificateDer::from(der);
+    let parsed = tokio_rustls::rustls::server::ParsedCertificate::try_from(&der).unwrap();
+    let names =
+        |name: &str| tokio_rustls::rustls::client::verify_server_name(&parsed, &name.try_into().unwrap()).is_ok();
+    assert_eq!([SERVER_NAME, &hosts[0], &hosts[1], "example.org"].map(names), [true, true, true, false]);
+}

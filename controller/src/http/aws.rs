@@ -64,7 +64,10 @@ pub(super) async fn answer(
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = answer.headers.iter().map(|(name, value)| (HeaderName::from_static(name), value.as_str()));
     let headers = headers.chain(closes.then_some((CONNECTION, "close")));
-    Ok(headers.fold(response(status, "text/xml", answer.body), |response, (name, value)| with(response, name, value)))
+    let mut plain = response(status, "text/plain", answer.body);
+    // The endpoint names its own type.
+    plain.headers_mut().clear();
+    Ok(headers.fold(plain, |response, (name, value)| with(response, name, value)))
 }
 
 /// Unseals the key with this id. Returns it with its token's digest and its user.

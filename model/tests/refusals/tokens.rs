@@ -131,3 +131,22 @@ fn single_sign_on_knows_people_by_their_identity_and_takes_over_no_user() {
     assert_eq!(sign_on(3, 1, "anna", Role::Reader(ACME)).unwrap(), "ann reader;root operator;");
     assert_eq!(sign_on(4, 2, "bob", Role::Auditor).unwrap(), "bob auditor;root operator;", "ann has expired");
 }
+
+#[test]
+fn an_access_key_is_no_way_in_for_a_person_and_goes_with_its_token() {
+    let (mut cloud, id) = (Cloud::new(), Digest([2; 32]));
+    let key = |scope| {
+        let key = model::AccessKey { tenant: ACME, id, sealed: Digest([3; 32]), issued: 0 };
+        UserCommand::CreateAccessKey { name: "ci".into(), scope, token: SECRET, valid_millis: None, key }
+    };
+    let delete = |name: &str| UserCommand::DeleteToken { user: "root".into(), name: name.into() };
+    let mut ask = |command| cloud.asked_by("root", Role::Operator, command);
+    assert_eq!(ask(key(Scope::Link)), Err("invalid-argument"));
+    let token = ask(key(Scope::All)).unwrap();
+    assert_eq!(ask(delete("first")), Err("in-use"), "the key does not replace the operator's last token");
+    assert_eq!(ask(UserCommand::RenewToken { name: "ci".into(), token: SECRET }), Err("invalid-argument"));
+    assert_eq!(SECRET.given_at(cloud.state.access_key(&id).unwrap().1.issued), token);
+    assert!(cloud.state.token(&id).is_none(), "the id is no token");
+    cloud.done(Command::User(delete("ci")));
+    assert!(cloud.state.access_key(&id).is_none());
+}
