@@ -41,8 +41,9 @@ for row in json.load(open("terraform.tfstate"))["resources"]:
         print("import {\n  to = %s.%s\n  id = \"%s\"\n}" % (row["type"], row["name"], name))
 ' >../imported/import.tf
 tofu -chdir=../imported plan | tee ../import
-# An import cannot know the public key, nor the options of a scaling group that only the provider keeps.
-known='aws_key_pair.ops|aws_autoscaling_group.web'
+# An import cannot know the public key, the options of a scaling group that only the provider keeps, nor which of two equal
+# forms a listener's action was written in.
+known='aws_key_pair.ops|aws_autoscaling_group.web|aws_lb_listener.(ssh|web)'
 differ=$(grep -E '^  # aws_.* (will be (updated|created)|must be replaced)' ../import | grep -Ev "# ($known) " || true)
 
 step destroy
