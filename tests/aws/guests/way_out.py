@@ -25,11 +25,13 @@ def deleted_route_ends_connection(when):
         time.sleep(ANSWER / 2)
         return counter.lines > before
 
-    sender = ant.runs(f"while echo; do usleep 200000; done 2>&- | nc {OUTSIDE} {counter.port} >/dev/null 2>&1 & echo $!")
+    enough = f"/run/enough-{counter.port}"
+    send = f"while [ ! -e {enough} ] && echo; do usleep 200000; done | nc {OUTSIDE} {counter.port}"
+    ant.runs(f"sh -c '{send}' >/dev/null 2>&1 </dev/null &")
     holds(f"{when}: a connection is open", lines_come, True)
     ant.subnet.leads_to()
     holds(f"{when}: it ends with the route", lines_come, False)
-    ant.runs(f"kill {sender}")
+    ant.runs(f": >{enough}")
 
 
 def nat_gateway():
