@@ -73,7 +73,7 @@ pub enum SecurityGroupCommand {
         remove_out: Vec<String>,
     },
     /// Says what a rule is for
-    #[command(after_help = "Example:\n  trefoil security-group describe web 2 'the office'")]
+    #[command(after_help = "Example:\n  trefoil security-group describe web 2 office")]
     Describe {
         /// Name or id
         group: String,

@@ -44,7 +44,10 @@ tofu -chdir=../imported plan | tee ../import
 # An import cannot know the public key, the options of a scaling group that only the provider keeps, nor which of two equal
 # forms a listener's action was written in.
 known='aws_key_pair.ops|aws_autoscaling_group.web|aws_lb_listener.(ssh|web)'
-differ=$(grep -E '^  # aws_.* (will be (updated|created)|must be replaced)' ../import | grep -Ev "# ($known) " || true)
+differ=$(grep -E '^  # aws_.* (will be (updated|created)|must be replaced)' ../import | grep -Ev "# ($known|aws_instance.db) " || true)
+# Nor can it know this option of the provider, or that a root volume's tag is one of the default tags.
+differ+=$(sed -n '/^  # aws_instance.db /,/^    }/p' ../import | grep -E '^ *(~|[-+]|-/\+) ' |
+  grep -Ev '~ (resource "aws_instance"|root_block_device|tags) |\+ user_data_replace_on_change |- "Project" ' || true)
 
 step destroy
 tofu destroy -auto-approve

@@ -112,7 +112,7 @@ async fn all_wrong_names_are_answered_at_once_with_the_tenants_own() {
     let refusal = bob.create(json!({ "name": "db", "image": "one", "flavor": "big", "network": "lan" })).await;
     let expected = "image 'one' does not exist (there are: debian); flavor 'big' does not exist (there are: enhanced, normal, \
                     standard, tiny); network 'lan' does not exist (there are: default)";
-    assert_eq!(refusal, json!({ "code": "not-found", "field": "image", "error": expected }));
+    assert_eq!(refusal, json!({ "code": "not-found", "field": "image", "noun": "image", "error": expected }));
     for (line, error) in [
         ("GET /v1/vms?tenant=acne", "tenant 'acne' does not exist"),
         ("GET /v1/vms?node=h2", "node 'h2' does not exist"),

@@ -183,7 +183,10 @@ async fn trial(world: &World, example: &Example, way: Way, fields: &Json, but: &
     }
     assert_eq!(world.send(way, call, &aimed(fields), but).await, Ok(()), "{call} by {way:?} without {but}");
     let seen = world.cloud.core.replica.read(seen);
-    if call.ends_with("Balancer") {
+    if *call == "ConfigureBalancer" {
+        world.must(call, &json!({ "tenant": "acme", "name": "b#", "protected": false })).await;
+    }
+    if call.ends_with("Balancer") || *call == "SetListener" {
         world.must("DeleteBalancer", &json!({ "tenant": "acme", "name": "b#" })).await;
     }
     seen
