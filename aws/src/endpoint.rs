@@ -49,7 +49,7 @@ pub fn answer(cloud: Arc<dyn Cloud>, request: Request) -> BoxFuture<'static, Res
 /// Runs the parsers of a request's text and nothing else, for the fuzzer. Returns the number of parsers that took it.
 pub fn parse(authorization: &str, body: &[u8]) -> usize {
     let forms = SERVICES.iter().filter_map(|service| form::read(service, "GetParameter", body).ok());
-    let written = forms.map(|(_, params)| params.tree("")).count();
+    let written = forms.inspect(|(_, params)| drop(params.tree(""))).count();
     written
         + usize::from(Authorization::parse(authorization).is_ok())
         + usize::from(crate::clock::of_signature(authorization).is_some())

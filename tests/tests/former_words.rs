@@ -41,9 +41,20 @@ fn no_help_shows_a_former_word() {
     let pages = std::fs::read_dir(&folder).unwrap().map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap());
     let scripts = ["bash", "zsh", "fish"].map(|shell| printed(&["completion", shell]));
     assert!(scripts.iter().all(|script| script.contains("flavor") && script.contains("request-id")));
-    for text in pages.chain(scripts).chain([printed(&["--help"])]) {
-        let former = ["template", "disarm", "Former name"].into_iter().find(|word| text.contains(word));
-        assert_eq!(former, None, "{text:.200}");
+    // A launch template is no flavor, so its commands and those of scaling groups may have the word.
+    let of_launches =
+        |text: &str| ["launch-template", "scaling-group", "oldest-template"].iter().any(|name| text.contains(name));
+    for page in pages.chain([printed(&["--help"])]).map(|page| page.replace("\\-", "-")) {
+        let exempt = page.lines().any(|line| line.starts_with(".TH ") && of_launches(line));
+        let line = page.lines().find(|line| line.contains("template") && !exempt && !of_launches(line));
+        assert_eq!(line, None, "{page:.200}");
+        assert!(!page.contains("disarm") && !page.contains("Former name"), "{page:.200}");
+    }
+    assert_eq!(scripts[2].lines().find(|line| line.contains("template") && !of_launches(line)), None);
+    for script in scripts {
+        let former =
+            ["trefoil,template)", "'template:", "disarm", "Former name"].into_iter().find(|word| script.contains(word));
+        assert_eq!(former, None, "{script:.200}");
     }
 }
 

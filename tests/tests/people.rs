@@ -13,6 +13,8 @@ use testkit::{
     test_cloud::{TestCloud, until},
 };
 
+const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGFubmFubmFubmFubmFubmFubmFubmFubmFubmFubmFu ann";
+
 fn ok(cloud: &TestCloud, line: &str) -> Value {
     cloud.trefoil_ok(&line.split(' ').collect::<Vec<_>>())
 }
@@ -190,12 +192,20 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_that_lists_or_shows_prints_json() {
     let cloud = TestCloud::with_image_and_network(1).await;
+    let key = cloud.file("key.pub", KEY.as_bytes());
     for line in [
         "vm create web --image disk --flavor tiny --network blue --wait",
         "security-group create web --in tcp/80",
         "volume create db 1G",
         "lb image disk",
         "lb create shop --network blue --port 80",
+        "network create shop --range 10.1.0.0/16 --routed",
+        "subnet create front --network shop --range 10.1.1.0/24",
+        "route-table create public --network shop",
+        "target-group create web --network blue --port 8080",
+        "launch-template create web --image disk --flavor tiny",
+        "scaling-group create web --template web --network blue --min 0 --max 1",
+        &format!("key-pair create deploy {key}"),
         "invoice seller Example --currency EUR",
         "invoice close --now",
     ] {
@@ -212,6 +222,12 @@ async fn every_command_that_lists_or_shows_prints_json() {
         "security-group show web",
         "volume show db",
         "storage-pool show local",
+        "subnet show front",
+        "route-table show public",
+        "target-group show web",
+        "launch-template show web",
+        "scaling-group show web",
+        "key-pair show deploy",
         &node,
     ];
     let mut tried = 0;

@@ -84,7 +84,7 @@ pub async fn run(command: AccessKeyCommand, context: &Context, global: &Global) 
 fn variables(key: &mut NewAccessKey, configuration: &Path, ca_pem: &str) -> Vec<String> {
     if key.endpoint.is_empty() {
         // `trefoil up` writes this file.
-        key.endpoint = api::text::read(&configuration.with_file_name("console.url")).unwrap_or_default().trim().into();
+        key.endpoint = api::text::read(configuration.with_file_name("console.url")).unwrap_or_default().trim().into();
     }
     if key.endpoint.is_empty() {
         eprintln!(

@@ -135,7 +135,11 @@ async fn monitors_get_metrics_and_programs_a_description() {
     let close = &document["paths"]["/v1/invoices"]["post"];
     assert!(close["description"].as_str().unwrap().contains("never changes"), "{close}");
     assert_eq!(document["components"]["schemas"]["Invoice"]["properties"]["lines"]["type"], "array");
-    assert!(["/v1/templates", "CreateTemplate", "brake", "Refounding"].iter().all(|former| !document.to_string().contains(former)));
+    assert!(
+        ["/v1/templates", "CreateTemplate", "brake", "Refounding"]
+            .iter()
+            .all(|former| !document.to_string().contains(former))
+    );
 }
 
 #[tokio::test]
