@@ -146,7 +146,7 @@ pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {
         @let (form, set) = (Form::new(visit, &format!("set-{}", row.id)), format!("SetFloatingIp?tenant={}&floating_ip={}", row.tenant, row.id));
         tr id=(row.id) {
             td { (row.address) (owner(visit, &row.tenant)) }
-            td { (row.vm) }
+            td { @if row.nat_gateway.is_empty() { (row.vm) } @else { "NAT gateway " (row.nat_gateway) } }
             td { @if row.open.is_empty() { "nothing" } @else { (row.open.join(", ")) } }
             td { (health(&row.health)) }
             td {
