@@ -70,8 +70,9 @@ ifeq ($(DESTDIR),)
 	! getent group libvirt-qemu >/dev/null || packaging/install-host
 endif
 
-package: build
-	@scripts/deps demo
+package:
+	@scripts/deps demo && scripts/rocksdb
+	cargo build $(CARGO_FLAGS) --bin trefoil
 	@TREFOIL_BIN=$(PROGRAM) packaging/debian/build $(CARGO_TARGET_DIR)/package
 
 picture: build
