@@ -86,9 +86,12 @@ pub(crate) const MAX_LARGE_BYTES: usize = 1 << 20;
 /// them.
 const LOGGED_REFUSALS: u64 = 1;
 
-/// Returns whether the row belongs on a page of this tenant, or of all.
-fn is_own<T: Owned>(row: &T, tenant: Option<TenantId>) -> bool {
-    tenant.is_none_or(|tenant| row.tenant() == tenant)
+/// The rows from which a tenant's page is selected.
+#[derive(Clone, Copy)]
+enum Rows {
+    Own,
+    /// Those of all tenants, because some are shared.
+    All,
 }
 
 impl Service {
@@ -136,7 +139,7 @@ impl Service {
         call: Call<proto::ListRequest>,
         view: impl Fn(&State, &T) -> S,
     ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
-        self.page_for(call, |_, _| Ok(is_own::<T>), |state, row, _| view(state, row)).await
+        self.page_for(call, Rows::Own, |_, _| Ok(|_: &T, _| true), |state, row, _| view(state, row)).await
     }
 
     /// Works like `page_of`, and selects the rows by the filter that `select` returns. The filter and `view` get the tenant, or
@@ -144,6 +147,7 @@ impl Service {
     async fn page_for<T: Owned, S, F: Fn(&T, Option<TenantId>) -> bool>(
         &self,
         call: Call<proto::ListRequest>,
+        rows: Rows,
         select: impl Fn(&State, &Caller) -> Result<F, ApiError>,
         view: impl Fn(&State, &T, Option<TenantId>) -> S,
     ) -> Result<(Vec<S>, String, proto::ReadAt), ApiError> {
@@ -153,7 +157,10 @@ impl Service {
         let look = |state: &State| {
             let all = caller.sees_all() && body.tenant.is_empty();
             let tenant = if all { None } else { Some(resolve::tenant(state, &caller, &body.tenant)?.id) };
-            let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
+            let rows: Box<dyn Iterator<Item = &T>> = match (rows, tenant) {
+                (Rows::Own, Some(tenant)) => Box::new(state.owned_after::<T>(tenant, after)),
+                _ => Box::new(T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row)),
+            };
             let is_selected = select(state, &caller)?;
             let fits = |row: &T| row.is_there() && is_selected(row, tenant);
             let (rows, next) = page::cut(rows, fits, limit, |row| row.id().to_string());

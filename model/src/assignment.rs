@@ -10,8 +10,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6, Rates,
-    Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
+    Balancer, Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6,
+    Rates, Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
 };
 
 pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
@@ -469,6 +469,24 @@ impl State {
         let held = self.index.addresses.get(&network).into_iter().flatten();
         let named = held.filter_map(|(ip, vm)| Some(((*ip).into(), self.vms().get(vm).filter(|vm| !vm.ghost)?)));
         named.take(MOST_NAMES).flat_map(|(ip, vm)| self.names_at(ip, vm).map(move |name| (ip, name)))
+    }
+
+    /// Returns a hash that changes when `names_in` does. It looks only at directors, whose names depend on other rows.
+    pub(crate) fn names_hash(&self, network: NetworkId) -> u64 {
+        if self.addresses_used(network) > MOST_NAMES {
+            return delta::hash(self.names_in(network).collect::<Vec<_>>());
+        }
+        let tenant = self.networks().get(&network).map(|row| row.tenant);
+        let mut of_directors = Vec::new();
+        for row in tenant.into_iter().flat_map(|tenant| self.owned::<Balancer>(tenant)) {
+            for vm in row.directors().filter_map(|id| self.vms().get(&id)) {
+                let cards = vm.nics.iter().filter(|nic| nic.network == network).map(|nic| nic.ip);
+                for ip in cards.chain((row.network == network).then_some(row.vip)) {
+                    of_directors.extend(self.names_at(ip, vm).map(|name| (ip, name, vm.ghost)));
+                }
+            }
+        }
+        delta::hash((self.index.names_hash.get(&network), of_directors))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Undoing the later entries on the current rows gives the state at an earlier time. Deliberately not kept: parameters, user
 //! data, keys, password hashes, and the load of hosts.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, mem::take, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
@@ -82,9 +82,11 @@ impl State {
         self.cluster.keep(|cluster| encode(&without_counters(cluster)));
         self.nodes.keep(|node| encode(&without_load(node)));
         self.vms.keep(|vm| {
-            let mut vm = vm.clone();
-            (vm.ssh_keys, vm.user_data, vm.launched.binary_data, vm.password_hash) = Default::default();
-            encode(&vm)
+            let (keys, password) = (take(&mut vm.ssh_keys), take(&mut vm.password_hash));
+            let data = (take(&mut vm.user_data), take(&mut vm.launched.binary_data));
+            let encoded = encode(vm);
+            (vm.ssh_keys, vm.password_hash, (vm.user_data, vm.launched.binary_data)) = (keys, password, data);
+            encoded
         });
         self.template_versions.keep(|row| {
             let mut row = row.clone();
@@ -102,7 +104,7 @@ impl State {
 
     /// Returns the undo records of the entries since the last call, oldest first.
     pub fn take_history(&mut self) -> Vec<Undo> {
-        std::mem::take(&mut self.history)
+        take(&mut self.history)
     }
 
     /// Builds an earlier state from the rows of the tables that have a history. It serves only for reading.

@@ -1,6 +1,6 @@
 //! Shared code to find, list and count a tenant's named resources.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, ops::Bound, str::FromStr};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -178,11 +178,18 @@ impl State {
 
     /// Counts the tenant's named things, by kind.
     pub fn owned_counts(&self, tenant: TenantId) -> Vec<(Noun, usize)> {
-        let count = |noun: &Noun| {
-            let own = self.index.names.range((*noun, tenant, String::new())..);
-            own.take_while(|((kind, owner, _), _)| (kind, *owner) == (noun, tenant)).count()
-        };
-        let counts = Noun::ALL.iter().map(|noun| (*noun, count(noun)));
+        let counts = Noun::ALL.iter().map(|noun| (*noun, self.owned_count(*noun, tenant)));
         counts.filter(|(_, count)| *count > 0).collect()
+    }
+
+    pub fn owned_count(&self, noun: Noun, tenant: TenantId) -> usize {
+        self.index.ids.get(&(noun, tenant)).map_or(0, BTreeSet::len)
+    }
+
+    /// Iterates over a tenant's rows after `after`, in order of id.
+    pub fn owned_after<T: Owned>(&self, tenant: TenantId, after: T::Id) -> impl DoubleEndedIterator<Item = &T> {
+        let later = (Bound::Excluded(after.into()), Bound::Unbounded);
+        let ids = self.index.ids.get(&(T::NOUN, tenant)).into_iter().flat_map(move |ids| ids.range::<u64, _>(later));
+        ids.filter_map(|id| T::table(self).get(&(*id).into()))
     }
 }

@@ -32,6 +32,7 @@ mod rows;
 mod surveys;
 mod targets;
 mod templates;
+mod vm_index;
 mod vni;
 mod volumes;
 
@@ -177,17 +178,7 @@ impl State {
         self.tenants.get(&tenant).map(|row| &row.name).or_else(|| self.former_tenants.get(&tenant))
     }
     pub fn vms_of_tenant(&self, tenant: TenantId) -> impl DoubleEndedIterator<Item = &Vm> {
-        self.index.vms_by_tenant.get(&tenant).into_iter().flatten().filter_map(|id| self.vms.get(id))
-    }
-    /// Iterates over the tenant's VMs after `after`, in order of id.
-    pub fn vms_of_tenant_after(&self, tenant: TenantId, after: VmId) -> impl Iterator<Item = &Vm> {
-        let later = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
-        self.index
-            .vms_by_tenant
-            .get(&tenant)
-            .into_iter()
-            .flat_map(move |ids| ids.range(later))
-            .filter_map(|id| self.vms.get(id))
+        self.owned_after(tenant, VmId(0))
     }
     pub fn vms_on_node(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
         self.index.vms_by_node.get(&node).into_iter().flatten().filter_map(|id| self.vms.get(id))
@@ -276,6 +267,11 @@ fn desired(vm: &Vm) -> impl PartialEq {
     )
 }
 
+/// Selects the fields of a VM that the other hosts of its networks have to know.
+fn as_neighbours_know_it(vm: &Vm) -> Option<(&str, &[SecurityGroupId])> {
+    (!vm.ghost).then_some((&vm.name, &vm.groups))
+}
+
 impl State {
     /// Returns a hash of all rows as of the last `drain_changes`. It does not depend on the order in which the rows were written.
     pub fn hash(&self) -> [u8; 16] {
@@ -347,25 +343,24 @@ impl State {
         self.unsettle_image_of(vm.id);
         let old = self.vms.get(&vm.id);
         let unchanged = old.is_some_and(|old| desired(old) == desired(&vm));
-        let own: Vec<NodeId> = old.into_iter().flat_map(Vm::hosts).chain(vm.hosts()).collect();
+        let concerns_neighbours = old.and_then(as_neighbours_know_it) != as_neighbours_know_it(&vm);
+        let own: Vec<NodeId> =
+            if unchanged { Vec::new() } else { old.into_iter().flat_map(Vm::hosts).chain(vm.hosts()).collect() };
         let shared: Vec<NetworkId> = vm.nics.iter().map(|nic| nic.network).collect();
         let tunnels = self.members_of(&own, &shared);
-        if let Some(old) = self.vms.get(&vm.id) {
-            self.index.remove_vm(old);
+        match old {
+            Some(old) => self.index.replace_vm(old, &vm),
+            None => self.index.add_vm(&vm),
         }
-        self.index.add_vm(&vm);
         self.note_carriers(&vm);
         if !unchanged {
             self.renumber_routers(vm.id, &shared);
         }
-        let as_neighbours_know_it = |vm: &Vm| (!vm.ghost).then(|| (vm.name.clone(), vm.groups.clone()));
-        let now = as_neighbours_know_it(&vm);
         let old = self.vms.put(vm.id, vm);
-        let before = old.as_ref().and_then(as_neighbours_know_it);
         if !unchanged {
             self.renumber(&own, &shared, &tunnels);
         }
-        if now != before {
+        if concerns_neighbours {
             self.wake_members(&shared);
         }
         old.iter().for_each(|old| self.release_images_and_clone_of(old));

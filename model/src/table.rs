@@ -24,15 +24,16 @@ pub struct RowChange {
 #[derive(Clone, Debug)]
 pub struct Table<K, V> {
     number: u8,
-    rows: BTreeMap<K, Held<V>>,
+    /// Rows are boxed because ids rise, which leaves the nodes of the tree half empty.
+    rows: BTreeMap<K, Box<Held<V>>>,
     /// Keys that changed since the last `note`, in the order in which they changed.
     fresh: Vec<K>,
     /// Keys that changed since the last `drain`, and that `note` has shown.
     changed: BTreeSet<K>,
     /// Keys of the rows that were removed since the last `take_removed`.
     removed: Vec<K>,
-    /// Encodes a row for the history; `None`: the table has no history.
-    kept: Option<fn(&V) -> Vec<u8>>,
+    /// Encodes a row for the history, and leaves it as it was; `None`: the table has no history.
+    kept: Option<fn(&mut V) -> Vec<u8>>,
     /// The encoded rows as they were before the entry that is being applied.
     before: BTreeMap<K, Option<Vec<u8>>>,
 }
@@ -91,13 +92,13 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         }
     }
 
-    pub(crate) fn keep(&mut self, encode: fn(&V) -> Vec<u8>) {
+    pub(crate) fn keep(&mut self, encode: fn(&mut V) -> Vec<u8>) {
         self.kept = Some(encode);
     }
 
     fn note_before(&mut self, key: &K) {
         if let Some(encode) = self.kept {
-            self.before.entry(key.clone()).or_insert_with(|| self.rows.get(key).map(|held| encode(&held.row)));
+            self.before.entry(key.clone()).or_insert_with(|| self.rows.get_mut(key).map(|held| encode(&mut held.row)));
         }
     }
 
@@ -106,7 +107,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     pub(crate) fn take_before(&mut self, rows: &mut Vec<Before>) {
         let Some(kept) = self.kept.filter(|_| !self.before.is_empty()) else { return };
         while let Some((key, before)) = self.before.pop_first() {
-            if self.get(&key).map(kept) != before {
+            if self.rows.get_mut(&key).map(|held| kept(&mut held.row)) != before {
                 rows.push((self.number, encode(&key), before));
             }
         }
@@ -118,7 +119,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         match self.rows.get_mut(&key) {
             Some(held) => Some(std::mem::replace(&mut held.row, row)),
             None => {
-                self.rows.insert(key, Held { row, hash: 0 });
+                self.rows.insert(key, Box::new(Held { row, hash: 0 }));
                 None
             }
         }
@@ -192,12 +193,8 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
 
     /// Every row as it goes to disk.
     pub(crate) fn encoded(&self) -> impl Iterator<Item = RowChange> {
-        let row = |(key, held): (&K, &Held<V>)| RowChange {
-            table: self.number,
-            key: encode(key),
-            row: Some(encode(&held.row)),
-        };
-        self.rows.iter().map(row)
+        let change = |(key, row): (&K, &V)| RowChange { table: self.number, key: encode(key), row: Some(encode(row)) };
+        self.iter().map(change)
     }
 
     /// Clears the recorded changes after a load. The rows that the default state had inserted are not real changes.
@@ -212,7 +209,7 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         let decoded: V = decode(row).map_err(refuse)?;
         let hash = row_hash(self.number, key, row);
         *state_hash = state_hash.wrapping_add(hash);
-        let held = self.rows.entry(decoded_key).insert_entry(Held { row: decoded, hash });
+        let held = self.rows.entry(decoded_key).insert_entry(Box::new(Held { row: decoded, hash }));
         Ok(&held.into_mut().row)
     }
 }

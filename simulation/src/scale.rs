@@ -74,7 +74,7 @@ pub fn measure(nodes: u64, machines: u64) -> Cost {
     let bytes_a_machine = resident().saturating_sub(before) / machines;
     let idle_plan = median(|| assert_eq!(plan::plan(&cloud.state, &cloud.telemetry, cloud.now()), []));
     let tenant = TenantId(machines.div_ceil(A_TENANT));
-    let page = median(|| assert!(cloud.state.vms_of_tenant_after(tenant, VmId(0)).take(100).count() > 0));
+    let page = median(|| assert!(cloud.state.owned_after::<model::Vm>(tenant, VmId(0)).take(100).count() > 0));
     let (bill, total) = timed(|| cloud.bills());
 
     let rows: Vec<_> = cloud.state.rows().filter_map(|row| Some((row.table, row.key, row.row?))).collect();

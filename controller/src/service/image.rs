@@ -176,7 +176,7 @@ impl Service {
             image.is_listed() && tenant.is_none_or(|tenant| image.is_usable_by(tenant))
         };
         let (pending, limit) = (self.pending_images(&call.caller, &call.body).await?, page::limit(call.body.limit)?);
-        let (mut images, mut next, read_at) = self.page_for(call, |_, _| Ok(fits), seen_by).await?;
+        let (mut images, mut next, read_at) = self.page_for(call, super::Rows::All, |_, _| Ok(fits), seen_by).await?;
         pending_image::merge(&mut images, &mut next, pending, limit);
         Ok(proto::ListImagesReply { images, next, read_at: Some(read_at) })
     }

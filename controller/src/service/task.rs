@@ -45,7 +45,10 @@ impl Service {
         while let Some(from) = next {
             next = self.core.replica.read(|state| {
                 let mut rows = T::table(state).range((Bound::Included(from), Bound::Unbounded)).map(|(_, row)| row);
-                let own = rows.by_ref().take(ROWS_AT_ONCE).filter(|row| row.is_there() && super::is_own(*row, tenant));
+                let own = rows
+                    .by_ref()
+                    .take(ROWS_AT_ONCE)
+                    .filter(|row| row.is_there() && tenant.is_none_or(|it| row.tenant() == it));
                 self.core.with_telemetry(|telemetry| add(list, own.flat_map(|row| tasks_of(state, telemetry, row))));
                 rows.next().map(Owned::id)
             });

@@ -208,7 +208,7 @@ async fn page_of_vms(
         };
         let rows: Box<dyn Iterator<Item = &Vm>> = match (node, tenant) {
             (Some(node), _) => Box::new(state.vms_on_node(node).filter(|vm| vm.id > after)),
-            (None, Some(tenant)) => Box::new(state.vms_of_tenant_after(tenant, after)),
+            (None, Some(tenant)) => Box::new(state.owned_after::<Vm>(tenant, after)),
             (None, None) => Box::new(state.vms().range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, vm)| vm)),
         };
         let (vms, next) = page::cut(rows, fits, limit, |vm| vm.id.to_string());

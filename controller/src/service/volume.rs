@@ -2,12 +2,11 @@
 
 use api::{error::ApiError, proto};
 use model::{
-    Command, State, StoragePoolId, TenantId, Vm, VmStorage, Volume, VolumeCommand, VolumeId, VolumeSnapshot,
-    VolumeSource, level,
+    Command, State, StoragePoolId, Vm, VmStorage, Volume, VolumeCommand, VolumeId, VolumeSnapshot, VolumeSource, level,
 };
 use prost::Message;
 
-use super::{Service, call::Call, is_own, resolve, view};
+use super::{Rows, Service, call::Call, resolve, view};
 use crate::core::caller::Caller;
 
 impl Service {
@@ -37,16 +36,15 @@ impl Service {
             let vm = resolve::given(&asked.vm, |vm| Ok(resolve::owned::<Vm>(state, caller, &asked.tenant, vm)?.id))?;
             let pool = pool_id(state, &asked.storage_pool)?;
             let node = resolve::given(&asked.node, |node| Ok(resolve::node_for(state, caller, node)?.id))?;
-            Ok(move |row: &Volume, tenant: Option<TenantId>| {
-                is_own(row, tenant)
-                    && vm.is_none_or(|vm| row.vm() == Some(vm))
+            Ok(move |row: &Volume, _| {
+                vm.is_none_or(|vm| row.vm() == Some(vm))
                     && pool.is_none_or(|pool| row.pool == pool)
                     && node.is_none_or(|node| row.file.is_some_and(|file| file.node == node))
             })
         };
         let page = call.with(page(&asked.tenant, asked.limit, &asked.after, asked.stale));
         let (volumes, next, read_at) =
-            self.page_for(page, select, |state, row, _| self.volume_shown(state, row, sees_all)).await?;
+            self.page_for(page, Rows::Own, select, |state, row, _| self.volume_shown(state, row, sees_all)).await?;
         Ok(proto::ListVolumesReply { volumes, next, read_at: Some(read_at) })
     }
 
@@ -80,13 +78,11 @@ impl Service {
         let (call, asked) = call.split();
         let select = |state: &State, caller: &Caller| {
             let volume = resolve::given(&asked.volume, |volume| id(state, caller, &asked.tenant, volume))?;
-            Ok(move |row: &VolumeSnapshot, tenant: Option<TenantId>| {
-                is_own(row, tenant) && row.clone.is_none() && volume.is_none_or(|volume| row.volume == volume)
-            })
+            Ok(move |row: &VolumeSnapshot, _| row.clone.is_none() && volume.is_none_or(|volume| row.volume == volume))
         };
         let page = call.with(page(&asked.tenant, asked.limit, &asked.after, asked.stale));
         let (volume_snapshots, next, read_at) =
-            self.page_for(page, select, |state, row, _| self.snapshot_shown(state, row)).await?;
+            self.page_for(page, Rows::Own, select, |state, row, _| self.snapshot_shown(state, row)).await?;
         Ok(proto::ListVolumeSnapshotsReply { volume_snapshots, next, read_at: Some(read_at) })
     }
 

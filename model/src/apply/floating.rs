@@ -24,7 +24,7 @@ impl State {
     fn check_floating_quota(&self, m: EntryContext, tenant: TenantId, asked: u64) -> Result<(), Rejection> {
         let owner = self.visible_tenant(m, tenant)?;
         let (limit, used) =
-            (self.setting(setting::TENANT_FLOATING_IPS), self.owned::<FloatingIp>(tenant).count() as u64);
+            (self.setting(setting::TENANT_FLOATING_IPS), self.owned_count(Noun::FloatingIp, tenant) as u64);
         if used + asked > limit {
             let (tenant, what) = (owner.name.clone(), "floating IPs".into());
             return Err(Rejection::Quota { tenant, what, limit, used, asked });

@@ -19,7 +19,7 @@ impl State {
         if self.named::<T>(tenant, name).is_some() {
             return Err(check::exists(T::NOUN, name));
         }
-        let used = self.owned::<T>(tenant).count() as u64;
+        let used = self.owned_count(T::NOUN, tenant) as u64;
         if used >= limit {
             return Err(Rejection::Quota { tenant: owner.name.clone(), what: what.into(), limit, used, asked: 1 });
         }

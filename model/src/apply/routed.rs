@@ -92,7 +92,7 @@ impl State {
         asked: u64,
         (limit, what): (u64, &str),
     ) -> Result<(), Rejection> {
-        let (owner, used) = (self.visible_tenant(m, tenant)?, self.owned::<T>(tenant).count() as u64);
+        let (owner, used) = (self.visible_tenant(m, tenant)?, self.owned_count(T::NOUN, tenant) as u64);
         if used + asked > limit {
             return Err(Rejection::Quota { tenant: owner.name.clone(), what: what.into(), limit, used, asked });
         }

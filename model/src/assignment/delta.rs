@@ -102,7 +102,7 @@ impl State {
         // Compare hashes, so that the hundreds of tunnels of an unchanged network are not looked up.
         let networks = nics.iter().map(|(network, nics)| {
             let members: Vec<NodeId> = self.members(*network).collect();
-            let names: Vec<_> = self.names_in(*network).collect();
+            let names = self.names_hash(*network);
             let groups = self.named_groups(*network, nics);
             let router = self.desired_router(id, *network, nics);
             (*network, hash((nics, self.index.underlays_hash, members, names, groups, router)))

@@ -117,7 +117,7 @@ fn pools(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
 fn vms(walk: &Walk, visit: &mut dyn FnMut(Seen)) -> Option<u64> {
     let judge = |vm: &_| Some(of_vm(walk.state, vm));
     match walk.tenant {
-        Some(tenant) => walk.over(walk.state.vms_of_tenant_after(tenant, walk.after.into()), visit, judge),
+        Some(tenant) => walk.over(walk.state.owned_after::<crate::Vm>(tenant, walk.after.into()), visit, judge),
         None => walk.owned(visit, judge),
     }
 }

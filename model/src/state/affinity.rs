@@ -45,7 +45,7 @@ impl Affinity {
 }
 
 /// Returns `None` for a VM that has no affinity group, is not placed, or is deleted.
-fn membership(vm: &Vm) -> Option<(Group, Member)> {
+pub(super) fn membership(vm: &Vm) -> Option<(Group, Member)> {
     let place = vm.migration.filter(|_| vm.is_moving()).map(|migration| migration.other).or(vm.placement);
     let (group, place) = vm.affinity().zip(place).filter(|_| vm.wanted != Wanted::Deleted)?;
     Some((group, (place.epoch, place.node, vm.id)))

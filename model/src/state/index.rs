@@ -2,14 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    iter,
     net::{IpAddr, Ipv4Addr},
 };
 
 use super::{Queue, State};
 use crate::{
     Balancer, BalancerId, Capacity, Digest, FloatingIp, FloatingIpId, Image, ImageId, Meter, Network, NetworkId, Node,
-    NodeId, NodeState, Noun, Parameter, Remembered, RequestId, Resource, Tenant, TenantId, Timestamp, User, Vm, VmId,
+    NodeId, NodeState, Noun, Parameter, Remembered, RequestId, Resource, Tenant, TenantId, Timestamp, User, VmId,
     assignment::delta, owned::Owned, placement::Group,
 };
 
@@ -21,6 +20,8 @@ pub struct Index {
     pub(crate) node_by_name: BTreeMap<String, NodeId>,
     /// Names of everything that tenants own, as [`Owned::key`] gives them, each with the number of its id.
     pub(crate) names: BTreeMap<(Noun, TenantId, String), u64>,
+    /// The same rows in order of id, for counts and pages.
+    pub(crate) ids: BTreeMap<(Noun, TenantId), BTreeSet<u64>>,
     pub(crate) floating_ips: BTreeMap<Ipv4Addr, FloatingIpId>,
     pub(crate) floating_by_vm: BTreeMap<VmId, FloatingIpId>,
     pub(crate) floating_by_network: BTreeMap<NetworkId, FloatingIpId>,
@@ -39,7 +40,6 @@ pub struct Index {
     pub(crate) left_vnis: BTreeMap<NodeId, BTreeSet<(u64, u32)>>,
     pub(crate) images_by_digest: BTreeMap<Digest, BTreeSet<ImageId>>,
     pub(crate) images_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
-    pub(crate) vms_by_tenant: BTreeMap<TenantId, BTreeSet<VmId>>,
     pub(crate) vms_by_node: BTreeMap<NodeId, BTreeSet<VmId>>,
     /// VMs by the second host of their move.
     pub(crate) others_by_node: BTreeMap<NodeId, BTreeSet<VmId>>,
@@ -55,6 +55,8 @@ pub struct Index {
     pub(crate) rehearsing_by_node: BTreeMap<NodeId, BTreeSet<ImageId>>,
     /// The VM of each used address, by network. A load balancer's VIP is listed under its first director.
     pub(crate) addresses: BTreeMap<NetworkId, BTreeMap<u32, VmId>>,
+    /// Hash of the names and addresses of each network's VMs, independent of their order.
+    pub(crate) names_hash: BTreeMap<NetworkId, u64>,
     /// Number of a network's VMs, gateways and lingerings on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
     /// VMs of each anti-affinity group on each node. A moving VM counts on both.
@@ -147,11 +149,13 @@ impl Index {
     pub(super) fn add_name<T: Owned>(&mut self, row: &T) {
         if row.is_there() {
             self.names.insert((T::NOUN, row.tenant(), row.key()), row.id().into());
+            self.ids.entry((T::NOUN, row.tenant())).or_default().insert(row.id().into());
         }
     }
     pub(super) fn remove_name<T: Owned>(&mut self, row: &T) {
         if row.is_there() {
             self.names.remove(&(T::NOUN, row.tenant(), row.key()));
+            forget(&mut self.ids, (T::NOUN, row.tenant()), row.id().into());
         }
     }
     pub(super) fn add_tenant(&mut self, row: &Tenant) {
@@ -290,98 +294,6 @@ impl Index {
     pub(super) fn add_meter(&mut self, row: &Meter) {
         self.meters_by_tenant.entry(row.tenant).or_default().insert(row.resource);
     }
-    pub(super) fn add_vm(&mut self, vm: &Vm) {
-        self.add_name(vm);
-        if !vm.ghost {
-            self.vms_by_tenant.entry(vm.tenant).or_default().insert(vm.id);
-            self.take_image_bytes(vm.tenant, vm.backups.room());
-        }
-        self.take_up(vm.tenant, vm.quota_size());
-        for image in iter::once(vm.image).chain(vm.restored_from) {
-            self.vms_by_image.entry(image).or_default().insert(vm.id);
-        }
-        for image in vm.media() {
-            self.vms_by_medium.entry(image).or_default().insert(vm.id);
-        }
-        for nic in &vm.nics {
-            self.addresses.entry(nic.network).or_default().insert(nic.ip.into(), vm.id);
-        }
-        if let Some(placement) = vm.placement {
-            self.vms_by_node.entry(placement.node).or_default().insert(vm.id);
-            if vm.phase.is_none() {
-                let coming = self.coming.entry(placement.node).or_default();
-                *coming = coming.plus(vm.size);
-            }
-        } else if vm.wants_host() {
-            self.unplaced.insert(vm);
-        }
-        if let Some(migration) = vm.migration {
-            self.others_by_node.entry(migration.other.node).or_default().insert(vm.id);
-        }
-        vm.hosts().for_each(|node| self.enter_node(vm, node));
-        self.affinity.insert(vm);
-        vm.due_times().for_each(|at| {
-            self.due.insert((at, vm.id));
-        });
-    }
-    pub(super) fn remove_vm(&mut self, vm: &Vm) {
-        self.remove_name(vm);
-        if !vm.ghost {
-            forget(&mut self.vms_by_tenant, vm.tenant, vm.id);
-            self.give_back_image_bytes(vm.tenant, vm.backups.room());
-        }
-        self.give_back(vm.tenant, vm.quota_size());
-        for image in iter::once(vm.image).chain(vm.restored_from) {
-            forget(&mut self.vms_by_image, image, vm.id);
-        }
-        vm.media().for_each(|image| forget(&mut self.vms_by_medium, image, vm.id));
-        for nic in &vm.nics {
-            if let Some(addresses) = self.addresses.get_mut(&nic.network) {
-                addresses.remove(&nic.ip.into());
-                if addresses.is_empty() {
-                    self.addresses.remove(&nic.network);
-                }
-            }
-        }
-        if let Some(placement) = vm.placement {
-            forget(&mut self.vms_by_node, placement.node, vm.id);
-            if vm.phase.is_none()
-                && let Some(coming) = self.coming.get_mut(&placement.node)
-            {
-                *coming = coming.minus(vm.size);
-                if *coming == Capacity::default() {
-                    self.coming.remove(&placement.node);
-                }
-            }
-        }
-        if let Some(migration) = vm.migration {
-            forget(&mut self.others_by_node, migration.other.node, vm.id);
-        }
-        vm.hosts().for_each(|node| self.leave_node(vm, node));
-        self.affinity.remove(vm);
-        self.unplaced.remove(vm);
-        vm.due_times().for_each(|at| {
-            self.due.remove(&(at, vm.id));
-        });
-    }
-    /// Counts the VM's capacity and networks on a node.
-    fn enter_node(&mut self, vm: &Vm, node: NodeId) {
-        if let Some(group) = vm.group() {
-            self.groups.entry((group, node)).or_default().insert(vm.id);
-        }
-        let reserved = self.reserved.entry(node).or_default();
-        *reserved = reserved.plus(vm.size);
-        for nic in &vm.nics {
-            *self.network_nodes.entry(nic.network).or_default().entry(node).or_default() += 1;
-        }
-    }
-    fn leave_node(&mut self, vm: &Vm, node: NodeId) {
-        if let Some(group) = vm.group() {
-            forget(&mut self.groups, (group, node), vm.id);
-        }
-        self.release(node, vm.size);
-        vm.nics.iter().for_each(|nic| self.leave_network(nic.network, node));
-    }
     pub(super) fn leave_network(&mut self, network: NetworkId, node: NodeId) {
         let Some(nodes) = self.network_nodes.get_mut(&network) else { return };
         if let Some(count) = nodes.get_mut(&node) {
@@ -394,7 +306,7 @@ impl Index {
             self.network_nodes.remove(&network);
         }
     }
-    fn release(&mut self, node: NodeId, size: Capacity) {
+    pub(super) fn release(&mut self, node: NodeId, size: Capacity) {
         let Some(reserved) = self.reserved.get_mut(&node) else { return };
         *reserved = reserved.minus(size);
         let used = self.vms_by_node.contains_key(&node)
@@ -405,17 +317,17 @@ impl Index {
         }
     }
     /// Counts one more VM or rehearsal for the tenant.
-    fn take_up(&mut self, tenant: TenantId, size: Capacity) {
+    pub(super) fn take_up(&mut self, tenant: TenantId, size: Capacity) {
         let usage = self.usage.entry(tenant).or_default();
         (usage.vms, usage.size) = (usage.vms + 1, usage.size.plus(size));
     }
-    fn give_back(&mut self, tenant: TenantId, size: Capacity) {
+    pub(super) fn give_back(&mut self, tenant: TenantId, size: Capacity) {
         let usage = self.usage.entry(tenant).or_default();
         (usage.vms, usage.size) = (usage.vms - 1, usage.size.minus(size));
         self.settle_usage(tenant);
     }
     /// Saturates, because the rows of a file may have sizes that no command would let in.
-    fn take_image_bytes(&mut self, tenant: TenantId, bytes: u64) {
+    pub(super) fn take_image_bytes(&mut self, tenant: TenantId, bytes: u64) {
         let usage = self.usage.entry(tenant).or_default();
         usage.image_bytes = usage.image_bytes.saturating_add(bytes);
     }

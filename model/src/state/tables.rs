@@ -188,7 +188,7 @@ macro_rules! tables {
 
             pub(crate) fn keep_tables(&mut self) {
                 $(if crate::history::is_kept($number) {
-                    self.$table.keep(crate::format::encode);
+                    self.$table.keep(|row| crate::format::encode(row));
                 })*
             }
 

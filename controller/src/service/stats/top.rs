@@ -92,7 +92,7 @@ fn candidates(
 ) -> Box<dyn Iterator<Item = &Vm> + '_> {
     match (node, tenant) {
         (Some(node), _) => Box::new(state.vms_on_node(node).filter(move |vm| vm.id > last)),
-        (None, Some(tenant)) => Box::new(state.vms_of_tenant_after(tenant, last)),
+        (None, Some(tenant)) => Box::new(state.owned_after::<model::Vm>(tenant, last)),
         (None, None) => Box::new(state.vms().range(VmId(last.0 + 1)..).map(|(_, vm)| vm)),
     }
 }

@@ -39,7 +39,8 @@ impl State {
         by_pool.iter().try_for_each(|(pool, bytes)| self.has_room_in_pool(*pool, bytes.saturating_mul(count), true))?;
         let each = disk_bytes + homes.iter().map(|(_, bytes)| bytes).sum::<u64>();
         self.within_disk_quota(m, tenant, each.saturating_mul(count))?;
-        let (limit, used) = (self.setting(setting::TENANT_VOLUMES), self.owned::<Volume>(tenant).count() as u64);
+        let (limit, used) =
+            (self.setting(setting::TENANT_VOLUMES), self.owned_count(crate::Noun::Volume, tenant) as u64);
         let asked = all.len() as u64 * count;
         if used + asked > limit {
             let tenant = self.visible_tenant(m, tenant)?.name.clone();

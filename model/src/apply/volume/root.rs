@@ -65,7 +65,8 @@ impl State {
     ) -> Result<(), Rejection> {
         check_size(root.bytes, 0, "")?;
         self.has_room_for_volume(m, tenant, root.pool, root.bytes.saturating_mul(asked), true)?;
-        let (limit, used) = (self.setting(setting::TENANT_VOLUMES), self.owned::<Volume>(tenant).count() as u64);
+        let (limit, used) =
+            (self.setting(setting::TENANT_VOLUMES), self.owned_count(crate::Noun::Volume, tenant) as u64);
         if used + asked <= limit {
             return Ok(());
         }
