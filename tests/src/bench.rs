@@ -26,9 +26,12 @@ pub mod fleet;
 pub mod growth;
 pub mod load;
 pub mod machines;
+mod populate;
 pub mod profile;
+pub mod ratios;
 pub mod store;
 pub mod table;
+pub mod tenant;
 pub mod watchers;
 
 /// Default numbers of concurrent clients.
@@ -75,6 +78,9 @@ pub struct Settings {
     /// Number of clients that watch the large cloud at the same time
     #[arg(long, default_value_t = 1_000)]
     pub watchers: usize,
+    /// Number of machines, volumes, labels and rules of a tenant that is compared with one of ten times as many; 0 skips this
+    #[arg(long, default_value_t = 1_000)]
+    pub tenant: usize,
     /// Folder for the servers' data, on the disk that is to be measured; by default beside this program
     #[arg(long)]
     pub data: Option<PathBuf>,
@@ -94,7 +100,11 @@ pub struct Results {
     pub handovers: Option<failover::Handovers>,
     pub growth: Option<growth::Growth>,
     pub creation: Option<machines::Creation>,
+    pub tenant: Vec<tenant::Scaling>,
     pub memory: Vec<Memory>,
+    /// Resident memory of a controller of an empty cloud, the mean over the members, in MiB.
+    pub idle_mib: f64,
+    pub ratios: Vec<ratios::Ratio>,
     /// Measurements that are not possible here, with the reason.
     pub skipped: Vec<String>,
     /// Failed measurements; everything else was measured.
@@ -149,6 +159,8 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         }
         Some(why) => skipped.push(format!("etcd: {why}")),
     }
+    let mib = |bytes: u64| bytes as f64 / 1_048_576.0;
+    let idle_mib = mib(cluster.resident_bytes());
     let (began, term) = (Instant::now(), cluster.status(0).await.context("a controller does not answer")?.term);
     let (disk, cells) = measure_load(settings, root, &cluster, &peers).await?;
     let mut hot = Vec::new();
@@ -163,7 +175,6 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
     }
     let now = cluster.status(0).await.context("a controller does not answer")?.term;
     let steady = Steady { minutes: began.elapsed().as_secs_f64() / 60.0, elections: now - term };
-    let mib = |bytes: u64| bytes as f64 / 1_048_576.0;
     let mut memory = vec![Memory { system: TREFOIL, resident_mib: mib(cluster.resident_bytes()) }];
     memory.extend(peers.iter().map(|(system, etcd)| Memory { system, resident_mib: mib(etcd.resident_bytes()) }));
     // Failover depends on timers, not on TLS. So one etcd cluster is enough, and nothing else runs beside it.
@@ -184,6 +195,10 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         0 => None,
         _ => kept("the larger cloud", growth::measure(&root.join("g"), settings).await, &mut failed),
     };
+    let tenant = match settings.tenant {
+        0 => None,
+        size => kept("a larger tenant", tenant::measure(&root.join("n"), size).await, &mut failed),
+    };
     let creation = match machines::obstacle() {
         None if settings.machines > 0 => {
             kept("machines beside libvirt", machines::measure(settings.machines).await, &mut failed)
@@ -195,7 +210,7 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         }
     };
     let load_average = [before, load_average()];
-    Ok(Results {
+    let results = Results {
         disk,
         cells,
         hot,
@@ -204,11 +219,15 @@ async fn measure(settings: &Settings, root: &std::path::Path) -> anyhow::Result<
         handovers,
         growth,
         creation,
+        tenant: tenant.unwrap_or_default(),
         memory,
+        idle_mib,
+        ratios: Vec::new(),
         skipped,
         failed,
         load_average,
-    })
+    };
+    Ok(Results { ratios: ratios::of(&results), ..results })
 }
 
 /// Records the error of a part that failed, and keeps what the others measured.

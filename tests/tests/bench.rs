@@ -15,6 +15,7 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let json = folder.path().join("bench.json");
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
     bench.args("--seconds 1 --rounds 1 --clients 4 --operations write --kills 1 --machines 0 --grown 0".split(' '));
+    bench.args(["--tenant", "10"]);
     let output = bench.arg("--data").arg(folder.path()).arg("--json").arg(&json).output().expect("it runs");
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");
@@ -23,4 +24,5 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     let cells = results["cells"].as_array().expect("cells");
     let measured = cells.iter().filter(|cell| cell["operations"].as_u64() > Some(0)).map(|cell| &cell["system"]);
     assert_eq!(measured.collect::<Vec<_>>(), [TREFOIL, ETCD, ETCD_TLS], "{said}");
+    assert_eq!(results["tenant"].as_array().map(Vec::len), Some(4), "{said}");
 }

@@ -2,59 +2,41 @@
 //! heartbeats cost each controller, and how soon the cloud recovers after a controller went down.
 
 use std::{
-    collections::HashSet,
     path::Path,
     time::{Duration, Instant},
 };
 
 use anyhow::Context;
-use api::{
-    client::{Client, new_request_id},
-    proto::{CreateNetworkRequest, CreateVmRequest, ListVmsRequest, Setting},
-};
-use futures::{StreamExt, TryStreamExt, stream};
+use api::{client::Client, proto::ListVmsRequest};
 use hdrhistogram::Histogram;
-use model::{Capacity, setting::OVERCOMMIT_CPU};
 use serde::Serialize;
 use testkit::{
     chance::Chance,
-    cluster::{Cluster, Options, PATIENCE},
+    cluster::{Cluster, PATIENCE},
 };
 
 use super::{
     LOOK_AGAIN, Settings, TENANT, failover,
     fleet::{Fleet, Listening},
     load::{self, Operation},
+    populate::{applied, at_rest, capacity, create, create_networks, place, prepare, run, start},
     store, until, watchers,
 };
 
-/// Clients that create machines at the same time.
-const CREATORS: usize = 64;
 /// Clients that write while lists are read.
 const WRITERS: usize = 16;
 /// Pauses of each writer between two writes. The first value gives 500 writes a second in all, like ten thousand machines that each
 /// change every twenty seconds. With no pause, writers write as fast as they are answered, which saturates both cores.
 const PACES: [Duration; 2] = [Duration::from_millis(32), Duration::ZERO];
 const SHORT_PAGE: u32 = 100;
-/// The log counts as idle when it gets fewer than `FEW` entries in this time.
-const A_WHILE: Duration = Duration::from_millis(500);
-const FEW: u64 = 50;
 /// Number of full lists that are read. `LISTED_ROWS` lowers it for very long lists. `PAGES` is the number of short pages.
 const LISTS: usize = 40;
 const LISTED_ROWS: usize = LISTS * 20_000;
 const PAGES: usize = 10 * LISTS;
-/// vCPUs of each host. `CLOSED` and `OPEN` are two vCPU overcommit ratios, in per mille. With `CLOSED` no machine fits on a host,
-/// and with `OPEN` hundreds do. So all machines wait until the ratio is changed, and are placed from then on.
-const VCPUS: u64 = 9;
-const CLOSED: u64 = 100;
-const OPEN: u64 = 64_000;
-/// Number of machines per network. Their hosts have tunnels to each other.
-const A_NETWORK: usize = 100;
 /// Heartbeats per second of a thousand hosts, and of ten thousand.
 const BEATS: [u64; 2] = [2_000, 20_000];
-/// Capacity of the hosts, as a multiple of what the machines need.
-const ROOM: u64 = 2;
-const MACHINE: Capacity = Capacity { vcpus: 1, memory_bytes: 64 << 20, disk_bytes: 1 << 20 };
+/// Number of times that the leader is killed.
+const FAILOVERS: usize = 3;
 
 #[derive(Debug, Serialize)]
 pub struct Growth {
@@ -74,13 +56,15 @@ pub struct Growth {
     pub watching: watchers::Watching,
     /// Time until a killed and restarted follower has caught up with the entries that the others had by then.
     pub restart_seconds: f64,
+    /// The slowest of `failovers`.
     pub failover: Failover,
+    pub failovers: Vec<Failover>,
     pub joining: failover::Joining,
     pub resident_mib: f64,
 }
 
 /// Results of killing the leader, with all hosts in session.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize)]
 pub struct Failover {
     pub write_millis: f64,
     /// Time until the last host was in session with the next leader.
@@ -113,10 +97,7 @@ impl Quantiles {
 /// # Errors
 /// When the cloud does not come up or refuses.
 pub async fn measure(root: &Path, settings: &Settings) -> anyhow::Result<Growth> {
-    // One real agent stores the image. Its host is too small for any machine.
-    let options =
-        Options { controllers: 3, agents: 1, offer: Some((1, 1 << 20)), isolated: false, snapshot_every: None };
-    let mut cluster = Cluster::start(root, options).await?;
+    let mut cluster = start(root, 3).await?;
     let grown = grow(&mut cluster, root, settings).await;
     cluster.stop().await?;
     grown
@@ -126,16 +107,9 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     let (machines, hosts) = (settings.grown, settings.hosts);
     prepare(cluster, root, machines)?;
     let clients: Vec<Client> = (0..3).map(|number| client(cluster, number)).collect::<Result<_, _>>()?;
-    create_networks(&clients[0], machines.div_ceil(A_NETWORK)).await?;
-    let each = ROOM * machines.div_ceil(hosts) as u64;
-    anyhow::ensure!(each <= VCPUS * OPEN / 1000, "{machines} machines need more than {hosts} hosts");
-    let capacity = Capacity {
-        vcpus: VCPUS,
-        memory_bytes: each * MACHINE.memory_bytes,
-        disk_bytes: each * (MACHINE.disk_bytes + (1 << 30)),
-    };
+    create_networks(&clients[0], machines).await?;
     let began = Instant::now();
-    let mut fleet = Fleet::attach(cluster, hosts, capacity).await?;
+    let mut fleet = Fleet::attach(cluster, hosts, capacity(machines, hosts)?).await?;
     let joined_per_second = hosts as f64 / began.elapsed().as_secs_f64();
     eprintln!("  {hosts} hosts: {joined_per_second:.0} joined a second");
     fleet.beat(cluster)?;
@@ -161,9 +135,16 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
         listening.extend(fleet.measure(cluster, per_second, time).await?);
     }
     let resident_mib = cluster.resident_bytes() as f64 / 1_048_576.0;
-    let failover = fail_over(cluster, &fleet).await?;
-    let (write, session) = (failover.write_millis, failover.sessions_seconds);
-    eprintln!("  leader killed: next write after {write:.0} ms, last host in session after {session:.1} s");
+    let mut failovers = Vec::new();
+    for _ in 0..FAILOVERS {
+        let failover = fail_over(cluster, &fleet).await?;
+        let (write, session) = (failover.write_millis, failover.sessions_seconds);
+        eprintln!("  leader killed: next write after {write:.0} ms, last host in session after {session:.1} s");
+        failovers.push(failover);
+    }
+    let slowest =
+        failovers.iter().copied().max_by(|one, other| one.sessions_seconds.total_cmp(&other.sessions_seconds));
+    let failover = slowest.context("no leader was killed")?;
     let joining = failover::join_anew(cluster).await?;
     let (seconds, gap) = (joining.seconds, joining.gap_millis);
     eprintln!("  a member with an empty disk joins in {seconds:.1} s; longest time without a write {gap:.0} ms");
@@ -179,6 +160,7 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
         watching,
         restart_seconds,
         failover,
+        failovers,
         joining,
         resident_mib,
     })
@@ -188,95 +170,6 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
 pub fn client(cluster: &Cluster, number: usize) -> anyhow::Result<Client> {
     let access = cluster.access();
     Ok(Client::new(&[cluster.endpoint(number % cluster.size())], &access.ca_pem, &access.token)?)
-}
-
-/// Creates a tenant with quota for all machines, and the resources that the machines are created from.
-fn prepare(cluster: &Cluster, root: &Path, machines: usize) -> anyhow::Result<()> {
-    let image = root.join("disk.raw");
-    std::fs::write(&image, vec![7; 64 << 10])?;
-    let (image, networks) = (image.display().to_string(), machines.div_ceil(A_NETWORK).to_string());
-    let machines = machines.to_string();
-    let (vcpus, memory, disk) =
-        (MACHINE.vcpus.to_string(), MACHINE.memory_bytes.to_string(), MACHINE.disk_bytes.to_string());
-    let closed = CLOSED.to_string();
-    let commands: [&[&str]; 6] = [
-        &[
-            "tenant",
-            "create",
-            TENANT,
-            "--vms",
-            &machines,
-            "--vcpus",
-            &machines,
-            "--memory",
-            "1000TiB",
-            "--disk",
-            "1000TiB",
-            "--networks",
-            &networks,
-        ],
-        &["image", "import", &image, "--name", "disk", "--format", "raw", "--tenant", TENANT],
-        &["flavor", "create", "small", "--vcpus", &vcpus, "--memory", &memory, "--disk", &disk],
-        // Pause recovery at the first silent host, because all hosts go silent together at the end of the benchmark.
-        &["setting", "set", "recovery-pause-count", "1"],
-        &["setting", "set", OVERCOMMIT_CPU, &closed],
-        // Allow a long silence: thousands of hosts share two cores with the controllers, so their heartbeats are fewer and late.
-        &["setting", "set", "node-silence-millis", "60000"],
-    ];
-    for command in commands {
-        let output = cluster.trefoil(command).output()?;
-        anyhow::ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(())
-}
-
-async fn create_networks(client: &Client, networks: usize) -> anyhow::Result<()> {
-    let create = |number| {
-        let asked = CreateNetworkRequest {
-            tenant: TENANT.into(),
-            name: network(number),
-            range: format!("10.{}.{}.0/24", number / 256 % 256, number % 256),
-            isolated: false,
-            bridge: None,
-            range6: String::new(),
-        };
-        client.mutate(new_request_id(), asked, async |mut stub, request| stub.create_network(request).await)
-    };
-    stream::iter(0..networks).map(create).buffer_unordered(CREATORS).try_for_each(async |_| Ok(())).await?;
-    Ok(())
-}
-
-fn network(number: usize) -> String {
-    format!("lan-{number}")
-}
-
-/// Creates the machines; returns how many were accepted per second.
-async fn create(clients: &[Client], machines: usize) -> anyhow::Result<f64> {
-    let began = Instant::now();
-    let mut creators = tokio::task::JoinSet::new();
-    for creator in 0..CREATORS {
-        let client = clients[creator % clients.len()].clone();
-        creators.spawn(async move {
-            for number in (creator..machines).step_by(CREATORS) {
-                let machine = CreateVmRequest {
-                    tenant: TENANT.into(),
-                    name: format!("m{number}"),
-                    image: "disk".into(),
-                    flavor: "small".into(),
-                    network: network(number / A_NETWORK),
-                    ..CreateVmRequest::default()
-                };
-                client
-                    .mutate(new_request_id(), machine, async |mut stub, request| stub.create_vm(request).await)
-                    .await?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(done) = creators.join_next().await {
-        done??;
-    }
-    Ok(machines as f64 / began.elapsed().as_secs_f64())
 }
 
 /// Reads the whole list and a short page of it, beside writers that each write once in `every`.
@@ -312,66 +205,6 @@ async fn read_lists(cluster: &Cluster, clients: &[Client], machines: usize, ever
     let writes_per_second = (applied(cluster).await? - before) as f64 / began.elapsed().as_secs_f64();
     writers.shutdown().await;
     Ok(Lists { writes_per_second, whole_millis: Quantiles::of(&whole), page_millis: Quantiles::of(&short) })
-}
-
-/// Waits until the log is idle. Each created machine gets a log entry saying that there is no room for it, and these entries must
-/// not be measured.
-async fn at_rest(cluster: &Cluster) -> anyhow::Result<()> {
-    let quiet = async || {
-        let before = applied(cluster).await;
-        tokio::time::sleep(A_WHILE).await;
-        matches!((before, applied(cluster).await), (Ok(before), Ok(now)) if now - before < FEW)
-    };
-    until("the log is at rest", 10 * PATIENCE, LOOK_AGAIN, quiet).await
-}
-
-async fn applied(cluster: &Cluster) -> anyhow::Result<u64> {
-    let status = cluster.status(0).await.context("a controller does not answer")?;
-    Ok(status.controllers.iter().map(|member| member.applied_index).max().unwrap_or(0))
-}
-
-/// Makes room for the machines; returns how many were placed per second, from that change to the last placement.
-async fn place(client: &Client, machines: usize) -> anyhow::Result<f64> {
-    let mut watch = client.watch(TENANT, None).await?;
-    watch.next().await?;
-    let began = Instant::now();
-    let asked = Setting { name: OVERCOMMIT_CPU.into(), value: OPEN, ..Setting::default() };
-    client.mutate(new_request_id(), asked, async |mut stub, request| stub.set_setting(request).await).await?;
-    let told = async {
-        let mut placed = HashSet::new();
-        while placed.len() < machines {
-            match watch.next().await {
-                Ok(told) => {
-                    placed.extend(told.events.into_iter().filter(|event| event.kind == "vm").map(|event| event.id))
-                }
-                // This program shares its cores with all that it watches, and may fall behind.
-                Err(error) if error.code == "compacted" => {
-                    watch = client.watch(TENANT, None).await?;
-                    watch.next().await?;
-                    let asked = ListVmsRequest { tenant: TENANT.into(), ..ListVmsRequest::default() };
-                    let all = client.all_vms(asked).await?.vms;
-                    placed.extend(all.into_iter().filter(|vm| !vm.node.is_empty()).map(|vm| vm.id));
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        anyhow::Ok(machines as f64 / began.elapsed().as_secs_f64())
-    };
-    tokio::time::timeout(patience(machines), told).await.context("not every machine was given a host")?
-}
-
-/// Lets the hosts run their machines; returns how many were reported to run per second.
-async fn run(fleet: &Fleet, machines: usize) -> anyhow::Result<f64> {
-    let began = Instant::now();
-    fleet.obey();
-    let all = async || fleet.reported() >= machines;
-    until("every machine is said to run", patience(machines), LOOK_AGAIN, all).await?;
-    Ok(machines as f64 / began.elapsed().as_secs_f64())
-}
-
-/// Returns a time limit that grows with the number of machines. It assumes a low rate of a thousand machines a second.
-fn patience(machines: usize) -> Duration {
-    4 * PATIENCE + Duration::from_millis(machines as u64)
 }
 
 /// Kills a follower and starts it again; returns the seconds from its start until it has caught up.

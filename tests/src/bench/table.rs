@@ -3,7 +3,7 @@
 use super::{
     ETCD, ETCD_TLS, Results,
     failover::Gaps,
-    growth::{Lists, Quantiles},
+    growth::{Failover, Lists, Quantiles},
     load::Cell,
     profile::WRITERS,
 };
@@ -42,6 +42,9 @@ pub fn print(results: &Results) {
     for memory in &results.memory {
         println!("resident memory of a member, {}: {:.0} MiB", memory.system, memory.resident_mib);
     }
+    println!("resident memory of an idle controller: {:.0} MiB", results.idle_mib);
+    println!("ratios:");
+    results.ratios.iter().for_each(|ratio| println!("  {:>6.2}  {}", ratio.seen, ratio.what));
     for skipped in &results.skipped {
         println!("skipped: {skipped}");
     }
@@ -97,10 +100,11 @@ fn print_growth(results: &Results) {
     }
     println!("  resident memory of a member: {:.0} MiB", growth.resident_mib);
     println!("  a follower that was killed is back in {:.1} s", growth.restart_seconds);
-    println!(
-        "  leader killed: next write {:.0} ms, last host in session with the next leader {:.1} s",
-        growth.failover.write_millis, growth.failover.sessions_seconds
-    );
+    for Failover { write_millis, sessions_seconds } in &growth.failovers {
+        println!(
+            "  leader killed: next write {write_millis:.0} ms, last host in session with the next leader {sessions_seconds:.1} s"
+        );
+    }
     println!(
         "  a member with an empty disk joins in {:.1} s; longest time without a write meanwhile {:.0} ms",
         growth.joining.seconds, growth.joining.gap_millis

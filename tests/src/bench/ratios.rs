@@ -1,0 +1,53 @@
+//! Derives the ratios that the project's targets name. Both sides of each ratio are from one run.
+
+use serde::Serialize;
+
+use super::{
+    ETCD, ETCD_TLS, Results, TREFOIL,
+    load::{Cell, Operation},
+    profile::WRITERS,
+};
+
+#[derive(Debug, Serialize)]
+pub struct Ratio {
+    pub what: String,
+    pub seen: f64,
+}
+
+/// Returns the ratios whose two sides were measured.
+pub fn of(results: &Results) -> Vec<Ratio> {
+    let cell = |system: &str, operation, clients| {
+        results.cells.iter().find(|cell| (&*cell.system, cell.operation, cell.clients) == (system, operation, clients))
+    };
+    let rate = |system, operation| cell(system, operation, WRITERS).map(Cell::throughput);
+    let mut ratios = Vec::new();
+    let mut add = |what: String, part: Option<f64>, whole: Option<f64>| {
+        ratios.extend(part.zip(whole).map(|(part, whole)| Ratio { what, seen: part / whole }));
+    };
+    for operation in [Operation::Write, Operation::Read] {
+        for peer in [ETCD, ETCD_TLS] {
+            add(format!("{operation}s, {WRITERS} clients ÷ {peer}"), rate(TREFOIL, operation), rate(peer, operation));
+        }
+    }
+    if let Some(growth) = &results.growth {
+        let writes = rate(ETCD, Operation::Write);
+        add("machines reported as running ÷ etcd's writes".into(), Some(growth.ran_per_second), writes);
+        add("machines placed ÷ etcd's writes".into(), Some(growth.placed_per_second), writes);
+        let read_millis = cell(ETCD, Operation::Read, 1).map(|cell| cell.p50_micros as f64 / 1000.0);
+        let page_millis = growth.lists.first().map(|lists| lists.page_millis.p50);
+        add("a page of 100, p50 ÷ etcd's single read".into(), page_millis, read_millis);
+        for [leader, follower] in growth.listening.as_chunks().0 {
+            let what = format!("the leader's CPU at {} beats/s ÷ a follower's", leader.asked_per_second);
+            add(what, Some(leader.core), Some(follower.core));
+        }
+    }
+    for it in &results.tenant {
+        let figures =
+            [("a list's time", it.list_millis), ("a list's bytes", it.list_bytes), ("a change", it.change_millis)];
+        for (what, [few, many]) in figures {
+            let things = format!("{:?}", it.things).to_lowercase();
+            add(format!("{what}, {} {things} ÷ {}", it.count[1], it.count[0]), Some(many), Some(few));
+        }
+    }
+    ratios
+}
