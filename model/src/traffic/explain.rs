@@ -262,6 +262,10 @@ impl State {
     /// Replaces an address by the VM that has it: in a network of `to`, or else in another network of its tenant.
     fn identify<'a>(&'a self, caller: Caller<'a>, to: &Vm) -> Caller<'a> {
         let Caller::Outside(ip) = caller else { return caller };
+        // This address means anybody. Each reply with a machine asks for it, so it must not search the tenant's networks.
+        if ip.is_unspecified() {
+            return caller;
+        }
         let mut own = to.nics.iter().filter_map(|nic| self.network_of(nic));
         let vm = match own.find(|network| network.range.contains(ip)) {
             Some(network) => self.holder(network, ip),
