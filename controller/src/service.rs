@@ -28,6 +28,8 @@ mod guest;
 mod hardware;
 mod history;
 mod image;
+#[cfg(test)]
+mod instructions;
 mod invitation;
 mod invoice;
 mod key_pair;
