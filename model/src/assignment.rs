@@ -10,8 +10,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Balancer, Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6,
-    Rates, Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
+    Capacity, Cidr, Digest, Image, ImageId, Mac, MigrationStage, NetworkId, Node, NodeId, Outside, Range6, Rates,
+    Recovery, RequestId, Rule, SecurityGroupId, State, Vm, VmId, Wanted, setting,
 };
 
 pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
@@ -27,12 +27,10 @@ mod devices;
 mod display;
 mod image;
 mod metadata;
+mod names;
 mod services;
 mod storage;
 mod volumes;
-
-/// Limits the VMs of a network that are known by name, because each host in the network is told all names.
-const MOST_NAMES: usize = 4096;
 
 /// Everything that a host should have. The agent refuses one whose generation is lower than one it has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,13 +136,15 @@ pub struct DesiredVm {
 }
 
 /// A requested copy of the VM's disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DesiredBackup {
     pub number: u32,
     /// Digest of the parent for an incremental backup, if the host knows what was written since. The host may always make a full
     /// backup instead.
     pub parent: Option<Digest>,
     pub extent: crate::Extent,
+    /// The copy is an image, a snapshot or a clone, which no later copy replaces. So a start waits for it, and does not cancel it.
+    pub is_awaited: bool,
 }
 
 /// A backup to boot as a test, in no network.
@@ -343,6 +343,7 @@ impl State {
                 number,
                 parent: self.next_parent(vm).map(|image| image.digest),
                 extent: vm.backups.extent(),
+                is_awaited: vm.backups.pending_kind().is_some(),
             }),
             moves,
             recovery: vm.recovery,
@@ -460,33 +461,6 @@ impl State {
             range6: network.range6,
             services: Box::default(),
         })
-    }
-}
-
-impl State {
-    /// Iterates over the VMs of a network, with their names, in order of address.
-    pub(crate) fn names_in(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, &str)> {
-        let held = self.index.addresses.get(&network).into_iter().flatten();
-        let named = held.filter_map(|(ip, vm)| Some(((*ip).into(), self.vms().get(vm).filter(|vm| !vm.ghost)?)));
-        named.take(MOST_NAMES).flat_map(|(ip, vm)| self.names_at(ip, vm).map(move |name| (ip, name)))
-    }
-
-    /// Returns a hash that changes when `names_in` does. It looks only at directors, whose names depend on other rows.
-    pub(crate) fn names_hash(&self, network: NetworkId) -> u64 {
-        if self.addresses_used(network) > MOST_NAMES {
-            return delta::hash(self.names_in(network).collect::<Vec<_>>());
-        }
-        let tenant = self.networks().get(&network).map(|row| row.tenant);
-        let mut of_directors = Vec::new();
-        for row in tenant.into_iter().flat_map(|tenant| self.owned::<Balancer>(tenant)) {
-            for vm in row.directors().filter_map(|id| self.vms().get(&id)) {
-                let cards = vm.nics.iter().filter(|nic| nic.network == network).map(|nic| nic.ip);
-                for ip in cards.chain((row.network == network).then_some(row.vip)) {
-                    of_directors.extend(self.names_at(ip, vm).map(|name| (ip, name, vm.ghost)));
-                }
-            }
-        }
-        delta::hash((self.index.names_hash.get(&network), of_directors))
     }
 }
 

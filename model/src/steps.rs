@@ -133,6 +133,7 @@ pub fn steps(desired: &Assignment, observed: &Observed) -> Vec<Step> {
             devices::of_machine(vm, observed, first, &mut out);
             moving::departure(desired.generation, vm, observed, &mut out);
             backup::backup(desired.generation, vm, observed, &mut out);
+            backup::postpone_start(vm, first, &mut out);
         }
         volumes::of_machine(&desired.storage, vm, observed, first, &mut out);
     }

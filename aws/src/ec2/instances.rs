@@ -18,7 +18,7 @@ pub(crate) const ACTIONS: &[Action] = actions! {
     RunInstances => run, "One network interface. Metadata needs tokens unless `HttpTokens` is `optional`. Without `InstanceType`: the default flavor. `/dev/sda1` also means the root disk. Only stored: monitoring, `EbsOptimized`, CPU credits, device names and volume types. Refused: instance profiles, spot, tenancy, placement groups, hibernation, stop protection, IPv6, instance stores, encryption, and a root disk that outlives its instance.";
     DescribeInstances => describe, "A terminated instance is shown for an hour. One that failed is `stopped`, with a `StateReason`.";
     DescribeInstanceStatus => describe_status, "`impaired` while its host is lost or it is interrupted. The guest itself is not probed.";
-    StartInstances => start, "An automatic public address outlasts a stop.";
+    StartInstances => start, "An automatic public address outlasts a stop. The instance is `pending` until an image or a root snapshot that is being made of it is copied.";
     StopInstances => stop, "The guest has 30 seconds to shut down, with or without `Force`. No hibernation.";
     RebootInstances => reboot, "";
     TerminateInstances => terminate, "The guest is switched off without a shutdown.";
@@ -160,7 +160,8 @@ fn must_be(cx: &Call, vm: &proto::Vm, states: &[&str]) -> Result<()> {
     if states.contains(&name) {
         return Ok(());
     }
-    let why = format!("The instance '{}' is {name}, but must be {}.", cx.id(&INSTANCE, &vm.id), states.join(" or "));
+    let (id, lost) = (cx.id(&INSTANCE, &vm.id), if vm.status == "lost" { " Its host is lost." } else { "" });
+    let why = format!("The instance '{id}' is {name}, but must be {}.{lost}", states.join(" or "));
     Err(Error::new("IncorrectInstanceState", why))
 }
 

@@ -9,7 +9,7 @@ use super::{interfaces, network_acls, security_groups};
 use crate::prelude::*;
 
 pub(crate) const ACTIONS: &[Action] = actions! {
-    CreateTags => create, "Keys that begin with `trefoil:` are refused, and so are control characters.";
+    CreateTags => create, "Keys that begin with `trefoil:` are refused, and so are control characters. A terminated instance counts as not found.";
     DeleteTags => delete, "";
     DescribeTags => describe, "It leaves out terminated instances and deleted NAT gateways.";
 };

@@ -53,6 +53,9 @@ pub async fn run(command: AccessKeyCommand, context: &Context, global: &Global) 
             let configuration = config::file(global)?.1;
             let body = CreateAccessKeyRequest { tenant, name, scope, valid_millis: expires };
             let mut key = change!(context, create_access_key, body)?;
+            if !key.warning.is_empty() {
+                eprintln!("{}", key.warning);
+            }
             let lines = variables(&mut key, &configuration, &context.ca_pem);
             key.environment = format!("export {}", lines.join(" "));
             context.print(&key, || lines.iter().map(|line| format!("export {line}")).collect::<Vec<_>>().join("\n"))

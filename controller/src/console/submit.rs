@@ -70,8 +70,12 @@ fn secret(reply: &DynamicMessage) -> Option<(String, String)> {
     let labelled = |label: &str, of, name| Some((format!("{label} of {}", text(reply, of)?), text(reply, name)?));
     let invitation = || Some(("Command for the new host".into(), text(reply, "token").and(text(reply, "command"))?));
     let of_login = || secret(reply.get_field_by_name("login")?.as_message()?);
+    let warned = |(label, secret): (String, String)| match text(reply, "warning") {
+        Some(warning) => (format!("{label} ({warning})"), secret),
+        None => (label, secret),
+    };
     labelled("Token", "name", "token")
-        .or_else(|| labelled("Variables", "name", "environment"))
+        .or_else(|| labelled("Variables", "name", "environment").map(warned))
         .or_else(|| labelled("Password", "user", "password"))
         .or_else(invitation)
         .or_else(of_login)

@@ -37,9 +37,8 @@ impl Service {
             (resolve::tenant(state, &caller, &body.tenant).map(|row| row.id), state.region().to_owned())
         };
         let (tenant, region) = self.core.replica.read(look);
-        if scope == Scope::All && caller.role != caller.role.within(Scope::Read) {
-            self.ensure_default_network(&caller, tenant?).await;
-        }
+        let may_change = scope == Scope::All && caller.role != caller.role.within(Scope::Read);
+        let warning = if may_change { self.ensure_default_network(&caller, tenant?).await } else { String::new() };
         let (endpoint, own_certificate) = self.core.http_url.get().cloned().unwrap_or_default();
         let secret_access_key = aws::signing_secret(&token::user_token(secret, issued));
         let name = body.name.clone();
@@ -50,6 +49,7 @@ impl Service {
             region,
             endpoint,
             own_certificate,
+            warning,
             ..Default::default()
         };
         Ok(proto::NewAccessKey { environment: format!("export {}", aws::variables(&key).join(" ")), ..key })

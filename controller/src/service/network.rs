@@ -16,18 +16,26 @@ impl Service {
         self.changed("CreateNetwork", call, create, view::network).await
     }
 
-    /// Creates the tenant's default network if it lacks one and the cloud has floating IPs. A refusal is no error of the caller's.
-    pub(super) async fn ensure_default_network(&self, caller: &Caller, tenant: TenantId) {
-        let is_due =
-            |state: &State| state.default_network(tenant).is_none() && !state.cluster().floating_pool.is_empty();
-        if !self.core.replica.read(is_due) {
-            return;
+    /// Creates the tenant's default network if it lacks one. Returns a warning if that is refused, and else an empty text.
+    pub(super) async fn ensure_default_network(&self, caller: &Caller, tenant: TenantId) -> String {
+        let warning =
+            |why: &dyn std::fmt::Display| format!("no default VPC was made, so instances need a subnet: {why}");
+        match self
+            .core
+            .replica
+            .read(|state| (state.default_network(tenant).is_some(), state.cluster().floating_pool.is_empty()))
+        {
+            (true, _) => return String::new(),
+            (false, true) => return warning(&model::Rejection::NoFloatingPool),
+            (false, false) => {}
         }
         let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
         let command = |_: &State| Ok(Command::Network(NetworkCommand::CreateDefault { tenant }));
-        if let Err(error) = self.core.change(&caller.actor(), request, command).await {
-            tracing::info!(%tenant, %error, "no default network was made");
-        }
+        self.core
+            .change(&caller.actor(), request, command)
+            .await
+            .err()
+            .map_or_else(String::new, |error| warning(&error.message))
     }
 
     pub(super) async fn network_list(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Applied, EntryContext, check, image::MOST_BYTES};
 use crate::{
     Consistency, CopyKind, Extent, Image, ImageFormat, Network, NodeId, NodeState, Owned, Phase, Rejection,
-    ReplicaState, Reply, SpecNic, State, Timestamp, Vm, VmId, VmSpec, Wanted,
+    ReplicaState, Reply, SpecNic, State, Status, Timestamp, Vm, VmId, VmSpec, Wanted,
     command::{BackupMade, BackupReport, Noun},
     level,
     noun::BackupOf,
@@ -86,6 +86,9 @@ impl State {
     ) -> Result<(), Rejection> {
         let there =
             matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) && vm.placement.is_some();
+        if vm.status() == Status::Lost {
+            return Err(Rejection::Stale(format!("{} is lost; its disk can be copied when its host is back", vm.name)));
+        }
         if !there {
             return Err(Rejection::Stale(format!("{} is {}; there is nothing to back up", vm.name, vm.status())));
         }

@@ -90,9 +90,12 @@ impl State {
     }
 
     pub(super) fn delete_floating_ip(&mut self, m: EntryContext, id: FloatingIpId) -> Applied {
-        self.check_not_of_nat_gateway(self.visible::<FloatingIp>(m, id)?)?;
+        let row = self.visible::<FloatingIp>(m, id)?;
+        self.check_not_of_nat_gateway(row)?;
+        let left = row.vm.filter(|_| !row.automatic);
         self.stop_meter(m.now, crate::Resource::FloatingIp(id));
         self.remove_floating_ip(id);
+        left.into_iter().for_each(|vm| self.renew_automatic_address(m, vm));
         Ok(Reply::Done)
     }
 

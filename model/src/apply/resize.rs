@@ -131,7 +131,11 @@ impl State {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
         let grows = vm.status() == Status::Running && vm.size.fits_in(size) && size.disk_bytes == vm.size.disk_bytes;
         if !at_rest && !grows {
-            let allowed = "a running machine can get more vCPUs and memory, but only a stopped machine any other size";
+            let allowed = if size.disk_bytes == vm.size.disk_bytes {
+                "a running machine can get more vCPUs and memory, but only a stopped machine any other size"
+            } else {
+                "its local disks change their size only while it is stopped"
+            };
             return Err(Rejection::Stale(format!("{} is {}; {allowed}", vm.name, vm.status())));
         }
         // The other host of a move reserves the VM's size until it has cleaned up.

@@ -29,6 +29,7 @@ pub fn lost_host<'a>(state: &'a State, vm: &Vm) -> Option<&'a Node> {
 pub fn reason_of(state: &State, vm: &Vm) -> String {
     match lost_host(state, vm) {
         Some(host) if vm.status() == Status::Lost => state.why_it_is_lost(vm, host),
+        None if vm.waits_for_copy() => "it waits for the image, snapshot or clone that is being made of it".into(),
         None => Some(of_volumes(state, vm).reason).filter(|why| !why.is_empty()).unwrap_or_else(|| vm.reason.clone()),
         Some(_) => vm.reason.clone(),
     }

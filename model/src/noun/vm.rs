@@ -399,6 +399,11 @@ impl Vm {
             && self.copy_of.is_none()
     }
 
+    /// Returns whether the VM starts only after the image, snapshot or clone that is being made of it.
+    pub(crate) fn waits_for_copy(&self) -> bool {
+        self.backups.pending_kind().is_some() && self.status() == Status::Starting
+    }
+
     pub fn is_moving(&self) -> bool {
         self.migration.is_some_and(|migration| migration.stage == MigrationStage::Moving)
     }

@@ -38,6 +38,14 @@ pub(super) fn backup(generation: u64, desired: &DesiredVm, observed: &Observed, 
     }
 }
 
+/// Removes the start from the VM's steps, which begin at `first`, while an awaited copy of its disk is due or under way.
+pub(super) fn postpone_start(desired: &DesiredVm, first: usize, out: &mut Vec<Step>) {
+    let is_awaited = desired.backup.is_some_and(|backup| backup.is_awaited);
+    if is_awaited && out[first..].iter().any(|step| matches!(step, Step::BackUp { .. })) {
+        out.extract_if(first.., |step| matches!(step, Step::Start { .. })).for_each(drop);
+    }
+}
+
 /// Returns whether the VM is stopped, has never run here, and has its only disk in a pool.
 fn needs_no_guest(desired: &DesiredVm, observed: &Observed) -> bool {
     (desired.power, observed.guest(desired)) == (Power::Stopped, None)

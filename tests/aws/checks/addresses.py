@@ -60,6 +60,7 @@ for one in (first, second):
     ec2.associate_address(AllocationId=one, InstanceId=web)
 assert "InstanceId" not in address(first) and address(second)["InstanceId"] == web
 ec2.release_address(AllocationId=second)
+assert "PublicIpAddress" in instance(web), "it gets an automatic address again"
 with refused("InvalidAllocationID.NotFound"):
     ec2.release_address(AllocationId=second)
 

@@ -208,12 +208,18 @@ def check_native(machine):
 
 def check_growth_of_root(machine):
     root = reaches(machine, "running")["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]
-    with refused("IncorrectInstanceState"):
+    with refused("IncorrectInstanceState", "disks"):
         ec2.modify_volume(VolumeId=root, Size=2)
     ec2.stop_instances(InstanceIds=[machine])
     reaches(machine, "stopped")
     ec2.modify_volume(VolumeId=root, Size=2)
     assert volume(root)["Size"] == 2
+    # Scripts stop, make an image and start, and wait only afterwards.
+    image = ec2.create_image(InstanceId=machine, Name="before-the-start")["ImageId"]
+    ec2.start_instances(InstanceIds=[machine])
+    reaches(machine, "running")
+    ec2.get_waiter("image_available").wait(ImageIds=[image], WaiterConfig={"Delay": 1, "MaxAttempts": 120})
+    ec2.deregister_image(ImageId=image, DeleteAssociatedSnapshots=True)
 
 
 machine = launch()

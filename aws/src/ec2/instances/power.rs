@@ -23,7 +23,10 @@ pub(super) async fn stop(cx: &Call) -> Answer {
 
 async fn set_power(cx: &Call, wanted: &str, grace_millis: u64) -> Result<Vec<Value>> {
     let (rows, mut changes) = (take_some(cx).await?, Vec::new());
-    rows.iter().try_for_each(|vm| must_be_alive(cx, vm))?;
+    match wanted {
+        "running" => rows.iter().try_for_each(|vm| must_be(cx, vm, &["pending", "running", "stopped"]))?,
+        _ => rows.iter().try_for_each(|vm| must_be_alive(cx, vm))?,
+    }
     for some in rows.chunks(AT_ONCE) {
         changes.extend(try_join_all(some.iter().map(|vm| set_power_of(cx, vm, wanted, grace_millis))).await?);
     }

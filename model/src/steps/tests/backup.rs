@@ -6,7 +6,7 @@ use crate::{DesiredBackup, assignment::DesiredParent};
 #[test]
 fn a_backup_is_made_once_of_a_machine_that_is_here_and_told_whatever_came_of_it() {
     let asked = DesiredVm {
-        backup: Some(DesiredBackup { number: 3, parent: None, extent: Default::default() }),
+        backup: Some(DesiredBackup { number: 3, parent: None, ..Default::default() }),
         ..vm(1, 7, Power::Running)
     };
     let of_backups = |observed: &Observed| {
@@ -99,10 +99,24 @@ fn a_replica_in_the_bucket_needs_a_file_only_for_a_machine() {
 #[test]
 fn the_data_disks_of_a_stopped_machine_are_changed_before_they_are_copied() {
     let disks = crate::DataDisks { list: vec![], revision: 2, removed: vec![1], first_added: None };
-    let backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    let backup = Some(DesiredBackup { number: 1, parent: None, ..Default::default() });
     let assignment = desired(vec![DesiredVm { backup, disks: disks.clone(), ..vm(1, 7, Power::Stopped) }]);
     let observed = with(ready(), 7, ObservedPower::OffByAgent);
     assert_eq!(steps(&assignment, &observed), [Step::FitDisks { vm: VmId(1), disks }]);
     let observed = remembering(observed, VmRecord { epoch: 7, disks_revision: 2, ..VmRecord::default() });
     assert!(steps(&assignment, &observed).contains(&Step::BackUp { vm: VmId(1), number: 1, parent: None }));
+}
+
+#[test]
+fn a_start_waits_for_an_awaited_copy_and_for_no_other() {
+    let starts = |is_awaited, observed: &Observed| {
+        let backup = Some(DesiredBackup { number: 1, is_awaited, ..Default::default() });
+        let steps = steps(&desired(vec![DesiredVm { backup, ..vm(1, 7, Power::Running) }]), observed);
+        steps.iter().any(|step| matches!(step, Step::Start { .. }))
+    };
+    let mut observed = with(ready(), 7, ObservedPower::OffByAgent);
+    assert_eq!((starts(false, &observed), starts(true, &observed)), (true, false));
+    let outcome = Err("no room".into());
+    observed.backups.insert(VmId(1), crate::command::BackupReport { vm: VmId(1), epoch: 7, number: 1, outcome });
+    assert!(starts(true, &observed), "the copy has ended");
 }

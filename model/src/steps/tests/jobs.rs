@@ -138,7 +138,7 @@ fn a_guest_makes_one_copy_at_a_time() {
     let mut host = Host::running(vec![volume(1, LOCAL, Attached), volume(2, LOCAL, Attached)]);
     host.desired.storage.jobs = vec![of_guest(1, LOCAL, Task::Export), of_guest(2, LOCAL, Task::Export)];
     host.expect(&[RUN]);
-    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, ..Default::default() });
     host.expect(&[]);
     host.end(DONE);
     host.expect(&["back up vm-1, number 1", "report job of vol-1 epoch 20 is done"]);

@@ -37,7 +37,7 @@ fn pauses_double_and_the_third_failure_is_reported_once() {
 
 #[test]
 fn a_backup_is_reported_once_a_session_with_its_present_age() {
-    let backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    let backup = Some(DesiredBackup { number: 1, parent: None, ..Default::default() });
     let mut ledger = obeying(DesiredVm { backup, ..vm(1, 7, Power::Running) });
     let running = || with(ready(), 7, ObservedPower::Running);
     let step = turn(&mut ledger, running(), 100).pop().unwrap();

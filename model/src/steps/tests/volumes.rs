@@ -147,7 +147,7 @@ fn variables_are_saved_by_the_volumes_owner_and_before_the_machine_is_removed() 
 #[test]
 fn a_backup_waits_for_the_pool_of_its_root_volume() {
     let mut host = Host::running(vec![DesiredVolume { slot: 0, ..volume(1, FAST, Attached) }]);
-    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, ..Default::default() });
     let probes = std::mem::take(&mut host.scan.storage.pools);
     host.expect(&[]);
     host.scan.storage.pools = probes;
@@ -157,7 +157,7 @@ fn a_backup_waits_for_the_pool_of_its_root_volume() {
 #[test]
 fn a_root_volume_is_backed_up_without_a_guest_and_a_start_waits_until_that_has_ended() {
     let mut host = Host::with(vec![DesiredVolume { slot: 0, ..volume(1, FAST, Attached) }]);
-    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, extent: Default::default() });
+    host.vm().backup = Some(DesiredBackup { number: 1, parent: None, ..Default::default() });
     host.done(&["make disk vm-1", CLOSED]);
     host.vm().power = Power::Stopped;
     host.expect(&["report vm-1 epoch 7 Stopped rebooted 0", "back up vm-1, number 1"]);
