@@ -168,7 +168,7 @@ async fn a_machine_with_a_root_volume_is_backed_up_and_needs_no_folder() {
     let mut parent = None;
     for number in 1..=2 {
         assert_eq!(site.count(1), u64::from(number));
-        let backup = Some(model::DesiredBackup { number, parent, extent: Default::default() });
+        let backup = Some(model::DesiredBackup { number, parent, ..Default::default() });
         site.send(vec![DesiredVm { backup, ..machine(7, Power::Running, &[&root]) }], vec![]);
         let made = || {
             site.newest(|report| match report {
