@@ -86,7 +86,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let there =
             matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) && vm.placement.is_some();
-        if vm.status() == Status::Lost {
+        if vm.status() == Status::Lost && self.knows(level::AUTOMATION) {
             return Err(Rejection::Stale(format!("{} is lost; its disk can be copied when its host is back", vm.name)));
         }
         if !there {

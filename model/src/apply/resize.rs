@@ -131,7 +131,7 @@ impl State {
         let at_rest = vm.status() == Status::Stopped || (vm.placement.is_none() && !vm.lacks_disk());
         let grows = vm.status() == Status::Running && vm.size.fits_in(size) && size.disk_bytes == vm.size.disk_bytes;
         if !at_rest && !grows {
-            let allowed = if size.disk_bytes == vm.size.disk_bytes {
+            let allowed = if size.disk_bytes == vm.size.disk_bytes || !self.knows(level::AUTOMATION) {
                 "a running machine can get more vCPUs and memory, but only a stopped machine any other size"
             } else {
                 "its local disks change their size only while it is stopped"

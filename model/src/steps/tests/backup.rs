@@ -114,7 +114,8 @@ fn a_start_waits_for_an_awaited_copy_and_for_no_other() {
         let steps = steps(&desired(vec![DesiredVm { backup, ..vm(1, 7, Power::Running) }]), observed);
         steps.iter().any(|step| matches!(step, Step::Start { .. }))
     };
-    let mut observed = with(ready(), 7, ObservedPower::OffByAgent);
+    let record = VmRecord { epoch: 7, disk_made: true, ..VmRecord::default() };
+    let mut observed = remembering(with(ready(), 7, ObservedPower::OffByAgent), record);
     assert_eq!((starts(false, &observed), starts(true, &observed)), (true, false));
     let outcome = Err("no room".into());
     observed.backups.insert(VmId(1), crate::command::BackupReport { vm: VmId(1), epoch: 7, number: 1, outcome });
