@@ -1,7 +1,7 @@
 //! Counts the instructions of one write, one report and one page under valgrind, and compares them with recorded counts. Unlike
-//! times, they hardly depend on the machine or its load. The counts are of an unoptimised build, from the call to its reply.
+//! times, they hardly depend on the machine or its load. The counts are of an unoptimised build.
 
-use std::{fs, path::Path, process};
+use std::{fs, future::poll_fn, path::Path, pin::pin, process, task::Poll};
 
 use api::{
     client::new_request_id,
@@ -17,8 +17,14 @@ const TEST: &str = "service::instructions::a_write_a_report_and_a_page_cost_what
 const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/measured/instructions.txt");
 /// Set in the process that valgrind runs.
 const COUNTED: &str = "TREFOIL_COUNTED";
+/// The functions that count, with all that they call. Raft's own tasks do not: their timers fire more often on a busy machine.
+const FUNCTIONS: [&str; 3] = [
+    "controller::service::instructions::poll_call",
+    "storage::log::Log::append",
+    "raft::machine::Machine::apply_chunk",
+];
 const OPERATIONS: [&str; 3] = ["write", "report", "page"];
-/// Times that each operation is counted. The median leaves out first uses, and timers that fire meanwhile.
+/// Times that each operation is counted. The median leaves out first uses.
 const TIMES: usize = 9;
 const PAGE: u32 = 100;
 const TOLERANCE_PERCENT: u64 = 15;
@@ -29,9 +35,20 @@ fn restart_count() {
     std::hint::black_box(());
 }
 
+#[inline(never)]
+fn poll_call(poll: &mut dyn FnMut()) {
+    poll();
+}
+
 async fn counted<T>(operation: impl Future<Output = T>) -> T {
+    let mut operation = pin!(operation);
     restart_count();
-    let outcome = operation.await;
+    let outcome = poll_fn(|context| {
+        let mut polled = Poll::Pending;
+        poll_call(&mut || polled = operation.as_mut().poll(context));
+        polled
+    });
+    let outcome = outcome.await;
     restart_count();
     outcome
 }
@@ -100,6 +117,7 @@ fn a_write_a_report_and_a_page_cost_what_is_recorded() {
         "--instr-atstart=no",
         "--dump-before=controller::service::instructions::restart_count",
     ]);
+    valgrind.args(FUNCTIONS.map(|name| format!("--toggle-collect={name}")));
     valgrind.arg(format!("--callgrind-out-file={}/count", folder.path().display()));
     valgrind.arg(std::env::current_exe().unwrap()).args(["--exact", TEST]).env(COUNTED, "1");
     let ended = valgrind.output().expect("valgrind is installed: make deps FOR=test");
