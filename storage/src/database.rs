@@ -13,6 +13,11 @@ const LOG_MEMTABLE_BYTES: usize = 64 << 20;
 const LOG_WAL_BYTES: u64 = 128 << 20;
 /// Memtable of the state tables. A flush costs one sync; at this size it happens seldom and replays little after a crash.
 const STATE_MEMTABLE_BYTES: usize = 32 << 20;
+/// Flushed files of the state tables that are compacted together. Each snapshot flushes a few megabytes whose keys are spread over
+/// all tables, so each compaction rewrites the whole state. More files slow only reads, which are rare.
+const STATE_FILES_TO_COMPACT: i32 = 16;
+/// The same for the log: RocksDB's default.
+const LOG_FILES_TO_COMPACT: i32 = 4;
 /// Size of one of RocksDB's own diagnostic log files. Ten such files are enough to see what it did.
 const INFO_LOG_BYTES: usize = 4 << 20;
 const INFO_LOG_FILES: usize = 10;
@@ -32,7 +37,7 @@ pub fn open_log(path: &Path) -> Result<DB, StorageError> {
     options.set_max_total_wal_size(LOG_WAL_BYTES);
     // Do not recycle log files: a recycled file ends in old records, which look like corruption.
     options.set_recycle_log_file_num(0);
-    open(path, &options, [LOG_ENTRIES, LOG_META], LOG_MEMTABLE_BYTES, DBCompressionType::None)
+    open(path, &options, [LOG_ENTRIES, LOG_META], LOG_MEMTABLE_BYTES, LOG_FILES_TO_COMPACT, DBCompressionType::None)
 }
 
 /// Opens the state tables. They have no write-ahead log of their own, because the Raft log serves as one.
@@ -40,7 +45,7 @@ pub fn open_log(path: &Path) -> Result<DB, StorageError> {
 pub fn open_state(path: &Path) -> Result<DB, StorageError> {
     let mut options = common();
     options.set_atomic_flush(true);
-    open(path, &options, [STATE_ROWS, STATE_META], STATE_MEMTABLE_BYTES, DBCompressionType::Lz4)
+    open(path, &options, [STATE_ROWS, STATE_META], STATE_MEMTABLE_BYTES, STATE_FILES_TO_COMPACT, DBCompressionType::Lz4)
 }
 
 pub fn open_log_read_only(path: &Path) -> Result<DB, StorageError> {
@@ -60,6 +65,7 @@ fn open(
     options: &Options,
     families: [&str; 2],
     memtable_bytes: usize,
+    files_to_compact: i32,
     compression: DBCompressionType,
 ) -> Result<DB, StorageError> {
     let families = families.map(|name| {
@@ -67,6 +73,10 @@ fn open(
         blocks.set_format_version(5);
         let mut family = Options::default();
         family.set_write_buffer_size(memtable_bytes);
+        family.set_level_zero_file_num_compaction_trigger(files_to_compact);
+        // RocksDB's own distances from that number.
+        family.set_level_zero_slowdown_writes_trigger(files_to_compact + 16);
+        family.set_level_zero_stop_writes_trigger(files_to_compact + 32);
         family.set_compression_type(compression);
         family.set_block_based_table_factory(&blocks);
         ColumnFamilyDescriptor::new(name, family)

@@ -11,6 +11,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
@@ -117,17 +118,19 @@ impl SnapshotStore {
         self.lock().clone()
     }
 
-    /// Makes a snapshot of the tables as they are now. Takes as long as reading them once; the tables can change meanwhile.
+    /// Makes a snapshot of the tables as they are now. Reads only the files that are new since the last snapshot; the tables can
+    /// change meanwhile.
     ///
     /// # Errors
     /// When the disk fails.
     pub fn build(&self, tables: &StateStore) -> Result<Snapshot, StorageError> {
         let path = self.fresh("building")?;
         let marks = tables.checkpoint(&path)?;
-        let mut files = Vec::new();
+        let (mut files, last) = (Vec::new(), self.current());
         for (name, path) in directory::entries(&path)? {
             if Part::of(&name) == Part::Content {
-                files.push(measure(name, &path)?);
+                let known = last.as_ref().and_then(|last| last.entry_of(&name, &path));
+                files.push(known.map_or_else(|| measure(name, &path), Ok)?);
             }
         }
         files.sort_by(|a, b| a.name.cmp(&b.name));
@@ -206,6 +209,14 @@ impl Snapshot {
 
     pub fn manifest(&self) -> &Manifest {
         &self.inner.manifest
+    }
+
+    /// Returns the entry of a table file, if `path` is a hard link to it. The name alone is not enough: tables that replace others
+    /// use the same names.
+    fn entry_of(&self, name: &str, path: &Path) -> Option<FileEntry> {
+        let inode = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let is_same = name.ends_with(".sst") && inode(path)? == inode(&self.inner.path.join(name))?;
+        self.manifest().files.iter().find(|file| is_same && file.name == name).cloned()
     }
 
     /// Returns the files' bytes, in the order of the manifest, in chunks of at most [`CHUNK_BYTES`].

@@ -47,6 +47,23 @@ fn only_the_newest_is_kept_and_a_restart_finds_it() {
 }
 
 #[test]
+fn a_digest_is_taken_over_only_for_the_very_same_file() {
+    let (data, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (_tables, store, first) = built(data.path(), &[3, 7]);
+    let (others, ..) = built(other.path(), &[4, 8]);
+    let second = store.build(&others).unwrap();
+    let is_table = |file: &&FileEntry| file.name.ends_with(".sst");
+    let table = first.manifest().files.iter().find(is_table).unwrap();
+    assert_eq!(first.entry_of(&table.name, &data.path().join("state-1").join(&table.name)).as_ref(), Some(table));
+    assert!(second.manifest().files.iter().any(|file| file.name == table.name), "both have a file of that name");
+    for snapshot in [&first, &second] {
+        for file in &snapshot.manifest().files {
+            assert_eq!(&measure(file.name.clone(), &snapshot.inner.path.join(&file.name)).unwrap(), file);
+        }
+    }
+}
+
+#[test]
 fn one_that_is_being_read_outlives_its_successor() {
     let data = tempfile::tempdir().unwrap();
     let (tables, store, old) = built(data.path(), &[3]);
