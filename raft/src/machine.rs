@@ -11,9 +11,10 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use model::{NodeId, State, Timestamp, format, state::Change};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -33,11 +34,11 @@ use crate::{
     status::HashAt,
 };
 
-/// Limits the entries that are applied per hold of the lock. That is some milliseconds of work, and readers wait no longer.
+/// Limits the entries that are applied per hold of the lock.
 const CHUNK_ENTRIES: usize = 512;
-/// Limits the bytes that are applied per hold of the lock. A host's report on hundreds of machines is a single entry with the work
-/// of hundreds. After a failover or a power cut, every host sends such a report.
-const CHUNK_BYTES: usize = 128 << 10;
+/// No further entry is applied once the lock has been held for this long. An entry's size says little about its work: a host's loss
+/// takes a few bytes, and touches all its machines. Meanwhile readers wait, and the thread answers no peer.
+const CHUNK_TIME: Duration = Duration::from_millis(10);
 /// A hash is kept whenever the index is a multiple of this, so that replicas have hashes of the same indexes.
 const HASH_EVERY: u64 = 256;
 /// Number of hashes kept. At 10,000 entries a second they cover three seconds of difference between two replicas.
@@ -182,18 +183,25 @@ impl Machine {
         }
     }
 
-    /// Applies a chunk of entries to the state under the lock, then writes the changes to disk, then sends the replies.
-    fn apply_chunk(&self, chunk: &mut Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let Some((last, _)) = chunk.last() else { return Ok(()) };
-        let applied = dialect::position(&last.log_id);
-        let mut batch = Batch { applied: Some(applied), ..Batch::default() };
+    /// Applies the first entries to the state under the lock, for about `time` and at least one. Then writes the changes to disk, and
+    /// then sends the replies.
+    pub(crate) fn apply_chunk(
+        &self,
+        waiting: &mut VecDeque<EntryResponder<TypeConfig>>,
+        time: Duration,
+    ) -> io::Result<()> {
+        let Some((first, _)) = waiting.front() else { return Ok(()) };
+        let mut applied = dialect::position(&first.log_id);
+        let mut batch = Batch::default();
         let mut answers: Vec<(ApplyResponder<TypeConfig>, Outcome)> = Vec::new();
         let mut hashes = Vec::new();
         let mut gathered = Gathered::default();
         {
             let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
-            for (entry, responder) in chunk.drain(..) {
-                let index = entry.log_id.index;
+            let began = Instant::now();
+            while let Some((entry, responder)) = waiting.pop_front() {
+                applied = dialect::position(&entry.log_id);
+                let index = applied.index;
                 let outcome = apply_entry(&mut view, entry, &mut batch)?;
                 self.fail(understood(&view.state, self.shared.knows))?;
                 gathered.note(index, &mut view.state);
@@ -202,6 +210,9 @@ impl Machine {
                     hashes.push(HashAt { index, hash: view.state.hash() });
                 }
                 answers.extend(responder.map(|responder| (responder, outcome)));
+                if began.elapsed() >= time {
+                    break;
+                }
             }
             gathered.take_rows(&mut view.state);
             batch.hash = view.state.hash();
@@ -211,7 +222,7 @@ impl Machine {
             self.woken().append(&mut view.state.take_woken());
         }
         let (rows, changes) = gathered.into_parts();
-        batch.rows = rows;
+        (batch.rows, batch.applied) = (rows, Some(applied));
         self.shared.tables.write(&batch).map_err(io::Error::other)?;
         self.remember(hashes, HashAt { index: applied.index, hash: batch.hash });
         self.shared.feed.extend(applied.index, changes);
@@ -245,24 +256,24 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok((view.applied.map(dialect::log_id), view.membership.clone()))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
-        while let Some(item) = entries.try_next().await? {
-            if let EntryPayload::Normal(encoded) = &item.0.payload {
-                bytes += encoded.0.len();
+        let (mut entries, mut waiting) = (entries.fuse(), VecDeque::new());
+        loop {
+            while waiting.len() < CHUNK_ENTRIES
+                && let Some(entry) = entries.try_next().await?
+            {
+                waiting.push_back(entry);
             }
-            chunk.push(item);
-            if chunk.len() >= CHUNK_ENTRIES || bytes >= CHUNK_BYTES {
-                self.apply_chunk(&mut chunk)?;
-                bytes = 0;
-                // Yield, so that heartbeat tasks waiting for this thread can run.
-                tokio::task::yield_now().await;
+            self.apply_chunk(&mut waiting, CHUNK_TIME)?;
+            if waiting.is_empty() && entries.is_done() {
+                return Ok(());
             }
+            // Yield, so that heartbeat tasks waiting for this thread can run.
+            tokio::task::yield_now().await;
         }
-        self.apply_chunk(&mut chunk)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

@@ -1,9 +1,9 @@
-//! Runs openraft's own storage test suite against our storage.
+//! Tests the log and the state machine, mostly by openraft's own suite.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use openraft::{
-    StorageError,
+    EntryPayload, StorageError,
     testing::log::{StoreBuilder, Suite},
 };
 use storage::{
@@ -13,7 +13,11 @@ use storage::{
     state::{Batch, StateStore},
 };
 
-use crate::{dialect::TypeConfig, log::LogAdapter, machine::Machine};
+use crate::{
+    dialect::{self, Entry, TypeConfig},
+    log::LogAdapter,
+    machine::Machine,
+};
 
 struct Builder;
 
@@ -37,4 +41,17 @@ impl StoreBuilder<TypeConfig, LogAdapter, Machine, tempfile::TempDir> for Builde
 #[tokio::test(flavor = "multi_thread")]
 async fn storage_keeps_the_promises_that_openraft_counts_on() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_chunk_that_runs_out_of_time_claims_only_the_entries_that_it_applied() {
+    let (_directory, _log, machine) = Builder.build().await.unwrap();
+    let position = |index| Position { term: 1, leader: 1, index };
+    let entry = |index| (Entry { log_id: dialect::log_id(position(index)), payload: EntryPayload::Blank }, None);
+    let mut waiting = (1..=3).map(entry).collect();
+    machine.apply_chunk(&mut waiting, Duration::ZERO).unwrap();
+    assert_eq!((machine.applied(), waiting.len()), (1, 2));
+    assert_eq!(machine.snapshots().build(machine.tables()).unwrap().manifest().applied, Some(position(1)));
+    machine.apply_chunk(&mut waiting, Duration::MAX).unwrap();
+    assert_eq!((machine.applied(), waiting.len()), (3, 0));
 }
