@@ -29,7 +29,8 @@ mod connection;
 
 use connection::Connection;
 
-/// Limits concurrent TLS handshakes to what one core does in a tenth of a second.
+/// Limits concurrent TLS handshakes to what one core does in a tenth of a second. A finished one counts until the server takes its
+/// connection. Otherwise a busy server would take only connections whose clients have long given up.
 const HANDSHAKES: usize = 256;
 /// Limits connections that have not sent their first message yet.
 const CALLERS: usize = 1024;
@@ -39,8 +40,6 @@ const PEERS: usize = 1024;
 /// remaining files are for the quorum and the disk.
 const PERCENT_OF_PORT: u64 = 75;
 const PERCENT_OF_SOCKET: u64 = 10;
-/// Finished handshakes that may wait for the server.
-const AHEAD: usize = 16;
 /// Pause after the system refused a connection (too many open files): it would refuse the next one too.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a TLS ClientHello. It normally has a few hundred bytes and arrives whole; otherwise the rest is read after
@@ -175,22 +174,20 @@ fn files_in(percent: u64) -> usize {
 
 struct Port<S> {
     tls: TlsAcceptor,
-    places: Arc<Semaphore>,
     guests: Arc<Semaphore>,
     done: mpsc::Sender<io::Result<Connection<S>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Port<S> {
     fn new(tls: &TlsAcceptor, guests: usize) -> (Self, mpsc::Receiver<io::Result<Connection<S>>>) {
-        let (done, ready) = mpsc::channel(AHEAD);
-        let (places, guests) = (Arc::new(Semaphore::new(HANDSHAKES)), Arc::new(Semaphore::new(guests)));
-        (Self { tls: tls.clone(), places, guests, done }, ready)
+        let (done, ready) = mpsc::channel(HANDSHAKES);
+        (Self { tls: tls.clone(), guests: Arc::new(Semaphore::new(guests)), done }, ready)
     }
 
     /// Runs the handshake in a task of its own. Closes the connection when a limit is reached or when `welcome`
     /// refuses the peer.
     fn shake_hands(&self, stream: S, welcome: impl Fn(&TlsStream<S>) -> bool + Send + 'static) {
-        let Ok(place) = self.places.clone().try_acquire_owned() else {
+        let Ok(place) = self.done.clone().try_reserve_owned() else {
             tracing::debug!("too many connections begin at once: one is turned away");
             return;
         };
@@ -198,13 +195,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Port<S> {
             tracing::debug!("as many connections are open as may be: one is turned away");
             return;
         };
-        let (tls, done) = (self.tls.clone(), self.done.clone());
+        let tls = self.tls.clone();
         tokio::spawn(async move {
-            let shaken = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await;
-            drop(place);
-            match shaken {
-                // Sending fails only when the server is stopping.
-                Ok(Ok(stream)) if welcome(&stream) => drop(done.send(Ok(Connection::new(stream, stay))).await),
+            match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+                Ok(Ok(stream)) if welcome(&stream) => drop(place.send(Ok(Connection::new(stream, stay)))),
                 Ok(Ok(_)) => tracing::debug!("a stranger came to the port of controllers"),
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake failed"),
                 Err(_) => tracing::debug!("a handshake took too long"),
@@ -311,6 +305,27 @@ mod tests {
         let _third = knock();
         open().await;
         timeout(SOON, ready.recv()).await.expect("there is room again").unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn no_handshake_begins_while_the_server_is_behind() {
+        let mut house = house(std::future::pending()).await;
+        let tls = client_tls_ca(&house.authority.ca_pem);
+        // Clients that present no certificate are done before the server is, so count what arrives.
+        let mut clients = Vec::new();
+        while house.others.as_ref().len() < HANDSHAKES {
+            let waiting = house.others.as_ref().len();
+            clients.push(house.knock(tls.clone()));
+            let arrives = async {
+                while house.others.as_ref().len() == waiting {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            timeout(SOON, arrives).await.unwrap();
+        }
+        assert!(!timeout(SOON, house.knock(tls.clone())).await.unwrap().unwrap(), "it is turned away at once");
+        house.others.next().await.unwrap().unwrap();
+        assert!(timeout(SOON, house.knock(tls)).await.unwrap().unwrap(), "there is room again");
     }
 
     #[tokio::test]
