@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -12,10 +12,12 @@ use api::{
     share::{Backoff, Rate, Slots},
     tls::Credentials,
 };
-use model::{Actor, Command, ControllerId, Rejection, Reply, Request, State, Telemetry, TenantId, setting};
+use model::{
+    Actor, Command, ControllerId, NetworkCache, Rejection, Reply, Request, State, Telemetry, TenantId, setting,
+};
 use nix::time::{ClockId, clock_gettime};
 use raft::{Committed, Proposal, ProposeError, ReadError, Replica};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -51,6 +53,10 @@ pub(crate) struct Core {
     pub calls: durations::Calls,
     /// Limits how many sessions compute an assignment at once, so that a burst cannot starve other requests.
     pub turns: Semaphore,
+    /// Freed with the last session, so that only the leader holds it.
+    network_cache: Mutex<Weak<NetworkCache>>,
+    /// One permit for each report that is on its way through the log.
+    reports: Semaphore,
     /// Held while a change is made of a request and the present row.
     amending: tokio::sync::Mutex<()>,
     /// Limits log lines about refused requests, by user: a refusal costs the caller nothing.
@@ -95,6 +101,9 @@ pub(crate) const MOST_WATCHERS: usize = 1000;
 pub(crate) const WATCHERS_OF_A_TENANT: usize = 400;
 /// Limits reads of the archive to a small part of the threads that may block.
 const MOST_READERS: usize = 32;
+/// Limits the hosts' reports that are proposed and not yet applied, to a fraction of a second's work. If all hosts report all their
+/// machines at once, the log would otherwise be a minute behind: every proposal would time out, and every session end.
+const MOST_REPORTS: u32 = 2048;
 /// Limits how long a reply waits for this replica to apply the committed entry.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
@@ -136,6 +145,8 @@ impl Core {
             wakeups: Wakeups::default(),
             calls: Default::default(),
             turns: Semaphore::new(turns()),
+            network_cache: Mutex::default(),
+            reports: Semaphore::new(MOST_REPORTS as usize),
             amending: Default::default(),
             refusals: Rate::default(),
             backoff: Backoff::default(),
@@ -279,6 +290,19 @@ impl Core {
         command: Command,
     ) -> Result<Committed, ApiError> {
         self.replica.propose(Proposal { request, actor, command }).await.map_err(propose_error)
+    }
+
+    /// Waits, in the order of arrival, until the log has room for so many reports. A longer list waits for all the room.
+    pub async fn room_for_reports(&self, reports: usize) -> Option<SemaphorePermit<'_>> {
+        self.reports.acquire_many(u32::try_from(reports).unwrap_or(u32::MAX).min(MOST_REPORTS)).await.ok()
+    }
+
+    /// Returns the cache that the sessions share.
+    pub fn network_cache(&self) -> Arc<NetworkCache> {
+        let mut shared = self.network_cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&cache);
+        cache
     }
 
     /// Waits until this replica has applied `index`, so that the reply shows the change.

@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     iter,
     net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ use crate::{
 };
 
 pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
+pub use common::NetworkCache;
 pub use devices::DesiredDevices;
 pub use image::{DesiredImage, DesiredParent};
 pub use metadata::DesiredMetadata;
@@ -22,6 +24,7 @@ pub use services::{Services, View, Zone};
 pub use storage::{Contents, DesiredClaim, DesiredFence, DesiredJob, DesiredPool, DesiredStorage, DesiredVolume, Task};
 
 mod balancer;
+mod common;
 pub mod delta;
 mod devices;
 mod display;
@@ -204,7 +207,8 @@ pub struct DesiredNetwork {
     /// Name of the network: its VMs are known as `MACHINE.NAME.internal`.
     pub name: String,
     /// Names of all VMs in the network, also of those on other hosts.
-    pub names: Vec<Named>,
+    #[serde(with = "common::as_list")]
+    pub names: Arc<[Named]>,
     /// Addresses of the security groups that the cards' rules name.
     pub groups: BTreeMap<SecurityGroupId, Vec<Ipv4Addr>>,
     /// The MTU, in bytes; 0 means that the host uses its own tunnel MTU.
@@ -256,13 +260,13 @@ impl State {
     pub fn assignment(&self, id: NodeId) -> Option<Assignment> {
         let node = self.nodes().get(&id)?;
         let vms = self.assigned_vms(id);
-        let networks = self.nics(node, &vms).into_iter();
+        let desired = |(network, nics)| self.desired_network(node, network, nics, self.common(network));
         let whole = Assignment {
             cluster: self.cluster().id.clone(),
             node: id,
             incarnation: node.incarnation,
             generation: node.generation,
-            networks: networks.filter_map(|(network, nics)| self.desired_network(node, network, nics)).collect(),
+            networks: self.nics(node, &vms).into_iter().filter_map(desired).collect(),
             vms: self.desired_vms(node, &vms),
             images: self.desired_replicas(node),
             rehearsals: self.desired_rehearsals(node),
@@ -439,11 +443,15 @@ impl State {
         nics
     }
 
-    pub(crate) fn desired_network(&self, node: &Node, id: NetworkId, nics: Vec<DesiredNic>) -> Option<DesiredNetwork> {
+    fn desired_network(
+        &self,
+        node: &Node,
+        id: NetworkId,
+        nics: Vec<DesiredNic>,
+        common: common::Common,
+    ) -> Option<DesiredNetwork> {
         let network = self.networks().get(&id)?;
-        // Lost hosts are left out: their VMs may be elsewhere by now.
-        let others = self.members(id).filter(|host| *host != node.id);
-        let peers = others.filter_map(|host| self.index.underlays.get(&host)).copied().collect();
+        let peers = common.hosts.iter().filter(|(host, _)| *host != node.id).map(|(_, underlay)| *underlay).collect();
         let groups = self.named_groups(id, &nics);
         Some(DesiredNetwork {
             network: id,
@@ -455,7 +463,7 @@ impl State {
             nics,
             outside: network.outside.clone(),
             name: network.name.clone(),
-            names: self.names_in(id).map(|(ip, name)| Named { ip, hostname: name.into() }).collect(),
+            names: common.names,
             groups,
             mtu: network.mtu,
             range6: network.range6,

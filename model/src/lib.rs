@@ -56,7 +56,7 @@ pub use access::{CallRight, Right};
 pub use apply::Applied;
 pub use assignment::{
     Assignment, DesiredBackup, DesiredDevices, DesiredImage, DesiredNetwork, DesiredNic, DesiredVm, DesiredVolume,
-    Leaving, MoveEnd, NicRef, Power, Why,
+    Leaving, MoveEnd, NetworkCache, NicRef, Power, Why,
     delta::{AssignmentDelta, Known},
 };
 pub use calendar::{TimeOfDay, TimeZone};

@@ -119,6 +119,10 @@ impl State {
     }
     /// Returns the ids of removed nodes, as inclusive ranges `(first, last)`. These ids are never reused.
     pub fn gone_nodes(&self) -> Vec<(NodeId, NodeId)> {
+        // Every new session asks, and most clouds have removed no node.
+        if self.nodes.len() as u64 == self.cluster().last_node {
+            return Vec::new();
+        }
         let (mut gone, mut next) = (Vec::new(), 1);
         let last = NodeId(self.cluster().last_node + 1);
         for id in self.nodes.iter().map(|(id, _)| *id).chain([last]) {

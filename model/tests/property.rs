@@ -1,6 +1,6 @@
 //! Property tests: what must hold for any log. `property/logs.rs` generates the logs; this file has the properties.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
@@ -152,9 +152,10 @@ proptest! {
     #[test]
     fn deltas_make_the_assignment(dice in dice(ENTRIES)) {
         let mut hosts: BTreeMap<NodeId, (Known, Option<Assignment>)> = BTreeMap::new();
+        let cache = Arc::default();
         run(&dice, |_, _, entry, _, after| {
             for node in after.nodes().values() {
-                let (known, whole) = hosts.entry(node.id).or_default();
+                let (known, whole) = hosts.entry(node.id).or_insert_with(|| (Known::sharing(Arc::clone(&cache)), None));
                 let woken = after.clone().take_woken().contains(&node.id);
                 if !woken && whole.as_ref().is_some_and(|whole| whole.generation == node.generation) {
                     continue;

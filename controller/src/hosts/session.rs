@@ -205,6 +205,7 @@ impl Session {
             }
             FromAgent::CertificateRequest(csr) => return self.certify(&csr).await.map(Some),
         };
+        let _room = self.core.room_for_reports(reports_in(&command)).await;
         let command = Command::Host(command);
         let propose = || self.core.propose(Actor::Node(node), None, command.clone());
         match patiently(propose).await?.applied {
@@ -315,7 +316,7 @@ impl Session {
         if !leadership.borrow_and_update().leading {
             return "this controller no longer leads".into();
         }
-        let (mut sent, mut known, mut asked_to_renew) = (None, Known::default(), false);
+        let (mut sent, mut known, mut asked_to_renew) = (None, Known::sharing(self.core.network_cache()), false);
         let mut told_level = 1;
         loop {
             let level = self.core.replica.read(|state| state.quorum().level);
@@ -325,6 +326,10 @@ impl Session {
             // Wait for room in the channel before taking a turn, so that a slow reader does not hold up others.
             let Ok(room) = down.reserve().await else { return "the agent hung up".into() };
             let turn = self.core.turns.acquire().await;
+            // Thousands of sessions may wait for their turn, and their hosts must look for the next leader at once.
+            if !leadership.borrow().leading {
+                return "this controller no longer leads".into();
+            }
             if let Some(strays) = mem::take(&mut *self.strays.lock().unwrap_or_else(PoisonError::into_inner)) {
                 known.set_strays(strays);
             }
@@ -383,6 +388,15 @@ impl Session {
     fn roster(&self) -> Roster {
         let gone = self.core.replica.read(State::gone_nodes);
         Roster { controllers: self.core.replica.members().into_values().collect(), gone }
+    }
+}
+
+/// Counts the things that a command reports on.
+fn reports_in(command: &HostCommand) -> usize {
+    match command {
+        HostCommand::Report { reports, .. } => reports.len(),
+        HostCommand::TakeStock { guests, .. } | HostCommand::TakeStockWithVolumes { guests, .. } => guests.len(),
+        _ => 0,
     }
 }
 
@@ -448,6 +462,16 @@ mod tests {
         };
         let outcome = patiently(attempt).await.map_err(|error| error.code);
         (outcome, made.into_inner())
+    }
+
+    #[tokio::test]
+    async fn reports_wait_while_the_log_is_full_of_others() {
+        let core = &crate::fixture::Fixture::new().await.core;
+        let all = core.room_for_reports(usize::MAX).await;
+        let mut next = std::pin::pin!(core.room_for_reports(1));
+        assert!(futures::poll!(&mut next).is_pending());
+        drop(all);
+        assert!(next.await.is_some());
     }
 
     #[tokio::test]

@@ -7,13 +7,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Digest, NetworkId, NodeId, State, VmId,
-    assignment::{Assignment, DesiredImage, DesiredNetwork, DesiredRehearsal, DesiredStorage, DesiredVm, Leaving},
+    assignment::{
+        Assignment, DesiredImage, DesiredNetwork, DesiredRehearsal, DesiredStorage, DesiredVm, Leaving, NetworkCache,
+    },
 };
 
 /// The difference between two assignments of one host.
@@ -51,9 +54,15 @@ pub struct Known {
     images: Hashes<Digest>,
     /// Guests that the host last reported but that are not in its assignment, each with its epoch.
     strays: BTreeMap<VmId, u64>,
+    cache: Arc<NetworkCache>,
 }
 
 impl Known {
+    /// Begins a session that shares `cache` with other sessions.
+    pub fn sharing(cache: Arc<NetworkCache>) -> Self {
+        Self { cache, ..Self::default() }
+    }
+
     /// Records the guests that the host asks about because they are not in its assignment.
     pub fn set_strays(&mut self, strays: BTreeMap<VmId, u64>) {
         self.strays = strays;
@@ -101,21 +110,21 @@ impl State {
         let mut nics = self.nics(node, &vms);
         // Compare hashes, so that the hundreds of tunnels of an unchanged network are not looked up.
         let networks = nics.iter().map(|(network, nics)| {
-            let members: Vec<NodeId> = self.members(*network).collect();
-            let names = self.names_hash(*network);
+            let (hosts, names) = (self.hosts_hash(*network), self.names_hash(*network));
             let groups = self.named_groups(*network, nics);
             let router = self.desired_router(id, *network, nics);
-            (*network, hash((nics, self.index.underlays_hash, members, names, groups, router)))
+            (*network, hash((nics, hosts, names, groups, router)))
         });
         let (gone, new) = known.networks.renew(networks.collect());
         nics.retain(|network, _| new.contains(network));
-        let networks = nics.into_iter().filter_map(|(network, nics)| self.desired_network(node, network, nics));
+        let desired = |(network, nics)| self.desired_network(node, network, nics, known.cache.get(self, network));
+        let networks = Pieces { gone, new: nics.into_iter().filter_map(desired).collect() };
         Some(AssignmentDelta {
             cluster: self.cluster().id.clone(),
             node: id,
             incarnation: node.incarnation,
             generation: node.generation,
-            networks: Pieces { gone, new: networks.collect() },
+            networks,
             vms: known.vms.pieces(self.desired_vms(node, &vms), |desired| desired.vm),
             images: known.images.pieces(self.desired_replicas(node), |desired| desired.digest),
             rehearsals: self.desired_rehearsals(node),

@@ -40,7 +40,7 @@ pub struct Zone {
 
 impl DesiredNetwork {
     pub fn zone(&self) -> Zone {
-        Zone { name: self.name.clone(), names: self.names.clone(), range6: self.range6 }
+        Zone { name: self.name.clone(), names: self.names.to_vec(), range6: self.range6 }
     }
 }
 

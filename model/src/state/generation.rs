@@ -21,31 +21,29 @@ impl State {
     /// Returns the hosts whose tunnels or DNS names changed since the last call. Such a change does not touch their rows, because
     /// in a network of a hundred hosts each new host would change a hundred rows.
     pub fn take_woken(&mut self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.woken)
+        let (mut woken, networks) = (std::mem::take(&mut self.woken), std::mem::take(&mut self.woken_networks));
+        woken.extend(networks.into_iter().flat_map(|network| self.members(network)));
+        woken
     }
 
     /// Gives a new generation to the hosts of a changed VM (`own`). Wakes the other hosts of its networks only if a host in `own`
     /// joined or left the network, because only then do their tunnels change.
     pub(super) fn renumber(&mut self, own: &[NodeId], networks: &[NetworkId], before: &[bool]) {
-        let mut others = BTreeSet::new();
         let after = self.members_of(own, networks);
         for (at, network) in networks.iter().enumerate() {
             let of = at * own.len()..(at + 1) * own.len();
             if before[of.clone()] != after[of] {
-                others.extend(self.members(*network));
+                self.woken_networks.insert(*network);
             }
         }
         for node in own.iter().copied().collect::<BTreeSet<NodeId>>() {
-            others.remove(&node);
             self.renumber_node(node);
         }
-        self.woken.extend(others);
     }
 
     /// Wakes the hosts of these networks: each answers for the names of all VMs in them.
     pub(crate) fn wake_members(&mut self, networks: &[NetworkId]) {
-        let members: BTreeSet<NodeId> = networks.iter().flat_map(|network| self.members(*network)).collect();
-        self.woken.extend(members);
+        self.woken_networks.extend(networks);
     }
 
     /// Stores or removes what filters a network, and wakes its hosts.

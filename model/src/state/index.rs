@@ -59,6 +59,8 @@ pub struct Index {
     pub(crate) names_hash: BTreeMap<NetworkId, u64>,
     /// Number of a network's VMs, gateways and lingerings on each node.
     pub(crate) network_nodes: BTreeMap<NetworkId, BTreeMap<NodeId, u32>>,
+    /// Hash of each network's nodes in `network_nodes`, independent of their order.
+    pub(crate) members_hash: BTreeMap<NetworkId, u64>,
     /// VMs of each anti-affinity group on each node. A moving VM counts on both.
     pub(crate) groups: BTreeMap<(Group, NodeId), BTreeSet<VmId>>,
     pub(crate) affinity: super::affinity::Affinity,
@@ -113,6 +115,15 @@ pub struct Usage {
 /// Returns the size of a parameter that its tenant's quota counts.
 pub(crate) fn parameter_bytes(key: &str, value: &str) -> u64 {
     (key.len() + value.len()) as u64
+}
+
+/// Adds a hash to a network's sum, or takes it out again.
+pub(super) fn toggle(sums: &mut BTreeMap<NetworkId, u64>, network: NetworkId, hash: u64) {
+    let sum = sums.entry(network).or_default();
+    *sum ^= hash;
+    if *sum == 0 {
+        sums.remove(&network);
+    }
 }
 
 impl Index {
@@ -294,12 +305,20 @@ impl Index {
     pub(super) fn add_meter(&mut self, row: &Meter) {
         self.meters_by_tenant.entry(row.tenant).or_default().insert(row.resource);
     }
+    pub(super) fn enter_network(&mut self, network: NetworkId, node: NodeId) {
+        let count = self.network_nodes.entry(network).or_default().entry(node).or_default();
+        *count += 1;
+        if *count == 1 {
+            toggle(&mut self.members_hash, network, delta::hash(node));
+        }
+    }
     pub(super) fn leave_network(&mut self, network: NetworkId, node: NodeId) {
         let Some(nodes) = self.network_nodes.get_mut(&network) else { return };
         if let Some(count) = nodes.get_mut(&node) {
             *count -= 1;
             if *count == 0 {
                 nodes.remove(&node);
+                toggle(&mut self.members_hash, network, delta::hash(node));
             }
         }
         if nodes.is_empty() {

@@ -97,7 +97,7 @@ impl State {
 impl Index {
     pub(super) fn add_router(&mut self, node: NodeId, network: NetworkId, vm: Option<VmId>) {
         self.routers.entry(node).or_default().insert((network, vm));
-        *self.network_nodes.entry(network).or_default().entry(node).or_default() += 1;
+        self.enter_network(network, node);
     }
 
     fn remove_router(&mut self, node: NodeId, network: NetworkId, vm: Option<VmId>) {

@@ -79,7 +79,9 @@ macro_rules! tables {
         pub struct State {
             $($(#[$doc])* pub(crate) $table: Table<$Key, $Row>,)*
             pub(crate) index: Index,
-            /// See `take_woken`.
+            /// The networks whose hosts `take_woken` returns.
+            woken_networks: BTreeSet<NetworkId>,
+            /// Further hosts that it returns.
             woken: BTreeSet<NodeId>,
             /// Volumes and bases that the entry being applied has yet to settle.
             pub(crate) unsettled: BTreeSet<crate::JobId>,
@@ -99,6 +101,7 @@ macro_rules! tables {
                 let mut state = Self {
                     $($table: Table::new($number),)*
                     index: Index::default(),
+                    woken_networks: BTreeSet::new(),
                     woken: BTreeSet::new(),
                     unsettled: BTreeSet::new(),
                     unsettled_images: BTreeSet::new(),

@@ -3,7 +3,7 @@
 
 use std::iter;
 
-use super::{Index, affinity::membership, forget};
+use super::{Index, affinity::membership, forget, index::toggle};
 use crate::{Capacity, NodeId, Vm, assignment::delta::hash};
 
 /// Compares all that `add_holdings` reads.
@@ -86,11 +86,7 @@ impl Index {
     /// Adds the VM to `names_hash`, or takes it out again.
     fn toggle_names(&mut self, vm: &Vm) {
         for nic in &vm.nics {
-            let sum = self.names_hash.entry(nic.network).or_default();
-            *sum ^= hash((nic.ip, &vm.name));
-            if *sum == 0 {
-                self.names_hash.remove(&nic.network);
-            }
+            toggle(&mut self.names_hash, nic.network, hash((nic.ip, &vm.name)));
         }
     }
 
@@ -123,9 +119,7 @@ impl Index {
         }
         let reserved = self.reserved.entry(node).or_default();
         *reserved = reserved.plus(vm.size);
-        for nic in &vm.nics {
-            *self.network_nodes.entry(nic.network).or_default().entry(node).or_default() += 1;
-        }
+        vm.nics.iter().for_each(|nic| self.enter_network(nic.network, node));
     }
 
     fn leave_node(&mut self, vm: &Vm, node: NodeId) {

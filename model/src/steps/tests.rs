@@ -71,7 +71,7 @@ pub(super) fn vm(id: u64, epoch: u64, power: Power) -> DesiredVm {
 
 fn network(vni: u32) -> DesiredNetwork {
     let (network, range, name) = (NetworkId(1), "10.0.0.0/24".parse().unwrap(), "lan".into());
-    let (peers, nics, names, groups) = (vec![], vec![], vec![], BTreeMap::new());
+    let (peers, nics, names, groups) = (vec![], vec![], [].into(), BTreeMap::new());
     DesiredNetwork {
         network,
         vni,

@@ -83,7 +83,7 @@ fn network() -> DesiredNetwork {
         peers: vec![],
         nics: vec![],
         name: "lan".into(),
-        names: vec![],
+        names: [].into(),
         groups: Default::default(),
         mtu: 0,
         range6: None,

@@ -40,7 +40,7 @@ pub fn desired(id: u32, lasts: &[u8], peers: &[IpAddr]) -> DesiredNetwork {
         peers: peers.to_vec(),
         nics: lasts.iter().map(lease).collect(),
         name: "lan".into(),
-        names: vec![],
+        names: [].into(),
         groups: Default::default(),
         mtu: 0,
         range6: None,

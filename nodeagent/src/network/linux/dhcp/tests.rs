@@ -28,7 +28,7 @@ fn desired() -> DesiredNetwork {
         peers: vec![],
         nics: vec![lease(2, "ignore"), lease(1, "web-1"), lease(3, "bad,name\n")],
         name: "lan".into(),
-        names: vec![],
+        names: [].into(),
         groups: Default::default(),
         mtu: 0,
         range6: None,
@@ -51,7 +51,7 @@ fn the_configuration_names_the_range_and_no_router() {
 #[test]
 fn machines_are_known_by_name_and_nothing_else_gets_into_the_file() {
     let named = |last: u8, hostname: &str| Named { ip: [10, 0, 0, last].into(), hostname: hostname.into() };
-    let desired = DesiredNetwork { names: vec![named(7, "web"), named(8, "a b\n1.1.1.1 c")], ..desired() };
+    let desired = DesiredNetwork { names: [named(7, "web"), named(8, "a b\n1.1.1.1 c")].into(), ..desired() };
     let line = ("10.0.0.7".to_owned(), "10.0.0.7 web.lan.internal web\n".to_owned());
     assert_eq!(hosts(&[desired.zone()]), [line].into());
     let twice = Zone { names: vec![named(7, "lb-shop"), named(7, "lb-shop-1")], ..desired.zone() };

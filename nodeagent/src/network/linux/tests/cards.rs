@@ -39,7 +39,7 @@ fn ipv6_has_addresses_names_and_the_same_rules() {
             DesiredNetwork { range6: "fd00:7::/64".parse().ok(), ..desired(7, &[last], &[peer.underlay]) };
         desired.nics[0].lets_in.extend(from.map(|from| Rule { traffic: "tcp/80".parse().expect("a port"), from }));
         desired.groups = [(SecurityGroupId(4), vec![[10, 0, 0, 12].into()]), (SecurityGroupId(5), vec![])].into();
-        desired.names = vec![Named { ip: [10, 0, 0, 11].into(), hostname: "web".into() }];
+        desired.names = [Named { ip: [10, 0, 0, 11].into(), hostname: "web".into() }].into();
         [desired]
     };
     one.ensure(&network(11, &two, None));
