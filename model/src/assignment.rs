@@ -16,21 +16,21 @@ use crate::{
 };
 
 pub use balancer::{DesiredDirector, DesiredGroup, DesiredVip};
-pub use common::NetworkCache;
 pub use devices::DesiredDevices;
 pub use image::{DesiredImage, DesiredParent};
 pub use metadata::DesiredMetadata;
+pub use network_cache::NetworkCache;
 pub use services::{Services, View, Zone};
 pub use storage::{Contents, DesiredClaim, DesiredFence, DesiredJob, DesiredPool, DesiredStorage, DesiredVolume, Task};
 
 mod balancer;
-mod common;
 pub mod delta;
 mod devices;
 mod display;
 mod image;
 mod metadata;
 mod names;
+mod network_cache;
 mod services;
 mod storage;
 mod volumes;
@@ -207,7 +207,7 @@ pub struct DesiredNetwork {
     /// Name of the network: its VMs are known as `MACHINE.NAME.internal`.
     pub name: String,
     /// Names of all VMs in the network, also of those on other hosts.
-    #[serde(with = "common::as_list")]
+    #[serde(with = "network_cache::as_list")]
     pub names: Arc<[Named]>,
     /// Addresses of the security groups that the cards' rules name.
     pub groups: BTreeMap<SecurityGroupId, Vec<Ipv4Addr>>,
@@ -448,7 +448,7 @@ impl State {
         node: &Node,
         id: NetworkId,
         nics: Vec<DesiredNic>,
-        common: common::Common,
+        common: network_cache::Common,
     ) -> Option<DesiredNetwork> {
         let network = self.networks().get(&id)?;
         let peers = common.hosts.iter().filter(|(host, _)| *host != node.id).map(|(_, underlay)| *underlay).collect();
