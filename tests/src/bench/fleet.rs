@@ -99,6 +99,15 @@ impl Fleet {
         self.in_session(patience).await
     }
 
+    /// Waits until every host has got its assignment in a newer session than `since`.
+    ///
+    /// # Errors
+    /// When they have not within the patience.
+    pub async fn assigned_anew(&self, patience: Duration, since: &[u64]) -> anyhow::Result<()> {
+        let all = || self.hosts.iter().zip(since).all(|(host, before)| host.assigned.load(Relaxed) > *before);
+        until("every host has its assignment again", patience, LOOK_AGAIN, async || all()).await
+    }
+
     /// Returns the incarnation of each host's last session.
     pub fn incarnations(&self) -> Vec<u64> {
         self.hosts.iter().map(|host| host.incarnation.load(Relaxed)).collect()

@@ -2,6 +2,7 @@
 //! heartbeats cost each controller, and how soon the cloud recovers after a controller went down.
 
 use std::{
+    fmt,
     path::Path,
     time::{Duration, Instant},
 };
@@ -69,6 +70,16 @@ pub struct Failover {
     pub write_millis: f64,
     /// Time until the last host was in session with the next leader.
     pub sessions_seconds: f64,
+    /// Time until the last host had its whole assignment from the next leader.
+    pub assignments_seconds: f64,
+}
+
+impl fmt::Display for Failover {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned } = self;
+        write!(out, "leader killed: next write {write:.0} ms, last host in session {session:.1} s")?;
+        write!(out, ", with its assignment {assigned:.1} s")
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -132,14 +143,14 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     eprintln!("  {ran_per_second:.0} said to run a second");
     let (mut listening, time) = (Vec::new(), Duration::from_secs_f64(settings.seconds));
     for per_second in BEATS {
-        listening.extend(fleet.measure(cluster, per_second, time).await?);
+        listening.push(fleet.measure(cluster, per_second, time).await);
     }
     let resident_mib = cluster.resident_bytes() as f64 / 1_048_576.0;
+    eprintln!("  a member has {resident_mib:.0} MiB");
     let mut failovers = Vec::new();
     for _ in 0..FAILOVERS {
         let failover = fail_over(cluster, &fleet).await?;
-        let (write, session) = (failover.write_millis, failover.sessions_seconds);
-        eprintln!("  leader killed: next write after {write:.0} ms, last host in session after {session:.1} s");
+        eprintln!("  {failover}");
         failovers.push(failover);
     }
     let slowest =
@@ -148,6 +159,8 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     let joining = failover::join_anew(cluster).await?;
     let (seconds, gap) = (joining.seconds, joining.gap_millis);
     eprintln!("  a member with an empty disk joins in {seconds:.1} s; longest time without a write {gap:.0} ms");
+    // Unanswered heartbeats fail the run only here, so that a run of half an hour has printed its other figures.
+    let listening = listening.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
     Ok(Growth {
         machines,
         hosts,
@@ -230,6 +243,8 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
     let write_millis = failover::kill_leader(cluster).await?;
     fleet.in_new_session(4 * PATIENCE, &before).await?;
     let sessions_seconds = began.elapsed().as_secs_f64();
+    fleet.assigned_anew(10 * PATIENCE, &before).await?;
+    let assignments_seconds = began.elapsed().as_secs_f64();
     cluster.settled(4 * PATIENCE).await?;
     // Wait until the killed controller has caught up. Otherwise the quorum would be lost when the next member goes down.
     let leader = cluster.leader().await.context("nobody leads")?;
@@ -238,5 +253,5 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
         let caught_up = async || applied_by(cluster, controller).await.is_ok_and(|index| index >= reached);
         until("all members are where the leader was", 4 * PATIENCE, LOOK_AGAIN, caught_up).await?;
     }
-    Ok(Failover { write_millis, sessions_seconds })
+    Ok(Failover { write_millis, sessions_seconds, assignments_seconds })
 }

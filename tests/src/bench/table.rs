@@ -3,7 +3,7 @@
 use super::{
     ETCD, ETCD_TLS, Results,
     failover::Gaps,
-    growth::{Failover, Lists, Quantiles},
+    growth::{Lists, Quantiles},
     load::Cell,
     profile::WRITERS,
 };
@@ -100,10 +100,8 @@ fn print_growth(results: &Results) {
     }
     println!("  resident memory of a member: {:.0} MiB", growth.resident_mib);
     println!("  a follower that was killed is back in {:.1} s", growth.restart_seconds);
-    for Failover { write_millis, sessions_seconds } in &growth.failovers {
-        println!(
-            "  leader killed: next write {write_millis:.0} ms, last host in session with the next leader {sessions_seconds:.1} s"
-        );
+    for failover in &growth.failovers {
+        println!("  {failover}");
     }
     println!(
         "  a member with an empty disk joins in {:.1} s; longest time without a write meanwhile {:.0} ms",

@@ -49,6 +49,8 @@ pub struct Host {
     /// Incarnation of the last session.
     pub incarnation: AtomicU64,
     in_session: AtomicBool,
+    /// Incarnation of the last session that brought an assignment.
+    pub assigned: AtomicU64,
     pub reported: AtomicUsize,
     /// Every machine that the host was assigned.
     pub vms: Mutex<BTreeSet<VmId>>,
@@ -112,6 +114,7 @@ impl Host {
             hello,
             incarnation: AtomicU64::new(0),
             in_session: AtomicBool::new(false),
+            assigned: AtomicU64::new(0),
             reported: AtomicUsize::new(0),
             vms: Mutex::default(),
             network: watch::Sender::new(None),
@@ -186,6 +189,7 @@ impl Host {
                     self.in_session.store(true, Relaxed);
                 }
                 ToAgent::Delta(delta) => {
+                    self.assigned.store(delta.incarnation, Relaxed);
                     machines.hear(&delta.vms.new);
                     self.vms.lock().ok()?.extend(delta.vms.new.iter().map(|desired| desired.vm));
                     delta.networks.new.into_iter().for_each(|desired| drop(self.network.send(Some(desired))));
