@@ -113,6 +113,13 @@ impl Fleet {
         self.hosts.iter().map(|host| host.incarnation.load(Relaxed)).collect()
     }
 
+    /// Returns how many heartbeats a sample of the hosts has sent to each controller, and how many leases it got.
+    pub fn leases(&self) -> (f64, f64) {
+        let sent: u64 = self.ears.iter().map(|ear| ear.inspected.load(Relaxed)).sum();
+        let leased: u64 = self.ears.iter().map(|ear| ear.leased.load(Relaxed)).sum();
+        (sent as f64 / self.ears.len() as f64, leased as f64)
+    }
+
     /// Puts each machine on these hosts into its desired state from now on, and tells the quorum.
     pub fn obey(&self) {
         self.obey.send_replace(true);

@@ -72,13 +72,15 @@ pub struct Failover {
     pub sessions_seconds: f64,
     /// Time until the last host had its whole assignment from the next leader.
     pub assignments_seconds: f64,
+    /// Share of the heartbeats until then that were answered with a lease.
+    pub leased: f64,
 }
 
 impl fmt::Display for Failover {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned } = self;
+        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned, leased } = self;
         write!(out, "leader killed: next write {write:.0} ms, last host in session {session:.1} s")?;
-        write!(out, ", with its assignment {assigned:.1} s")
+        write!(out, ", with its assignment {assigned:.1} s; {:.0} % of beats got a lease", 100.0 * leased)
     }
 }
 
@@ -141,10 +143,6 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     eprintln!("  {placed_per_second:.0} placed a second");
     let ran_per_second = run(&fleet, machines).await?;
     eprintln!("  {ran_per_second:.0} said to run a second");
-    let (mut listening, time) = (Vec::new(), Duration::from_secs_f64(settings.seconds));
-    for per_second in BEATS {
-        listening.push(fleet.measure(cluster, per_second, time).await);
-    }
     let resident_mib = cluster.resident_bytes() as f64 / 1_048_576.0;
     eprintln!("  a member has {resident_mib:.0} MiB");
     let mut failovers = Vec::new();
@@ -156,6 +154,11 @@ async fn grow(cluster: &mut Cluster, root: &Path, settings: &Settings) -> anyhow
     let slowest =
         failovers.iter().copied().max_by(|one, other| one.sessions_seconds.total_cmp(&other.sessions_seconds));
     let failover = slowest.context("no leader was killed")?;
+    // Right after the reports, the leader would still be updating assignments. Now every host has its own.
+    let (mut listening, time) = (Vec::new(), Duration::from_secs_f64(settings.seconds));
+    for per_second in BEATS {
+        listening.push(fleet.measure(cluster, per_second, time).await);
+    }
     let joining = failover::join_anew(cluster).await?;
     let (seconds, gap) = (joining.seconds, joining.gap_millis);
     eprintln!("  a member with an empty disk joins in {seconds:.1} s; longest time without a write {gap:.0} ms");
@@ -239,12 +242,14 @@ async fn applied_by(cluster: &Cluster, controller: usize) -> anyhow::Result<u64>
 }
 
 async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failover> {
-    let (before, began) = (fleet.incarnations(), Instant::now());
+    let (before, leases, began) = (fleet.incarnations(), fleet.leases(), Instant::now());
     let write_millis = failover::kill_leader(cluster).await?;
     fleet.in_new_session(4 * PATIENCE, &before).await?;
     let sessions_seconds = began.elapsed().as_secs_f64();
     fleet.assigned_anew(10 * PATIENCE, &before).await?;
     let assignments_seconds = began.elapsed().as_secs_f64();
+    let (sent, granted) = fleet.leases();
+    let leased = (granted - leases.1) / (sent - leases.0);
     cluster.settled(4 * PATIENCE).await?;
     // Wait until the killed controller has caught up. Otherwise the quorum would be lost when the next member goes down.
     let leader = cluster.leader().await.context("nobody leads")?;
@@ -253,5 +258,5 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
         let caught_up = async || applied_by(cluster, controller).await.is_ok_and(|index| index >= reached);
         until("all members are where the leader was", 4 * PATIENCE, LOOK_AGAIN, caught_up).await?;
     }
-    Ok(Failover { write_millis, sessions_seconds, assignments_seconds })
+    Ok(Failover { write_millis, sessions_seconds, assignments_seconds, leased })
 }

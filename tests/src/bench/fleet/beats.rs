@@ -26,8 +26,8 @@ const STATUS_EVERY: u64 = 10;
 /// A host measures its machines once in this many heartbeats.
 const SAMPLES_EVERY: u64 = 20;
 
-/// Only one in this many hosts inspects its answers closely.
-const ASKED: usize = 50;
+/// At most this many hosts inspect their answers closely.
+const INSPECTING: usize = 200;
 
 /// Commands to the thread that sends heartbeats to one controller, and its results.
 #[derive(Default)]
@@ -35,6 +35,9 @@ pub struct Ear {
     pub controller: usize,
     pub per_second: AtomicU64,
     pub answered: AtomicU64,
+    /// Heartbeats of the inspecting hosts, and their answers that held a lease.
+    pub inspected: AtomicU64,
+    pub leased: AtomicU64,
     pub sends_samples: AtomicBool,
     pub stop: AtomicBool,
 }
@@ -47,6 +50,7 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
     let mut answer = [0; MAX_DATAGRAM_BYTES];
     let (mut turn, mut nonce, mut owed, mut last) = (0_u64, 0, 0.0, Instant::now());
     let mut waiting = vec![VecDeque::new(); hosts.len()];
+    let inspects = |place: usize| place.is_multiple_of(hosts.len().div_ceil(INSPECTING));
     while !ear.stop.load(Relaxed) {
         let now = Instant::now();
         owed += now.duration_since(last).as_secs_f64() * ear.per_second.load(Relaxed) as f64;
@@ -59,6 +63,7 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
             }
             let datagram = next_beat(&hosts[place], seq, nonce, &mut waiting[place]);
             turn += 1;
+            ear.inspected.fetch_add(inspects(place).into(), Relaxed);
             // A full socket loses datagrams, as a network does.
             let _ = socket.send(&datagram);
         }
@@ -67,10 +72,11 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
             // A restarted controller has a new nonce, and believes no heartbeat that lacks it.
             if let Some((_, node)) = beat::decode_header(&answer[..length])
                 && let Ok(place) = hosts.binary_search_by_key(&node, |host| host.node)
-                && (nonce == 0 || place % ASKED == 0)
+                && (nonce == 0 || inspects(place))
                 && let Ok(ack) = beat::decode_ack(&answer[..length], &hosts[place].key)
             {
                 nonce = ack.nonce;
+                ear.leased.fetch_add(ack.grant.is_some().into(), Relaxed);
                 if ack.leader {
                     leader.store(ear.controller, Relaxed);
                 }
