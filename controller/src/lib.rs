@@ -20,6 +20,7 @@ mod metrics;
 mod run;
 mod service;
 mod setup;
+mod threads;
 
 pub use config::Timing;
 pub use run::{RunArgs, run};

@@ -19,10 +19,7 @@ use api::{
     tls::{self, CertificateAuthority, Credentials, Identity},
 };
 use raft::Replica;
-use tokio::{
-    net::{TcpListener, UdpSocket, UnixListener},
-    runtime::{Handle, Runtime},
-};
+use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tonic::transport::{Server, server::Router};
 
 use crate::{
@@ -44,6 +41,7 @@ use crate::{
     listen::{acceptor, health},
     service,
     setup::{init::replica_config, rebuild},
+    threads::Threads,
 };
 
 pub struct RunArgs {
@@ -66,8 +64,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Threads for consensus: while one applies a batch, the other replies. A third thread reduced write throughput by a sixth, with 64
 /// clients on two cores.
 const QUORUM_THREADS: usize = 2;
-/// Time for the quorum's threads to end. A thread that hangs on a disk is left behind.
-const LAST_THREADS: Duration = Duration::from_secs(5);
 /// A client that vanished keeps its resources for the keepalive interval plus the keepalive timeout. Nothing else depends on this
 /// time.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -104,10 +100,12 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let credentials = Credentials::new(identity)?;
     let listen = everywhere(config.listen);
     let tcp = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (TCP)"))?;
-    let udp = UdpSocket::bind(listen).await.and_then(heartbeats::Socket::new);
+    let beats = Threads::start("heartbeats", 1)?;
+    // A socket is polled by the threads that open it.
+    let udp = beats.handle().spawn(UdpSocket::bind(listen)).await?.and_then(heartbeats::Socket::new);
     let udp = udp.with_context(|| format!("cannot listen on {listen} (UDP)"))?;
     let unix = unix_listener(&args.data, "api.sock")?;
-    let quorum = QuorumThreads::start()?;
+    let quorum = Threads::start("quorum", QUORUM_THREADS)?;
     let opening = Replica::open(replica_config(&config, args.data.clone(), &credentials));
     let replica = quorum.handle().spawn(opening).await??;
     let core = Arc::new(Core::new(replica, authorities, credentials));
@@ -128,7 +126,8 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let servers = tokio::spawn(async move { tokio::join!(over_tcp, over_unix, for_peers) });
     serve_http(&core, &args, &config.advertise).await?;
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
-    tokio::spawn(heartbeats::listen(core.clone(), udp, nonce));
+    beats.handle().spawn(heartbeats::listen(core.clone(), udp, nonce));
+    beats.handle().spawn(heartbeats::confirm(core.clone()));
     tokio::spawn(plan_loop::lead(core.clone()));
     autoscaler::start(&core, &args.data.join("api.sock"))?;
     tokio::spawn(wakeups::run(core.clone()));
@@ -153,6 +152,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let _ = stop.send(true);
     let _ = tokio::time::timeout(DRAIN, servers).await;
     series::close(&core).await;
+    beats.stop().await;
     quorum.stop().await;
     tracing::info!("stopped");
     fenced.map_or(Ok(()), |fenced| bail!("{fenced}"))
@@ -185,37 +185,6 @@ async fn serve_http(core: &Arc<Core>, args: &RunArgs, advertise: &str) -> Result
 fn host_of(url: &str) -> Option<String> {
     let url = url.parse::<hyper::Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))?;
     Some(url.host()?.trim_matches(['[', ']']).to_owned())
-}
-
-/// Separate threads for consensus, so that requests of ten thousand hosts cannot delay its messages.
-struct QuorumThreads(Option<Runtime>);
-
-impl QuorumThreads {
-    fn start() -> Result<Self> {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(QUORUM_THREADS).thread_name("quorum").enable_all().build();
-        Ok(Self(Some(runtime.context("cannot start the quorum's threads")?)))
-    }
-
-    fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("it is taken at the end only").handle()
-    }
-
-    async fn stop(mut self) {
-        let Some(runtime) = self.0.take() else { return };
-        // Wait for the threads, because RocksDB must be closed before the process ends.
-        let stopped = tokio::task::spawn_blocking(|| runtime.shutdown_timeout(LAST_THREADS)).await;
-        stopped.unwrap_or_else(|error| tracing::warn!(%error, "the quorum's threads were not stopped"));
-    }
-}
-
-impl Drop for QuorumThreads {
-    fn drop(&mut self) {
-        // After an error, do not wait for the threads.
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
 }
 
 fn must_not_be_fenced(data: &Path) -> Result<()> {
@@ -267,95 +236,4 @@ fn unix_listener(data: &Path, name: &str) -> Result<UnixListener> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        core::authority::{from_wire, to_wire},
-        setup::init::{InitArgs, init},
-    };
-    use api::{
-        client::{self, Client, Joined, new_request_id},
-        error::ApiError,
-        proto::{IssueJoinTokenRequest, ListRequest, join_client::JoinClient, node_session_client::NodeSessionClient},
-        tls::{ClientTls, RecoveryKey, make_key_and_csr},
-        token,
-    };
-
-    const PATIENCE: Duration = Duration::from_secs(30);
-
-    /// Opens a session without a hello, and returns the error.
-    async fn attached(address: &str, tls: ClientTls) -> ApiError {
-        let mut sessions = NodeSessionClient::new(tls::connect(address, &tls).unwrap());
-        sessions.attach(tokio_stream::empty()).await.expect_err("it said no hello").into()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn people_are_known_by_their_tokens_and_hosts_by_their_certificates_on_the_port_and_the_socket() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = directory.path().join("data");
-        let listen: SocketAddr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let founded = init(InitArgs {
-            data: data.clone(),
-            name: "c1".into(),
-            listen,
-            advertise: listen.to_string(),
-            operator: "root".into(),
-            timing: crate::Timing::Noisy,
-            snapshot_every: None,
-        });
-        let founded = founded.await.unwrap();
-        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let running = tokio::spawn(run(
-            RunArgs { data: data.clone(), http: None, http_url: None, certificate: None, oidc: None },
-            async { drop(stopped.await) },
-        ));
-
-        let places = [listen.to_string(), format!("unix:{}", data.join("api.sock").display())];
-        for (number, place) in places.into_iter().enumerate() {
-            let known = Client::new(std::slice::from_ref(&place), &founded.ca_pem, &founded.operator_token).unwrap();
-            let listed =
-                known.read(ListRequest::default(), async |mut stub, r| stub.list_users(r).await).await.unwrap();
-            assert_eq!(listed.users.len(), 1, "{place}");
-            let made_up =
-                Client::new(std::slice::from_ref(&place), &founded.ca_pem, &token::user_token([1; 32], 0)).unwrap();
-            let refused = made_up.read(ListRequest::default(), async |mut stub, r| stub.list_users(r).await).await;
-            assert_eq!(refused.unwrap_err().code, "unauthenticated", "{place}");
-
-            let asked = IssueJoinTokenRequest { role: "agent".into(), valid_millis: 0 };
-            let issue =
-                async |mut stub: api::proto::trefoil_client::TrefoilClient<_>, r| stub.issue_join_token(r).await;
-            let token = known.mutate(new_request_id(), asked, issue).await.unwrap().token;
-            let request = make_key_and_csr().unwrap();
-            let name = format!("host{number}");
-            let joined =
-                client::join(&token, model::JoinRole::Agent, &name, "192.0.2.1:7471", request.csr_der, PATIENCE)
-                    .await
-                    .unwrap();
-            let Joined::Agent(joined) = joined else { panic!("the token is an agent's") };
-            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            let (ca_pem, cert_pem) = (text(&joined.ca_pem), text(&joined.certificate_pem));
-            let host = Credentials::new(Identity { ca_pem, cert_pem, key_pem: request.key_pem }).unwrap();
-            assert_eq!(attached(&place, tls::client_tls(&host)).await.code, "invalid-argument", "{place}: no hello");
-            let stranger = CertificateAuthority::load(&data).unwrap().unwrap().issue("node-1").unwrap();
-            let stranger = Credentials::new(stranger).unwrap();
-            for tls in [tls::client_tls(&stranger), tls::client_tls_ca(&founded.ca_pem)] {
-                assert_eq!(attached(&place, tls).await.code, "unauthenticated", "{place}");
-            }
-        }
-
-        // A controller that has just joined is not in the state yet. Its certificate is trusted until there is a
-        // newer authority.
-        let present = CertificateAuthority::load(&data).unwrap().unwrap();
-        let lately = Credentials::new(present.issue("controller-9").unwrap()).unwrap();
-        let share = async |authority: &CertificateAuthority| {
-            let channel = tls::connect(&listen.to_string(), &tls::client_tls(&lately)).unwrap();
-            JoinClient::new(channel).share_authority(to_wire(authority)).await.map_err(ApiError::from)
-        };
-        assert!(from_wire(share(&present).await.unwrap().into_inner()).unwrap() == present);
-        let recovery = RecoveryKey::parse(&founded.recovery_key.unwrap()).unwrap();
-        let next = recovery.authority(&present.ca_pem, present.number().unwrap().next()).unwrap();
-        assert_eq!(share(&next).await.unwrap_err().code, "forbidden", "it was exchanged while the call was under way");
-        stop.send(()).unwrap();
-        running.await.unwrap().unwrap();
-    }
-}
+mod tests;

@@ -18,7 +18,7 @@ use crate::{
     wires::{Ack, Beat, Packet, Place},
 };
 
-/// Same periods as in `controller/src/leader/plan_loop.rs`.
+/// Same periods as in `controller/src/leader/plan_loop.rs` and `controller/src/hosts/heartbeats.rs`.
 const PLAN_PERIOD: u64 = 500 * MILLI;
 const CONFIRM_PERIOD: u64 = 200 * MILLI;
 /// Time after which the outcome of a proposal is called unknown, as in `raft/src/propose.rs`.

@@ -1,4 +1,4 @@
-//! Receives heartbeats. Every controller listens, so that a new leader has current telemetry at once. Telemetry is
+//! Receives heartbeats and renews leases. Every controller listens, so that a new leader has current telemetry at once. Telemetry is
 //! never replicated.
 
 use std::{
@@ -12,7 +12,7 @@ use api::beat::{self, Ack, Beat, BeatKey, Kind, ReplayGuard, StatusPart, Verdict
 use model::{NodeId, VmId, lease::Grant, telemetry::VmStatus};
 use tokio::time::sleep;
 
-use crate::core::{Core, authority::BeatKeysOf};
+use crate::core::{Core, authority::BeatKeysOf, boottime};
 
 mod socket;
 
@@ -21,10 +21,25 @@ pub(crate) use socket::Socket;
 /// Pause between two reads of the socket, so that datagrams are read in batches. With thousands of hosts, a wake-up per heartbeat
 /// costs more than handling it. A lease counts from when the heartbeat was sent, so the delayed reply does not shorten it.
 const BREATH: Duration = Duration::from_millis(1);
-/// Limits datagrams read in one turn: as many as the socket's buffer holds, and few enough to let other tasks run.
+/// Limits datagrams read in one turn, so that [`confirm`] runs in between.
 const TURN: usize = 256;
 /// Limits the parts of one status: enough for eight thousand machines, far more than a host runs.
 const MOST_PARTS: u32 = 1024;
+/// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A host's lease is shortened
+/// by the age of the last confirmation.
+const CONFIRM: Duration = Duration::from_millis(200);
+
+/// Confirms at intervals that this controller leads, while it does. Runs until the process ends.
+pub(crate) async fn confirm(core: Arc<Core>) {
+    let mut leadership = core.replica.watch_leadership();
+    while leadership.wait_for(|leadership| leadership.leading).await.is_ok() {
+        let asked = boottime();
+        if core.replica.confirm_leadership().await {
+            core.with_telemetry(|telemetry| telemetry.confirmed = Some(asked));
+        }
+        sleep(CONFIRM).await;
+    }
+}
 
 /// Listens until the process ends. A datagram that is refused costs a look-up and a hash, and gets no answer.
 pub(crate) async fn listen(core: Arc<Core>, socket: Socket, nonce: u64) {

@@ -12,9 +12,6 @@ use crate::core::{Core, boottime};
 
 /// Longest pause between two plans. A timer is needed because deadlines cause no log entry.
 const TICK: Duration = Duration::from_millis(500);
-/// Pause between two confirmations of leadership. Each costs a round of heartbeats between controllers. A host's lease is shortened
-/// by the age of the last confirmation.
-const CONFIRM: Duration = Duration::from_millis(200);
 /// Shortest pause between two plans: a busy log wakes the loops with every batch.
 const BREATH: Duration = Duration::from_millis(10);
 /// Pause after a plan without commands, as a multiple of the planning time. When machines wait for capacity that no host has, such
@@ -52,23 +49,10 @@ pub(crate) async fn lead(core: Arc<Core>) {
             () = term_ended => tracing::info!(term, "this controller no longer leads"),
             () = watch(&core, term) => {}
             () = work(&core, term) => {}
-            () = confirm(&core) => {}
             () = ask_ages(&core) => {}
             () = membership::run(&core) => {}
             () = step_aside(&core, &mut stepped_aside) => {}
         }
-    }
-}
-
-/// Confirms at intervals that this controller still leads. A lease that it grants is shorter by the age of the last
-/// confirmation.
-async fn confirm(core: &Core) {
-    loop {
-        let asked = boottime();
-        if core.replica.confirm_leadership().await {
-            core.with_telemetry(|telemetry| telemetry.confirmed = Some(asked));
-        }
-        sleep(CONFIRM).await;
     }
 }
 

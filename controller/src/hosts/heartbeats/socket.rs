@@ -10,10 +10,13 @@ use nix::{
     cmsg_space, libc,
     sys::socket::{
         ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
-        sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo},
+        sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo, RcvBuf},
     },
 };
 use tokio::{io::Interest, net::UdpSocket};
+
+/// Holds half a second of ten thousand hosts' heartbeats; the default holds 256. `net.core.rmem_max` caps it.
+const BUFFER_BYTES: usize = 4 << 20;
 
 pub(crate) struct Socket(UdpSocket);
 
@@ -39,6 +42,7 @@ impl Socket {
             true => setsockopt(&socket, Ipv6RecvPacketInfo, &true)?,
             false => setsockopt(&socket, Ipv4PacketInfo, &true)?,
         }
+        setsockopt(&socket, RcvBuf, &BUFFER_BYTES)?;
         Ok(Self(socket))
     }
 
