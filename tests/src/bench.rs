@@ -63,7 +63,7 @@ pub struct Settings {
     /// Operations to measure
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = [Operation::Write, Operation::Read, Operation::Stale])]
     pub operations: Vec<Operation>,
-    /// Number of times that the leader is killed
+    /// Number of times that the leader is killed beside etcd's; the large cloud has three kills of its own
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
     /// Number of machines to create on a real host, each compared with one created by plain libvirt.
@@ -72,14 +72,14 @@ pub struct Settings {
     /// Number of machines in the large cloud whose lists, placements and heartbeats are measured; 0 skips these measurements.
     #[arg(long, default_value_t = 20_000)]
     pub grown: usize,
-    /// Number of hosts in the large cloud; they only send heartbeats
-    #[arg(long, default_value_t = 100)]
+    /// Number of hosts in the large cloud; they start no guests
+    #[arg(long, default_value_t = 100, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub hosts: usize,
     /// Number of clients that watch the large cloud at the same time
     #[arg(long, default_value_t = 1_000)]
     pub watchers: usize,
     /// Number of machines, volumes, labels and rules of a tenant that is compared with one of ten times as many; 0 skips this
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 1_000, value_parser = tenant::size)]
     pub tenant: usize,
     /// Folder for the servers' data, on the disk that is to be measured; by default beside this program
     #[arg(long)]

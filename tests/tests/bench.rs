@@ -26,3 +26,12 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
     assert_eq!(measured.collect::<Vec<_>>(), [TREFOIL, ETCD, ETCD_TLS], "{said}");
     assert_eq!(results["tenant"].as_array().map(Vec::len), Some(4), "{said}");
 }
+
+#[test]
+fn a_size_that_cannot_be_measured_is_refused_at_once() {
+    for (flag, size) in [("--hosts", "0"), ("--tenant", "1")] {
+        let output = Command::new(env!("CARGO_BIN_EXE_bench")).args([flag, size]).output().expect("it runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && said.contains(flag), "{said}");
+    }
+}

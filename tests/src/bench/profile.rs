@@ -82,7 +82,7 @@ fn perf(words: &[&str]) -> anyhow::Result<String> {
 fn hottest(report: &str) -> Vec<Hot> {
     let line = |line: &str| {
         let (percent, symbol) = line.trim().split_once('%')?;
-        let function = symbol.trim().trim_start_matches("[.] ").chars().take(NAME_CHARS).collect();
+        let function = symbol.trim().split("  ").next()?.trim_start_matches("[.] ").chars().take(NAME_CHARS).collect();
         Some(Hot { percent: percent.parse().ok()?, function })
     };
     report.lines().filter_map(line).take(MOST).collect()
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_report_is_read() {
-        let report = "\n     7.12%  [k] finish_task_switch\n     0.50%  [.] <a as b>::c\n\n# a comment\n";
+        let report = "\n     7.12%  [k] finish_task_switch     -   -\n     0.50%  [.] <a as b>::c\n\n# a comment\n";
         let hot = |percent, function: &str| Hot { percent, function: function.into() };
         assert_eq!(hottest(report), [hot(7.12, "[k] finish_task_switch"), hot(0.5, "<a as b>::c")]);
     }

@@ -85,10 +85,12 @@ fn print_growth(results: &Results) {
         }
     }
     let watching = &growth.watching;
-    println!(
-        "  a change reaches each of {} watchers: p50 {:.1}   p99 {:.1} ms; the last of them: p50 {:.1} ms",
-        watching.watchers, watching.p50_millis, watching.p99_millis, watching.all_millis
-    );
+    if watching.watchers > 0 {
+        println!(
+            "  a change reaches each of {} watchers: p50 {:.1}   p99 {:.1} ms; the last of them: p50 {:.1} ms",
+            watching.watchers, watching.p50_millis, watching.p99_millis, watching.all_millis
+        );
+    }
     for ear in &growth.listening {
         println!(
             "  a {:<8} with {:>6} beats/s ({:>6.0} answered) takes {:>5.1} % of a core",

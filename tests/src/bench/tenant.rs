@@ -54,6 +54,16 @@ struct Tenant {
     _hosts: Fleet,
 }
 
+/// Reads `--tenant`.
+///
+/// # Errors
+/// When it is no number, or 1: the labels that are timed do not fit on one machine.
+pub fn size(text: &str) -> anyhow::Result<usize> {
+    let size = text.parse()?;
+    anyhow::ensure!(size != 1, "must be 0, or at least 2");
+    Ok(size)
+}
+
 /// Measures a tenant with `size` of each thing, and one with [`FACTOR`] times as many.
 ///
 /// # Errors
