@@ -36,8 +36,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// The modules of `controller/src`, lowest first. Each may import only those before it, so no two form a cycle.
-const CONTROLLER: [&str; 12] =
-    ["config", "core", "setup", "auth", "hosts", "leader", "listen", "service", "metrics", "http", "console", "run"];
+const CONTROLLER: [&str; 13] = [
+    "config", "threads", "core", "setup", "auth", "hosts", "leader", "listen", "service", "metrics", "http", "console",
+    "run",
+];
 
 /// External crates that `model` may use. None of them may block, do I/O or use randomness. The clock of `time` is banned by a lint.
 const MODEL_MAY_USE: &[&str] = &["serde", "thiserror", "blake3", "time"];

@@ -1,3 +1,5 @@
+//! Runs a controller, and calls it as users and hosts do.
+
 use std::time::Instant;
 
 use api::{
