@@ -194,12 +194,16 @@ impl Story {
         let leaves = vm.power != Power::Arriving && vm.moves.is_some() && row.migration.is_some_and(|it| it.arrived);
         let goes_off =
             leaves || matches!(vm.power, Power::Stopped | Power::Absent) || guest.open.values().any(is_taken);
+        if !guest.on {
+            // A guest that has crashed has lost all its volumes, and has closed none of them in an orderly way.
+            guest.open.clear();
+        }
         let mut closed = if goes_off { world.switch_off(guest) } else { BTreeMap::new() };
         let wanted = || vm.volumes.iter().filter(|it| it.state != AttachState::Detaching);
         let may_open = |it: &DesiredVolume| it.may_open && self.state.reaches(node, it.pool);
         let starts = if vm.power == Power::Arriving { row.phase != Some(Phase::Stopped) } else { !goes_off };
-        if starts && !guest.on && wanted().all(may_open) {
-            closed.extend(world.switch_off(guest));
+        let may_open_all = wanted().all(may_open);
+        if starts && !guest.on && may_open_all {
             (guest.on, guest.held) = (true, true);
             world.files.extend(wanted().filter(|it| it.carried).map(|it| (node, it.volume, it.file_epoch)));
             wanted().try_for_each(|it| world.open(node, vm, it, guest))?;
@@ -232,8 +236,11 @@ impl Story {
             world.let_write(guest)?;
         }
         if let Some(end) = vm.moves.as_ref().filter(|_| leaves || vm.power == Power::Arriving) {
-            let outcome = if leaves { MoveOutcome::Left } else { MoveOutcome::Arrived };
-            reports.push(Report::Move(MoveReport { vm: vm.vm, epoch: end.epoch, outcome }));
+            // As on a real host, nothing arrives before its volumes can be opened.
+            if leaves || guest.on || may_open_all {
+                let outcome = if leaves { MoveOutcome::Left } else { MoveOutcome::Arrived };
+                reports.push(Report::Move(MoveReport { vm: vm.vm, epoch: end.epoch, outcome }));
+            }
             return Ok(());
         }
         let (epoch, revision) = (vm.epoch, vm.devices.revision);

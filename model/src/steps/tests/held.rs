@@ -242,6 +242,17 @@ fn arrived() -> Host {
 }
 
 #[test]
+fn a_destination_prepares_for_a_guest_only_when_it_reaches_the_pool() {
+    let volumes = vec![volume(1, FAST, Attached), DesiredVolume { carried: true, ..volume(2, LOCAL, Attached) }];
+    let mut host = Host::new(vec![DesiredVm { volumes, moves: moves(7), ..vm(1, 7, Power::Arriving) }]);
+    host.probe(Err("no key"));
+    host.expect(&["report pool-1 is not reached: no key"]);
+    host.expect(&[]);
+    host.probe(Ok(Fill::Ample));
+    host.expect(&["prepare for vm-1 to come", "report pool-1 is reached, ample"]);
+}
+
+#[test]
 fn a_guest_that_has_arrived_goes_on_only_when_the_log_has_its_client() {
     let mut host = arrived();
     host.done(&["find the clients of vm-1"]);
