@@ -25,6 +25,10 @@ const CONTROL: &str = "\u{e009}";
 /// Preselects the visible controls that mention a name; the browser is then asked for the role and the name of each.
 const CANDIDATES: &str = "return [...document.querySelectorAll('a, button, input, select, textarea, summary')].filter((e) => \
     e.checkVisibility() && [e.textContent, e.ariaLabel, e.labels?.[0]?.textContent].some((text) => text?.includes(arguments[0])))";
+/// Notes whether the next click misses the element, and cancels it then. Where scripts are forbidden it notes nothing.
+const WATCH_CLICK: &str = "const [meant] = arguments; window.missed = false; onmousedown = () => { missed = true }; \
+    onclick = (click) => { missed = !click.composedPath().includes(meant); return !missed }";
+const HAS_MISSED: &str = "onmousedown = onclick = null; return window.missed";
 
 /// A browser session. Each method waits until it can succeed, and panics with the page's text on a timeout.
 pub struct Browser {
@@ -112,9 +116,15 @@ impl Browser {
         self.steps.take()
     }
 
+    /// Clicks a control, and again if a live update has moved it from under the pointer.
     pub fn click(&self, role: &str, name: &str) {
         self.steps.set(self.steps.get() + 1);
-        self.until(name, || self.ask(&format!("{}/click", self.find(role, name)?), Some(json!({}))));
+        self.until(name, || {
+            let control = self.find(role, name)?;
+            self.script(WATCH_CLICK, json!({ ELEMENT: control.trim_start_matches("/element/") }))?;
+            let clicked = self.ask(&format!("{control}/click"), Some(json!({})));
+            if self.script(HAS_MISSED, "") == Ok(Value::Bool(true)) { Err("the click missed".into()) } else { clicked }
+        });
     }
 
     /// Presses keys on a control.
@@ -180,8 +190,8 @@ impl Browser {
         Err(format!("no such {role} among {seen:?}"))
     }
 
-    fn script(&self, script: &str, argument: &str) -> Result<Value, String> {
-        self.ask("/execute/sync", Some(json!({ "script": script, "args": [argument] })))
+    fn script(&self, script: &str, argument: impl Into<Value>) -> Result<Value, String> {
+        self.ask("/execute/sync", Some(json!({ "script": script, "args": [argument.into()] })))
     }
 
     fn ask(&self, path: &str, body: Option<Value>) -> Result<Value, String> {
@@ -217,5 +227,28 @@ impl Drop for Browser {
         // Kill the driver's own process group, which includes the browser.
         let _ = killpg(Pid::from_raw(self.driver.id().cast_signed()), Signal::SIGKILL);
         let _ = self.driver.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_control_that_moves_during_the_click_is_clicked_once_and_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let Some(browser) = Browser::start(folder.path()) else {
+            let name = "a_control_that_moves_during_the_click_is_clicked_once_and_no_other";
+            return testkit::skip::skipped(name, "needs chromium-driver");
+        };
+        for event in ["mousemove", "mousedown"] {
+            browser.open(&format!(
+                "data:text/html,<style>input {{ display: block }}</style><input type=checkbox id=notice>\
+                 <input type=checkbox aria-label=meant on{event}='window.notice?.remove()'><input type=checkbox>"
+            ));
+            browser.click("checkbox", "meant");
+            let checked = browser.run("return [...document.querySelectorAll('input')].map((it) => it.checked)");
+            assert_eq!(checked, json!([true, false]), "moved at {event}");
+        }
     }
 }
