@@ -25,7 +25,9 @@ fn host_for_windows() -> Option<(Host, Libvirt)> {
     let hide = "test ! -e /dev/kvm || { install -m 600 /dev/null /run/no-kvm && mount --bind /run/no-kvm /dev/kvm; }";
     assert!(host.inside(hide).status().unwrap().success());
     let h = host.open();
-    match h.offer().unwrap().lacks_for(HardwareKind::Windows) {
+    let offer = h.offer().unwrap();
+    assert_eq!(offer.tpm, tpm::is_installed(), "libvirt offers a TPM with the programs that `doctor` asks for");
+    match offer.lacks_for(HardwareKind::Windows) {
         Some(part) => {
             skipped(&format!("this machine lacks {part}"));
             None

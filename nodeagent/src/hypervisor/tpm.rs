@@ -44,8 +44,11 @@ const SHUT_DOWN: [u8; 4] = 3_u32.to_be_bytes();
 /// Time for swtpm to end. It needs milliseconds.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
+/// Returns whether swtpm and its tools are there. The agent runs no tool, but libvirt offers no TPM without them.
 pub fn is_installed() -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(PROGRAM).is_file())
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_there = |program| env::split_paths(&path).any(|dir| dir.join(program).is_file());
+    [PROGRAM, "swtpm_setup", "swtpm_ioctl"].into_iter().all(is_there)
 }
 
 /// Returns the socket of the TPM of the guest that has this disk.

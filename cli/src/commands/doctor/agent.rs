@@ -77,7 +77,7 @@ pub(super) fn of_libvirt(data: &Path, earlier: &[(&'static str, Finding)]) -> Ve
     let firmware = match find_firmware(false) {
         Some(_) if find_firmware(true).is_none() || !tpm::is_installed() => advice(
             "guests with UEFI can run, but not those with the hardware 'windows': Secure Boot or a TPM is missing",
-            "apt-get install ovmf swtpm",
+            "apt-get install ovmf swtpm-tools",
         ),
         Some((code, _)) => good(format!("guests with UEFI get {code}")),
         None => advice("there is no firmware for guests with UEFI", "apt-get install ovmf"),
