@@ -71,7 +71,7 @@ impl Offer {
         let parts = [
             (self.has_q35(), "the machine type q35"),
             (self.secure_boot, "firmware with Secure Boot (package ovmf)"),
-            (self.tpm, "a TPM emulator (package swtpm, and libvirt 9.0 or later)"),
+            (self.tpm, "a TPM emulator (package swtpm-tools, and libvirt 9.0 or later)"),
         ];
         parts.into_iter().find(|(has, _)| kind == HardwareKind::Windows && !has).map(|(_, part)| part)
     }

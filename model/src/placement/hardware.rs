@@ -62,7 +62,7 @@ pub(super) const CHECKS: &[Check] = &[
         name: "tpm",
         passes: |it| has_for_windows(it, |offer| offer.tpm),
         reason: |_| "it has no TPM emulator".into(),
-        remedy: |_| "install the package swtpm and libvirt 9.0 or later on it, and restart its agent".into(),
+        remedy: |_| "install the package swtpm-tools and libvirt 9.0 or later on it, and restart its agent".into(),
     },
     Check {
         name: "cpu-model",
