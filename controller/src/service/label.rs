@@ -1,6 +1,6 @@
 //! Labels and titles: changes them, alone or with another call, lists them, and puts them into the messages of rows.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::collections::BTreeSet;
 
 use api::{error::ApiError, labels::Labeled, proto};
 use model::{Command, LabelChange, LabelCommand, LabelTarget, Labels, Noun, Owned, State, TenantId, Thing};
@@ -78,11 +78,7 @@ fn listed(
     let named = body.things.iter().map(|text| find(state, caller, &body.tenant, text).map(|it| (it.noun, it.id)));
     let named = named.collect::<Result<BTreeSet<_>, _>>()?;
     let rows: Box<dyn Iterator<Item = (Noun, u64)> + '_> = if named.is_empty() {
-        let from = after.map_or(Bound::Unbounded, |(noun, id)| Bound::Included(Thing::new(noun, id.saturating_add(1))));
-        // The parts of a row follow each other.
-        let mut last = None;
-        let rows = state.labels().range((from, Bound::Unbounded)).map(|(thing, _)| (thing.noun, thing.id));
-        Box::new(rows.filter(move |row| last.replace(*row) != Some(*row)))
+        Box::new(state.labelled_after(tenant, after))
     } else {
         Box::new(named.into_iter().filter(move |row| Some(*row) > after))
     };

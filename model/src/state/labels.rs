@@ -1,6 +1,9 @@
 //! Stores labels, finds things by their titles, and removes the labels of rows that are gone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use super::{State, forget};
 use crate::{ImageId, LabelChange, Labels, Noun, Owned, TenantId, Thing};
@@ -10,6 +13,7 @@ pub(crate) struct LabelIndex {
     /// The numbers of the rows that have each title.
     titles: BTreeMap<(Noun, TenantId, String), BTreeSet<u64>>,
     bytes: BTreeMap<TenantId, u64>,
+    things: BTreeMap<TenantId, BTreeSet<Thing>>,
 }
 
 impl LabelIndex {
@@ -18,6 +22,7 @@ impl LabelIndex {
             self.titles.entry((thing.noun, row.tenant, row.title.clone())).or_default().insert(thing.id);
         }
         *self.bytes.entry(row.tenant).or_default() += row.bytes();
+        self.things.entry(row.tenant).or_default().insert(thing.clone());
     }
 
     fn remove(&mut self, thing: &Thing, row: &Labels) {
@@ -26,6 +31,7 @@ impl LabelIndex {
         }
         let left = self.bytes.remove(&row.tenant).unwrap_or(0).saturating_sub(row.bytes());
         self.bytes.extend((left > 0).then_some((row.tenant, left)));
+        forget(&mut self.things, row.tenant, thing.clone());
     }
 }
 
@@ -39,6 +45,25 @@ impl State {
         let all = self.labels.range(Thing::new(noun, id)..);
         all.take_while(move |(thing, _)| (thing.noun, thing.id) == (noun, id))
             .map(|(thing, row)| (thing.part.as_str(), row))
+    }
+
+    /// Iterates over the rows after `after` that have labels or labelled parts: those of one tenant, or all.
+    pub fn labelled_after(
+        &self,
+        tenant: Option<TenantId>,
+        after: Option<(Noun, u64)>,
+    ) -> impl Iterator<Item = (Noun, u64)> {
+        let from = after.map_or(Bound::Unbounded, |(noun, id)| Bound::Included(Thing::new(noun, id.saturating_add(1))));
+        let later = (from, Bound::Unbounded);
+        let things: Box<dyn Iterator<Item = &Thing>> = match tenant {
+            Some(tenant) => {
+                Box::new(self.index.labels.things.get(&tenant).map(|own| own.range(later)).unwrap_or_default())
+            }
+            None => Box::new(self.labels.range(later).map(|(thing, _)| thing)),
+        };
+        // The parts of a row follow each other.
+        let mut last = None;
+        things.map(|thing| (thing.noun, thing.id)).filter(move |row| last.replace(*row) != Some(*row))
     }
 
     /// Returns a row's title; empty if it has none.

@@ -52,6 +52,26 @@ fn labels_come_with_each_row_of_their_entry_and_go_with_it() {
 }
 
 #[test]
+fn a_tenants_list_visits_each_of_its_labelled_rows_once_and_no_others() {
+    let (mut cloud, vm) = (cloud_at(2), Thing::new(Noun::Vm, 1));
+    cloud.done(label(&[&vm, &vm.clone().part("root")], set("a=1")));
+    cloud.done(group(BOLT, "one", "One"));
+    cloud.done(group(BOLT, "two", "Two"));
+    let row = |name| (Noun::SecurityGroup, cloud.state.named::<SecurityGroup>(BOLT, name).unwrap().id.0);
+    let [one, two] = ["one", "two"].map(row);
+    let rows = |cloud: &Cloud, tenant, after| cloud.state.labelled_after(tenant, after).collect::<Vec<_>>();
+    assert_eq!(rows(&cloud, Some(ACME), None), [(Noun::Vm, 1)]);
+    assert_eq!(rows(&cloud, Some(BOLT), None), [one, two]);
+    assert_eq!(rows(&cloud, Some(BOLT), Some(one)), [two]);
+    assert_eq!(rows(&cloud, None, None).len(), 3);
+    let clear = || LabelChange { clear: true, ..LabelChange::default() };
+    cloud.done(label(&[&vm], clear()));
+    assert_eq!(rows(&cloud, Some(ACME), None), [(Noun::Vm, 1)], "its part still has a label");
+    cloud.done(label(&[&vm.part("root")], clear()));
+    assert_eq!(rows(&cloud, Some(ACME), None), []);
+}
+
+#[test]
 fn a_command_and_its_labels_are_refused_together() {
     let (mut cloud, vm) = (cloud_at(2), Thing::new(Noun::Vm, 1));
     let many = |count: usize| (0..count).map(|key| format!("{key}=")).collect::<Vec<_>>().join(" ");
