@@ -52,28 +52,28 @@ pub const ETCD_TLS: &str = "etcd+tls";
 #[derive(Debug, clap::Args)]
 pub struct Settings {
     /// Seconds of one measurement.
-    #[arg(long, default_value_t = 3.0)]
+    #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     pub seconds: f64,
     /// Number of measurements for each cell and system.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_parser = count)]
     pub rounds: usize,
-    /// Numbers of concurrent clients; each is a cell of the table
-    #[arg(long, value_delimiter = ',', default_values_t = CLIENTS)]
+    /// Numbers of concurrent clients; each is a cell of the table. The ratios to etcd need 64, that of a page needs 1
+    #[arg(long, value_delimiter = ',', default_values_t = CLIENTS, value_parser = count)]
     pub clients: Vec<usize>,
     /// Operations to measure
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = [Operation::Write, Operation::Read, Operation::Stale])]
     pub operations: Vec<Operation>,
-    /// Number of times that the leader is killed beside etcd's; the large cloud has three kills of its own
+    /// Number of times that the leader is killed beside etcd's; 0 skips this. The large cloud has three kills of its own
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
-    /// Number of machines to create on a real host, each compared with one created by plain libvirt.
+    /// Number of machines to create on a real host, each compared with one created by plain libvirt; 0 skips this
     #[arg(long, default_value_t = 12)]
     pub machines: usize,
     /// Number of machines in the large cloud whose lists, placements and heartbeats are measured; 0 skips these measurements.
     #[arg(long, default_value_t = 20_000)]
     pub grown: usize,
     /// Number of hosts in the large cloud; they start no guests
-    #[arg(long, default_value_t = 100, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
+    #[arg(long, default_value_t = 100, value_parser = count)]
     pub hosts: usize,
     /// Number of clients that watch the large cloud at the same time
     #[arg(long, default_value_t = 1_000)]
@@ -87,6 +87,15 @@ pub struct Settings {
     /// File for the results as JSON
     #[arg(long, default_value = "bench.json")]
     pub json: PathBuf,
+}
+
+fn count(text: &str) -> anyhow::Result<usize> {
+    text.trim().parse().ok().filter(|count| *count > 0).context("must be a whole number, at least 1")
+}
+
+fn seconds(text: &str) -> anyhow::Result<f64> {
+    let is_time = |seconds: &f64| Duration::try_from_secs_f64(*seconds).is_ok_and(|time| !time.is_zero());
+    text.trim().parse().ok().filter(is_time).context("must be a number above 0")
 }
 
 #[derive(Debug, Serialize)]

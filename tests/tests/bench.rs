@@ -29,7 +29,14 @@ fn the_benchmark_measures_trefoil_beside_etcd() {
 
 #[test]
 fn a_size_that_cannot_be_measured_is_refused_at_once() {
-    for (flag, size) in [("--hosts", "0"), ("--tenant", "1")] {
+    for (flag, size) in [
+        ("--hosts", "0"),
+        ("--tenant", "1"),
+        ("--clients", "4,0"),
+        ("--rounds", "0"),
+        ("--seconds", "0"),
+        ("--seconds", "inf"),
+    ] {
         let output = Command::new(env!("CARGO_BIN_EXE_bench")).args([flag, size]).output().expect("it runs");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && said.contains(flag), "{said}");

@@ -35,7 +35,7 @@ pub fn print(results: &Results) {
         println!("where the members' CPU time goes at {WRITERS} writers, by function:");
         results.hot.iter().for_each(|hot| println!("  {:>5.1} %  {}", hot.percent, hot.function));
     }
-    println!("elections in {:.0} minutes of load: {}", results.steady.minutes, results.steady.elections);
+    println!("elections in {:.1} minutes of load: {}", results.steady.minutes, results.steady.elections);
     print_failover(results);
     print_growth(results);
     print_creation(results);
@@ -133,12 +133,12 @@ fn print_cell(cell: &Cell, peers: [Option<&Cell>; 2], syncs: f64) {
         peer.map_or_else(|| "-".to_owned(), |peer| format!("{:.2}", cell.throughput() / peer.throughput()))
     };
     println!(
-        "{:<6}{:>8} {:<9}{:>9.0}{:>7.0} %{:>8}{:>8}{:>10.2}{:>10.2}{:>10.2}{:>11.0}{:>8.2}{}",
+        "{:<6}{:>8} {:<9}{:>9.0}{:>9}{:>8}{:>8}{:>10.2}{:>10.2}{:>10.2}{:>11.0}{:>8.2}{}",
         cell.operation,
         cell.clients,
         cell.system,
         cell.throughput(),
-        cell.spread_percent(),
+        if cell.per_second.len() > 1 { format!("{:.0} %", cell.spread_percent()) } else { "-".to_owned() },
         ratio(peers[0]),
         ratio(peers[1]),
         millis(cell.p50_micros),
