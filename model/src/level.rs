@@ -11,6 +11,9 @@
 //! | 1 | 0.1.0 | the beginning |
 //! | 2 | 0.1.0 | hosts' surveys, fixed virtual hardware, disk limits, failed destinations, the cause of a first failed start; billed disks and sizes; disks set aside in the quota; references and names guarded by `apply`; pairs of directors that change roles; volumes and storage pools; kinds of hardware, ISO images, devices that change while a guest runs, clones, free sizes, stored keys, backups by the calendar; labels, access keys, key pairs, subnets and their routes, target groups, launch templates, scaling groups |
 //!
+//! Levels 1 and 2 are released, and so frozen: a released controller announces level 2, yet cannot read a command or a table that is
+//! added to it later. What is new goes into level 3, which the first feature that needs it creates.
+//!
 //! A new optional field at the end of a row, command or message can be read at any level (see [`crate::format`]). *Setting* it
 //! needs a new level if a version that does not know the field would behave differently.
 
