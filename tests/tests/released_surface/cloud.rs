@@ -9,6 +9,7 @@ use std::{
 
 use serde_json::Value;
 use testkit::{
+    simulated_pool::SimulatedCeph,
     test_cloud::{PATIENCE, until},
     up::Up,
 };
@@ -19,6 +20,8 @@ pub const KINDS: [&str; 3] = ["setting", "route", "metric"];
 const UNLISTED: [&str; 5] = ["/healthz", "/readyz", "/metrics", "/v1/openapi.json", "/v1/vms/{vm}/screen"];
 /// A metric without values is left out of a scrape. This one gets its first value last.
 const LAST_METRIC: &str = "trefoil_clock_drift_ppm";
+/// The same among the metrics of storage pools, and among those of single machines.
+const LAST_OF_LEVEL_2: [&str; 2] = ["trefoil_storage_pool_total_bytes{", "trefoil_vm_cpu_ratio{"];
 
 pub fn surface(program: &Path) -> Vec<String> {
     let up = Up::of(program.into(), &[]);
@@ -32,9 +35,24 @@ pub fn surface(program: &Path) -> Vec<String> {
         up.typed("tenant create measured");
         let http = Http::of(&up);
         lines.extend(routes(&http));
-        lines.extend(metrics(&http));
+        let mut awaited = vec![LAST_METRIC];
+        if up.run(&["storage-pool", "--help"]).status.success() {
+            add_pool_and_machine(&up);
+            awaited.extend(LAST_OF_LEVEL_2);
+        }
+        lines.extend(metrics(&http, &awaited));
     }
     lines
+}
+
+fn add_pool_and_machine(up: &Up) {
+    let ceph = SimulatedCeph::create(&up.dir.join("ceph")).expect("a simulated Ceph");
+    ceph.install(&up.dir.join("h1/data"), "fast", "h1").expect("the host gets the pool's files");
+    up.typed(&format!("storage-pool create fast --fsid {} --ceph-pool trefoil --size 1TiB", SimulatedCeph::FSID));
+    let disk = up.dir.join("disk.raw");
+    fs::write(&disk, vec![7; 1 << 20]).expect("the disk takes a file");
+    up.typed(&format!("image import {} --name disk --format raw --tenant measured", disk.display()));
+    up.typed("vm create web --image disk --tenant measured --no-ssh-key --wait");
 }
 
 fn routes(http: &Http) -> Vec<String> {
@@ -53,11 +71,12 @@ fn routes(http: &Http) -> Vec<String> {
     lines
 }
 
-fn metrics(http: &Http) -> Vec<String> {
+fn metrics(http: &Http, awaited: &[&str]) -> Vec<String> {
     let scrape = until("every metric has a value", async || {
         // This call gives the histogram of calls a value.
         http.get("/v1/tenants");
-        Some(http.get("/metrics").1).filter(|text| text.contains(LAST_METRIC)).ok_or(format!("no {LAST_METRIC}"))
+        let text = http.get("/metrics?machines=true").1;
+        awaited.iter().find(|name| !text.contains(*name)).map_or(Ok(text.clone()), |name| Err(format!("no {name}")))
     });
     let scrape = tokio::runtime::Runtime::new().expect("a runtime").block_on(scrape);
     let mut lines = Vec::new();

@@ -32,7 +32,15 @@ fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
         match heading {
             _ if name == "Usage:" => lines.push(command_line(path, needed_by_usage(line))),
             _ if line.ends_with(':') && !line.starts_with(' ') => heading = line,
-            "Commands:" if is_entry && name != "help" => read_help(program, &[path, &[name]].concat(), lines),
+            "Commands:" if is_entry && name != "help" => {
+                read_help(program, &[path, &[name]].concat(), lines);
+                // An alias has the arguments of its command, so only its own line is kept.
+                for alias in [in_help(line, "alias"), in_help(line, "aliases")].concat() {
+                    let mut all = Vec::new();
+                    read_help(program, &[path, &[alias]].concat(), &mut all);
+                    lines.extend(all.into_iter().filter(|line| line.starts_with("command ")));
+                }
+            }
             "Arguments:" if is_entry => {
                 place += 1;
                 lines.push(words("argument", path, &[&place.to_string()]));
@@ -56,8 +64,11 @@ fn read_help(program: &Path, path: &[&str], lines: &mut Vec<String>) {
 fn needed_by_usage(usage: &str) -> Vec<String> {
     let words: Vec<&str> = usage.split(' ').collect();
     let is_flag = |word: &str| word.starts_with("--") && word != "--";
+    // A value follows its flag, also in a group `<--a <A>|--b>`. What follows `[--` is optional.
+    let takes_next = |word: &str| word.contains("--") && word != "--" && !word.ends_with('>');
     // The usage of a noun ends in <COMMAND>, which stands for its verbs.
-    let is_argument = |pair: &&[&str]| pair[1].starts_with('<') && pair[1] != "<COMMAND>" && !is_flag(pair[0]);
+    let is_name = |word: &str| word.starts_with('<') && word != "<COMMAND>" && !word.contains("--");
+    let is_argument = |pair: &&[&str]| is_name(pair[1]) && !takes_next(pair[0]);
     let places = (1..=words.windows(2).filter(is_argument).count()).map(|place| place.to_string());
     words.iter().filter(|word| is_flag(word)).map(|flag| (*flag).to_owned()).chain(places).collect()
 }

@@ -1,5 +1,5 @@
 //! Describes what only the source text shows whole: the command line's own JSON, configuration keys, environment variables, error
-//! codes, the kinds of a watch, the client's functions and make targets.
+//! codes, the kinds of a watch, the client's functions, AWS actions and make targets.
 //!
 //! An object is described by its keys alone, so code may move and types may be renamed.
 
@@ -16,7 +16,8 @@ use syn::{
 };
 
 /// Sources that print JSON, or read configuration files and the environment. Not every version has each.
-const FOR_USERS: [&str; 8] = [
+const FOR_USERS: [&str; 9] = [
+    "api/src/catalogue.rs",
     "cli/src",
     "lab/src",
     "trefoil/src",
@@ -26,6 +27,8 @@ const FOR_USERS: [&str; 8] = [
     "controller/src/setup/dump.rs",
     "controller/src/auth/oidc.rs",
 ];
+/// The page that is generated from the endpoint's table of actions. Versions without the endpoint lack it.
+const AWS_ACTIONS: &str = "docs/reference/aws-actions.md";
 
 pub fn surface(tree: &Path) -> Vec<String> {
     let read = |paths: &[&str]| {
@@ -47,6 +50,18 @@ pub fn surface(tree: &Path) -> Vec<String> {
     let makefile = fs::read_to_string(tree.join("Makefile")).expect("a version has a Makefile");
     let targets = makefile.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
     lines.extend(targets.filter(|target| is_word(&target)).map(|target| format!("make {target}")));
+    lines.extend(aws_actions(&fs::read_to_string(tree.join(AWS_ACTIONS)).unwrap_or_default()));
+    lines
+}
+
+/// Lists the actions of the manual's page, each with the service that its heading names.
+fn aws_actions(page: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for section in page.split("\n## ").skip(1) {
+        let service = section.lines().next().unwrap_or_default();
+        let actions = section.lines().filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0));
+        lines.extend(actions.map(|action| format!("aws {service} {action}")));
+    }
     lines
 }
 
@@ -121,9 +136,9 @@ impl<'ast> Visit<'ast> for Found {
         let serde = options(&item.attrs, "serde");
         // Every configuration file refuses unknown keys.
         if serde.contains_key("deny_unknown_fields") {
-            self.object("config", keys(&item.fields, &serde));
+            self.object("config", keys(&item.fields, &serde, "deserialize"));
         } else if options(&item.attrs, "derive").contains_key("Serialize") {
-            self.object("json", keys(&item.fields, &serde));
+            self.object("json", keys(&item.fields, &serde, "serialize"));
         }
         visit::visit_item_struct(self, item);
     }
@@ -132,8 +147,8 @@ impl<'ast> Visit<'ast> for Found {
         if options(&item.attrs, "derive").contains_key("Serialize") {
             let serde = options(&item.attrs, "serde");
             for variant in &item.variants {
-                self.lines.push(format!("value {}", name(&variant.ident, &variant.attrs, &serde)));
-                self.object("json", keys(&variant.fields, &options(&variant.attrs, "serde")));
+                self.lines.push(format!("value {}", name(&variant.ident, &variant.attrs, &serde, "serialize")));
+                self.object("json", keys(&variant.fields, &options(&variant.attrs, "serde"), "serialize"));
             }
         }
         visit::visit_item_enum(self, item);
@@ -180,24 +195,26 @@ impl<'ast> Visit<'ast> for Found {
     }
 }
 
-/// Returns the keys that serde gives these fields.
-fn keys(fields: &Fields, container: &BTreeMap<String, String>) -> Vec<String> {
+/// Returns the keys that serde gives these fields in one direction: `serialize` or `deserialize`.
+fn keys(fields: &Fields, container: &BTreeMap<String, String>, direction: &str) -> Vec<String> {
+    let one_way = if direction == "serialize" { "skip_serializing" } else { "skip_deserializing" };
     let has_key = |field: &&syn::Field| {
         let serde = options(&field.attrs, "serde");
-        !["skip", "skip_serializing", "flatten"].iter().any(|option| serde.contains_key(*option))
+        !["skip", one_way, "flatten"].iter().any(|option| serde.contains_key(*option))
     };
     fields
         .iter()
         .filter(has_key)
-        .filter_map(|field| Some(name(field.ident.as_ref()?, &field.attrs, container)))
+        .filter_map(|field| Some(name(field.ident.as_ref()?, &field.attrs, container, direction)))
         .collect()
 }
 
 /// Returns the name that serde gives a field or a variant.
-fn name(ident: &syn::Ident, attributes: &[Attribute], container: &BTreeMap<String, String>) -> String {
+fn name(ident: &syn::Ident, attributes: &[Attribute], container: &BTreeMap<String, String>, direction: &str) -> String {
     let plain = ident.to_string();
     let dashed = |(at, c): (usize, char)| if at > 0 && c.is_uppercase() { format!("-{c}") } else { c.to_string() };
-    options(attributes, "serde").remove("rename").unwrap_or_else(|| {
+    let mut serde = options(attributes, "serde");
+    serde.remove("rename").or_else(|| serde.remove(&format!("rename {direction}"))).unwrap_or_else(|| {
         match container.get("rename_all").map(String::as_str) {
             None => plain,
             Some("lowercase") => plain.to_lowercase(),
@@ -207,14 +224,19 @@ fn name(ident: &syn::Ident, attributes: &[Attribute], container: &BTreeMap<Strin
     })
 }
 
-/// Returns the words in all `#[attribute(a, b = "text")]`, each with its text.
+/// Returns the words in all `#[attribute(a, b = "text")]`, each with its text. `c(d = "text")` gives the word `c d`.
 fn options(attributes: &[Attribute], attribute: &str) -> BTreeMap<String, String> {
     let lists =
         attributes.iter().filter(|it| it.path().is_ident(attribute)).filter_map(|it| it.meta.require_list().ok());
     let mut options = BTreeMap::new();
     for tokens in lists.map(|list| list.tokens.clone().into_iter().collect::<Vec<_>>()) {
         for option in tokens.split(|token| is_sign(token, ',')) {
-            if let Some(word) = option.iter().rfind(|token| matches!(token, TokenTree::Ident(_))) {
+            if let [TokenTree::Ident(word), TokenTree::Group(group)] = option {
+                let inner: Vec<_> = group.stream().into_iter().collect();
+                for part in inner.split(|token| is_sign(token, ',')).filter(|part| !part.is_empty()) {
+                    options.insert(format!("{word} {}", part[0]), part.iter().find_map(text).unwrap_or_default());
+                }
+            } else if let Some(word) = option.iter().rfind(|token| matches!(token, TokenTree::Ident(_))) {
                 options.insert(word.to_string(), option.iter().find_map(text).unwrap_or_default());
             }
         }
