@@ -6,14 +6,25 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Output},
+    sync::Arc,
 };
 
+use model::{Digest, Entry, State, level, setting};
 use serde_json::{Value, json};
 use testkit::{
     cluster::{binary, process::Process},
     test_cloud::until,
 };
-use tokio::sync::Mutex;
+use tokio::{net::TcpListener, sync::Mutex};
+
+#[path = "../../nodeagent/src/images/s3/mock.rs"]
+#[allow(dead_code, clippy::duplicate_mod, reason = "other tests compile this file too, and use more of it")]
+mod mock;
+
+/// The newest release. It has the highest feature level that is frozen.
+const NEWEST: &str = "c0fdf4d";
+/// Tables of the newest release that its recorded cloud cannot have a row of, each with the reason.
+const WITHOUT_ROWS: [(&str, &str); 0] = [];
 
 /// Rows by table and key.
 type Rows = BTreeMap<(String, String), Value>;
@@ -21,6 +32,76 @@ type Rows = BTreeMap<(String, String), Value>;
 /// The addresses are part of the data, so two tests of one release take turns.
 static ADDRESSES_OF_9801565: Mutex<()> = Mutex::const_new(());
 static ADDRESSES_OF_87D2CD5: Mutex<()> = Mutex::const_new(());
+static ADDRESSES_OF_C0FDF4D: Mutex<()> = Mutex::const_new(());
+
+#[test]
+fn the_newest_release_has_rows_of_every_table() {
+    let rows = rows_in(&recorded(NEWEST, "rows.jsonl"));
+    let filled: BTreeSet<&str> = rows.keys().map(|(table, _)| table.as_str()).collect();
+    let tables = listed("level.txt", "table");
+    let mut wanted: BTreeSet<&str> = tables.iter().map(|table| table.split_once(' ').unwrap().1).collect();
+    assert!(WITHOUT_ROWS.iter().all(|(table, _)| wanted.remove(table)), "an exception names no table");
+    assert_eq!(filled, wanted, "extend the cloud in scripts/record-data");
+}
+
+/// A released controller announces its level, and so is sent everything that claims that level.
+#[test]
+fn nothing_is_added_to_a_released_level() {
+    let frozen: u32 = listed("level.txt", "level").first().unwrap().parse().unwrap();
+    let mut added = BTreeSet::new();
+
+    let commands = listed("level.txt", "command");
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/testdata/golden/entries.txt");
+    for line in fs::read_to_string(examples).unwrap().lines() {
+        let (name, hex) = line.split_once(' ').unwrap();
+        let bytes: Vec<u8> =
+            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+        if model::format::decode::<Entry>(&bytes).unwrap().command.level() <= frozen && !commands.contains(name) {
+            added.insert(format!("command {name}"));
+        }
+    }
+
+    let settings = listed("surface.txt", "setting");
+    let is_added = |name: &&str| setting::level(name) <= frozen && !settings.contains(*name);
+    added.extend(setting::SETTINGS.iter().map(|it| it.name).filter(is_added).map(|name| format!("setting {name}")));
+
+    // A table has no level of its own. So a new one is only noticed while there is no higher level.
+    let tables = listed("level.txt", "table");
+    for number in (0..model::archive::TABLE).filter(|_| level::LATEST <= frozen) {
+        let loaded = State::load(std::iter::once((number, Vec::new(), Vec::new())));
+        let exists = !loaded.is_err_and(|error| error.reason.contains("no such table"));
+        if exists && !tables.iter().any(|table| table.starts_with(&format!("{number} "))) {
+            added.insert(format!("table {number}"));
+        }
+    }
+    assert!(added.is_empty(), "{NEWEST} has level {frozen} without these, so they need a higher one: {added:?}");
+}
+
+// The bucket is served while the test waits for a command, so these two need more than one thread.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_of_c0fdf4d_opens_whole() {
+    let _turn = ADDRESSES_OF_C0FDF4D.lock().await;
+    let mut cloud = Cloud::unpack("c0fdf4d");
+    let released = cloud.released_rows();
+    let backup = cloud.ok("quorum backup --verify cloud.quorum");
+    let rows = cloud.rows(&format!(" --at {}", backup["index"]));
+    assert_eq!(rows.len(), released.len());
+    assert_has(&rows, &released);
+    cloud.works_on_at_level_2().await;
+    assert!(cloud.ok("audit list --on old").to_string().contains("vm delete"), "the audit trail");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quorum_backup_of_c0fdf4d_is_restored_whole() {
+    let _turn = ADDRESSES_OF_C0FDF4D.lock().await;
+    let mut cloud = Cloud::unpack("c0fdf4d");
+    cloud.restore("--recovery-key @recovery.key");
+    assert_has(&cloud.rows(""), &kept_by_a_rebuilding(cloud.released_rows()));
+    // The later backup also has a target and a template with labels, which that release could not print.
+    fs::rename(cloud.path("later.quorum"), cloud.path("cloud.quorum")).unwrap();
+    cloud.restore("--recovery-key @recovery.key");
+    cloud.works_on_at_level_2().await;
+}
 
 #[tokio::test]
 async fn the_data_of_87d2cd5_opens_whole() {
@@ -98,7 +179,7 @@ struct Cloud {
 
 impl Cloud {
     fn unpack(commit: &str) -> Self {
-        let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(commit);
+        let release = folder_of(commit);
         let folder = tempfile::tempdir().unwrap();
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xf"]).arg(release.join("data.tar.xz")).current_dir(&folder);
@@ -114,6 +195,7 @@ impl Cloud {
         let mut command = Command::new(binary().unwrap());
         command.args(line.split(' ')).current_dir(&self.folder);
         command.env("TREFOIL_CONFIG", self.path("controller/client.toml")).env("TREFOIL_TENANT", "acme");
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         command
     }
 
@@ -225,6 +307,73 @@ impl Cloud {
         self.ok("quorum check");
     }
 
+    /// Starts the bucket and the cloud. Does all of `works_on`, and then uses what feature level 2 has added.
+    async fn works_on_at_level_2(&mut self) {
+        let server = self.serve_bucket().await;
+        self.start("controller").await;
+        let snapshot = self.ok("image show before");
+        let digest = snapshot["digest"].as_str().unwrap();
+        for host in ["host-1", "host-2"] {
+            assert!(!self.path(host).join("images").join(digest).exists(), "only the bucket has the snapshot");
+        }
+        self.works_on(async |_, _| {}).await;
+        self.ok("image export before before.out");
+        assert_eq!(Digest::of(&fs::read(self.path("before.out")).unwrap()).to_string(), digest);
+        self.ok("backup restore before near --flavor small --network green --wait");
+        assert_eq!(self.ok("vm show near")["status"], "running");
+
+        assert!(self.ok("invoice show invoice-1").to_string().contains("unlucky"), "the lines of an invoice");
+        assert_eq!(self.ok("vm list --label env=live")["vms"][0]["name"], "web");
+        self.until("vm show pooled", |vm| vm["status"] == "running").await;
+        for volume in ["files", "shared"] {
+            self.ok(&format!("volume create {volume}-then --from-snapshot {volume}-before --wait"));
+            assert_eq!(self.ok(&format!("volume attach {volume} web --wait"))["status"], "attached");
+        }
+        assert!(self.ok("launch-template show app latest").to_string().contains("role"), "labels for machines");
+        self.ok("scaling-group set app --max 2 --desired 2");
+        self.until("target-group show app", |group| group["targets"].as_array().unwrap().len() == 2).await;
+        let identity = self.signed("Action=GetCallerIdentity&Version=2011-06-15");
+        assert!(identity.contains("ann</Arn>"), "an access key: {identity}");
+        self.ok("quorum check");
+        // The address must be free before the next test's turn.
+        server.abort();
+        drop(server.await);
+    }
+
+    /// Serves the recorded objects at the address that the agents know.
+    async fn serve_bucket(&self) -> tokio::task::JoinHandle<()> {
+        let (bucket, root) = (mock::Mock::default(), self.path("s3"));
+        let mut paths = vec![root.clone()];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            } else {
+                let name = format!("/{}", path.strip_prefix(&root).unwrap().display());
+                bucket.state().objects.insert(name, Arc::new(fs::read(path).unwrap()));
+            }
+        }
+        let config: toml::Table = fs::read_to_string(self.path("host-1/agent.toml")).unwrap().parse().unwrap();
+        let address = config["image_bucket"].as_str().unwrap().split('/').nth(2).unwrap();
+        let listener = TcpListener::bind(address).await.unwrap();
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                tokio::spawn(bucket.clone().serve(socket));
+            }
+        })
+    }
+
+    /// Returns the controller's answer to a request to STS that is signed with the recorded access key.
+    fn signed(&self, form: &str) -> String {
+        let key: Value = serde_json::from_slice(&fs::read(self.path("access-key.json")).unwrap()).unwrap();
+        let [id, secret, region] = ["access_key_id", "secret_access_key", "region"].map(|it| key[it].as_str().unwrap());
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--noproxy", "*", "--max-time", "60", "--unix-socket", "controller/http.sock"]);
+        curl.args(["--aws-sigv4", &format!("aws:amz:{region}:sts"), "--user", &format!("{id}:{secret}")]);
+        curl.args(["--data", form, "http://localhost/"]).env("AWS_EC2_METADATA_DISABLED", "true");
+        let output = curl.current_dir(&self.folder).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+
     /// Returns the placement under which each host has each guest's disk. A disk that is made again has another.
     fn guests(&self) -> BTreeMap<PathBuf, Value> {
         let folders = ["host-1/vms", "host-2/vms"].into_iter().flat_map(|vms| fs::read_dir(self.path(vms)).unwrap());
@@ -234,6 +383,20 @@ impl Cloud {
         };
         folders.map(|entry| entry.unwrap().path()).map(|folder| (folder.clone(), epoch(&folder))).collect()
     }
+}
+
+fn folder_of(commit: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(commit)
+}
+
+fn recorded(commit: &str, file: &str) -> String {
+    fs::read_to_string(folder_of(commit).join(file)).unwrap()
+}
+
+/// Returns the rest of each line that begins with the word `kind`, in a file of the newest release.
+fn listed(file: &str, kind: &str) -> BTreeSet<String> {
+    let text = recorded(NEWEST, file);
+    text.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')).map(str::to_owned).collect()
 }
 
 fn rows_in(lines: &str) -> Rows {
@@ -269,6 +432,7 @@ fn kept_by_a_rebuilding(mut rows: Rows) -> Rows {
                 field == "now" || field == "ids_left_out" || field.starts_with("last_") && field != "last_line"
             }
             "nodes" => ["state", "incarnation", "generation", "changed_at"].contains(&field),
+            "storage_jobs" => field == "placement",
             _ => false,
         };
         row.as_object_mut().into_iter().for_each(|row| row.retain(|field, _| !is_changed(field)));
