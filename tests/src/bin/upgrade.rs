@@ -1,10 +1,12 @@
-//! `make upgrade`: tests rolling upgrades from the released program to this one. Controllers and agents are exchanged one by one
+//! `make upgrade`: tests rolling upgrades from each released program to this one. Controllers and agents are exchanged one by one
 //! while clients work: forward, back, forward again, and then `quorum upgrade`.
+//!
+//! Exit status: 0 when every run has passed, 1 at the first that fails, 2 when one was skipped or has no verdict.
 
 use std::{
-    fs,
+    fmt, fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitCode, Stdio},
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,14 +20,22 @@ use testkit::{
 };
 use tests::demo;
 
-/// The commit of the latest release.
-const RELEASED: &str = "87d2cd5";
+/// The commits of the releases that can run beside this version, oldest first.
+const RELEASED: [&str; 2] = ["87d2cd5", "c0fdf4d"];
+/// The exit status of `trefoil-jepsen` for a run without a verdict.
+const JEPSEN_UNKNOWN: i32 = 3;
 
 #[derive(Parser)]
 struct Arguments {
-    /// Variants to run
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Variant::Simulated, Variant::Guests])]
+    /// Variants to run [default: simulated,guests; with --list: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Variant>,
+    /// Run only what starts from this release [default: each]
+    #[arg(long, value_name = "COMMIT", value_parser = RELEASED)]
+    from: Option<String>,
+    /// Print each run as VARIANT or VARIANT COMMIT, and run nothing
+    #[arg(long)]
+    list: bool,
     /// Time for which the clients of a Jepsen-style run work at least, in seconds
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -35,12 +45,38 @@ struct Arguments {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Variant {
-    /// From the release to this version, with the workloads and checkers of the Jepsen-style runs
+    /// From a release to this version, with the workloads and checkers of the Jepsen-style runs
     Simulated,
-    /// From the release to this version, under real guests, a floating IP and a load balancer (root)
+    /// From a release to this version, under real guests, a floating IP and a load balancer (root)
     Guests,
     /// As simulated, from this version to one with the further fields of tests/later-version.toml
     Later,
+}
+
+/// A run that needs no other, with the release that it starts from.
+#[derive(Clone, Copy)]
+enum Run {
+    Simulated(&'static str),
+    Guests(&'static str),
+    Later,
+}
+
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Simulated(commit) => write!(f, "simulated {commit}"),
+            Self::Guests(commit) => write!(f, "guests {commit}"),
+            Self::Later => write!(f, "later"),
+        }
+    }
+}
+
+/// The end of a run that has not failed.
+#[derive(PartialEq)]
+enum Outcome {
+    Passed,
+    /// It was skipped, or has no verdict.
+    Unknown,
 }
 
 #[derive(Deserialize)]
@@ -48,26 +84,69 @@ struct Later {
     place: Vec<Patch>,
 }
 
-fn main() -> Result<()> {
+impl Arguments {
+    fn runs(&self) -> Vec<Run> {
+        let variants = match &self.only[..] {
+            [] if self.list => Variant::value_variants(),
+            [] => &[Variant::Simulated, Variant::Guests],
+            only => only,
+        };
+        let releases = || RELEASED.into_iter().filter(|commit| self.from.as_ref().is_none_or(|from| from == commit));
+        let mut runs = Vec::new();
+        for variant in variants {
+            match variant {
+                Variant::Simulated => runs.extend(releases().map(Run::Simulated)),
+                Variant::Guests => runs.extend(releases().map(Run::Guests)),
+                Variant::Later => runs.extend(self.from.is_none().then_some(Run::Later)),
+            }
+        }
+        runs
+    }
+}
+
+fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
+    let runs = arguments.runs();
+    if arguments.list {
+        runs.iter().for_each(|run| println!("{run}"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    if runs.is_empty() {
+        eprintln!("nothing to run: the variant 'later' starts from no release, so leave out --from");
+        return Ok(ExitCode::from(2));
+    }
     // Run a copy: a build during the run would replace the program.
     let folder = tempfile::tempdir()?;
     let this = folder.path().join("trefoil");
     fs::copy(binary()?, &this)?;
-    for variant in &arguments.only {
-        match variant {
-            Variant::Simulated => under_jepsen(&released(&this)?, &this, &arguments)?,
-            Variant::Guests => under_guests(&released(&this)?, &this)?,
-            Variant::Later => under_jepsen(&this, &later()?, &arguments)?,
+    let mut status = ExitCode::SUCCESS;
+    for run in runs {
+        println!("upgrade: {run}");
+        if perform(run, &this, &arguments).with_context(|| format!("upgrade: {run}"))? == Outcome::Unknown {
+            status = ExitCode::from(2);
         }
     }
-    Ok(())
+    Ok(status)
 }
 
-/// Returns the released program, which is built the first time.
-fn released(this: &Path) -> Result<PathBuf> {
+fn perform(run: Run, this: &Path, arguments: &Arguments) -> Result<Outcome> {
+    match run {
+        Run::Simulated(commit) => under_jepsen(&released(commit, this)?, this, arguments),
+        Run::Guests(commit) => {
+            if let Some(obstacle) = obstacle() {
+                println!("skipped: the upgrade under real guests cannot run here: {obstacle}; ONLY=simulated can");
+                return Ok(Outcome::Unknown);
+            }
+            under_guests(&released(commit, this)?, this).map(|()| Outcome::Passed)
+        }
+        Run::Later => under_jepsen(this, &later()?, arguments),
+    }
+}
+
+/// Returns a released program, which is built the first time.
+fn released(commit: &str, this: &Path) -> Result<PathBuf> {
     let script = work_tree()?.join("scripts/released");
-    let output = Command::new(script).arg(RELEASED).stderr(Stdio::inherit()).output().context("scripts/released")?;
+    let output = Command::new(script).arg(commit).stderr(Stdio::inherit()).output().context("scripts/released")?;
     ensure!(output.status.success(), "scripts/released ended with {}", output.status);
     let program = PathBuf::from(String::from_utf8(output.stdout)?.trim());
     ensure!(fs::read(&program)? != fs::read(this)?, "{} is this very program", program.display());
@@ -86,7 +165,7 @@ fn later() -> Result<PathBuf> {
     built
 }
 
-fn under_jepsen(from: &Path, to: &Path, arguments: &Arguments) -> Result<()> {
+fn under_jepsen(from: &Path, to: &Path, arguments: &Arguments) -> Result<Outcome> {
     let program = std::env::current_exe()?.with_file_name("trefoil-jepsen");
     let status = Command::new(&program)
         .args(["--nemesis", "upgrade"])
@@ -94,14 +173,14 @@ fn under_jepsen(from: &Path, to: &Path, arguments: &Arguments) -> Result<()> {
         .envs([("TREFOIL_BIN", from), ("TREFOIL_OTHER_BIN", to)])
         .status()
         .with_context(|| program.display().to_string())?;
-    ensure!(status.success(), "the run ended with {status}");
-    Ok(())
+    match status.code() {
+        Some(0) => Ok(Outcome::Passed),
+        Some(JEPSEN_UNKNOWN) => Ok(Outcome::Unknown),
+        _ => bail!("the run ended with {status}"),
+    }
 }
 
 fn under_guests(from: &Path, to: &Path) -> Result<()> {
-    if let Some(obstacle) = obstacle() {
-        bail!("the upgrade under real guests cannot run here: {obstacle}; ONLY=simulated can");
-    }
     let dir = std::env::temp_dir().join(format!("tfup{}", std::process::id()));
     let cloud = Cloud::new(&dir)?.with_binary(from);
     let (told, to) = (cloud.clone(), to.to_owned());

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Context, Result, ensure};
+use model::level::LATEST;
 use testkit::{
     caller::Load,
     cloud::{CHANGE, Cloud, processes_of, until},
@@ -52,7 +53,10 @@ fn story(released: &Cloud, new: &Cloud, teller: &mut Teller) -> Result<()> {
         })?;
     }
     teller.step("quorum upgrade", || {
+        // This raises nothing if the release has today's level, and must succeed all the same.
         let said = new.run(&["quorum", "upgrade"])?;
+        let level = &new.ask(&["quorum", "status"])?["level"];
+        ensure!(*level == LATEST, "the cloud is at level {level}, and this version knows {LATEST}");
         users.go_on()?;
         Ok(said)
     })?;
