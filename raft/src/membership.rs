@@ -14,7 +14,7 @@ use model::ControllerId;
 use openraft::{
     BasicNode, ChangeMembers, Instant as _, ServerState,
     async_runtime::WatchReceiver,
-    errors::{ClientWriteError, RaftError},
+    errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -223,8 +223,8 @@ impl Core {
         self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
-    /// Returns whether no membership change is in progress. A change has two entries. Until the second is committed, majorities of
-    /// both the old and the new voters are needed (joint consensus).
+    /// Returns whether no membership change is in progress. A change has one entry, or two if a leader of release 0.1.0 began
+    /// it. Until the second is committed, majorities of both the old and the new voters are needed (joint consensus).
     pub fn membership_is_settled(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -242,8 +242,8 @@ impl Core {
         membership.voter_ids().filter(in_all).collect()
     }
 
-    /// Completes a membership change whose second entry is missing. Only the leader can do that. The controller that began the
-    /// change normally writes both entries. If it died or was deposed in between, openraft does not complete the change by itself.
+    /// Completes a membership change whose second entry is missing. Only the leader can do that. A leader of release
+    /// 0.1.0 leaves such a change if it dies or is deposed between the two entries, and openraft does not complete it by itself.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -319,6 +319,10 @@ fn refused(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Member
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NoQuorum,
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => MembershipError::Unknown,
+        // A new leader changes no members until it has committed an entry of its own. The caller tries again.
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(
+            _,
+        ))) => MembershipError::NoQuorum,
         RaftError::APIError(other) => MembershipError::Refused(other.to_string()),
         RaftError::Fatal(_) => MembershipError::Stopped,
     }

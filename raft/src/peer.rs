@@ -18,11 +18,11 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
 };
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Request, Status, Streaming,
@@ -35,11 +35,17 @@ use crate::{
     wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
 };
 
+mod timeout;
+
+use self::timeout::{Owed, late};
+
 /// Timeout for a connection. Controllers are milliseconds apart; a full handshake on a busy machine takes some tens.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that vanished is noticed within the keepalive interval plus its timeout, even when nothing is sent to it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the answer to a batch of entries, which waits for a sync. A disk that takes longer has hung.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replication over 10 Gbit/s and 1 ms needs 1.25 MB in flight.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -66,6 +72,8 @@ pub enum Lane {
 pub struct Peers {
     tls: ClientTls,
     runtime: Handle,
+    heartbeat_timeout: Duration,
+    append_timeout: Duration,
     channels: Arc<Mutex<Channels>>,
 }
 
@@ -83,8 +91,9 @@ pub enum CallError {
 
 impl Peers {
     /// Creates the connection pool. Call it on the runtime that should run the connections.
-    pub fn new(tls: ClientTls) -> Self {
-        Self { tls, runtime: Handle::current(), channels: Arc::default() }
+    pub fn new(tls: ClientTls, heartbeat_timeout: Duration) -> Self {
+        let (runtime, append_timeout) = (Handle::current(), APPEND_TIMEOUT);
+        Self { tls, runtime, heartbeat_timeout, append_timeout, channels: Arc::default() }
     }
 
     /// Makes later calls use new connections, which present this member's current certificate. Open streams continue.
@@ -100,8 +109,8 @@ impl Peers {
         let mut client = self.client(id, address, Lane::Control).map_err(CallError::NotSent)?;
         let mut request = Request::new(wire::encode(call));
         request.set_timeout(deadline);
-        let sent = tokio::time::timeout(deadline, client.call(request)).await;
-        let reply = sent.map_err(|_| CallError::Unclear(Status::deadline_exceeded("no answer in time")))?;
+        let sent = timeout(deadline, client.call(request)).await;
+        let reply = sent.map_err(|_| CallError::Unclear(late()))?;
         let frame = reply.map_err(|status| match was_sent(&status) {
             false => CallError::NotSent(status),
             true => CallError::Unclear(status),
@@ -200,30 +209,28 @@ impl Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Wait for the first request before connecting, because openraft applies its back-off only while it produces that request.
-        // Otherwise it would retry a refused connection at once, tens of thousands of times a second.
-        let mut input = input.map(|request| wire::encode(&AppendRequest::from(request)));
-        let Some(first) = input.next().await else {
-            return Ok(Box::pin(stream::empty()));
-        };
-        let answers = self.open(stream::iter([first]).chain(input)).await?;
-        Ok(Box::pin(answers.map(appended)))
+        let (owed, limit) = (Owed::default(), self.peers.append_timeout);
+        let requests = owed.count(input).map(|request| wire::encode(&AppendRequest::from(request)));
+        let answers = timeout(limit, self.open(requests)).await.map_err(|_| network(&late()))??;
+        Ok(Box::pin(owed.enforce(answers, limit).map(appended)))
     }
 
-    /// Sends heartbeats one at a time, each after the previous one is answered.
+    /// Sends heartbeats one at a time, each after the previous one has ended. openraft waits for that without a limit, and sends
+    /// this peer no other meanwhile.
     fn beat<'s, S>(&'s mut self, input: S) -> Appended<'s>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(stream::unfold((self, input), |(connection, mut input)| async {
             let request = wire::encode(&AppendRequest::from(input.next().await?));
-            Some((connection.heartbeat(request).await, (connection, input)))
+            let answer = timeout(connection.peers.heartbeat_timeout, connection.heartbeat(request)).await;
+            Some((answer.unwrap_or_else(|_| Err(network(&late()))), (connection, input)))
         }))
     }
 
     /// Sends a heartbeat on the kept stream, or on a new stream if the peer has restarted since. If the caller stops waiting for
     /// the response, the stream is dropped too, so that requests and responses stay paired.
-    async fn heartbeat(&mut self, request: Frame) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    async fn heartbeat(&mut self, request: Frame) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if let Some(kept) = self.heartbeats.take()
             && let Some((answer @ Ok(_), kept)) = kept.exchange(request.clone()).await
         {
@@ -241,7 +248,7 @@ impl Connection {
         &mut self,
         answer: Result<Frame, Status>,
         heartbeats: Heartbeats,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let answer = appended(answer);
         self.heartbeats = matches!(answer, Ok(Ok(_))).then_some(heartbeats);
         answer
@@ -265,9 +272,9 @@ impl Heartbeats {
     }
 }
 
-type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Appended<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-fn appended(frame: Result<Frame, Status>) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+fn appended(frame: Result<Frame, Status>) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     let frame = frame.map_err(|status| rpc_error(&status))?;
     wire::decode_answer::<AppendAnswer>(&frame).map(Into::into).map_err(|status| network(&status))
 }
@@ -337,7 +344,7 @@ impl NetSnapshot<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client(Lane::Bulk)?;
-        let send = tokio::time::timeout(SNAPSHOT_DEADLINE, client.snapshot(snapshot_frames(vote, snapshot.snapshot)));
+        let send = timeout(SNAPSHOT_DEADLINE, client.snapshot(snapshot_frames(vote, snapshot.snapshot)));
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = send => reply.map_err(|elapsed| StreamingError::Network(NetworkError::new(&elapsed)))?,
@@ -400,3 +407,6 @@ fn network(status: &Status) -> RPCError<TypeConfig> {
 fn misunderstood() -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&AnyError::error("the peer answered another question")))
 }
+
+#[cfg(test)]
+mod tests;

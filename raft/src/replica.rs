@@ -9,7 +9,7 @@ use std::{
 
 use api::tls::{Credentials, Holder, Judge, PEER_NAME, client_tls};
 use model::{Command, ControllerId, NodeId, State, Timestamp};
-use openraft::{BasicNode, Config, Instant as _, SnapshotPolicy, async_runtime::WatchReceiver, errors::RaftError};
+use openraft::{BasicNode, Instant as _, async_runtime::WatchReceiver, errors::RaftError};
 use storage::{
     failure::{self, OnFailure, StorageError},
     log::Log,
@@ -45,13 +45,13 @@ use crate::{
     watcher,
 };
 
+mod settings;
+
+use settings::settings;
+
 /// Timeout for a quorum's first member to be elected. `HAND_OVER_DEADLINE` is the timeout for a stopping leader to hand over.
 const FOUND_DEADLINE: Duration = Duration::from_secs(10);
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(2);
-/// Time for the receiver of a snapshot to verify and load it, after the last byte.
-const INSTALL_MILLIS: u64 = 600_000;
-/// Entries in one replicated batch; its bytes are bounded where the log is read.
-const MAX_BATCH_ENTRIES: u64 = 1024;
 
 pub struct ReplicaConfig {
     pub id: ControllerId,
@@ -140,7 +140,9 @@ impl Replica {
         }
         let fenced = watch::Sender::default();
         let trust = Trust::new(machine.clone(), config.credentials.clone(), own, fenced.clone());
-        let peers = Peers::new(client_tls(&config.credentials).to(PEER_NAME).judged(trust.judge()));
+        let tls = client_tls(&config.credentials).to(PEER_NAME).judged(trust.judge());
+        // A later answer to a heartbeat prevents no election.
+        let peers = Peers::new(tls, Duration::from_millis(config.timing.election_max_millis));
         let log = LogAdapter::new(log, tables);
         let id = config.id.0;
         let raft = Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine.clone()).await;
@@ -469,31 +471,6 @@ fn checked_identity(config: &ReplicaConfig) -> Result<Holder, OpenError> {
     let found = config.credentials.identity().holder().map_err(|e| OpenError::Certificate(e.to_string()))?;
     let own = found.name == config.id.to_string();
     if own { Ok(found) } else { Err(OpenError::Identity { expected: config.id, found: found.name }) }
-}
-
-/// Builds openraft's configuration. The settings that safety and liveness need are fixed; `docs/adr/0002` has the reasons.
-fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
-    let Timing { heartbeat_millis, election_min_millis, election_max_millis } = config.timing;
-    let settings = Config {
-        cluster_name: "trefoil".into(),
-        heartbeat_interval: heartbeat_millis,
-        election_timeout_min: election_min_millis,
-        election_timeout_max: election_max_millis,
-        enable_pre_vote: Some(true),
-        // A leader that has lost its quorum stops sending, so that a member that can reach both sides of a partition may vote for
-        // another leader.
-        quorum_loss_probe_interval: Some(2 * election_max_millis),
-        // A restarted leader must be elected again, so that a term never spans two processes of a leader.
-        enable_leader_restore: Some(false),
-        install_snapshot_timeout: INSTALL_MILLIS,
-        max_payload_entries: MAX_BATCH_ENTRIES,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
-        max_in_snapshot_log_to_keep: config.snapshot_every,
-        // Sending entries is cheaper than a snapshot, as long as the log has them.
-        replication_lag_threshold: config.snapshot_every.saturating_mul(4),
-        ..Config::default()
-    };
-    settings.validate().map_err(|e| OpenError::Timing(e.to_string()))
 }
 
 #[cfg(test)]

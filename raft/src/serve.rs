@@ -183,8 +183,8 @@ impl Core {
     pub async fn install_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let answer = installed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        // openraft skips a snapshot whose entries are committed in the log already, and answers before they are synced. The leader
-        // would count entries that a power cut can still take from this replica.
+        // openraft skips a snapshot whose entries are committed in the log already. The leader counts them, so they must be synced,
+        // whatever openraft's version does.
         self.log.sync().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(answer.vote)
     }

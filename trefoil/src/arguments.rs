@@ -33,7 +33,7 @@ pub fn with_habits(command: clap::Command) -> clap::Command {
 
 /// Runs and manages a Trefoil cloud
 #[derive(Debug, Parser)]
-#[command(name = "trefoil", version, after_help = EXAMPLES, propagate_version = true)]
+#[command(name = "trefoil", version = env!("TREFOIL_VERSION"), after_help = EXAMPLES, propagate_version = true)]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt;
+use openraft::raft::WriteOption;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{Instant, timeout, timeout_at},
@@ -94,7 +95,7 @@ async fn append_batch(core: SharedCore, batch: Vec<Append>, turn: OwnedSemaphore
         // All entries of the batch get the same timestamp.
         let now = core.now();
         let entries: Vec<_> = proposals.into_iter().map(|proposal| proposal.stamped(now)).collect();
-        let Ok(mut outcomes) = core.raft.client_write_many(entries).await else {
+        let Ok(mut outcomes) = core.raft.client_write_many(entries, WriteOption::default()).await else {
             for answer in answers {
                 drop(answer.send(Attempt::Refused(ProposeError::Stopped)));
             }

@@ -112,14 +112,19 @@ struct Leader {
 
 impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
     fn from(request: raft::VoteRequest<TypeConfig>) -> Self {
-        let raft::VoteRequest { vote, last_log_id, leadership_transfer: hand_over } = request;
+        let raft::VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        let hand_over = leadership_transfer_from.is_some();
         Self { vote: vote.into(), last_log_id: last_log_id.map(Into::into), hand_over }
     }
 }
 
 impl From<VoteRequest> for raft::VoteRequest<TypeConfig> {
     fn from(VoteRequest { vote, last_log_id, hand_over }: VoteRequest) -> Self {
-        Self { vote: vote.into(), last_log_id: last_log_id.map(Into::into), leadership_transfer: hand_over }
+        // The leader that handed over wrote the candidate's last entry: every leader begins with an entry of its own, and a
+        // candidate takes over only with its whole log.
+        let from = last_log_id.filter(|_| hand_over).map(|last| Vote { leader: last.leader, committed: true });
+        let (last_log_id, leadership_transfer_from) = (last_log_id.map(Into::into), from.map(Into::into));
+        Self { vote: vote.into(), last_log_id, leadership_transfer_from }
     }
 }
 
@@ -199,22 +204,23 @@ impl AppendRequest {
     }
 }
 
-impl From<raft::StreamAppendResult<TypeConfig>> for AppendAnswer {
-    fn from(answer: raft::StreamAppendResult<TypeConfig>) -> Self {
+impl From<raft::AppendResult<TypeConfig>> for AppendAnswer {
+    fn from(answer: raft::AppendResult<TypeConfig>) -> Self {
         Self(match answer {
             Ok(matched) => Ok(matched.map(Into::into)),
-            Err(raft::StreamAppendError::Conflict(id)) => Err(AppendRefusal::Conflict(id.into())),
-            Err(raft::StreamAppendError::HigherVote(vote)) => Err(AppendRefusal::HigherVote(vote.into())),
+            // Released members cannot read a hint. It only shortens the leader's search.
+            Err(raft::AppendError::Conflict { log_id, .. }) => Err(AppendRefusal::Conflict(log_id.into())),
+            Err(raft::AppendError::HigherVote(vote)) => Err(AppendRefusal::HigherVote(vote.into())),
         })
     }
 }
 
-impl From<AppendAnswer> for raft::StreamAppendResult<TypeConfig> {
+impl From<AppendAnswer> for raft::AppendResult<TypeConfig> {
     fn from(answer: AppendAnswer) -> Self {
         match answer.0 {
             Ok(matched) => Ok(matched.map(Into::into)),
-            Err(AppendRefusal::Conflict(id)) => Err(raft::StreamAppendError::Conflict(id.into())),
-            Err(AppendRefusal::HigherVote(vote)) => Err(raft::StreamAppendError::HigherVote(vote.into())),
+            Err(AppendRefusal::Conflict(id)) => Err(raft::AppendError::Conflict { log_id: id.into(), hint: None }),
+            Err(AppendRefusal::HigherVote(vote)) => Err(raft::AppendError::HigherVote(vote.into())),
         }
     }
 }

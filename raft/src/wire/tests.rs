@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Debug};
 
 use openraft::{
     BasicNode, EntryPayload,
-    raft::{self, StreamAppendError, TransferLeaderError},
+    raft::{self, AppendError, TransferLeaderError},
 };
 use storage::{record, snapshot::FileEntry};
 
@@ -50,7 +50,7 @@ fn votes_keep_their_bytes() {
     check("pre-vote", &request, |request| Call::PreVote(request.into()), pre_vote);
     let first = raft::VoteRequest::new(candidate(), None);
     check("vote without a log", &first, |request| Call::Vote(request.into()), vote);
-    let hand_over = raft::VoteRequest { leadership_transfer: true, ..request };
+    let hand_over = raft::VoteRequest { leadership_transfer_from: Some(leader()), ..request };
     check("vote in a hand-over", &hand_over, |request| Call::Vote(request.into()), vote);
 
     for (name, answer) in [
@@ -97,8 +97,8 @@ fn appends_keep_their_bytes() {
     for (name, answer) in [
         ("appended", Ok(Some(id(7, 2, 300)))),
         ("appended nothing", Ok(None)),
-        ("conflict", Err(StreamAppendError::<TypeConfig>::Conflict(id(6, 1, 297)))),
-        ("higher vote", Err(StreamAppendError::HigherVote(candidate()))),
+        ("conflict", Err(AppendError::<TypeConfig>::Conflict { log_id: id(6, 1, 297), hint: None })),
+        ("higher vote", Err(AppendError::HigherVote(candidate()))),
     ] {
         check(name, &answer, AppendAnswer::from, |answer| Some(answer.into()));
     }

@@ -2,47 +2,54 @@
 
 use std::{
     net::TcpListener,
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
+        mpsc,
     },
     time::Duration,
 };
 
 use model::ControllerId;
-use raft::{Replica, Role};
+use raft::Role;
+use storage::{
+    log::Log,
+    record::{self, Body, Position, Voters},
+};
 
 use crate::support::Quorum;
 
-/// Starts the promotion, and abandons it as soon as its first entry is in the log.
-async fn promote_half(replica: &Replica, id: ControllerId) {
-    let half = async {
-        while replica.membership_is_settled() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = half => {}
-        done = replica.promote(id) => panic!("it was made whole before it could be cut short: {done:?}"),
-    }
-}
-
-/// Returns a quorum of one voter, with a learner whose promotion was interrupted.
+/// Returns a quorum of one voter, with a learner whose promotion a leader of release 0.1.0 left at its first entry.
 async fn half_promoted() -> Quorum {
     let mut quorum = Quorum::found().await;
     quorum.start(2).await;
     let address = quorum.address(2);
-    let cut_short = quorum.on(1, move |replica| async move {
-        replica.add_learner(ControllerId(2), &address).await.unwrap();
-        promote_half(&replica, ControllerId(2)).await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
+    quorum.on(1, move |replica| async move { replica.add_learner(ControllerId(2), &address).await }).await.unwrap();
+    quorum.kill(1).await;
+    let addresses = [1, 2].map(|id| (id, quorum.address(id))).into();
+    append(&quorum.data(1), &Voters { sets: vec![[1].into(), [1, 2].into()], addresses });
+    quorum.start(1).await;
+    let leader = quorum.leader().await;
+    quorum.create_tenants(leader, 100..101).await;
+    let cut_short = quorum.on(leader, |replica| async move {
         assert!(!replica.membership_is_settled(), "nobody finishes it by himself");
         let roles: Vec<_> = replica.status().members.into_iter().map(|member| (member.id.0, member.role)).collect();
         assert_eq!(roles, [(1, Role::Leader), (2, Role::Learner)], "its vote replaces nobody's yet");
     });
     cut_short.await;
     quorum
+}
+
+/// Appends a membership to the log of a stopped member.
+fn append(data: &Path, voters: &Voters) {
+    let log = Log::open(&data.join("raft-log"), Arc::new(|error| panic!("{error}"))).unwrap();
+    let last = log.last().unwrap().unwrap();
+    let position = Position { index: last.index + 1, ..last };
+    let (done, synced) = mpsc::channel();
+    let record = (position.index, record::encode(position, Body::Membership(voters)));
+    log.append([record], Box::new(move |result| done.send(result).unwrap())).unwrap();
+    synced.recv().unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
