@@ -66,7 +66,7 @@ pub fn dump(args: &DumpArgs, tell: &mut dyn FnMut(Value) -> Result<()>) -> Resul
     }))?;
     if args.log {
         for slot in log.slots(0) {
-            tell(entry(slot.map_err(whose)?))?;
+            tell(entry(slot.map_err(whose)?)?)?;
         }
     }
     if args.state { rows(&state, tell) } else { Ok(()) }
@@ -80,7 +80,7 @@ fn rows(state: &State, tell: &mut dyn FnMut(Value) -> Result<()>) -> Result<()> 
     impl RowVisitor for Teller<'_> {
         fn row<V: Serialize>(&mut self, table: &'static str, key: String, row: &V) {
             if self.outcome.is_ok() {
-                let row = serde_json::to_value(row).map_err(anyhow::Error::from);
+                let row = to_json(row);
                 self.outcome =
                     row.and_then(|row| (self.tell)(json!({ "kind": "row", "table": table, "key": key, "row": row })));
             }
@@ -91,7 +91,7 @@ fn rows(state: &State, tell: &mut dyn FnMut(Value) -> Result<()>) -> Result<()> 
     teller.outcome
 }
 
-fn entry(slot: Slot) -> Value {
+fn entry(slot: Slot) -> Result<Value> {
     let mut line = json!({
         "kind": "entry",
         "index": slot.position.index,
@@ -104,14 +104,33 @@ fn entry(slot: Slot) -> Value {
         Content::Entry(entry) => {
             let Entry { at, request, actor, command } = *entry;
             let request = request.map(|request| request.id.to_string());
-            ("command", json!({ "at": at.0, "request": request, "actor": actor, "command": command }))
+            ("command", json!({ "at": at.0, "request": request, "actor": actor, "command": to_json(&command)? }))
         }
     };
     line["what"] = what.into();
     if let (Some(line), Value::Object(rest)) = (line.as_object_mut(), rest) {
         line.extend(rest);
     }
-    line
+    Ok(line)
+}
+
+/// Converts a row or a command. A key of a map that is no text or number becomes its own JSON, as a text.
+fn to_json(value: &impl Serialize) -> Result<Value> {
+    serde_json::to_value(value).or_else(|_| with_text_keys(serde_value::to_value(value)?))
+}
+
+fn with_text_keys(value: serde_value::Value) -> Result<Value> {
+    use serde_value::Value as Any;
+    let pair = |(key, value)| -> Result<(String, Value)> {
+        let key = with_text_keys(key)?;
+        Ok((key.as_str().map_or_else(|| key.to_string(), str::to_owned), with_text_keys(value)?))
+    };
+    match value {
+        Any::Map(map) => map.into_iter().map(pair).collect(),
+        Any::Seq(items) => items.into_iter().map(with_text_keys).collect(),
+        Any::Option(Some(inner)) | Any::Newtype(inner) => with_text_keys(*inner),
+        plain => Ok(serde_json::to_value(plain)?),
+    }
 }
 
 fn position(position: Position) -> Value {
