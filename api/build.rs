@@ -1,4 +1,4 @@
-use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor, prost_types::FileDescriptorSet};
 
 /// Returns whether the message can be printed as JSON: it carries no bytes, at any depth. No message contains itself.
 fn is_printed(message: &MessageDescriptor) -> bool {
@@ -22,6 +22,37 @@ fn routes(proto: &str) -> Result<String, String> {
     calls.map(route).collect()
 }
 
+/// Leaves out the service `Trefoil`, which the controller serves from a table of its own.
+fn without_public_service(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
+    /// The number of the field `service` in a file's descriptor.
+    const SERVICES: i32 = 6;
+    for file in &mut descriptors.file {
+        let Some(index) = file.service.iter().position(|service| service.name() == "Trefoil") else { continue };
+        file.service.remove(index);
+        // Comments are found by the index of their service.
+        let Some(comments) = &mut file.source_code_info else { continue };
+        comments.location.retain(|it| !it.path.starts_with(&[SERVICES, index as i32]));
+        for location in &mut comments.location {
+            match &mut location.path[..] {
+                [SERVICES, later, ..] if *later > index as i32 => *later -= 1,
+                _ => {}
+            }
+        }
+    }
+    descriptors
+}
+
+/// Makes the generated clients' unary calls pass bytes to tonic, which would otherwise be compiled again for each call.
+fn send_as_bytes(clients: &str) -> Result<String, String> {
+    const TYPED: &str = "self.inner.unary(req, path, codec).await";
+    const PLAIN: &str = "crate::codec::decode_reply(\
+        self.inner.unary(crate::codec::encode_request(req, codec), path, crate::codec::Plain).await?)";
+    if !clients.contains(TYPED) {
+        return Err(format!("tonic's generated clients no longer have '{TYPED}'"));
+    }
+    Ok(clients.replace(TYPED, PLAIN))
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(["proto/trefoil.proto"], ["proto"])?;
@@ -33,10 +64,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for message in DescriptorPool::from_file_descriptor_set(descriptors.clone())?.all_messages().filter(is_printed) {
         servers = servers.type_attribute(format!(".{}", message.full_name()), "#[derive(serde::Serialize)]");
     }
-    servers.compile_fds(descriptors.clone())?;
+    servers.compile_fds(without_public_service(descriptors.clone()))?;
     let folder = out.join("clients");
     std::fs::create_dir_all(&folder)?;
-    let clients = tonic_prost_build::configure().build_server(false).out_dir(folder);
+    let clients = tonic_prost_build::configure().build_server(false).out_dir(&folder);
     clients.extern_path(".trefoil.v1", "crate::proto").compile_fds(descriptors)?;
+    let file = folder.join("trefoil.v1.rs");
+    std::fs::write(&file, send_as_bytes(&std::fs::read_to_string(&file)?)?)?;
     Ok(())
 }

@@ -5,19 +5,21 @@
 //! request changed nothing.
 
 use std::{
-    future::Future,
+    future::{Future, poll_fn},
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
 use model::{JoinRole, RequestId, history::At};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::{
     Request, Response, Status,
-    metadata::{Ascii, Binary, MetadataValue},
+    metadata::{Ascii, Binary, MetadataMap, MetadataValue},
     transport::Channel,
 };
 
@@ -28,13 +30,17 @@ use crate::{
     token::JoinToken,
 };
 
+mod attempts;
 mod backup_files;
 pub mod images;
 mod quorum;
+mod retry;
 mod vms;
 mod watch;
 
+use attempts::Attempts;
 pub use quorum::read_quorum_backup;
+use retry::{Asked, Retry, naming, unanswered};
 pub use watch::Watch;
 
 /// The metadata key of the request id on a mutating call.
@@ -52,11 +58,6 @@ pub const TOKEN_KEY: &str = "authorization";
 
 /// Default time for which a call is retried. It covers several elections.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
-/// Timeout for a controller that accepted a call but does not answer. An election takes less time.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// First back-off between rounds over all controllers. A failover takes about a second, so long pauses would be noticed.
-const FIRST_BACKOFF: Duration = Duration::from_millis(10);
-const LAST_BACKOFF: Duration = Duration::from_millis(250);
 /// Largest reply. A page of 1000 machines is about 1 MB.
 const MAX_REPLY_BYTES: usize = 16 << 20;
 
@@ -139,26 +140,26 @@ impl Client {
     ///
     /// # Errors
     /// What a controller answered, or that none did.
-    pub async fn read<Q, A, F, Fut>(&self, body: Q, call: F) -> Result<A, ApiError>
+    pub fn read<Q, A, F, Fut>(&self, body: Q, call: F) -> impl Future<Output = Result<A, ApiError>>
     where
         Q: Clone,
         F: Fn(TrefoilClient<Channel>, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        self.call(None, body, call).await
+        self.call(None, body, call)
     }
 
     /// Makes a call that changes something, and retries it under the same `id` until the deadline.
     ///
     /// # Errors
     /// What a controller answered, or that none did; of kind `Unknown` when it may have been carried out.
-    pub async fn mutate<Q, A, F, Fut>(&self, id: RequestId, body: Q, call: F) -> Result<A, ApiError>
+    pub fn mutate<Q, A, F, Fut>(&self, id: RequestId, body: Q, call: F) -> impl Future<Output = Result<A, ApiError>>
     where
         Q: Clone,
         F: Fn(TrefoilClient<Channel>, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        self.call(Some(id), body, call).await
+        self.call(Some(id), body, call)
     }
 
     /// Returns the endpoint to which the next change goes first: the leader's, as far as is known.
@@ -182,47 +183,41 @@ impl Client {
     pub fn request<Q>(&self, id: Option<RequestId>, body: Q, limit: Duration) -> Request<Q> {
         let mut request = Request::new(body);
         request.set_timeout(limit);
-        self.authorize(&mut request, id);
+        self.authorize(request.metadata_mut(), id);
         request
     }
 
+    /// Compiled for each place that calls, so all that does not depend on the types is in [`Attempts`].
     async fn call<Q, A, F, Fut>(&self, id: Option<RequestId>, body: Q, call: F) -> Result<A, ApiError>
     where
         Q: Clone,
         F: Fn(TrefoilClient<Channel>, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let start = if id.is_some() { &self.shared.leader } else { &self.shared.preferred };
-        let first = start.load(Ordering::Relaxed);
-        let attempt = |index: usize, limit: Duration| {
-            let request = self.request(id, body.clone(), limit);
-            let answer = call(self.stub(first + index), request);
-            let call = &self.shared.endpoints[(first + index) % self.endpoints()].name;
-            async move {
-                match timeout(limit, answer).await {
-                    Ok(Ok(reply)) => Ok(reply),
-                    Ok(Err(status)) => Err(naming(call, status.into())),
-                    Err(_) => Err(ApiError::timeout(format!("{call} did not answer within {limit:.1?}"))),
+        let mut attempts = Attempts::new(self, id);
+        loop {
+            let failure = {
+                let (stub, request) = attempts.begin();
+                let mut answer = pin!(call(stub, request.map(|()| body.clone())));
+                let answer = poll_fn(|context| match answer.as_mut().poll(context) {
+                    Poll::Ready(answer) => Poll::Ready(Some(answer)),
+                    Poll::Pending if attempts.is_late(context) => Poll::Ready(None),
+                    Poll::Pending => Poll::Pending,
+                });
+                match answer.await {
+                    Some(Ok(reply)) => {
+                        attempts.answered(reply.metadata());
+                        return Ok(reply.into_inner());
+                    }
+                    Some(Err(status)) => Some(status),
+                    None => None,
                 }
-            }
-        };
-        let asked = id.map_or(Asked::Read, Asked::Change);
-        let (index, reply) = rounds(self.endpoints(), self.deadline, asked, attempt).await?;
-        let answered = (first + index) % self.endpoints();
-        let next = if id.is_some() { self.leader_named(&reply).unwrap_or(answered) } else { answered };
-        start.store(next, Ordering::Relaxed);
-        Ok(reply.into_inner())
+            };
+            attempts.failed(failure).await?;
+        }
     }
 
-    /// Returns the endpoint that a reply names as the leader. Returns `None` when the reply names no leader, or uses an address
-    /// that this client does not have.
-    fn leader_named<A>(&self, reply: &Response<A>) -> Option<usize> {
-        let leader = reply.metadata().get(LEADER_KEY)?.to_str().ok()?;
-        self.shared.endpoints.iter().position(|endpoint| endpoint.name == leader)
-    }
-
-    fn authorize<Q>(&self, request: &mut Request<Q>, id: Option<RequestId>) {
-        let metadata = request.metadata_mut();
+    fn authorize(&self, metadata: &mut MetadataMap, id: Option<RequestId>) {
         metadata.insert(TOKEN_KEY, self.shared.authorization.clone());
         if let Some(at) = self.at {
             metadata.insert(AT_KEY, at.to_string().parse().expect("a number or a date is ASCII"));
@@ -290,26 +285,25 @@ async fn ask_to_join(role: JoinRole, body: proto::JoinRequest, deadline: Duratio
         return Err(ApiError::new("bad-join-token", format!("the token is for the role {is}, not {wanted}; {how}")));
     }
     let endpoints = open(&token.controllers, &tls::client_tls_ca(&token.ca_pem))?;
-    let attempt = |index: usize, limit: Duration| {
-        let Endpoint { name, channel } = &endpoints[index % endpoints.len()];
+    let mut retry = Retry::new(endpoints.len(), deadline, Asked::Join);
+    loop {
+        let (Endpoint { name, channel }, limit) = (&endpoints[retry.attempt() % endpoints.len()], retry.limit());
         let mut stub = JoinClient::new(channel.clone()).max_decoding_message_size(MAX_REPLY_BYTES);
         let mut request = Request::new(body.clone());
         request.set_timeout(limit);
-        async move {
-            let answer = async {
-                Ok(match role {
-                    JoinRole::Controller => Joined::Controller(stub.join_controller(request).await?.into_inner()),
-                    JoinRole::Agent => Joined::Agent(stub.join_agent(request).await?.into_inner()),
-                })
-            };
-            match timeout(limit, answer).await {
-                Ok(Ok(joined)) => Ok(joined),
-                Ok(Err(status)) => Err(naming(name, Status::into(status))),
-                Err(_) => Err(ApiError::timeout(format!("{name} did not answer within {limit:.1?}"))),
-            }
-        }
-    };
-    rounds(endpoints.len(), deadline, Asked::Join, attempt).await.map(|(_, joined)| joined)
+        let answer = async {
+            Ok(match role {
+                JoinRole::Controller => Joined::Controller(stub.join_controller(request).await?.into_inner()),
+                JoinRole::Agent => Joined::Agent(stub.join_agent(request).await?.into_inner()),
+            })
+        };
+        let error = match timeout(limit, answer).await {
+            Ok(Ok(joined)) => return Ok(joined),
+            Ok(Err(status)) => naming(name, Status::into(status)),
+            Err(_) => unanswered(name, limit),
+        };
+        retry.failed(error).await?;
+    }
 }
 
 fn open(endpoints: &[String], tls: &tls::ClientTls) -> Result<Vec<Endpoint>, ApiError> {
@@ -325,93 +319,6 @@ fn open(endpoints: &[String], tls: &tls::ClientTls) -> Result<Vec<Endpoint>, Api
 
 fn stub(channel: Channel) -> TrefoilClient<Channel> {
     TrefoilClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES)
-}
-
-/// Tries the controllers in turn, with a back-off after each round, until one gives a response that is not retryable. Returns the
-/// response with the number of the attempt.
-async fn rounds<A, Fut>(
-    endpoints: usize,
-    deadline: Duration,
-    asked: Asked,
-    attempt: impl Fn(usize, Duration) -> Fut,
-) -> Result<(usize, A), ApiError>
-where
-    Fut: Future<Output = Result<A, ApiError>>,
-{
-    let give_up = Instant::now() + deadline;
-    let mut backoff = FIRST_BACKOFF;
-    // Once an attempt has an unknown outcome, a later "not done" does not prove that the request was not carried out.
-    let mut perhaps_done = false;
-    // Prefer an error that a controller returned to a timeout or connection error of another controller.
-    let mut said = None;
-    for index in 0.. {
-        let left = give_up.saturating_duration_since(Instant::now());
-        let error = match attempt(index, left.min(ATTEMPT_TIMEOUT)).await {
-            Ok(answer) => return Ok((index, answer)),
-            Err(error) if !error.is_retryable() => return Err(refused(error, perhaps_done, asked)),
-            Err(error) => error,
-        };
-        perhaps_done |= error.code == "timeout";
-        if matches!(error.code.as_str(), "no-quorum" | "overloaded") {
-            said = Some(error.clone());
-        }
-        let round_over = (index + 1) % endpoints == 0;
-        let pause = if round_over { backoff } else { Duration::ZERO };
-        if Instant::now() + pause >= give_up {
-            return Err(given_up(said.unwrap_or(error), perhaps_done, asked));
-        }
-        tracing::debug!(code = error.code, %error, attempt = index, "asking the next controller");
-        if round_over {
-            sleep(pause).await;
-            backoff = (backoff * 2).min(LAST_BACKOFF);
-        }
-    }
-    unreachable!("the loop ends by the deadline")
-}
-
-/// Kind of a request that is retried. It decides what the final error can say.
-#[derive(Clone, Copy)]
-enum Asked {
-    Read,
-    Change(RequestId),
-    /// A join. A retry with the same key would be the same request, but the caller discards the key when the join fails.
-    Join,
-}
-
-fn given_up(error: ApiError, perhaps_done: bool, asked: Asked) -> ApiError {
-    match asked {
-        Asked::Change(id) if perhaps_done => ApiError::timeout(format!(
-            "it is not known whether the request was carried out ({error}); asking again with --request-id {id} is safe"
-        )),
-        Asked::Join if perhaps_done => ApiError::timeout(format!(
-            "it is not known whether the join was carried out ({error}); if it was, the token is used, and another one is needed"
-        )),
-        Asked::Join if error.code == "unavailable" => {
-            let hint = "if the controllers run and can be reached, copy the token again: it holds their addresses and certificate";
-            ApiError { message: format!("{error}; {hint}"), ..error }
-        }
-        // An unanswered read changes nothing, so its outcome is never in doubt.
-        Asked::Read if error.code == "timeout" => ApiError::new("unavailable", error.message),
-        _ => error,
-    }
-}
-
-/// Builds the final error for a refusal. A refusal by the quorum holds for all earlier attempts too. Three codes are exceptions:
-/// with them the quorum has not looked the request up, or the id belongs to another request. Earlier attempts may then have been
-/// carried out.
-fn refused(error: ApiError, perhaps_done: bool, asked: Asked) -> ApiError {
-    match error.code.as_str() {
-        "unauthenticated" | "forbidden" | "request-reused" => given_up(error, perhaps_done, asked),
-        _ => error,
-    }
-}
-
-/// Names the controller in the error, where that helps to find the trouble.
-fn naming(endpoint: &str, mut error: ApiError) -> ApiError {
-    if error.is_retryable() {
-        error.message = format!("{endpoint}: {}", error.message);
-    }
-    error
 }
 
 #[cfg(test)]

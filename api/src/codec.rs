@@ -1,17 +1,18 @@
-//! Decodes requests on servers. A request that is not fully understood is refused.
+//! Encodes and decodes the messages of calls. A server refuses a request that it does not fully understand.
 //!
 //! Protocol Buffers skip unknown fields, so a part of a request could be lost silently. prost writes every message in its
-//! shortest form. So a request that is longer than its understood part must contain something else as well. Clients decode
-//! replies with tonic's own codec, because a newer controller may send more fields.
+//! shortest form. So a request that is longer than its understood part must contain something else as well. Clients skip
+//! unknown fields, because a newer controller may send more fields.
 
 use std::marker::PhantomData;
 
-use prost::{Message, bytes::Buf};
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
 use tonic::{
-    Status,
-    codec::{Codec, DecodeBuf, Decoder},
+    Request, Response, Status,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
-use tonic_prost::ProstEncoder;
+use tonic_prost::{ProstCodec, ProstEncoder};
 
 use crate::error::ApiError;
 
@@ -54,7 +55,11 @@ impl<Q: Message + Default> Decoder for WholeDecoder<Q> {
     }
 }
 
-fn understand<Q: Message + Default>(bytes: impl Buf) -> Result<Q, ApiError> {
+/// Decodes a request.
+///
+/// # Errors
+/// When it is malformed, or has more than this version knows.
+pub fn understand<Q: Message + Default>(bytes: impl Buf) -> Result<Q, ApiError> {
     let length = bytes.remaining();
     let message = Q::decode(bytes).map_err(|error| ApiError::invalid(format!("the request is malformed: {error}")))?;
     match message.encoded_len() {
@@ -63,6 +68,58 @@ fn understand<Q: Message + Default>(bytes: impl Buf) -> Result<Q, ApiError> {
             "the request has fields that this version does not know: {understood} of its {length} bytes are understood"
         ))),
     }
+}
+
+/// A codec for messages that are already encoded. With it, tonic's code is compiled once for all calls.
+#[derive(Clone, Copy, Default)]
+pub struct Plain;
+
+impl Codec for Plain {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        *self
+    }
+    fn decoder(&mut self) -> Self {
+        *self
+    }
+}
+
+impl Encoder for Plain {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        to.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Plain {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(from.copy_to_bytes(from.remaining())))
+    }
+}
+
+/// Encodes the request of a generated client's unary call. `build.rs` puts this and `decode_reply` around the call.
+pub(crate) fn encode_request<Q: Message>(request: Request<Q>, _: ProstCodec<Q, ()>) -> Request<Bytes> {
+    let (metadata, extensions, message) = request.into_parts();
+    Request::from_parts(metadata, extensions, message.encode_to_vec().into())
+}
+
+pub(crate) fn decode_reply<A: Message + Default>(reply: Response<Bytes>) -> Result<Response<A>, Status> {
+    let (metadata, bytes, extensions) = reply.into_parts();
+    Ok(Response::from_parts(metadata, A::decode(bytes).map_err(undecodable)?, extensions))
+}
+
+fn undecodable(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
 }
 
 #[cfg(test)]

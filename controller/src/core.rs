@@ -110,6 +110,9 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 /// A reply or a request body that comes in parts.
 pub(crate) type Flow<T> = Pin<Box<dyn Stream<Item = Result<T, ApiError>> + Send>>;
 
+/// Builds a command from a state. It is no type parameter, so that the code around it is compiled once for all calls.
+pub(crate) type Make<'a> = &'a (dyn Fn(&State) -> Result<Command, ApiError> + Sync);
+
 /// Required freshness of the state that a call reads.
 #[derive(Clone, Copy)]
 pub(crate) enum Freshness {
@@ -167,11 +170,19 @@ impl Core {
     /// Reads the state with the required freshness, or the historical state that the call asks for. `ReadAt` says how current the
     /// state was.
     pub async fn read<T>(&self, freshness: Freshness, look: impl FnOnce(&State) -> T) -> Result<(T, ReadAt), ApiError> {
+        Ok(match self.prepare_read(freshness).await? {
+            (Some(past), at) => (look(&past.state), at),
+            (None, at) => self
+                .replica
+                .read_indexed(|state, index| (look(state), ReadAt { index, time_millis: state.now().0, ..at })),
+        })
+    }
+
+    /// Waits until this replica is fresh enough. Returns the historical state, if the call asks for one.
+    async fn prepare_read(&self, freshness: Freshness) -> Result<(Option<Arc<history::Past>>, ReadAt), ApiError> {
         if let Some(past) = history::current() {
-            return Ok((
-                look(&past.state),
-                ReadAt { index: past.index, time_millis: past.state.now().0, ..ReadAt::default() },
-            ));
+            let at = ReadAt { index: past.index, time_millis: past.state.now().0, ..ReadAt::default() };
+            return Ok((Some(past), at));
         }
         match freshness {
             Freshness::Linearizable => self.linearize().await?,
@@ -183,9 +194,7 @@ impl Core {
         let stale = matches!(freshness, Freshness::Stale);
         let age = if stale { self.replica.stale_age() } else { Some(Duration::ZERO) };
         let age_millis = age.map_or(u64::MAX, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        Ok(self.replica.read_indexed(|state, index| {
-            (look(state), ReadAt { index, stale, age_millis, time_millis: state.now().0 })
-        }))
+        Ok((None, ReadAt { stale, age_millis, ..ReadAt::default() }))
     }
 
     pub async fn linearize(&self) -> Result<(), ApiError> {
@@ -197,10 +206,7 @@ impl Core {
     /// `command` runs on this replica's state, which may lag behind. If it fails, or if the quorum does not find a
     /// thing, it runs once more after a read-index round. A remembered request gets its first reply, even when its
     /// names no longer exist.
-    pub async fn change<F>(&self, actor: &Actor, request: Request, command: F) -> Result<(u64, Reply), ApiError>
-    where
-        F: Fn(&State) -> Result<Command, ApiError>,
-    {
+    pub async fn change(&self, actor: &Actor, request: Request, command: Make<'_>) -> Result<(u64, Reply), ApiError> {
         if let Actor::User { name, role } = actor
             && role.right() == model::Right::User
         {
@@ -422,7 +428,7 @@ mod tests {
             let (tenant, key, value) = (TenantId(9), "k".into(), "v".into());
             let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
             let request = Request { id: RequestId(id), body: [0; 16], token: 0 };
-            cloud.core.change(&actor, request, |_| Ok(command.clone())).await.unwrap_err()
+            cloud.core.change(&actor, request, &|_| Ok(command.clone())).await.unwrap_err()
         };
         // The tenant does not exist, so a request that passes the limit gets `not-found`.
         let mut answers = Vec::new();
@@ -447,7 +453,7 @@ mod tests {
         let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
         let actor = Actor::User { name: "ann".into(), role: Role::Member(tenant) };
         let request = Request { id: RequestId(1), body: [0; 16], token: 0 };
-        let refused = cloud.core.change(&actor, request, |_| Ok(command.clone())).await.unwrap_err();
+        let refused = cloud.core.change(&actor, request, &|_| Ok(command.clone())).await.unwrap_err();
         assert_eq!((refused.code.as_str(), cloud.index()), ("invalid-argument", before));
     }
 

@@ -7,7 +7,7 @@ use api::{error::ApiError, proto};
 use model::{Command, Owned, Reply, State, TenantId};
 use prost::Message;
 
-use crate::core::{Core, Flow, caller::Caller};
+use crate::core::{Core, Flow, Make, caller::Caller};
 
 mod access_key;
 pub(crate) mod alert;
@@ -117,11 +117,11 @@ impl Service {
         &self,
         method: &str,
         call: Call<B>,
-        command: impl Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
-        view: impl FnOnce(&State, &T) -> S,
+        command: impl Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
+        view: impl Fn(&State, &T) -> S + Sync,
     ) -> Result<S, ApiError> {
         let (_, index, reply) = self.change(method, &call, command).await?;
-        self.shown(index, &reply, view).await
+        self.shown(index, &reply, &view as &(dyn Fn(&State, &T) -> S + Sync)).await
     }
 
     /// Returns the resource that the call names, if the caller may see it.
@@ -191,14 +191,24 @@ impl Service {
     async fn change<B, F>(&self, method: &str, call: &Call<B>, command: F) -> Result<(Caller, u64, Reply), ApiError>
     where
         B: Message,
-        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
     {
-        let id = call.named(method)?;
-        let (caller, body) = (&call.caller, &call.body);
-        let make = |state: &State| label::attach(state, caller, command(state, caller, body)?, &call.labels);
+        let command = |state: &State| command(state, &call.caller, &call.body);
+        self.propose(method, call.named(method)?, (&call.caller, &call.omitted, &call.labels), &command).await
+    }
+
+    /// Does the work of `change`, which is compiled for each call.
+    async fn propose(
+        &self,
+        method: &str,
+        id: model::Request,
+        (caller, omitted, labels): (&Caller, &omitted::Omitted, &proto::LabelEdits),
+        command: Make<'_>,
+    ) -> Result<(Caller, u64, Reply), ApiError> {
+        let make = |state: &State| label::attach(state, caller, command(state)?, labels);
         let actor = caller.actor();
-        let change = self.core.change(&actor, id, make);
-        let changed = if call.omitted.amends { Box::pin(self.core.amend(change)).await } else { change.await };
+        let change = self.core.change(&actor, id, &make);
+        let changed = if omitted.amends { Box::pin(self.core.amend(change)).await } else { change.await };
         match &changed {
             // Parameters are a tenant's own data and may change often, so they are logged at a lower level.
             Ok((index, Reply::Version(_))) => {

@@ -82,7 +82,7 @@ impl Client {
             // A machine's name may mean a newer backup by now.
             let name = known.as_ref().map_or(name, |header| &header.backup_id);
             let mut request = Request::new(body(name.into(), received.load(Ordering::Relaxed)));
-            self.authorize(&mut request, None);
+            self.authorize(request.metadata_mut(), None);
             let mut parts = timeout(ANSWER, call(self.stub(index), request)).await.map_err(|_| broken())??.into_inner();
             let mut next = async || timeout(STALL, parts.message()).await.map_err(|_| broken())??.ok_or_else(broken);
             let header = next().await?.header.ok_or_else(broken)?;

@@ -23,7 +23,10 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
-use super::{Asked, Client, FIRST_BACKOFF, LAST_BACKOFF, given_up, refused};
+use super::{
+    Client,
+    retry::{Asked, FIRST_BACKOFF, LAST_BACKOFF, given_up, refused},
+};
 use crate::{
     error::ApiError,
     proto::{GetUploadRequest, Image, ImportImageHeader, ImportImageRequest, NamedRef, import_image_request::Part},
@@ -143,7 +146,7 @@ impl Client {
         let counter = sent.clone();
         let reader = tokio::task::spawn_blocking(move || send_file(file, header, &queue, &counter));
         let mut request = Request::new(ReceiverStream::new(messages));
-        self.authorize(&mut request, Some(id));
+        self.authorize(request.metadata_mut(), Some(id));
         let mut stub = self.stub(endpoint);
         let answer = watched(&sent, progress, stub.import_image(request)).await;
         // The reader ends by itself: its queue is closed, or everything was read.
@@ -161,7 +164,7 @@ impl Client {
     ) -> Result<Digest, ApiError> {
         let mut file = File::create(path).map_err(|e| local("write", path, &e))?;
         let mut request = Request::new(image);
-        self.authorize(&mut request, None);
+        self.authorize(request.metadata_mut(), None);
         let mut stub = self.stub(endpoint);
         let stalled = |_| ApiError::new("unavailable", "the stream of the image stopped");
         let opened = tokio::time::timeout(STALL, stub.export_image(request)).await.map_err(stalled)??;

@@ -94,7 +94,7 @@ impl Client {
     async fn receive_backup(&self, endpoint: usize, path: &Path, progress: &impl Fn(u64)) -> Result<(), ApiError> {
         let stalled = |_| ApiError::new("unavailable", "the controller sent nothing for too long");
         let mut request = tonic::Request::new(BackUpQuorumRequest {});
-        self.authorize(&mut request, None);
+        self.authorize(request.metadata_mut(), None);
         let mut stub = self.stub(endpoint);
         let mut stream =
             tokio::time::timeout(STALL, stub.back_up_quorum(request)).await.map_err(stalled)??.into_inner();

@@ -1,21 +1,21 @@
 //! Tests which controller is asked next, when the client gives up, and what the error says then.
 
-use std::sync::Mutex;
-
 use super::*;
 use crate::error::ErrorKind;
 
-/// Runs `rounds` over two controllers with the given answers. Returns the outcome and the number of attempts.
+/// Retries over two controllers with the given answers. Returns the outcome and the number of attempts.
 async fn run(asked: Asked, deadline: Duration, answers: &[Result<u8, &str>]) -> (Result<(usize, u8), ApiError>, usize) {
-    let attempts = Mutex::new(0);
-    let attempt = |index: usize, _| {
-        *attempts.lock().unwrap() += 1;
-        let answer = answers[index.min(answers.len() - 1)];
-        async move { answer.map_err(|code| ApiError::new(code, "text")) }
-    };
-    let outcome = rounds(2, deadline, asked, attempt).await;
-    let attempts = attempts.into_inner().unwrap();
-    (outcome, attempts)
+    let mut retry = Retry::new(2, deadline, asked);
+    loop {
+        let index = retry.attempt();
+        let failed = match answers[index.min(answers.len() - 1)] {
+            Ok(answer) => return (Ok((index, answer)), index + 1),
+            Err(code) => retry.failed(ApiError::new(code, "text")).await,
+        };
+        if let Err(error) = failed {
+            return (Err(error), index + 1);
+        }
+    }
 }
 
 const LONG: Duration = Duration::from_secs(30);

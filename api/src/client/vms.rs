@@ -6,7 +6,10 @@ use futures::{Stream, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::{ATTEMPT_TIMEOUT, Client, LAST_BACKOFF};
+use super::{
+    Client,
+    retry::{ATTEMPT_TIMEOUT, LAST_BACKOFF},
+};
 use crate::{
     error::ApiError,
     proto::{ListVmsReply, ListVmsRequest, ReadAt, Vm},

@@ -153,7 +153,7 @@ impl Admission {
         let make = |state: &State| {
             if is_usable(state, token) { Ok(command.clone()) } else { Err(Rejection::BadToken.into()) }
         };
-        let (index, reply) = self.core.change(&Actor::System, Named { id, body, token: 0 }, make).await?;
+        let (index, reply) = self.core.change(&Actor::System, Named { id, body, token: 0 }, &make).await?;
         self.core.applied(index).await?;
         Ok(reply)
     }

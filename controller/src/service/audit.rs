@@ -26,7 +26,7 @@ impl Service {
         let noted = model::format::encode(&(&access, self.core.replica.now().0 / NOTED_MILLIS));
         blake3::Hasher::new_keyed(&call.token()?.0).update(&noted).finalize_xof().fill(&mut id);
         let request = Request { id: RequestId(u128::from_le_bytes(id)), body: id, token: caller.fingerprint };
-        self.core.change(&caller.actor(), request, |_| Ok(Command::User(access.clone()))).await.map(drop)
+        self.core.change(&caller.actor(), request, &|_| Ok(Command::User(access.clone()))).await.map(drop)
     }
 
     pub(super) async fn audit_list(

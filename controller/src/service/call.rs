@@ -10,6 +10,7 @@ use api::{
     proto::LabelEdits,
     token,
 };
+use bytes::Bytes;
 use model::{CallRight, Digest, Request, RequestId};
 use prost::Message;
 use prost_reflect::DynamicMessage;
@@ -95,16 +96,7 @@ impl<T> Call<T> {
     ///
     /// The hash includes the caller: a reply can hold a secret, and knowing the request id must not be enough to get it.
     pub fn named_by(&self, method: &str, body: &[u8]) -> Result<Request, ApiError> {
-        let id = self.id()?;
-        let role = self.caller.share();
-        let mut hasher = blake3::Hasher::new();
-        for part in [method, &self.caller.name, &role] {
-            hasher.update(part.as_bytes()).update(&[0]);
-        }
-        hasher.update(body);
-        let mut half = [0; 16];
-        half.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        Ok(Request { id, body: half, token: self.caller.fingerprint })
+        Ok(identify(self.id()?, &self.caller, method, body))
     }
 
     /// Returns the request id, which a call that changes something must have.
@@ -116,19 +108,17 @@ impl<T> Call<T> {
 impl<T: Message> Call<T> {
     /// Identifies the request, so that a retry is recognised.
     pub fn named(&self, method: &str) -> Result<Request, ApiError> {
-        let mut bytes = self.body.encode_to_vec();
-        bytes.extend(self.omitted.mark());
-        if !self.labels.edits.is_empty() {
-            bytes.extend([0, 0]);
-            bytes.extend(self.labels.encode_to_vec());
-        }
-        self.named_by(method, &bytes)
+        self.named_by(method, &with_metadata(self.body.encode_to_vec(), &self.omitted, &self.labels))
     }
 }
 
-impl<T: Message + Default> Call<T> {
+impl Call<Bytes> {
     /// Works like `of`, applies the rules for the fields that the request leaves out, and checks the call's right.
-    pub fn completed(request: tonic::Request<T>, rules: &'static Rules, right: CallRight) -> Result<Self, ApiError> {
+    pub fn completed(
+        request: tonic::Request<Bytes>,
+        rules: &'static Rules,
+        right: CallRight,
+    ) -> Result<Self, ApiError> {
         let named = request.metadata().get_all(OMIT_KEY).iter().map(|text| String::from_utf8_lossy(text.as_bytes()));
         let named = named.collect::<Vec<_>>().join(",");
         let mut call = Self::of(request)?;
@@ -139,14 +129,37 @@ impl<T: Message + Default> Call<T> {
         if named.is_empty() && !rules.reads_zeros() {
             return Ok(call);
         }
-        let unfit = |error| ApiError::internal(format!("a request does not fit its descriptor: {error}"));
-        let mut message = DynamicMessage::new(rules.method.input());
-        message.transcode_from(&call.body).map_err(unfit)?;
+        let mut message = DynamicMessage::decode(rules.method.input(), call.body.clone()).map_err(unfit)?;
         // Who may not make the call at all is told that first.
         let refused = |error| call.caller.must_have(right).err().unwrap_or(error);
         let omitted = rules.complete(&mut message, &named).map_err(refused)?;
-        Ok(Self { omitted, body: message.transcode_to().map_err(unfit)?, ..call })
+        Ok(Self { omitted, body: message.encode_to_vec().into(), ..call })
     }
+}
+
+fn identify(id: RequestId, caller: &Caller, method: &str, body: &[u8]) -> Request {
+    let mut hasher = blake3::Hasher::new();
+    for part in [method, &caller.name, &caller.share()] {
+        hasher.update(part.as_bytes()).update(&[0]);
+    }
+    hasher.update(body);
+    let mut half = [0; 16];
+    half.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    Request { id, body: half, token: caller.fingerprint }
+}
+
+/// Appends the metadata that makes two requests with one message differ.
+fn with_metadata(mut message: Vec<u8>, omitted: &Omitted, labels: &LabelEdits) -> Vec<u8> {
+    message.extend(omitted.mark());
+    if !labels.edits.is_empty() {
+        message.extend([0, 0]);
+        message.extend(labels.encode_to_vec());
+    }
+    message
+}
+
+pub(super) fn unfit(error: prost::DecodeError) -> ApiError {
+    ApiError::internal(format!("a request does not fit its descriptor: {error}"))
 }
 
 fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, ApiError> {

@@ -1,64 +1,39 @@
 //! The public API over gRPC, one line per call. `service` does the work.
 
-use std::{
-    pin::Pin,
-    sync::{Arc, LazyLock},
-};
+use std::sync::Arc;
 
-use api::{
-    client::LEADER_KEY,
-    error::ApiError,
-    proto::{
-        trefoil_server::{Trefoil, TrefoilServer},
-        *,
-    },
-};
-use model::{CallRight, Command, State};
+use api::{error::ApiError, proto::*};
+use model::{Command, State};
 use prost::Message;
-use tokio_stream::{Stream, StreamExt};
-use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service, balancer, bill, call::Call, cdrom, disk, floating, hardware,
-    image, invoice, network, nic, node, omitted::Rules, operator, parameter, pool, refusal, security, snapshot,
-    ssh_key, user, view, vm, volume,
+    image, invoice, network, nic, node, operator, parameter, pool, security, snapshot, ssh_key, user, view, vm, volume,
 };
 use crate::{
     auth::gate::Gate,
     core::{Core, caller::Caller},
 };
 
-type Answer<T> = Result<Response<T>, Status>;
-type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+mod dispatch;
+
+use dispatch::{Dispatch, Handler, TakesOne, TakesStream, decode_parts, encode, encode_parts};
 
 /// The public API with all its checks. The gRPC port, HTTP/JSON and the console all call it (ADR 0093).
-pub(crate) type Server = Gate<TrefoilServer<Service>>;
+pub(crate) type Server = Gate<Dispatch>;
 
 pub(crate) fn server(core: &Arc<Core>) -> Server {
-    let service = |most| TrefoilServer::new(Service { core: core.clone() }).max_decoding_message_size(most);
-    Gate::new(core.clone(), service(MAX_REQUEST_BYTES), service(MAX_LARGE_BYTES))
+    let service = Arc::new(Service { core: core.clone() });
+    let taking = |most_bytes| Dispatch { service: service.clone(), most_bytes };
+    Gate::new(core.clone(), taking(MAX_REQUEST_BYTES), taking(MAX_LARGE_BYTES))
 }
 
 impl Service {
-    /// Adds the leader's address to the reply, so that the client sends its next write there.
-    fn answer<T>(&self, result: Result<T, ApiError>) -> Answer<T> {
-        let mut response = result.map(Response::new).map_err(|error| {
-            if error.code == "internal" {
-                tracing::error!(%error, "a call failed for a reason of our own");
-            }
-            Status::from(error)
-        })?;
-        if let Some(leader) = self.core.leader_elsewhere() {
-            response.metadata_mut().insert(LEADER_KEY, leader);
-        }
-        Ok(response)
-    }
-
     /// Runs a change whose reply is the machine.
     async fn change_vm<B, F>(&self, method: &str, call: Call<B>, command: F) -> Result<Vm, ApiError>
     where
         B: Message,
-        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
     {
         let view = |state: &State, vm: &model::Vm| {
             self.core.with_telemetry(|telemetry| view::vm_with_access(state, telemetry, vm))
@@ -70,44 +45,50 @@ impl Service {
     async fn do_change<B, F>(&self, method: &str, call: Call<B>, command: F) -> Result<Done, ApiError>
     where
         B: Message,
-        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+        F: Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
     {
         self.change(method, &call, command).await.map(|_| Done {})
     }
 }
 
-/// Implements the service. Each line is `method(Request) -> Reply = what answers it;`. The calls that take a stream come first.
+/// Lists the handlers. Each line is `method(Request) -> Reply = what answers it;`, and a reply in parts is `Flow<Part>`. The calls
+/// that take a stream come first.
 macro_rules! calls {
     (
         |$it:ident, $call:ident|
-        { $($takes:ident($Part:ty) -> $End:ty = $taken:expr;)* }
-        $($method:ident($Body:ty) -> $Reply:ty = $result:expr;)*
+        { $($takes:ident($Part:ty) -> $End:ident $(<$EndPart:ty>)? = $taken:expr;)* }
+        $($method:ident($Body:ty) -> $Reply:ident $(<$ReplyPart:ty>)? = $result:expr;)*
     ) => {
-        #[tonic::async_trait]
-        impl Trefoil for Service {
-            type StreamVmsStream = Parts<ListVmsReply>;
-            type FollowConsoleStream = Parts<ConsoleOutput>;
-            type ExportImageStream = Parts<Chunk>;
-            type ReadBackupFileStream = Parts<Download>;
-            type ExportBackupStream = Parts<Download>;
-            type BackUpQuorumStream = Parts<Chunk>;
-            type OpenScreenStream = Parts<Chunk>;
-            type WatchStream = Parts<WatchReply>;
+        static TAKE_STREAM: &[Handler<TakesStream>] = &[$(Handler {
+            name: stringify!($takes),
+            #[cfg(test)]
+            types: [stringify!($Part), stringify!($End $($EndPart)?)],
+            run: |$it, call| Box::pin(async move {
+                let $call = decode_parts::<$Part>(call);
+                let reply: Result<$End $(<$EndPart>)?, ApiError> = $taken;
+                reply.map(encoder!($($EndPart)?))
+            }),
+        },)*];
 
-            $(async fn $takes(&self, request: Request<Streaming<$Part>>) -> Answer<$End> {
-                let ($it, $call) = (self, flowing(Call::of(request)?));
-                $it.answer($taken)
-            })*
+        static TAKE_ONE: &[Handler<TakesOne>] = &[$(Handler {
+            name: stringify!($method),
+            #[cfg(test)]
+            types: [stringify!($Body), stringify!($Reply $($ReplyPart)?)],
+            run: |$it, request| Box::pin(async move {
+                let $call = request.decode::<$Body>()?;
+                let reply: Result<$Reply $(<$ReplyPart>)?, ApiError> = $result;
+                reply.map(encoder!($($ReplyPart)?))
+            }),
+        },)*];
+    };
+}
 
-            $(async fn $method(&self, request: Request<$Body>) -> Answer<$Reply> {
-                static RULES: LazyLock<&Rules> =
-                    LazyLock::new(|| Rules::of(stringify!($method)).expect("each function has the name of its call"));
-                static RIGHT: LazyLock<CallRight> = LazyLock::new(|| CallRight::of(RULES.method.name()));
-                let ($it, $call) = (self, Call::completed(request, *RULES, *RIGHT)?);
-                let asked = $call.body.encode_to_vec();
-                $it.answer($result.map_err(|error| refusal::explain(*RULES, &asked, error)))
-            })*
-        }
+macro_rules! encoder {
+    () => {
+        encode
+    };
+    ($Part:ty) => {
+        encode_parts
     };
 }
 
@@ -115,7 +96,7 @@ calls! { |it, call|
     {
         import_image(ImportImageRequest) -> Image = it.image_import(call).await;
         convert_image(ConvertImageRequest) -> Task = it.image_convert(call).await;
-        open_screen(ScreenInput) -> Self::OpenScreenStream = it.screen_open(call).await.map(parts);
+        open_screen(ScreenInput) -> Flow<Chunk> = it.screen_open(call).await;
     }
 
     create_vm(CreateVmRequest) -> Vm = it.vm_create(call).await;
@@ -128,7 +109,7 @@ calls! { |it, call|
     list_deleted_vms(ListRequest) -> ListVmsReply = it.deleted_vm_list(call).await;
     list_vms(ListVmsRequest) -> ListVmsReply = it.vm_list(call).await;
     explain_vm(GetVmRequest) -> ExplainVmReply = it.vm_explain(call).await;
-    stream_vms(ListVmsRequest) -> Self::StreamVmsStream = it.vm_stream(call).await.map(parts);
+    stream_vms(ListVmsRequest) -> Flow<ListVmsReply> = it.vm_stream(call).await;
     set_vm_power(SetVmPowerRequest) -> Vm = it.change_vm("SetVmPower", call, vm::power).await;
     reboot_vm(RebootVmRequest) -> Vm = it.change_vm("RebootVm", call, vm::reboot).await;
     set_vm(SetVmRequest) -> Vm = it.change_vm("SetVm", call, vm::set).await;
@@ -159,7 +140,7 @@ calls! { |it, call|
     cancel_migration(VmRef) -> Vm = it.vm_migration_cancel(call).await;
     delete_vm(DeleteVmRequest) -> Done = it.do_change("DeleteVm", call, vm::delete).await;
     console_log(ConsoleLogRequest) -> ConsoleLogReply = it.vm_console(call).await;
-    follow_console(FollowConsoleRequest) -> Self::FollowConsoleStream = it.console_follow(call).await.map(parts);
+    follow_console(FollowConsoleRequest) -> Flow<ConsoleOutput> = it.console_follow(call).await;
     send_console_input(ConsoleInput) -> Done = it.console_input(call).await;
     get_guest(VmRef) -> Guest = it.guest_get(call).await;
     set_vm_password(SetVmPasswordRequest) -> Login = it.password_set(call).await;
@@ -313,7 +294,7 @@ calls! { |it, call|
     get_floating_pool(ListRequest) -> FloatingPool = it.floating_pool_get(call).await;
     set_floating_pool(FloatingPool) -> Done = it.do_change("SetFloatingPool", call, floating::set_pool).await;
 
-    export_image(NamedRef) -> Self::ExportImageStream = it.image_export(call).await.map(parts);
+    export_image(NamedRef) -> Flow<Chunk> = it.image_export(call).await;
     list_images(ListRequest) -> ListImagesReply = it.image_list(call).await;
     get_image(NamedRef) -> Image = it.image_get(call).await;
     share_image(ShareImageRequest) -> Image = it.changed("ShareImage", call, image::share, view::image).await;
@@ -329,8 +310,8 @@ calls! { |it, call|
     rehearse_backup(RehearseBackupRequest) -> Image = it.backup_rehearse(call).await;
     end_rehearsal(NamedRef) -> Image = it.rehearsal_end(call).await;
     list_backup_files(ListBackupFilesRequest) -> ListBackupFilesReply = it.backup_files_list(call).await;
-    read_backup_file(ReadBackupFileRequest) -> Self::ReadBackupFileStream = it.backup_file_read(call).await.map(parts);
-    export_backup(ExportBackupRequest) -> Self::ExportBackupStream = it.backup_export(call).await.map(parts);
+    read_backup_file(ReadBackupFileRequest) -> Flow<Download> = it.backup_file_read(call).await;
+    export_backup(ExportBackupRequest) -> Flow<Download> = it.backup_export(call).await;
 
     change_labels(ChangeLabelsRequest) -> Done = it.do_change("ChangeLabels", call, super::label::change).await;
     list_labels(ListLabelsRequest) -> ListLabelsReply = it.label_list(call).await;
@@ -345,7 +326,7 @@ calls! { |it, call|
     list_parameters(ListRequest) -> ListParametersReply = it.parameter_list(call).await;
     delete_parameter(DeleteParameterRequest) -> Done = it.do_change("DeleteParameter", call, parameter::delete).await;
 
-    watch(WatchRequest) -> Self::WatchStream = it.watch_begin(call).await.map(parts);
+    watch(WatchRequest) -> Flow<WatchReply> = it.watch_begin(call).await;
 
     get_bill(GetBillRequest) -> Bill = it.bill_get(call).await;
     list_bills(ListRequest) -> ListBillsReply = it.bill_list(call).await;
@@ -413,7 +394,7 @@ calls! { |it, call|
     create_invitation(CreateInvitationRequest) -> Invitation = it.invitation_create(call).await;
     quorum_status(QuorumStatusRequest) -> QuorumStatusReply = it.quorum_survey(call).await;
     quorum_check(QuorumCheckRequest) -> QuorumCheckReply = it.quorum_examine(call).await;
-    back_up_quorum(BackUpQuorumRequest) -> Self::BackUpQuorumStream = it.quorum_back_up(call).await.map(parts);
+    back_up_quorum(BackUpQuorumRequest) -> Flow<Chunk> = it.quorum_back_up(call).await;
     upgrade_quorum(UpgradeQuorumRequest) -> UpgradeQuorumReply = it.quorum_upgrade(call).await;
     add_voter(ControllerRef) -> Done = it.quorum_add(call).await;
     remove_controller(ControllerRef) -> Done = it.quorum_remove(call).await;
@@ -433,19 +414,31 @@ calls! { |it, call|
     end_refounding(EndRefoundingRequest) -> RecoveryStatus = it.refounding_end(call).await;
 }
 
-fn parts<T: 'static>(flow: Flow<T>) -> Parts<T> {
-    Box::pin(flow.map(|part| part.map_err(Status::from)))
-}
-
-fn flowing<T: 'static>(call: Call<Streaming<T>>) -> Call<Flow<T>> {
-    let (call, parts) = call.split();
-    call.with(Box::pin(parts.map(|part| part.map_err(ApiError::from))))
-}
-
 #[cfg(test)]
 mod tests {
     use model::access::CALLS;
-    use prost_reflect::DescriptorPool;
+    use prost_reflect::{DescriptorPool, MethodDescriptor};
+
+    use super::{TAKE_ONE, TAKE_STREAM, dispatch::path};
+
+    #[test]
+    fn every_call_has_one_handler_with_its_types() {
+        let pool = DescriptorPool::decode(api::proto::DESCRIPTORS).unwrap();
+        let service = pool.get_service_by_name("trefoil.v1.Trefoil").unwrap();
+        let line = |method: MethodDescriptor| {
+            let (input, output) = (method.input(), method.output());
+            let flow = if method.is_server_streaming() { "Flow " } else { "" };
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            (path, method.is_client_streaming(), [input.name().to_owned(), format!("{flow}{}", output.name())])
+        };
+        let declared: Vec<_> = service.methods().map(line).collect();
+        let ones = TAKE_ONE.iter().map(|it| (path(it.name), false, it.types.map(str::to_owned)));
+        let streams = TAKE_STREAM.iter().map(|it| (path(it.name), true, it.types.map(str::to_owned)));
+        let served: Vec<_> = ones.chain(streams).collect();
+        let unserved: Vec<_> = declared.iter().filter(|call| !served.contains(call)).collect();
+        assert!(unserved.is_empty(), "no line in `calls!` fits {unserved:?}");
+        assert_eq!(served.len(), declared.len());
+    }
 
     #[test]
     fn every_call_has_one_right_in_the_table() {

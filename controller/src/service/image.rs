@@ -72,7 +72,7 @@ impl Service {
         call.still(&self.core)?;
         let make =
             |state: &State| import(resolve::tenant(state, &caller, &header.tenant)?.id, &header, digest, &holders);
-        let (index, reply) = self.core.change(&caller.actor(), id, make).await?;
+        let (index, reply) = self.core.change(&caller.actor(), id, &make).await?;
         reservation.close();
         tracing::info!(request = %id.id, user = caller.name, index, name = header.name, %digest, "image imported");
         self.shown(index, &reply, view::image).await

@@ -5,7 +5,7 @@ use std::{fs, future::poll_fn, path::Path, pin::pin, process, task::Poll};
 
 use api::{
     client::new_request_id,
-    proto::{ListVmsRequest, SetParameterRequest, trefoil_server::Trefoil},
+    proto::{ListVmsReply, ListVmsRequest, SetParameterRequest},
 };
 use model::{Actor, Command, HostCommand, NodeId, Phase, Report, VmCommand, VmId, command::VmReport};
 use prost::Message;
@@ -74,8 +74,8 @@ async fn operate() {
     begin_counting();
     for vm in (1..=TIMES as u64).map(VmId) {
         let value = SetParameterRequest { key: vm.to_string(), value: "v".repeat(256), ..Default::default() };
-        let call = cloud.call(&cloud.token, new_request_id(), value).await;
-        counted(service.set_parameter(call)).await.unwrap();
+        let call = cloud.call(&cloud.token, new_request_id(), value.encode_to_vec().into()).await;
+        counted(service.run_call("/trefoil.v1.Trefoil/SetParameter", call)).await.unwrap();
 
         cloud.operator(Command::Vm(VmCommand::Place { vm, node })).await;
         let row = || cloud.core.replica.read(|state| state.vms().get(&vm).cloned().unwrap());
@@ -87,9 +87,9 @@ async fn operate() {
         assert_eq!(row().phase, Some(phase));
 
         let asked = ListVmsRequest { tenant: "acme".into(), limit: PAGE, ..Default::default() };
-        let call = cloud.call(&cloud.token, new_request_id(), asked).await;
-        let list = async { service.list_vms(call).await.map(|page| (page.get_ref().encode_to_vec(), page)) };
-        assert_eq!(counted(list).await.unwrap().1.get_ref().vms.len(), PAGE as usize);
+        let call = cloud.call(&cloud.token, new_request_id(), asked.encode_to_vec().into()).await;
+        let page = counted(service.run_call("/trefoil.v1.Trefoil/ListVms", call)).await.unwrap();
+        assert_eq!(ListVmsReply::decode(page).unwrap().vms.len(), PAGE as usize);
     }
 }
 

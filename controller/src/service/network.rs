@@ -32,7 +32,7 @@ impl Service {
         let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
         let command = |_: &State| Ok(Command::Network(NetworkCommand::CreateDefault { tenant }));
         self.core
-            .change(&caller.actor(), request, command)
+            .change(&caller.actor(), request, &command)
             .await
             .err()
             .map_or_else(String::new, |error| warning(&error.message))

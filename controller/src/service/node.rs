@@ -56,7 +56,7 @@ impl Service {
         method: &str,
         call: &Call<B>,
         node: &str,
-        command: impl Fn(NodeId) -> NodeCommand,
+        command: impl Fn(NodeId) -> NodeCommand + Sync,
     ) -> Result<proto::Node, ApiError> {
         let make = |state: &State, caller: &Caller, _: &B| {
             caller.must_be_operator()?;

@@ -17,7 +17,7 @@ impl Service {
         &self,
         method: &str,
         call: Call<B>,
-        command: impl Fn(&State, &B) -> Result<StoragePoolCommand, ApiError>,
+        command: impl Fn(&State, &B) -> Result<StoragePoolCommand, ApiError> + Sync,
     ) -> Result<proto::StoragePool, ApiError> {
         let make = |state: &State, caller: &Caller, body: &B| {
             caller.must_be_operator()?;

@@ -124,7 +124,7 @@ impl Service {
                 },
             }))
         };
-        let (index, reply) = self.core.change(&caller.actor(), id, make).await?;
+        let (index, reply) = self.core.change(&caller.actor(), id, &make).await?;
         tracing::info!(request = %id.id, user = caller.name, index, name = body.name, "a disk that was set aside is an image");
         self.saved(index, reply).await
     }

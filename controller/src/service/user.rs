@@ -66,7 +66,7 @@ impl Service {
         method: &str,
         call: &Call<B>,
         name: &str,
-        command: impl Fn(&State, Digest) -> Result<UserCommand, ApiError>,
+        command: impl Fn(&State, Digest) -> Result<UserCommand, ApiError> + Sync,
     ) -> Result<proto::CreateUserReply, ApiError> {
         let secret = call.secret("trefoil user token of one request, version 2")?;
         let make = |state: &State, _: &Caller, _: &B| command(state, Digest::of(&secret)).map(Command::User);

@@ -15,7 +15,7 @@ impl Service {
         &self,
         method: &str,
         call: Call<B>,
-        command: impl Fn(&State, &Caller, &B) -> Result<Command, ApiError>,
+        command: impl Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
     ) -> Result<proto::Volume, ApiError> {
         let sees_all = call.caller.sees_all();
         self.changed(method, call, command, |state, row| self.volume_shown(state, row, sees_all)).await

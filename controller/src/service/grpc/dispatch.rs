@@ -1,0 +1,208 @@
+//! Finds the handler of a gRPC call by its path. Messages pass as bytes, so that tonic's code is compiled once for all calls.
+
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    sync::{Arc, LazyLock},
+    task::{Context, Poll},
+};
+
+use api::{
+    client::LEADER_KEY,
+    codec::{Plain, understand},
+    error::ApiError,
+};
+use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture, stream};
+use model::CallRight;
+use prost::Message;
+use tonic::{
+    Request, Response, Status, Streaming,
+    body::Body,
+    codegen::{self, BoxStream, http},
+    server::{Grpc, NamedService},
+};
+
+use super::{TAKE_ONE, TAKE_STREAM};
+use crate::{
+    core::Flow,
+    service::{
+        Service,
+        call::{Call, unfit},
+        omitted::Rules,
+        refusal,
+    },
+};
+
+/// The encoded messages of a reply.
+pub(super) type Replying<'a> = BoxFuture<'a, Result<Flow<Bytes>, ApiError>>;
+pub(super) type TakesOne = for<'a> fn(&'a Service, Incoming<'a>) -> Replying<'a>;
+pub(super) type TakesStream = fn(&Service, Call<Streaming<Bytes>>) -> Replying<'_>;
+
+pub(super) struct Handler<F> {
+    /// The call's name, in snake case.
+    pub name: &'static str,
+    /// The types that `run` decodes and encodes.
+    #[cfg(test)]
+    pub types: [&'static str; 2],
+    pub run: F,
+}
+
+/// A request of one message.
+pub(super) struct Incoming<'a> {
+    request: Request<Bytes>,
+    route: &'a Route,
+    /// Gets the message as the handler sees it.
+    completed: &'a mut Option<Bytes>,
+}
+
+impl Incoming<'_> {
+    /// Refuses a message that is not fully understood, then works like [`Call::completed`].
+    pub fn decode<B: Message + Default>(self) -> Result<Call<B>, ApiError> {
+        let sent: B = understand(self.request.get_ref().clone())?;
+        let (call, completed) = self.complete()?;
+        Ok(call.with(completed.map_or(Ok(sent), |message| B::decode(message).map_err(unfit))?))
+    }
+
+    /// Returns the call, and its message if the rules have changed it.
+    fn complete(self) -> Result<(Call<()>, Option<Bytes>), ApiError> {
+        let sent = self.request.get_ref().clone();
+        let (call, body) = Call::completed(self.request, self.route.rules, self.route.right)?.split();
+        *self.completed = Some(body.clone());
+        Ok((call, (body != sent).then_some(body)))
+    }
+}
+
+/// Decodes the parts of a request as they come.
+pub(super) fn decode_parts<T: Message + Default + 'static>(call: Call<Streaming<Bytes>>) -> Call<Flow<T>> {
+    let (call, parts) = call.split();
+    call.with(Box::pin(parts.map(|part| understand(part?))))
+}
+
+pub(super) fn encode<T: Message>(reply: T) -> Flow<Bytes> {
+    only(reply.encode_to_vec())
+}
+
+fn only(message: Vec<u8>) -> Flow<Bytes> {
+    Box::pin(stream::iter([Ok(message.into())]))
+}
+
+pub(super) fn encode_parts<T: Message + 'static>(parts: Flow<T>) -> Flow<Bytes> {
+    Box::pin(parts.map(|part| Ok(part?.encode_to_vec().into())))
+}
+
+struct Route {
+    run: TakesOne,
+    rules: &'static Rules,
+    right: CallRight,
+}
+
+enum Target {
+    One(Route),
+    Stream(TakesStream),
+}
+
+static TARGETS: LazyLock<HashMap<String, Target>> = LazyLock::new(|| {
+    let ones = TAKE_ONE.iter().map(|&Handler { name, run, .. }| {
+        let rules = Rules::of(name).expect("each handler has the name of its call");
+        (path(name), Target::One(Route { run, rules, right: CallRight::of(rules.method.name()) }))
+    });
+    ones.chain(TAKE_STREAM.iter().map(|handler| (path(handler.name), Target::Stream(handler.run)))).collect()
+});
+
+pub(super) fn path(name: &str) -> String {
+    let words = name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
+    format!("/{}/{}", Dispatch::NAME, words.collect::<String>())
+}
+
+impl Service {
+    /// Runs the call at `path`, which takes one message.
+    #[cfg(test)]
+    pub(in crate::service) async fn run_call(&self, path: &str, request: Request<Bytes>) -> Result<Bytes, Status> {
+        let Some(Target::One(route)) = TARGETS.get(path) else { panic!("{path} does not take one message") };
+        self.run(route, request).await?.into_inner().next().await.expect("a reply has a message")
+    }
+
+    async fn run(&self, route: &Route, request: Request<Bytes>) -> Result<Response<BoxStream<Bytes>>, Status> {
+        let mut completed = None;
+        let result = (route.run)(self, Incoming { request, route, completed: &mut completed }).await;
+        self.answer(result.map_err(|error| match &completed {
+            Some(message) => refusal::explain(route.rules, message, error),
+            None => error,
+        }))
+    }
+
+    /// Adds the leader's address to the reply, so that the client sends its next write there.
+    fn answer(&self, result: Result<Flow<Bytes>, ApiError>) -> Result<Response<BoxStream<Bytes>>, Status> {
+        let parts = result.inspect_err(|error| {
+            if error.code == "internal" {
+                tracing::error!(%error, "a call failed for a reason of our own");
+            }
+        })?;
+        let mut response = Response::new(parts.map(|part| part.map_err(Status::from)).boxed());
+        if let Some(leader) = self.core.leader_elsewhere() {
+            response.metadata_mut().insert(LEADER_KEY, leader);
+        }
+        Ok(response)
+    }
+}
+
+/// The service `Trefoil`, which refuses messages of more than `most_bytes`.
+#[derive(Clone)]
+pub(crate) struct Dispatch {
+    pub(super) service: Arc<Service>,
+    pub(super) most_bytes: usize,
+}
+
+impl NamedService for Dispatch {
+    const NAME: &'static str = "trefoil.v1.Trefoil";
+}
+
+impl codegen::Service<http::Request<Body>> for Dispatch {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let (service, mut grpc) = (self.service.clone(), Grpc::new(Plain).max_decoding_message_size(self.most_bytes));
+        Box::pin(async move {
+            Ok(match TARGETS.get(request.uri().path()) {
+                Some(Target::One(route)) => grpc.server_streaming(BoundOne(service, route), request).await,
+                Some(Target::Stream(run)) => grpc.streaming(BoundStream(service, *run), request).await,
+                None => Status::unimplemented("").into_http(),
+            })
+        })
+    }
+}
+
+/// Handlers with their service, in the forms that tonic calls.
+struct BoundOne(Arc<Service>, &'static Route);
+struct BoundStream(Arc<Service>, TakesStream);
+
+type Answering = BoxFuture<'static, Result<Response<BoxStream<Bytes>>, Status>>;
+
+impl tonic::server::ServerStreamingService<Bytes> for BoundOne {
+    type Response = Bytes;
+    type ResponseStream = BoxStream<Bytes>;
+    type Future = Answering;
+
+    fn call(&mut self, request: Request<Bytes>) -> Answering {
+        let (service, route) = (self.0.clone(), self.1);
+        Box::pin(async move { service.run(route, request).await })
+    }
+}
+
+impl tonic::server::StreamingService<Bytes> for BoundStream {
+    type Response = Bytes;
+    type ResponseStream = BoxStream<Bytes>;
+    type Future = Answering;
+
+    fn call(&mut self, request: Request<Streaming<Bytes>>) -> Answering {
+        let (service, run) = (self.0.clone(), self.1);
+        Box::pin(async move { service.answer(run(&service, Call::of(request)?).await) })
+    }
+}
