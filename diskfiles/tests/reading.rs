@@ -9,6 +9,7 @@ mod filesystems;
 #[path = "reading/layouts.rs"]
 mod layouts;
 #[path = "../../testkit/src/skip.rs"]
+#[allow(dead_code, reason = "these tests need only a part of it")]
 mod skip;
 
 use std::{

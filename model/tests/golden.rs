@@ -1,21 +1,15 @@
 //! Pins the encoding of persistent data: log entries and rows. If a byte changes here, an older binary cannot read the log.
-//! `UPDATE=1 cargo test -p model --test golden` rewrites the files; review the diff.
+//! `UPDATE=1 cargo test -p model golden::` rewrites the files; review the diff.
 
 use std::{fmt::Write, fs, path::Path};
 
 use proptest::prelude::*;
 
-#[path = "golden/automation.rs"]
 mod automation;
-#[path = "golden/examples.rs"]
 mod examples;
-#[path = "golden/level2.rs"]
 mod level2;
-#[path = "golden/names.rs"]
 mod names;
-#[path = "golden/routers.rs"]
 mod routers;
-#[path = "golden/volumes.rs"]
 mod volumes;
 
 use model::{table::RowChange, *};

@@ -4,21 +4,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
-#[path = "property/charges.rs"]
 mod charges;
-#[path = "property/everyday.rs"]
 mod everyday;
-#[path = "property/hardware.rs"]
 mod hardware;
-#[path = "property/logs.rs"]
 mod logs;
-#[path = "property/orders.rs"]
 mod orders;
-#[path = "property/past.rs"]
 mod past;
-#[path = "property/uploads.rs"]
 mod uploads;
-#[path = "property/world.rs"]
 mod world;
 
 use logs::{Dice, Source, dice};

@@ -7,65 +7,35 @@ use model::{
     *,
 };
 
-#[path = "refusals/apart.rs"]
 mod apart;
-#[path = "refusals/balancers.rs"]
 mod balancers;
-#[path = "refusals/billing.rs"]
 mod billing;
-#[path = "refusals/bridges.rs"]
 mod bridges;
-#[path = "refusals/capacity.rs"]
 mod capacity;
-#[path = "refusals/careful.rs"]
 mod careful;
-#[path = "refusals/chains.rs"]
 mod chains;
-#[path = "refusals/everyday.rs"]
 mod everyday;
-#[path = "refusals/floating.rs"]
 mod floating;
-#[path = "refusals/gateways.rs"]
 mod gateways;
-#[path = "refusals/hardware.rs"]
 mod hardware;
-#[path = "refusals/health.rs"]
 mod health_table;
-#[path = "refusals/images.rs"]
 mod images;
-#[path = "refusals/invoices.rs"]
 mod invoices;
-#[path = "refusals/labels.rs"]
 mod labels;
-#[path = "refusals/launch.rs"]
 mod launch;
-#[path = "refusals/limits.rs"]
 mod limits;
-#[path = "refusals/machines.rs"]
 mod machines;
-#[path = "refusals/moves.rs"]
 mod moves;
-#[path = "refusals/nics.rs"]
 mod nics;
-#[path = "refusals/references.rs"]
 mod references;
-#[path = "refusals/room.rs"]
 mod room;
-#[path = "refusals/routed.rs"]
 mod routed;
-#[path = "refusals/safety.rs"]
 mod safe_copies;
-#[path = "refusals/scaling_groups.rs"]
 mod scaling_groups;
-#[path = "refusals/security.rs"]
 mod security;
-#[path = "refusals/target_groups.rs"]
 mod target_groups;
-#[path = "refusals/tokens.rs"]
 mod tokens;
-#[path = "refusals/vnis.rs"]
 mod vnis;
-#[path = "refusals/volumes.rs"]
 mod volumes;
 
 struct Cloud {

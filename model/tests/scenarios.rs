@@ -1,14 +1,12 @@
 //! Runs the scenarios (stories) in `testdata/*.txt`. A command follows `> `; its result is below it, up to the next blank line.
 //!
 //! The result is the command's reply, and every VM, host and image whose description has changed.
-//! `UPDATE=1 cargo test -p model --test scenarios` writes the current results into the files; review the diff.
-//! `story/commands.rs` defines the commands. Only `> wait` advances the time.
+//! `UPDATE=1 cargo test -p model scenarios::` writes the current results into the files; review the diff.
+//! `scenarios/commands.rs` defines the commands. Only `> wait` advances the time.
 
 use std::{fs, path::Path};
 
-#[path = "story/commands.rs"]
 mod commands;
-#[path = "story/display.rs"]
 mod display;
 
 use commands::Story;

@@ -1,7 +1,6 @@
 //! Tests on a real libvirtd that guests run as users of their own, cannot read each other's files, and get their hardware and limits.
 //!
 //! It is skipped, with the reason, wherever `hypervisor_libvirt` is skipped. The test hosts have no AppArmor.
-#![cfg(feature = "libvirt")]
 
 use std::{
     fs,
@@ -22,10 +21,7 @@ use nodeagent::hypervisor::{
 };
 use storage::images::ImageStore;
 
-use host::{Host, shell, wait};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
+use crate::host::{Host, shell, wait};
 
 const ONE: VmId = VmId(1);
 const TWO: VmId = VmId(2);
@@ -199,9 +195,9 @@ fn the_console_of_a_talkative_guest_stays_bounded_and_keeps_its_end() {
     let h = host.open();
     let user_data = "#!/bin/sh\nseq 1 60000 >/dev/ttyS0\necho 'the end' >/dev/ttyS0\n".into();
     start(&h, &GuestSpec { user_data, ..host.spec(1) });
-    let tail = || String::from_utf8_lossy(&h.console_log(ONE, host::LOG_BYTES - 100).unwrap()).into_owned();
+    let tail = || String::from_utf8_lossy(&h.console_log(ONE, crate::host::LOG_BYTES - 100).unwrap()).into_owned();
     wait("the guest has said all", || tail().contains("the end"));
-    assert_eq!(tail().len(), host::LOG_BYTES - 100, "the tail reaches into the rotated part");
+    assert_eq!(tail().len(), crate::host::LOG_BYTES - 100, "the tail reaches into the rotated part");
     let log = host.agent_dir().join("vms/vm-1/console.log");
     assert!(log.with_extension("log.2").exists() && !log.with_extension("log.3").exists());
 }

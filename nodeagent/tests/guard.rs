@@ -33,11 +33,8 @@ use nodeagent::{
     lease::{Leases, Machine, Permit, Standing, page::Page},
 };
 
-use parts::{PARTS, Process, join, state};
+use crate::parts::{PARTS, Process, join, state};
 
-#[path = "guard_host/parts.rs"]
-mod parts;
-#[path = "guard_host/watchdog.rs"]
 mod watchdog;
 
 const CLUSTER: &str = "demo";

@@ -1,7 +1,6 @@
 //! Tests the guard against real QEMU processes while libvirtd hangs, and what happens to a guest that it has stopped.
 //!
 //! Needs root, libvirtd and QEMU; without them it counts as skipped.
-#![cfg(feature = "libvirt")]
 
 use std::{
     fs,
@@ -17,13 +16,8 @@ use nodeagent::{
     lease::{Machine, Permit, Standing, page::Page},
 };
 
-use host::{CLUSTER, Host, wait};
-use parts::{Process, join, state};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
-#[path = "guard_host/parts.rs"]
-mod parts;
+use crate::host::{CLUSTER, Host, wait};
+use crate::parts::{Process, join, state};
 
 const SECOND: u64 = 1_000_000_000;
 /// The epoch that `Host::spec` uses.

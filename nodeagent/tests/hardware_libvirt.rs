@@ -2,7 +2,6 @@
 //! with the most disks and cards, and where a TPM's state goes. What an operating system sees is in `make accept PART=everyday`.
 //!
 //! It is skipped, with the reason, wherever `hypervisor_libvirt` is skipped, and without swtpm or Secure Boot firmware.
-#![cfg(feature = "libvirt")]
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf, process::Command, time::Duration};
 
@@ -12,10 +11,7 @@ use nodeagent::hypervisor::{
     volumes::GuestVolumes,
 };
 
-use host::{Host, skipped, wait};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
+use crate::host::{Host, skipped, wait};
 
 const VM: VmId = VmId(17);
 
@@ -94,7 +90,7 @@ fn a_tpm_runs_as_its_guest_ends_with_it_and_comes_back_from_a_backup() {
     let (backup, base) = (backup.unwrap(), host.dir.path().join("backup"));
     assert!(state.as_deref().is_some_and(firmware_state::has_tpm));
     fs::rename(&backup.file, &base).unwrap();
-    host::shell(&format!("chmod 444 {}", base.display()));
+    crate::host::shell(&format!("chmod 444 {}", base.display()));
     let copy = GuestSpec { vm: VmId(18), base, base_parts: backup.parts, nics: vec![], ..spec.clone() };
     h.make_disk(&copy).unwrap();
     assert_eq!(firmware_state::read(&h.dirs().paths(copy.vm).disk).unwrap(), state);

@@ -2,7 +2,6 @@
 //!
 //! Needs root, libvirtd and QEMU; without them it counts as skipped. If `TREFOIL_TEST_IMAGE` names a bootable qcow2 image whose
 //! guest handles ACPI, that is tested too. Otherwise the disk is blank and the machine only runs a BIOS.
-#![cfg(feature = "libvirt")]
 
 use std::{
     path::PathBuf,
@@ -19,23 +18,10 @@ use nodeagent::hypervisor::{
     job::Job,
     qemu_process,
 };
-use nodeagent::pool;
 use storage::images::ImageStore;
 
-use host::{CLUSTER, Host, shell, wait};
-use hypervisor::contract::{Subject, run};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
-
-/// Compiles the contract suite here, because the library has it only in its own tests.
-#[path = "../src/hypervisor"]
-mod hypervisor {
-    pub use nodeagent::hypervisor::*;
-
-    #[expect(dead_code, reason = "each program runs one part of the suite")]
-    pub mod contract;
-}
+use crate::host::{CLUSTER, Host, shell, wait};
+use crate::hypervisor::contract::{Subject, run};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 

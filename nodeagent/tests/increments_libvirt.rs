@@ -2,7 +2,6 @@
 //! the machine on another host. They are refused if a file of the chain is damaged or refers to a file that it should not.
 //!
 //! Needs root, libvirtd, QEMU and `TREFOIL_TEST_IMAGE`; without them it counts as skipped.
-#![cfg(feature = "libvirt")]
 
 use std::{fs, process::Command, time::Duration};
 
@@ -13,10 +12,7 @@ use nodeagent::hypervisor::{
 };
 use storage::images::{Held, ImageError, ImageStore};
 
-use host::{CLUSTER, Host, shell, wait};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
+use crate::host::{CLUSTER, Host, shell, wait};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 const VM: VmId = VmId(1);

@@ -2,7 +2,6 @@
 //! agents' own connection.
 //!
 //! It is skipped, with the reason, wherever `hypervisor_libvirt` is skipped.
-#![cfg(feature = "libvirt")]
 
 use std::{
     fs,
@@ -24,27 +23,12 @@ use nodeagent::{
         GuestPower, GuestSpec, Hypervisor, HypervisorError, OffReason, job::Job, libvirt::Libvirt,
         local_xml::find_firmware, migration::Route,
     },
-    pool,
     relay::{self, Departure},
 };
 
-use cloud::{Cloud, Member, SOCKETS, VM};
-use host::{Host, wait};
-use hypervisor::contract::migration::{Pair, Side, run};
-
-#[path = "libvirt_host/cloud.rs"]
-mod cloud;
-#[path = "libvirt_host/host.rs"]
-mod host;
-
-/// Compiles the contract suite here, because the library has it only in its own tests.
-#[path = "../src/hypervisor"]
-mod hypervisor {
-    pub use nodeagent::hypervisor::*;
-
-    #[expect(dead_code, reason = "each program runs one part of the suite")]
-    pub mod contract;
-}
+use crate::cloud::{Cloud, Member, SOCKETS, VM};
+use crate::host::{Host, wait};
+use crate::hypervisor::contract::migration::{Pair, Side, run};
 
 const PATIENCE: Duration = Duration::from_secs(180);
 const MOVED: GuestPower = GuestPower::Off(OffReason::Moved);

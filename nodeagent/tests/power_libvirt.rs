@@ -2,7 +2,6 @@
 //!
 //! Needs root, libvirtd, QEMU, and `TREFOIL_TEST_IMAGE` naming the image that `image/build.sh` makes. Without them it counts as
 //! skipped. Software emulation is enough.
-#![cfg(feature = "libvirt")]
 
 use std::{
     fs,
@@ -15,10 +14,7 @@ use std::{
 use model::VmId;
 use nodeagent::hypervisor::{GuestPower, GuestSpec, Hypervisor, OffReason, libvirt::Libvirt, qemu_process};
 
-use host::{CLUSTER, Host, shell, wait};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
+use crate::host::{CLUSTER, Host, shell, wait};
 
 const VM: VmId = VmId(1);
 

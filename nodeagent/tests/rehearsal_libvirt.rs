@@ -2,7 +2,6 @@
 //! that nothing is left behind.
 //!
 //! Needs root, libvirtd, QEMU and `TREFOIL_TEST_IMAGE`; without them it counts as skipped.
-#![cfg(feature = "libvirt")]
 
 use std::{process::Command, sync::Arc, thread, time::Duration};
 
@@ -15,10 +14,7 @@ use nodeagent::hypervisor::{
     rehearsal::{Rehearsal, Rehearsed},
 };
 
-use host::{CLUSTER, Host, shell, wait};
-
-#[path = "libvirt_host/host.rs"]
-mod host;
+use crate::host::{CLUSTER, Host, shell, wait};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 

@@ -2,7 +2,6 @@
 //!
 //! It is skipped, with the reason, wherever `hypervisor_libvirt` is skipped or Ceph is not installed. Only a guest that boots
 //! `TREFOIL_TEST_IMAGE` writes to its volumes, and gives them back.
-#![cfg(feature = "libvirt")]
 
 use std::{
     fs,
@@ -25,28 +24,14 @@ use nodeagent::{
         qemu_process,
         volumes::{GuestVolumes, PoolMap, scan},
     },
-    pool::{self, PoolSpec, Pools, local::Local},
+    pool::{PoolSpec, Pools, local::Local},
     relay,
 };
 use testkit::ceph::{Ceph, Options};
 
-use cloud::{Cloud, Member, VM};
-use host::{CLUSTER, Host, shell, wait};
-use hypervisor::contract::volumes::{BYTES, CEPH, LOCAL, Side, job, moves, run};
-
-#[path = "libvirt_host/cloud.rs"]
-mod cloud;
-#[path = "libvirt_host/host.rs"]
-mod host;
-
-/// Compiles the contract suite here, because the library has it only in its own tests.
-#[path = "../src/hypervisor"]
-mod hypervisor {
-    pub use nodeagent::hypervisor::*;
-
-    #[expect(dead_code, reason = "each program runs one part of the suite")]
-    pub mod contract;
-}
+use crate::cloud::{Cloud, Member, VM};
+use crate::host::{CLUSTER, Host, shell, wait};
+use crate::hypervisor::contract::volumes::{BYTES, CEPH, LOCAL, Side, job, moves, run};
 
 /// Writes each block's number into it on the volumes 2 and 3, flushes, and says so.
 const COUNTER: &str = r#"#!/bin/sh
@@ -173,7 +158,7 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
 fn a_guest_that_boots_by_uefi_finds_its_variables_on_another_host() {
     let Some((ceph, [one, two])) = hosts(true) else { return };
     if find_firmware(false).is_none() {
-        return host::skipped("the package ovmf is not installed");
+        return crate::host::skipped("the package ovmf is not installed");
     }
     let (here, there) = (one.open(), two.open());
     let (one, two) = (side(&ceph, &one, &here), side(&ceph, &two, &there));
@@ -226,7 +211,7 @@ fn hosts<const N: usize>(is_long: bool) -> Option<(Ceph, [Host; N])> {
     let why_not = no_image.then(|| "needs two hosts and a Ceph, which takes minutes: make test-long".to_owned());
     let no_namespace = || unshare(CloneFlags::CLONE_NEWNET).err().map(|_| "namespaces cannot be made here".into());
     if let Some(why) = why_not.or_else(testkit::ceph::missing).or_else(no_namespace) {
-        host::skipped(&why);
+        crate::host::skipped(&why);
         return None;
     }
     shell("ip link set lo up");

@@ -1,5 +1,5 @@
 //! Golden files of what a controller of this version leaves on disk: log, state tables and a snapshot. Every later version must
-//! read them and reach the same state. `UPDATE=1 cargo test -p storage --test golden` rewrites them. If that is needed after a
+//! read them and reach the same state. `UPDATE=1 make test ONLY=golden` rewrites them. If that is needed after a
 //! release, upgrades are broken.
 
 use std::{

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use serde_json::Value;
 
 #[derive(Clone)]
@@ -156,13 +156,7 @@ pub fn obstacle() -> Option<String> {
     }
     let tools =
         ["libvirtd", "qemu-system-x86_64", "qemu-img", "ip", "nft", "dnsmasq", "curl", "virsh", "syslinux", "mcopy"];
-    let installed = |tool: &str| {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path)
-            .chain(["/usr/sbin".into(), "/sbin".into()])
-            .any(|folder| folder.join(tool).is_file())
-    };
-    let missing: Vec<&str> = tools.into_iter().filter(|tool| !installed(tool)).collect();
+    let missing: Vec<&str> = tools.into_iter().filter(|tool| !crate::skip::is_installed(tool)).collect();
     (!missing.is_empty()).then(|| format!("not installed: {} (`make deps` installs them)", missing.join(", ")))
 }
 
@@ -178,9 +172,22 @@ pub fn rows(reply: Value, name: &str) -> Result<Vec<Value>> {
 /// With what it said when it did not.
 pub fn finish(what: &str, output: &Output) -> Result<String> {
     if !output.status.success() {
-        bail!("{what}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+        let said = format!("{what}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+        // The command line ends so when its `--wait` or its deadline is over.
+        let is_timeout = output.status.code() == Some(api::error::ErrorKind::Unknown.exit_status().into());
+        return Err(if is_timeout { Error::msg(TimedOut(said)) } else { Error::msg(said) });
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The error of a wait that has reached its deadline.
+#[derive(Debug)]
+pub struct TimedOut(pub String);
+
+impl std::fmt::Display for TimedOut {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 /// Polls `ask` until it returns a value.
@@ -196,8 +203,11 @@ pub fn until<T>(what: &str, patience: Duration, mut ask: impl FnMut() -> Result<
             Err(error) => Some(error),
         };
         if Instant::now() > deadline {
-            let waited = format!("waited {} s in vain for: {what}", patience.as_secs());
-            return Err(trouble.map_or_else(|| anyhow::anyhow!(waited.clone()), |error| error.context(waited.clone())));
+            let waited = TimedOut(format!("waited {} s in vain for: {what}", patience.as_secs()));
+            return Err(match trouble {
+                Some(error) => error.context(waited),
+                None => Error::msg(waited),
+            });
         }
         std::thread::sleep(LOOK_AGAIN);
     }

@@ -1,11 +1,9 @@
 //! Runs real controllers and agents, each a process of the released binary, on loopback or each on its own host.
 //!
-//! A lock allows only one cluster at a time on a machine, because two of them on two cores would test the kernel's scheduler. Not
-//! here: what a test does with the cluster.
+//! Slots limit the clusters on a machine, because too many of them would test the kernel's scheduler. Not here: what a test does with the cluster.
 
 use std::{
     collections::BTreeMap,
-    fs::File,
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
     sync::Arc,
@@ -20,7 +18,6 @@ use api::{
         trefoil_client::TrefoilClient,
     },
 };
-use nix::fcntl::Flock;
 use tonic::transport::Channel;
 
 use self::{
@@ -34,13 +31,18 @@ pub mod disks;
 mod host;
 mod launch;
 mod member;
+mod ports;
 pub mod process;
+mod program;
 pub mod relay;
 pub mod shim;
+mod slots;
 pub mod switch;
 mod theft;
 
-pub use launch::{binary, free_port};
+pub use ports::{free_port, free_ports};
+pub use program::binary;
+pub use slots::{Share, turn};
 
 /// Timeout of one request to one controller, while polling the state of the cluster.
 const ASK: Duration = Duration::from_millis(700);
@@ -102,19 +104,24 @@ pub struct Cluster {
     offer: Option<(u64, u64)>,
     /// Copies of the disks of members that were removed.
     stolen: Option<theft::Stolen>,
-    _turn: Flock<File>,
+    _slots: slots::Slots,
 }
 
 type Stub = TrefoilClient<Channel>;
 
 impl Cluster {
     /// Starts everything under a new folder in `root` and waits until the controllers agree on a leader and all
-    /// agents are up.
+    /// agents are up. No other cluster runs on the machine meanwhile.
     ///
     /// # Errors
     /// When it does not come up; the sentence names the log to read.
     pub async fn start(root: &Path, options: Options) -> anyhow::Result<Self> {
-        let turn = tokio::task::spawn_blocking(launch::take_turn).await??;
+        Self::start_with(Share::All, root, options).await
+    }
+
+    /// Works like `start`, with this share of the machine.
+    pub(crate) async fn start_with(share: Share, root: &Path, options: Options) -> anyhow::Result<Self> {
+        let slots = tokio::task::spawn_blocking(move || slots::Slots::take(share)).await??;
         std::fs::create_dir_all(root)?;
         let switch = if options.isolated { Some(Switch::new(options.controllers + options.agents)?) } else { None };
         let mut cluster = Self {
@@ -130,7 +137,7 @@ impl Cluster {
             snapshot_every: options.snapshot_every,
             offer: options.offer,
             stolen: None,
-            _turn: turn,
+            _slots: slots,
         };
         cluster.found()?;
         while cluster.controllers.len() < options.controllers {

@@ -6,7 +6,6 @@
 //!   [`test_cloud`] is the base of the process tests.
 //! - A cloud of `trefoil up`: [`up`] with simulated hosts, [`cloud`] with real ones. On the latter run a [`guest`], a
 //!   [`warm`] image and the load-balanced [`shop`]; [`caller`] and [`outside`] are their clients.
-//! - Storage pools: [`ceph`] starts a real Ceph, and [`simulated_pool`] switches and judges a simulated one.
 //! - Storage: a real [`ceph`] and a [`simulated_pool`]. [`storage_cloud`] gives real hosts a Ceph. There a [`counter`] loses its
 //!   host, and [`guest_disk`] looks at a volume from the inside.
 //! - [`mutate`] patches and builds a copy of the tree.

@@ -21,7 +21,7 @@ use serde_json::Value;
 use tonic::transport::Channel;
 
 use crate::{
-    cluster::{Cluster, OFTEN, Options},
+    cluster::{Cluster, OFTEN, Options, Share},
     simulated_pool::SimulatedCeph,
 };
 
@@ -56,20 +56,33 @@ impl Drop for Folder {
     }
 }
 
+fn usual(hosts: usize) -> Options {
+    Options { controllers: 3, agents: hosts, offer: None, isolated: false, snapshot_every: OFTEN }
+}
+
 impl TestCloud {
     /// Starts three controllers, this many hosts, and a tenant.
     pub async fn start(hosts: usize) -> Self {
-        Self::of(Options { controllers: 3, agents: hosts, offer: None, isolated: false, snapshot_every: OFTEN }).await
+        Self::of(usual(hosts)).await
+    }
+
+    /// Does the same as `start`, while no other cluster runs: for tests of elections, leases and clocks.
+    pub async fn alone(hosts: usize) -> Self {
+        Self::sharing(Share::All, usual(hosts)).await
     }
 
     /// Starts a cluster with these options, and creates a tenant.
     pub async fn of(options: Options) -> Self {
+        Self::sharing(Share::One, options).await
+    }
+
+    async fn sharing(share: Share, options: Options) -> Self {
         // Each test of this process has a number; the process id tells processes apart.
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("tft-{}-{number}", std::process::id()));
         let folder = Folder(path);
-        let cluster = Cluster::start(&folder.0, options).await.expect("the cluster comes up");
+        let cluster = Cluster::start_with(share, &folder.0, options).await.expect("the cluster comes up");
         cluster.create_tenant(TENANT).await.expect("a tenant is created");
         let client = cluster.client().expect("a client");
         let mut cloud = Self { cluster, client, folder };
@@ -81,11 +94,14 @@ impl TestCloud {
 
     /// Does the same as `start`, with an image `disk` and a network `blue`.
     pub async fn with_image_and_network(hosts: usize) -> Self {
-        let cloud = Self::start(hosts).await;
-        let file = cloud.file("disk.raw", &vec![7; 1 << 20]);
-        cloud.trefoil_ok(&["image", "import", &file, "--name", "disk", "--format", "raw"]);
-        cloud.create_network("blue", "10.0.0.0/24").await.expect("a network is created");
-        cloud
+        Self::start(hosts).await.add_image_and_network().await
+    }
+
+    pub async fn add_image_and_network(self) -> Self {
+        let file = self.file("disk.raw", &vec![7; 1 << 20]);
+        self.trefoil_ok(&["image", "import", &file, "--name", "disk", "--format", "raw"]);
+        self.create_network("blue", "10.0.0.0/24").await.expect("a network is created");
+        self
     }
 
     /// Gives every host a simulated Ceph, and records it as a storage pool of 1 TiB with the weight 0.05.

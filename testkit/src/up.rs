@@ -3,11 +3,12 @@
 use std::{
     path::PathBuf,
     process::{Command, Output, Stdio},
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use serde_json::Value;
 
-use crate::cluster::{binary, free_port};
+use crate::cluster::{binary, free_ports};
 
 /// Number of consecutive ports: three for controllers, three for hosts.
 const PORTS: u16 = 6;
@@ -28,7 +29,7 @@ impl Drop for Up {
 }
 
 impl Up {
-    /// Starts three controllers and three hosts. A process has one such cloud at a time.
+    /// Starts three controllers and three hosts.
     pub fn begin() -> Self {
         Self::with(&[])
     }
@@ -40,21 +41,14 @@ impl Up {
 
     /// Does the same as `with`, with another program, such as a released one.
     pub fn of(binary: PathBuf, variables: &[(&str, &std::path::Path)]) -> Self {
-        let dir = std::env::temp_dir().join(format!("tfd-{}", std::process::id()));
-        let up = Self { binary, dir };
-        // The ports after a free one are not reserved, so retry with another range if one is taken.
-        let mut said = String::new();
-        for _ in 0..20 {
-            let port = free_port().unwrap().clamp(1024, 60_000 - PORTS).to_string();
-            let mut command = up.command(&["up", "--hypervisor", "simulated", "--base-port", &port]);
-            let output = command.envs(variables.iter().copied()).output().expect("the binary runs");
-            if output.status.success() {
-                return up;
-            }
-            said = String::from_utf8_lossy(&output.stderr).into_owned();
-            up.run(&["down"]);
-        }
-        panic!("no cloud came up: {said}");
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let dir =
+            std::env::temp_dir().join(format!("tfd-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
+        let (up, port) = (Self { binary, dir }, free_ports(PORTS).unwrap().to_string());
+        let mut command = up.command(&["up", "--hypervisor", "simulated", "--base-port", &port]);
+        let output = command.envs(variables.iter().copied()).output().expect("the binary runs");
+        assert!(output.status.success(), "no cloud came up: {}", String::from_utf8_lossy(&output.stderr));
+        up
     }
 
     /// Prepares the command line as the operator, in the tenant `acme`.

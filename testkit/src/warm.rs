@@ -14,7 +14,7 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
 use crate::{
-    cloud::{CHANGE, Cloud, processes_in, rows, until},
+    cloud::{CHANGE, Cloud, TimedOut, processes_in, rows, until},
     guest::{BOOT, Guest, Tenant},
 };
 
@@ -88,7 +88,7 @@ impl<'a> Owner<'a> {
         let asking = thread::spawn(move || {
             setns(network, CloneFlags::CLONE_NEWNET)?;
             while !who(address).is_ok_and(|answer| answer.ends_with(&wanted)) {
-                ensure!(began.elapsed() < BOOT, "{address} does not say {}", wanted.trim());
+                ensure!(began.elapsed() < BOOT, TimedOut(format!("{address} does not say {}", wanted.trim())));
                 thread::sleep(KNOCK);
             }
             Ok(began.elapsed())

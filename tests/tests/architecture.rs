@@ -177,6 +177,19 @@ fn files_and_modules_have_one_layout() {
     none_of("have a name that says nothing", |path, _| says_nothing(path));
 }
 
+/// A crate's tests are the modules of one program, so cargo would not notice a file that `main.rs` lacks.
+#[test]
+fn every_file_of_tests_is_in_its_crates_one_program() {
+    for folder in MAY_IMPORT.iter().map(|(name, _)| root().join(name).join("tests")).filter(|it| it.is_dir()) {
+        let files = sources(&folder).into_iter().filter(|(path, _)| path.parent() == Some(&folder));
+        let names: Vec<_> = files.map(|(path, _)| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
+        let main = std::fs::read_to_string(folder.join("main.rs")).unwrap_or_default();
+        let is_left_out = |name: &&String| *name != "main" && !main.contains(&format!("mod {name};"));
+        let left_out: Vec<_> = names.iter().filter(is_left_out).collect();
+        assert!(names.len() == 1 || left_out.is_empty(), "{}/main.rs lacks {left_out:?}", folder.display());
+    }
+}
+
 #[test]
 fn no_file_grows_without_end() {
     // No readable file of this project is longer than this. Generated and golden data are not Rust files, so they are exempt.

@@ -9,8 +9,7 @@ use testkit::{
     test_cloud::{TestCloud, until},
 };
 
-#[path = "../../nodeagent/src/images/s3/mock.rs"]
-mod mock;
+use crate::mock;
 
 async fn with_files() -> TestCloud {
     let options = Options { controllers: 1, agents: 2, offer: None, isolated: false, snapshot_every: OFTEN };

@@ -1,7 +1,7 @@
 //! Installs three machines with systemd by the manual's own commands: with `trefoil setup`, and by hand. Then tests restarts, a
 //! replaced binary, a lost controller and a lost quorum.
 
-use std::{fs, path::Path, process::Command, sync::Mutex};
+use std::{fs, path::Path, process::Command};
 
 use serde_json::json;
 use testkit::{cluster::binary, skip::skipped};
@@ -11,8 +11,6 @@ use tests::{
     manual::Manual,
 };
 
-/// A process has one set of machines at a time.
-static MACHINES: Mutex<()> = Mutex::new(());
 /// Script that shortens the shutdown grace time. The guest's disk is empty, so it ignores the power button and would take the whole
 /// three minutes.
 const SHORT_GRACE: &str = "mkdir -p /etc/systemd/system/trefoil-guests.service.d
@@ -104,7 +102,7 @@ impl Installation {
 #[test]
 #[ignore = "installs three machines, which takes minutes: make test-long PART=installation"]
 fn three_machines_are_installed_by_the_manual_and_live_on() {
-    let _alone = MACHINES.lock();
+    let _alone = testkit::cluster::turn("machines");
     let machines = match Machines::up() {
         Ok(machines) => machines,
         Err(obstacle) => return skipped("three_machines_are_installed_by_the_manual_and_live_on", &obstacle),
@@ -125,14 +123,14 @@ fn three_machines_are_installed_by_the_manual_and_live_on() {
 #[test]
 #[ignore = "installs three machines, which takes minutes: make test-long PART=installation"]
 fn three_commands_install_three_machines() {
-    let _alone = MACHINES.lock();
+    let _alone = testkit::cluster::turn("machines");
     three_commands().expect("three_commands_install_three_machines");
 }
 
 #[test]
 #[ignore = "installs three machines, which takes minutes: make test-long PART=installation"]
 fn setup_goes_on_after_failures_and_its_cloud_runs_guests() {
-    let _alone = MACHINES.lock();
+    let _alone = testkit::cluster::turn("machines");
     let machines = match with_packages() {
         Ok(machines) => machines,
         Err(obstacle) => return skipped("setup_goes_on_after_failures_and_its_cloud_runs_guests", &obstacle),

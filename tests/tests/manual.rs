@@ -28,7 +28,7 @@ fn is_generated(page: &str, title: &str, body: &str) {
         fs::write(&path, &wanted).unwrap();
     }
     let found = fs::read_to_string(path).unwrap_or_default();
-    assert!(found == wanted, "docs/{page} is out of date: run 'UPDATE=1 cargo test --workspace --test manual'");
+    assert!(found == wanted, "docs/{page} is out of date: run 'UPDATE=1 make test ONLY=manual::'");
 }
 
 #[test]

@@ -18,7 +18,7 @@ async fn verdict(cloud: &TestCloud, node: &str, part: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_died_answers_nobody_and_one_that_hangs_is_reached_by_all() {
-    let mut cloud = TestCloud::start(3).await;
+    let mut cloud = TestCloud::alone(3).await;
     until("all are heard", async || match &cloud.trefoil_ok(&["recovery", "status"])["suspects"] {
         Value::Array(none) if none.is_empty() => Ok(()),
         some => Err(some.to_string()),

@@ -147,7 +147,7 @@ async fn members_are_added_removed_and_leadership_is_handed_over() {
 /// Checks that a client sends its changes to the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_follows_the_leader_with_what_it_changes() {
-    let cloud = TestCloud::start(0).await;
+    let cloud = TestCloud::alone(0).await;
     let leader = cloud.leader().await;
     let mut endpoints = cloud.cluster.endpoints();
     endpoints.rotate_left(leader + 1);
@@ -240,7 +240,7 @@ async fn the_check_of_a_sound_state_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polite_stop_hands_leadership_over_first() {
-    let mut cloud = TestCloud::start(0).await;
+    let mut cloud = TestCloud::alone(0).await;
     let before = term(&cloud, 0).await;
     let leader = cloud.leader().await;
     assert!(cloud.cluster.terminate(leader).unwrap(), "it ends when it is asked");

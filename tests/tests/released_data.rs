@@ -1,5 +1,5 @@
 //! Opens the data that each released program wrote: `tests/released/COMMIT/`, made by `scripts/record-data`. Every row must read as
-//! that program printed it, and the cloud must work on.
+//! that program printed it, and the cloud must work on. Addresses are part of the data, so the tests of one release take turns.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,14 +12,12 @@ use std::{
 use model::{Digest, Entry, State, level, setting};
 use serde_json::{Value, json};
 use testkit::{
-    cluster::{binary, process::Process},
+    cluster::{binary, process::Process, turn},
     test_cloud::until,
 };
-use tokio::{net::TcpListener, sync::Mutex};
+use tokio::net::TcpListener;
 
-#[path = "../../nodeagent/src/images/s3/mock.rs"]
-#[allow(dead_code, clippy::duplicate_mod, reason = "other tests compile this file too, and use more of it")]
-mod mock;
+use crate::mock;
 
 /// The newest release. It has the highest feature level that is frozen.
 const NEWEST: &str = "c0fdf4d";
@@ -28,11 +26,6 @@ const WITHOUT_ROWS: [(&str, &str); 0] = [];
 
 /// Rows by table and key.
 type Rows = BTreeMap<(String, String), Value>;
-
-/// The addresses are part of the data, so two tests of one release take turns.
-static ADDRESSES_OF_9801565: Mutex<()> = Mutex::const_new(());
-static ADDRESSES_OF_87D2CD5: Mutex<()> = Mutex::const_new(());
-static ADDRESSES_OF_C0FDF4D: Mutex<()> = Mutex::const_new(());
 
 #[test]
 fn the_newest_release_has_rows_of_every_table() {
@@ -80,7 +73,7 @@ fn nothing_is_added_to_a_released_level() {
 // The bucket is served while the test waits for a command, so these two need more than one thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_c0fdf4d_opens_whole() {
-    let _turn = ADDRESSES_OF_C0FDF4D.lock().await;
+    let _turn = turn("c0fdf4d");
     let mut cloud = Cloud::unpack("c0fdf4d");
     let released = cloud.released_rows();
     let backup = cloud.ok("quorum backup --verify cloud.quorum");
@@ -93,19 +86,21 @@ async fn the_data_of_c0fdf4d_opens_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quorum_backup_of_c0fdf4d_is_restored_whole() {
-    let _turn = ADDRESSES_OF_C0FDF4D.lock().await;
+    let _turn = turn("c0fdf4d");
     let mut cloud = Cloud::unpack("c0fdf4d");
     cloud.restore("--recovery-key @recovery.key");
     assert_has(&cloud.rows(""), &kept_by_a_rebuilding(cloud.released_rows()));
     // The later backup also has a target and a template with labels, which that release could not print.
     fs::rename(cloud.path("later.quorum"), cloud.path("cloud.quorum")).unwrap();
     cloud.restore("--recovery-key @recovery.key");
+    let printed = Value::from_iter(cloud.rows("").into_values()).to_string();
+    assert!(printed.contains(r#""targets":{"{\"port\":"#), "a map whose keys are no texts is printed: {printed:.2000}");
     cloud.works_on_at_level_2().await;
 }
 
 #[tokio::test]
 async fn the_data_of_87d2cd5_opens_whole() {
-    let _turn = ADDRESSES_OF_87D2CD5.lock().await;
+    let _turn = turn("87d2cd5");
     let mut cloud = Cloud::unpack("87d2cd5");
     let released = cloud.released_rows();
     let tables: BTreeSet<&String> = released.keys().map(|(table, _)| table).collect();
@@ -125,7 +120,7 @@ async fn the_data_of_87d2cd5_opens_whole() {
 
 #[tokio::test]
 async fn a_quorum_backup_of_87d2cd5_is_restored_whole() {
-    let _turn = ADDRESSES_OF_87D2CD5.lock().await;
+    let _turn = turn("87d2cd5");
     let mut cloud = Cloud::unpack("87d2cd5");
     cloud.restore("--recovery-key @recovery.key");
     assert_has(&cloud.rows(""), &kept_by_a_rebuilding(cloud.released_rows()));
@@ -136,7 +131,7 @@ async fn a_quorum_backup_of_87d2cd5_is_restored_whole() {
 
 #[tokio::test]
 async fn the_directories_of_9801565_are_converted_whole() {
-    let _turn = ADDRESSES_OF_9801565.lock().await;
+    let _turn = turn("9801565");
     let mut cloud = Cloud::unpack("9801565");
     for command in ["controller run --data controller", "controller dump --data controller"] {
         let named = ["quorum recover --from controller --new-recovery-key", "init --from-backup", "agent rejoin"];
@@ -153,7 +148,7 @@ async fn the_directories_of_9801565_are_converted_whole() {
 
 #[tokio::test]
 async fn a_quorum_backup_of_9801565_is_converted_whole() {
-    let _turn = ADDRESSES_OF_9801565.lock().await;
+    let _turn = turn("9801565");
     let mut cloud = Cloud::unpack("9801565");
     assert_eq!(cloud.ok("quorum backup --verify cloud.quorum")["format"], 0);
     let other = cloud.ok("controller init --data other --advertise 127.0.0.1:1");

@@ -2,13 +2,9 @@
 //!
 //! The same code describes a release and today's product, so `scripts/surface COMMIT` writes such a file by running this test.
 
-#[path = "released_surface/cloud.rs"]
 mod cloud;
-#[path = "released_surface/commands.rs"]
 mod commands;
-#[path = "released_surface/proto.rs"]
 mod proto;
-#[path = "released_surface/sources.rs"]
 mod sources;
 
 use std::{
@@ -33,6 +29,7 @@ const HEAD: &str = "\
 # json, value                                the keys of an object that the command line prints by itself, and fixed values
 # config, variable, setting                  the keys of one configuration file, the environment, the cloud's settings
 # error, noun                                error codes with their exit statuses; kinds of resources, as in a watch
+# aws                                        the actions of the EC2-compatible endpoint
 # client, make                               functions of `api::client` with the number of their parameters; make targets
 ";
 

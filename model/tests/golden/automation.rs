@@ -2,7 +2,7 @@
 
 use model::*;
 
-use crate::level2::example;
+use super::level2::example;
 
 const TENANT: TenantId = TenantId(1);
 

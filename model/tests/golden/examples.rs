@@ -5,7 +5,7 @@ use model::{
     *,
 };
 
-pub use crate::names::name;
+pub use super::names::name;
 
 const GIB: u64 = 1 << 30;
 
@@ -19,8 +19,8 @@ pub fn state() -> State {
 }
 
 pub fn entries() -> Vec<Entry> {
-    let commands = start().into_iter().chain(life()).chain(end()).chain(people()).chain(crate::level2::commands());
-    commands.chain(crate::automation::commands()).enumerate().map(|(i, command)| entry(i as u64, command)).collect()
+    let commands = start().into_iter().chain(life()).chain(end()).chain(people()).chain(super::level2::commands());
+    commands.chain(super::automation::commands()).enumerate().map(|(i, command)| entry(i as u64, command)).collect()
 }
 
 fn entry(i: u64, command: Command) -> Entry {

@@ -5,7 +5,7 @@ use model::{
     *,
 };
 
-use crate::examples;
+use super::examples;
 
 const NODE: NodeId = NodeId(1);
 
@@ -30,7 +30,7 @@ pub fn commands() -> Vec<Command> {
         Command::Balancer(BalancerCommand::Prefer { balancer: BalancerId(1), director: vm }),
     ]
     .into_iter()
-    .chain(crate::volumes::commands())
+    .chain(super::volumes::commands())
     .chain(everyday_commands())
     .collect()
 }
@@ -73,7 +73,7 @@ pub fn add(state: &mut State) {
 /// Returns the last example of this name. Those for `add_everyday` count only if there is no other.
 pub fn example(name: &str) -> Command {
     let mut all: Vec<Command> = examples::entries().into_iter().map(|it| it.command).collect();
-    all.rotate_right(everyday_commands().len() + crate::automation::commands().len());
+    all.rotate_right(everyday_commands().len() + super::automation::commands().len());
     all.into_iter().rfind(|it| examples::name(it) == name).unwrap()
 }
 

@@ -124,8 +124,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::Host(H::Report { .. }) => "host.report",
         Command::Host(H::Summarise { .. }) => "host.summarise",
         Command::Vm(V::MoveDisk { .. }) => "vm.move-disk",
-        Command::Volume(command) => crate::volumes::name(command),
-        Command::StoragePool(command) => crate::volumes::pool_name(command),
+        Command::Volume(command) => super::volumes::name(command),
+        Command::StoragePool(command) => super::volumes::pool_name(command),
         Command::Host(H::TakeStockWithVolumes { .. }) => "host.take-stock-with-volumes",
         Command::Host(H::TakeStock { .. }) => "host.take-stock",
         Command::Host(H::Describe { .. }) => "host.describe",
@@ -171,6 +171,6 @@ pub fn name(command: &Command) -> &'static str {
         | Command::NatGateway(_)
         | Command::TargetGroup(_)
         | Command::LaunchTemplate(_)
-        | Command::ScalingGroup(_) => crate::automation::name(command),
+        | Command::ScalingGroup(_) => super::automation::name(command),
     }
 }

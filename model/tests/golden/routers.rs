@@ -5,7 +5,7 @@ use model::{
     *,
 };
 
-use crate::examples;
+use super::examples;
 
 const INDEX: u64 = 1000;
 

@@ -111,7 +111,7 @@ pub fn add(state: &mut State) {
     done(state, Command::Node(NodeCommand::SetClock { node, drifts: false }));
     done(state, Command::Node(NodeCommand::Maintain { node, maintenance: false }));
     done(state, Command::Node(NodeCommand::Cordon { node, cordoned: false }));
-    let mut create = crate::level2::example("vm.create");
+    let mut create = super::level2::example("vm.create");
     if let Command::Vm(VmCommand::Create { name, extras, anti_affinity_group, .. }) = &mut create {
         anti_affinity_group.clear();
         (*name, extras.storage.pool) = ("pooled".into(), Some(POOL));

@@ -2,7 +2,7 @@
 
 use model::{command::*, *};
 
-use crate::{
+use super::{
     logs::root,
     orders::{create_network, import},
 };

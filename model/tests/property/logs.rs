@@ -9,15 +9,13 @@ use model::{
 };
 use proptest::prelude::*;
 
-use crate::{
+use super::{
     orders::{balancer, create_network, floating_ip, found, import, security_group},
     uploads::upload,
     world::rehearsal_report,
 };
 
-#[path = "choices.rs"]
 mod choices;
-#[path = "reports.rs"]
 mod reports;
 
 use choices::{recovery, rehearsal};

@@ -9,7 +9,7 @@ use model::{
     *,
 };
 
-use crate::logs::Source;
+use super::logs::Source;
 
 /// Rows as a store keeps them.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -177,7 +177,7 @@ fn reports(state: &State) -> Vec<(Actor, Command)> {
         let vms = assignment.vms.iter().filter_map(done).map(Report::Vm);
         let images =
             assignment.images.iter().map(|desired| Report::Image(ImageReport { digest: desired.digest, good: true }));
-        let answers = assignment.vms.iter().flat_map(|desired| crate::everyday::answers(state, desired));
+        let answers = assignment.vms.iter().flat_map(|desired| super::everyday::answers(state, desired));
         let reports = moves.chain(booted).chain(vms).chain(answers).chain(images).collect();
         out.push((Actor::Node(id), Command::Host(HostCommand::Report { node: id, incarnation, reports })));
     }

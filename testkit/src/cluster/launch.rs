@@ -1,60 +1,20 @@
 //! Starts the processes: the one place of this crate that knows the command line.
 
 use std::{
-    fs::File,
-    net::{TcpListener, UdpSocket},
     path::{Path, PathBuf},
     process::Command,
-    sync::atomic::{AtomicU32, Ordering},
 };
 
 use anyhow::{Context, bail};
-use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 
-use super::{Access, Cluster, Member, process::Process};
+use super::{Access, Cluster, Member, free_port, process::Process};
 
 /// Delays of simulated hosts, in per mille of a real host's delays. A guest then starts in a tenth of a second.
 const SIMULATED_DELAY: &str = "100";
 /// Ports of controllers and agents on hosts of their own.
 pub(super) const CONTROLLER_PORT: u16 = 7470;
 const AGENT_PORT: u16 = 7480;
-
-/// Finds the released binary: `TREFOIL_BIN`, or beside the program that runs.
-///
-/// # Errors
-/// When there is none.
-pub fn binary() -> anyhow::Result<PathBuf> {
-    if let Some(path) = std::env::var_os("TREFOIL_BIN") {
-        return Ok(path.into());
-    }
-    let own = std::env::current_exe()?;
-    let folders = own.ancestors().skip(1).take(2);
-    let found = folders.map(|folder| folder.join("trefoil")).find(|path| path.is_file());
-    found.with_context(|| format!("no binary 'trefoil' near {}: run `make build`", own.display()))
-}
-
-/// Finds a loopback port that is free for TCP and UDP. It is below the range from which the kernel picks ports, so no other
-/// socket gets it by chance before it is used, or while its process is down.
-///
-/// # Errors
-/// When there is none.
-pub fn free_port() -> anyhow::Result<u16> {
-    const FIRST: u32 = 20_000;
-    const COUNT: u32 = 12_000;
-    /// `trefoil up` also uses the ports that follow its first.
-    const STEP: u32 = 7;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Processes that run at the same time begin far apart.
-    let start = std::process::id() % COUNT * 1009;
-    for _ in 0..100 {
-        let port = u16::try_from(FIRST + (start + NEXT.fetch_add(STEP, Ordering::Relaxed)) % COUNT)?;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no port of loopback is free for TCP and UDP")
-}
 
 /// The fields that tests need from the operator's file, which `trefoil controller init` writes.
 #[derive(serde::Deserialize)]
@@ -67,13 +27,6 @@ struct ClientFile {
 #[derive(serde::Deserialize)]
 struct ControllerFile {
     id: u64,
-}
-
-/// Waits until no other cluster of these tests runs on the machine.
-pub(super) fn take_turn() -> anyhow::Result<Flock<File>> {
-    let path = std::env::temp_dir().join("trefoil-cluster.lock");
-    let file = File::options().create(true).truncate(false).write(true).open(&path)?;
-    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| e).with_context(|| path.display().to_string())
 }
 
 impl Cluster {

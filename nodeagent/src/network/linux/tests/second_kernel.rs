@@ -1,6 +1,6 @@
 //! Runs every test of the module `network` once more, on Debian's kernel (docs/testing.md), and the test with a real watchdog.
 //!
-//! `ONLY=part_of_a_name cargo test -p nodeagent --lib debians_kernel` runs some of them.
+//! `KERNEL_TESTS=part_of_a_name make test ONLY=debians_kernel` runs some of them.
 
 use std::{env, process::Command, thread};
 
@@ -18,7 +18,7 @@ fn networks_work_on_debians_kernel() {
     let list_of = |choice: &[&str]| Command::new(&program).arg("--list").args(choice).output().expect("a list").stdout;
     let list =
         String::from_utf8(list_of(&["network::", "::softdog_", "--skip", "second_kernel"])).expect("names of tests");
-    let only = env::var("ONLY").unwrap_or_default();
+    let only = env::var("KERNEL_TESTS").unwrap_or_default();
     let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
     // Tests that only this kernel may run are ignored elsewhere. So are those that measure time, which it does not run either.
     let timed = String::from_utf8(list_of(&["--ignored", "::cost::"])).expect("names of tests");

@@ -1,6 +1,6 @@
 //! Crosses every noun with every condition, and holds the answers in `testdata/golden/health.txt`.
 //!
-//! `UPDATE=1 cargo test -p model --test refusals health_table` writes the table; review the diff. A new noun needs a thing in
+//! `UPDATE=1 cargo test -p model health_table` writes the table; review the diff. A new noun needs a thing in
 //! [`Scene::new`], and a condition that harms it.
 
 use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
@@ -22,7 +22,7 @@ const BETA: NodeId = NodeId(2);
 const GAMMA: NodeId = NodeId(3);
 
 const HEAD: &str = "\
-# The health of each thing under each condition. Written by model/tests/refusals/health.rs.
+# The health of each thing under each condition. Written by model/tests/refusals/health_table.rs.
 #
 # alpha has the machines web (disposable) and db, the director lb-shop-1, and the first copies of the image and of db's backup.
 # beta has the director lb-shop-2, the server one, and the second copies. gamma has the server two.

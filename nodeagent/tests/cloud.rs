@@ -1,5 +1,4 @@
 //! Two test hosts whose agents carry a migration over their own connection.
-#![allow(dead_code, reason = "not every test does everything with its hosts")]
 
 use std::{
     fs,

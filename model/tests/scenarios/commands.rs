@@ -7,7 +7,7 @@ use model::{
     *,
 };
 
-use crate::display;
+use super::display;
 use names::{millis, request};
 
 mod creations;

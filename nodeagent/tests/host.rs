@@ -2,7 +2,6 @@
 //!
 //! Needs root, libvirtd and QEMU; without them there is no host, and the test counts as skipped. With TREFOIL_TEST_IMAGE
 //! naming a bootable qcow2 image guests boot it; otherwise their disk is blank and they only run a BIOS.
-#![allow(dead_code, reason = "not every test does everything to its host")]
 
 use std::{
     fs::{self, File},

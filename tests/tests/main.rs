@@ -1,0 +1,51 @@
+//! The tests of the whole product, as one program.
+
+mod architecture;
+mod aws;
+mod backup_files;
+mod balancers;
+mod beats;
+mod bench;
+mod console;
+mod debian12_libvirt;
+mod debian13_libvirt;
+mod demo;
+mod disk;
+mod drill;
+mod dump;
+mod everyday;
+mod everyday_libvirt;
+mod fairness;
+mod format0_libvirt;
+mod former_words;
+mod guests;
+mod guests_libvirt;
+mod hardware;
+mod health;
+mod input;
+mod installation;
+mod jepsen;
+mod machines;
+mod manual;
+mod moving;
+mod networks;
+mod people;
+mod probe;
+mod promises;
+mod qualify;
+mod quorum;
+mod rebuilding;
+mod rehearsal;
+mod released_data;
+mod released_surface;
+mod requests;
+mod standby_beats;
+mod stats;
+mod storage_libvirt;
+mod transfers;
+mod trust;
+mod volumes;
+mod watch;
+
+#[path = "../../nodeagent/src/images/s3/mock.rs"]
+mod mock;

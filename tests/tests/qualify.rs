@@ -1,0 +1,138 @@
+//! Tests `scripts/qualify` in a repository of its own, whose suites take no time.
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use testkit::{cloud::until, mutate::work_tree};
+
+/// Each piece notes that it ran. Files in `$OUTSIDE` make it hang or end otherwise, and so does the tracked file `bug`.
+const MAKEFILE: &str = r#"
+pieces:
+	@printf 'jepsen\tONLY=%s\tSEED=random\n' first "sec'ond | x" third
+jepsen:
+	@echo "$$ONLY $$SEED" >>$$OUTSIDE/ran
+	@[ "$$ONLY" != third ] || [ ! -e $$OUTSIDE/hang ] || { echo $$$$ >$$OUTSIDE/pid; exec sleep 600; }
+	@[ "$$ONLY" != first ] || [ ! -e bug ] || { echo 'register BROKEN in /tmp/some/where'; exit 1; }
+	@[ "$$ONLY" != first ] || [ ! -e $$OUTSIDE/unknown ] || exit 3
+	@[ "$$ONLY" != first ] || [ ! -e $$OUTSIDE/skip ] || echo 'links: not root' >>$$TREFOIL_SKIPPED
+"#;
+
+struct Project(tempfile::TempDir);
+
+impl Project {
+    fn new() -> Self {
+        let project = Self(tempfile::tempdir().unwrap());
+        for folder in ["clone/scripts", "clone/docs/measured"] {
+            fs::create_dir_all(project.path(folder)).unwrap();
+        }
+        fs::copy(work_tree().unwrap().join("scripts/qualify"), project.path("clone/scripts/qualify")).unwrap();
+        project.git("init -q");
+        project.write("clone/Makefile", MAKEFILE);
+        project.commit();
+        project
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn git(&self, line: &str) {
+        let mut git = Command::new("git");
+        git.args(["-c", "user.name=test", "-c", "user.email=test@example.org"]).args(line.split(' '));
+        assert!(git.current_dir(self.path("clone")).status().unwrap().success(), "{line}");
+    }
+
+    fn commit(&self) {
+        self.git("add -A");
+        self.git("commit -q --no-gpg-sign -m change");
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new("python3");
+        command.arg(self.path("clone/scripts/qualify")).stdout(Stdio::null());
+        command.env("XDG_CACHE_HOME", self.path("cache")).env("OUTSIDE", self.0.path());
+        command
+    }
+
+    /// Returns the exit status, and the pieces that have run since the last call, each with its seed.
+    fn qualify(&self, arguments: &[&str]) -> (i32, Vec<String>) {
+        let status = self.command().args(arguments).status().unwrap().code().unwrap();
+        let ran = fs::read_to_string(self.path("ran")).unwrap_or_default();
+        self.write("ran", "");
+        (status, ran.lines().map(str::to_owned).collect())
+    }
+
+    fn page(&self) -> String {
+        fs::read_to_string(self.path("clone/docs/measured/verdicts.md")).unwrap()
+    }
+}
+
+fn names(ran: &[String]) -> Vec<&str> {
+    ran.iter().map(|line| line.rsplit_once(' ').unwrap().0).collect()
+}
+
+#[test]
+fn a_kill_loses_one_piece_and_another_machine_goes_on() {
+    let project = Project::new();
+    project.write("hang", "");
+    let mut runner = project.command().spawn().unwrap();
+    let pid = || Ok(fs::read_to_string(project.path("pid")).ok().filter(|pid| pid.ends_with('\n')));
+    let pid = until("the third piece runs", Duration::from_secs(60), pid).unwrap();
+    assert_eq!(project.command().status().unwrap().code(), Some(2), "a second runner is refused");
+    runner.kill().unwrap();
+    runner.wait().unwrap();
+    let has_ended =
+        || Ok(fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default().is_empty().then_some(()));
+    until("the piece ends with its runner", Duration::from_secs(60), has_ended).unwrap();
+
+    project.commit();
+    fs::remove_file(project.path("hang")).unwrap();
+    fs::remove_dir_all(project.path("cache")).unwrap();
+    let (status, ran) = project.qualify(&[]);
+    assert_eq!((status, names(&ran)), (0, vec!["first", "sec'ond | x", "third", "third"]));
+    assert_eq!(project.qualify(&[]), (0, vec![]));
+    assert_eq!(project.qualify(&["--check"]).0, 0);
+}
+
+#[test]
+fn a_bug_turns_the_page_red_and_its_seed_runs_first_at_the_next_commit() {
+    let project = Project::new();
+    assert_eq!(project.qualify(&["--minutes", "0"]), (2, vec![]), "no verdict is no pass");
+    project.write("clone/bug", "");
+    assert_eq!(project.qualify(&[]).0, 0, "only what is committed is tested");
+    project.commit();
+    let (status, failed) = project.qualify(&["--only", "first"]);
+    let page = project.page();
+    assert!(status == 1 && page.contains("**FAIL**") && page.contains("`register BROKEN in where`"), "{page}");
+
+    project.git("rm -q bug");
+    project.commit();
+    assert_eq!(project.qualify(&["--minutes", "0"]).0, 2, "the passes of another commit do not count");
+    let (status, ran) = project.qualify(&[]);
+    assert_eq!((status, &ran[0], ran.len()), (0, &failed[0], 3));
+    assert!(!project.page().contains("FAIL"));
+}
+
+#[test]
+fn skipped_and_unknown_are_not_green_and_a_later_pass_says_so() {
+    let project = Project::new();
+    for (file, shown) in [("skip", "**SKIPPED**"), ("unknown", "**UNKNOWN** at try 2")] {
+        project.write(file, "");
+        assert_eq!(project.qualify(&[]).0, 2);
+        assert!(project.page().contains(shown), "{}", project.page());
+        fs::remove_file(project.path(file)).unwrap();
+    }
+    assert_eq!(project.qualify(&[]).0, 0);
+    assert!(project.page().contains("pass at try 3"), "{}", project.page());
+    assert_eq!(project.qualify(&["--only", "no such piece"]).0, 2);
+    project.write("clone/docs/measured/verdicts.md", "all is well");
+    assert_eq!(project.qualify(&["--check"]).0, 2);
+}
