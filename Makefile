@@ -7,23 +7,28 @@ export CARGO_TARGET_DIR ?= $(CACHE)/trefoil/target
 # RocksDB is compiled by itself, once for all builds: scripts/rocksdb.
 export ROCKSDB_LIB_DIR := $(CACHE)/trefoil/rocksdb-$(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p;}' Cargo.lock)
 export ROCKSDB_STATIC := 1
-# Incremental data slows down a clone's first build. `CARGO_INCREMENTAL=1 make test` pays off when you run it again and again.
-export CARGO_INCREMENTAL ?= 0
 CARGO_FLAGS := --release --locked --workspace
 PREFIX ?= /usr/local
 UNITS ?= /etc/systemd/system
 PROGRAM := $(CARGO_TARGET_DIR)/release/trefoil
+# Builds these programs, and no other: $(call optimised,trefoil bench).
+optimised = scripts/deps build && scripts/rocksdb && cargo build $(CARGO_FLAGS) $(addprefix --bin ,$(1))
+unoptimised = scripts/deps build && scripts/rocksdb && cargo build --locked --workspace $(addprefix --bin ,$(1))
+# The shell takes the value from the environment, so it may have any character.
+only = $(if $(ONLY),--only "$$ONLY")
 
-.PHONY: help deps build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen jepsen-all jepsen-selftest upgrade fmt
+.PHONY: help deps program build install package picture demo accept check test test-long fuzz simulate scale sabotage bench recovery jepsen liveness jepsen-all jepsen-selftest upgrade qualify pieces fmt
 
 help:
 	@echo 'make demo     a whole cloud on this machine, told step by step, verified and removed again (root; STORY=balancing|guests|storage)'
 	@echo 'make accept   what the product promises, tried on clouds of its own: what, bar, seen, verdict'
 	@echo '              (PART=balancing|trust|surfaces|guests|house|networks|hosts|volumes|everyday|aws ONLY=part of a line)'
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
-	@echo 'make test     every check, and all but the long tests; ends with a line of counts'
+	@echo 'make test     every check, and all but the long tests; ends with a line of counts (ONLY=part of a name: only those tests)'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
 	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|everyday|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
+	@echo 'make qualify  all long suites in pieces, on a copy of the last commit; writes docs/measured/verdicts.md, and goes on where it ended (root)'
+	@echo "              (MINUTES=60 ONLY='part of a command|another' COMMIT=an earlier one)"
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'
 	@echo 'make simulate  a cloud from each of SEEDS seeds, under faults, beginning with FROM; or the story of one SEED'
 	@echo 'make scale    what a machine costs the quorum as the cloud grows, up to a million of them; MACHINES=1000,10000 for less'
@@ -33,16 +38,18 @@ help:
 	@echo 'make recovery  cuts the power of real hosts in namespaces TIMES times (20), and measures (root)'
 	@echo 'make jepsen   clients and machines on a real cloud under faults of every family, ten minutes; a verdict'
 	@echo '              (TIME=seconds SEED=number NEMESIS=kill,host,mix WORKLOAD=register,machines CONTROLLERS=5; WORKLOAD=lb or volumes runs by itself)'
+	@echo 'make liveness  do writes go on in every state of the links that leaves a majority? (root; CONTROLLERS=5 SEED=number)'
 	@echo 'make jepsen-all  each family for itself, five controllers, mixes, every state of the links: hours'
 	@echo 'make jepsen-selftest  bugs put into a copy of the product: does the named checker find each? (ONLY=part of a name)'
-	@echo 'make upgrade  from the released program to this one, back, and forward again, under load and under real guests (root)'
-	@echo '              (ONLY=simulated|guests; ONLY=later: from this one to a later one with more fields)'
+	@echo 'make upgrade  from each released program to this one, back, and forward again, under load and under real guests (root)'
+	@echo '              (FROM=commit; ONLY=simulated|guests; ONLY=later: from this one to a later one with more fields)'
+	@echo 'make program  the unoptimised program of the demo, in $(CARGO_TARGET_DIR)/debug'
 	@echo 'make build    the binaries, in $(CARGO_TARGET_DIR)/release'
 	@echo 'make install  what was built, its units, user and directories; where libvirt is, also what confines guests (root; PREFIX=$(PREFIX) UNITS=$(UNITS) DESTDIR=)'
 	@echo 'make package  the Debian packages trefoil and trefoil-host, with the images (they need the packages of make deps)'
 	@echo "make picture  the README's picture of the web console"
 	@echo 'make fmt      write the source in the one format'
-	@echo 'make deps     say which Debian packages are missing; as root, install them (FOR=build|test|demo|ceph)'
+	@echo 'make deps     say which Debian packages are missing; as root, install them and leave their services disabled (FOR=build|test|demo|ceph)'
 
 deps:
 	@scripts/deps $(or $(FOR),demo)
@@ -75,10 +82,14 @@ package:
 	cargo build $(CARGO_FLAGS) --bin trefoil
 	@TREFOIL_BIN=$(PROGRAM) packaging/debian/build $(CARGO_TARGET_DIR)/package
 
-picture: build
-	@scripts/deps test
+picture:
+	@scripts/deps test && $(call optimised,trefoil accept)
 	TREFOIL_PICTURE=$(CARGO_TARGET_DIR)/picture $(CARGO_TARGET_DIR)/release/accept --part surfaces --only Twelve
 	base64 -d $(CARGO_TARGET_DIR)/picture >docs/console.png
+
+# The program of the demo and the tutorial.
+program:
+	@$(call unoptimised,trefoil)
 
 demo:
 	@scripts/deps $(if $(filter storage,$(STORY)),ceph,demo) && scripts/rocksdb
@@ -88,19 +99,19 @@ demo:
 
 # Crates that need neither RocksDB nor libvirt.
 QUICK := -p model -p api -p testkit -p jepsen -p director -p diskfiles -p cli
-check: export CARGO_INCREMENTAL := 1
 check:
 	cargo fmt --all --check
 	cargo clippy --locked $(QUICK) -p simulation --all-targets --quiet -- -D warnings
 	LOGS=16 cargo test --locked $(QUICK) --quiet
 
 # The program ends with 0 when every bar was reached, 1 when one was missed, 2 when something was skipped; make with 2 for either.
-accept: build
-	@$(CARGO_TARGET_DIR)/release/accept $(if $(PART),--part $(PART)) $(if $(ONLY),--only '$(ONLY)')
+accept:
+	@$(call optimised,trefoil accept)
+	@$(CARGO_TARGET_DIR)/release/accept $(if $(PART),--part $(PART)) $(only)
 
 test:
 	@scripts/deps test && scripts/rocksdb
-	@scripts/test
+	@scripts/test "$$ONLY"
 
 test-long:
 	@scripts/test-long $(PART)
@@ -110,42 +121,57 @@ fuzz:
 	@scripts/fuzz
 
 simulate:
-	@scripts/deps build && scripts/rocksdb
-	cargo build --release --locked --workspace --bin simulate
+	@$(call optimised,simulate)
 	@$(CARGO_TARGET_DIR)/release/simulate $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED))
 
 scale:
-	@scripts/deps build && scripts/rocksdb
-	cargo build --release --locked --workspace --bin scale
+	@$(call optimised,scale)
 	@$(CARGO_TARGET_DIR)/release/scale $(if $(MACHINES),--machines $(MACHINES))
 
 sabotage:
-	@scripts/deps build && scripts/rocksdb
-	cargo build --locked --workspace --bin sabotage
-	@$(CARGO_TARGET_DIR)/debug/sabotage $(if $(ONLY),--only '$(ONLY)')
+	@$(call unoptimised,sabotage)
+	@$(CARGO_TARGET_DIR)/debug/sabotage $(only)
 
-bench: build
+bench:
+	@$(call optimised,trefoil bench)
 	@$(CARGO_TARGET_DIR)/release/bench --json $(CARGO_TARGET_DIR)/bench.json $(ARGS)
 
-recovery: build
-	@scripts/deps demo
+recovery:
+	@scripts/deps demo && $(call optimised,trefoil)
 	@scripts/recovery $(CARGO_TARGET_DIR)/release/trefoil $(CARGO_TARGET_DIR)/recovery $(TIMES)
 
-jepsen: build
+jepsen:
+	@$(call optimised,trefoil trefoil-jepsen)
 	@$(CARGO_TARGET_DIR)/release/trefoil-jepsen --seconds $(or $(TIME),600) $(if $(SEED),--seed $(SEED)) $(if $(NEMESIS),--nemesis $(NEMESIS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(CONTROLLERS),--controllers $(CONTROLLERS))
 
-jepsen-all: build
-	@scripts/jepsen-all $(CARGO_TARGET_DIR)/release/trefoil-jepsen $(CARGO_TARGET_DIR)/jepsen $(TIME)
+liveness:
+	@$(call optimised,trefoil trefoil-jepsen)
+	@$(CARGO_TARGET_DIR)/release/trefoil-jepsen liveness $(if $(SEED),--seed $(SEED)) $(if $(CONTROLLERS),--controllers $(CONTROLLERS))
+
+jepsen-all:
+	@scripts/qualify --here --only 'make jepsen NEMESIS|make jepsen WORKLOAD|make liveness' --seconds "$$TIME"
 
 upgrade:
 	@scripts/deps $(if $(filter simulated later,$(ONLY)),build,demo) && scripts/rocksdb
 	cargo build --locked --workspace --bin trefoil --bin trefoil-jepsen --bin upgrade
-	@$(CARGO_TARGET_DIR)/debug/upgrade $(if $(ONLY),--only $(ONLY))
+	@$(CARGO_TARGET_DIR)/debug/upgrade $(only) $(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED))
 
 jepsen-selftest:
-	@scripts/deps build && scripts/rocksdb
-	cargo build --release --locked --workspace --bin trefoil-jepsen --bin selftest
-	@$(CARGO_TARGET_DIR)/release/selftest --release $(if $(ONLY),--only '$(ONLY)')
+	@$(call optimised,trefoil-jepsen selftest)
+	@$(CARGO_TARGET_DIR)/release/selftest --release $(only)
+
+qualify:
+	@scripts/deps build
+	@scripts/qualify --minutes "$$MINUTES" --only "$$ONLY" --commit "$$COMMIT"
+
+# Prints each piece of `make qualify`: the arguments of make, with tabs between them. Each suite lists its own.
+LISTERS := upgrade demo accept selftest sabotage
+pieces:
+	@{ $(call unoptimised,trefoil-jepsen $(LISTERS)); } >&2
+	@$(CARGO_TARGET_DIR)/debug/trefoil-jepsen --list --seconds $(or $(TIME),300)
+	@for program in $(LISTERS); do $(CARGO_TARGET_DIR)/debug/$$program --list || exit; done
+	@scripts/test-long --list && scripts/fuzz --list
+	@printf '%s\n' package bench recovery simulate scale
 
 fmt:
 	cargo fmt --all

@@ -12,6 +12,7 @@ pub mod client;
 pub mod effect;
 pub mod history;
 pub mod liveness;
+pub mod matrix;
 pub mod nemesis;
 pub mod report;
 pub mod run;

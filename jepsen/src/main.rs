@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::bail;
 use clap::{Parser, Subcommand, ValueEnum, builder::PossibleValuesParser};
-use jepsen::{liveness, nemesis::Family, run, verdict::Verdict, workload};
+use jepsen::{liveness, matrix, nemesis::Family, run, verdict::Verdict, workload};
 use testkit::{cluster::switch::Switch, interrupt::asked_to_end};
 
 /// Tests real controllers under faults, and judges what their clients saw
@@ -16,6 +16,9 @@ use testkit::{cluster::switch::Switch, interrupt::asked_to_end};
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
+    /// Print the runs of `make jepsen-all`, and run nothing
+    #[arg(long)]
+    list: bool,
     #[command(flatten)]
     run: Run,
 }
@@ -85,6 +88,10 @@ impl Place {
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.list {
+        println!("{}", matrix::runs(arguments.run.seconds).join("\n"));
+        return ExitCode::SUCCESS;
+    }
     let place = match &arguments.command {
         Some(Command::Liveness(liveness)) => &liveness.place,
         None => &arguments.run.place,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::LocalBoxFuture};
-use testkit::skip::skipped;
+use testkit::skip::{record, skipped};
 
 pub mod aws;
 pub mod balancing;
@@ -52,6 +52,15 @@ pub enum Part {
 }
 
 impl Part {
+    /// Returns the arguments of `make` for each piece of `make qualify`. `hosts` takes over an hour, so each line is a piece.
+    pub fn pieces(self) -> Vec<String> {
+        let part = format!("accept\tPART={}", format!("{self:?}").to_lowercase());
+        match self {
+            Self::Hosts => self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect(),
+            _ => vec![part],
+        }
+    }
+
     fn lines(self) -> Vec<Line> {
         match self {
             Self::Balancing => balancing::lines(),
@@ -137,7 +146,10 @@ pub async fn run(parts: &[Part], only: &str) -> Count {
             let (seen, verdict) = match AssertUnwindSafe((line.attempt)()).catch_unwind().await {
                 Ok(Seen::Reached(seen)) => (seen, verdict(&mut count.reached, "reached")),
                 Ok(Seen::Missed(seen)) => (seen, verdict(&mut count.missed, "MISSED")),
-                Ok(Seen::Skipped(why)) => (why, verdict(&mut count.skipped, "SKIPPED")),
+                Ok(Seen::Skipped(why)) => {
+                    record(line.what, &why);
+                    (why, verdict(&mut count.skipped, "SKIPPED"))
+                }
                 Err(panic) => (said(&*panic), verdict(&mut count.missed, "MISSED")),
             };
             tell(&format!("{} | {verdict} ({})\n", seen.replace('\n', " "), seconds(tried.elapsed())));

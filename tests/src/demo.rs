@@ -57,7 +57,7 @@ pub fn interrupted() -> bool {
 pub fn clean_up(cloud: &Cloud) -> bool {
     match removed(cloud) {
         Ok(()) => {
-            println!("cleaned up: no process, no namespace, no file is left");
+            println!("cleaned up: nothing of the cloud is left; the installed packages and the build stay");
             true
         }
         Err(error) => {

@@ -43,7 +43,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub async fn beside_a_hostile_member() -> Seen {
-    let cloud = TestCloud::with_image_and_network(2).await;
+    let cloud = TestCloud::alone(2).await.add_image_and_network().await;
     let mallory = Member::admitted(&cloud.cluster).await.expect("another tenant is let in");
     let ann = cloud.trefoil_ok(&["user", "create", "ann", "--role", "member", "--tenant", TENANT]);
     let token = ann["token"].as_str().expect("the token is shown once");

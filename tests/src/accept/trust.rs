@@ -272,7 +272,7 @@ pub async fn clock_ten_years_ahead() -> Seen {
     if let Some(obstacle) = Shim::obstacle() {
         return Seen::Skipped(obstacle);
     }
-    let mut cloud = TestCloud::start(1).await;
+    let mut cloud = TestCloud::alone(1).await;
     cloud.cluster.preload().await.expect("the controllers come back with a shim");
     let wrong = (cloud.leader().await + 1) % 3;
     cloud.cluster.kill(wrong).unwrap();

@@ -18,11 +18,18 @@ struct Arguments {
     /// Run only lines whose first column contains this
     #[arg(long, default_value = "")]
     only: String,
+    /// Print the pieces for `make qualify`, and run nothing
+    #[arg(long)]
+    list: bool,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Arguments { part, only } = Arguments::parse();
+    let Arguments { part, only, list } = Arguments::parse();
+    if list {
+        part.into_iter().flat_map(Part::pieces).for_each(|piece| println!("{piece}"));
+        return ExitCode::SUCCESS;
+    }
     tokio::select! {
         count = accept::run(&part, &only) => ExitCode::from(count.exit_status()),
         // The clouds are removed on the way out.

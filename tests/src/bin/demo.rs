@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use testkit::{cloud::Cloud, interrupt::asked_to_end};
 use tests::demo;
 
@@ -18,11 +18,19 @@ struct Arguments {
     /// Leave everything running at the end, to look around.
     #[arg(long)]
     keep: bool,
+    /// Print the pieces for `make qualify`, and run nothing
+    #[arg(long)]
+    list: bool,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.list {
+        let stories = demo::Story::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+        stories.for_each(|story| println!("demo\tSTORY={}", story.get_name()));
+        return ExitCode::SUCCESS;
+    }
     let dir = arguments.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("tfdemo{}", std::process::id())));
     let cloud = match Cloud::new(&dir) {
         Ok(cloud) => cloud,

@@ -18,6 +18,9 @@ struct Arguments {
     /// Build optimised: slower to build, faster to run.
     #[arg(long)]
     release: bool,
+    /// Print the pieces for `make qualify`, and run nothing
+    #[arg(long)]
+    list: bool,
 }
 
 #[derive(Deserialize)]
@@ -57,6 +60,10 @@ fn run(arguments: &Arguments) -> Result<bool> {
     let mut list: Sabotages = read_list("tests/sabotages.toml")?;
     // Sort by test, so that consecutive sabotages need the same crates and less is rebuilt.
     list.sabotage.sort_by(|a, b| a.caught_by.cmp(&b.caught_by));
+    if arguments.list {
+        list.sabotage.iter().for_each(|sabotage| println!("sabotage\tONLY={}", sabotage.name));
+        return Ok(true);
+    }
     let tree = Tree::copy()?;
     let (mut caught, mut others) = (0, 0);
     for sabotage in &list.sabotage {
@@ -100,17 +107,17 @@ fn notice(tree: &Tree, test: &str, release: bool) -> Result<Verdict> {
             let binary = ["-p", "simulation", "--bin", "simulate"];
             ([&["build"], &binary[..]].concat(), [&["run"], &binary[..]].concat())
         }
-        // These tests start the program, which `cargo test` does not build for them.
+        // These tests start the program. A sabotage with which it does not compile is void.
         ["tests", file, name] if file != "lib" => (
-            vec!["build", "--workspace", "--bin", "trefoil", "--test", file],
-            vec!["test", "--workspace", "--test", file, name],
+            vec!["build", "--workspace", "--bin", "trefoil", "--test", "integration"],
+            vec!["test", "--workspace", "--test", "integration", name],
         ),
         [package, "lib", name] => {
             let target = ["test", "-p", package, "--lib"];
             ([&target[..], &["--no-run"]].concat(), [&target[..], &[name]].concat())
         }
-        [package, file, name] => {
-            let target = ["test", "-p", package, "--test", file];
+        [package, _, name] => {
+            let target = ["test", "-p", package, "--test", "*"];
             ([&target[..], &["--no-run"]].concat(), [&target[..], &[name]].concat())
         }
         _ => return Ok(Verdict::Void(format!("'{test}' names no test"))),
@@ -126,7 +133,9 @@ fn notice(tree: &Tree, test: &str, release: bool) -> Result<Verdict> {
         _ => said.lines().find(|line| line.starts_with("test ") && line.ends_with("FAILED")),
     };
     match (checked.status.success(), noticed) {
-        (true, _) if said.contains("running 0 tests") => Ok(Verdict::Void(format!("there is no test '{test}'"))),
+        (true, _) if words != ["simulation"] && !said.contains(" ... ok") => {
+            Ok(Verdict::Void(format!("there is no test '{test}'")))
+        }
         (true, _) => Ok(Verdict::Survived),
         (false, Some(line)) => Ok(Verdict::Caught(line.to_owned())),
         (false, None) => Ok(Verdict::Void(format!("it ended otherwise: {}", last_error(&checked.stderr)))),

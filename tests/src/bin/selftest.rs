@@ -38,6 +38,9 @@ struct Arguments {
     /// Leave out the runs without bugs.
     #[arg(long)]
     bugs_only: bool,
+    /// Print the pieces for `make qualify`, and run nothing
+    #[arg(long)]
+    list: bool,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +73,10 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<bool> {
     let list: Bugs = read_list("tests/seeded-bugs.toml")?;
+    if arguments.list {
+        list.bug.iter().for_each(|bug| println!("jepsen-selftest\tONLY={}", bug.name));
+        return Ok(true);
+    }
     let tree = Tree::copy()?;
     let built = build(&tree, &list, arguments.release);
     // Restore the copy of the source tree, whatever the outcome of the run.

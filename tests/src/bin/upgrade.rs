@@ -33,7 +33,7 @@ struct Arguments {
     /// Run only what starts from this release [default: each]
     #[arg(long, value_name = "COMMIT", value_parser = RELEASED)]
     from: Option<String>,
-    /// Print each run as VARIANT or VARIANT COMMIT, and run nothing
+    /// Print the pieces for `make qualify`, and run nothing
     #[arg(long)]
     list: bool,
     /// Time for which the clients of a Jepsen-style run work at least, in seconds
@@ -108,7 +108,9 @@ fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     let runs = arguments.runs();
     if arguments.list {
-        runs.iter().for_each(|run| println!("{run}"));
+        for run in runs {
+            println!("upgrade\tONLY={}", run.to_string().replace(' ', "\tFROM="));
+        }
         return Ok(ExitCode::SUCCESS);
     }
     if runs.is_empty() {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
+use testkit::cloud::TimedOut;
 
 pub struct Teller {
     began: Instant,
@@ -37,7 +38,8 @@ impl Teller {
                 Ok(())
             }
             Err(error) => {
-                println!("… FAILED after {:.1} s", began.elapsed().as_secs_f64());
+                let word = if error.is::<TimedOut>() { "TIMED OUT" } else { "FAILED" };
+                println!("… {word} after {:.1} s; {}", began.elapsed().as_secs_f64(), load());
                 Err(error)
             }
         }
@@ -69,4 +71,11 @@ impl Teller {
             }
         }
     }
+}
+
+/// Describes the machine's load. Emulated guests miss their deadlines on a machine that has other work.
+fn load() -> String {
+    let averages = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    format!("the load average is {} on {cores} cores", averages.split(' ').next().unwrap_or_default())
 }
