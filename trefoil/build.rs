@@ -1,5 +1,5 @@
 //! Sets `TREFOIL_VERSION`: the version, and the commit if the source is a git clone. Only this crate has it, so that a commit
-//! rebuilds no other.
+//! rebuilds no other. Also links the unoptimised program at a fixed address.
 
 use std::{path::Path, process::Command};
 
@@ -25,6 +25,10 @@ fn main() {
     // Clones share one build folder (.cargo/config.toml).
     let _ = option_env!("TREFOIL_TREE");
     println!("cargo:rerun-if-changed=build.rs");
+    // Tests start that program thousands of times, and relocating its code would be most of each start.
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "debug") && cfg!(target_os = "linux") {
+        println!("cargo:rustc-link-arg-bins=-no-pie");
+    }
     let commit = commit().map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo:rustc-env=TREFOIL_VERSION={}{commit}", env!("CARGO_PKG_VERSION"));
 }

@@ -66,6 +66,11 @@ impl TestCloud {
         Self::of(usual(hosts)).await
     }
 
+    /// Does the same as `start`, with one controller: for tests of requests and their answers.
+    pub async fn single(hosts: usize) -> Self {
+        Self::of(Options { controllers: 1, ..usual(hosts) }).await
+    }
+
     /// Does the same as `start`, while no other cluster runs: for tests of elections, leases and clocks.
     pub async fn alone(hosts: usize) -> Self {
         Self::sharing(Share::All, usual(hosts)).await

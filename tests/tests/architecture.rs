@@ -283,7 +283,8 @@ fn scan(code: TokenStream, folder: &Path, module: &[String], found: &mut BTreeSe
                 let is_block =
                     |token: &TokenTree| matches!(token, TokenTree::Group(it) if it.delimiter() == Delimiter::Brace);
                 let end = after.iter().position(|token| is(token, ";") || is_block(token));
-                rest = &after[end.expect("an item follows its attribute") + 1..];
+                // A field has neither, and is scanned like other code.
+                rest = end.map_or(after, |end| &after[end + 1..]);
             }
             (_, [name, body, more @ ..]) if is(first, "mod") => {
                 let code = match body {

@@ -90,7 +90,7 @@ async fn a_private_key_given_by_mistake_is_nowhere_afterwards() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vni_is_given_again_once_its_host_has_let_go_of_the_network() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     // Allow only two VNIs: the VNI of 'blue', and one more.
     cloud.trefoil_ok(&["setting", "set", "vni-last", "4097"]);
     let green = cloud.create_network("green", "10.1.0.0/24").await.unwrap();
@@ -109,7 +109,7 @@ async fn a_vni_is_given_again_once_its_host_has_let_go_of_the_network() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_bill_of_a_tenant_that_left_can_be_had() {
-    let cloud = TestCloud::start(0).await;
+    let cloud = TestCloud::single(0).await;
     let made = cloud.trefoil_ok(&["tenant", "create", "gone"]);
     let id = made["id"].as_str().expect("a tenant has an id").to_owned();
     cloud.trefoil_ok(&["tenant", "delete", "gone"]);

@@ -23,7 +23,7 @@ macro_rules! call {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_former_commands_and_calls_act_on_todays_resources() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     commands(&cloud).await;
     calls(&cloud).await;
     cloud.stop().await;

@@ -41,7 +41,7 @@ async fn read(stream: &mut Streaming<ConsoleOutput>, wanted: &str) -> Result<(St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
-    let cloud = TestCloud::with_image_and_network(2).await;
+    let cloud = TestCloud::single(2).await.add_image_and_network().await;
     cloud.create_vm("web", "tiny").await.unwrap();
     cloud.vm_is("web", "running").await;
     cloud.cluster.create_tenant("bolt").await.unwrap();
@@ -102,7 +102,7 @@ fn done(cloud: &TestCloud, line: &str) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_has_what_its_image_needs_and_its_backups_need_the_same() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let file = cloud.file("big.raw", &[1; 512]);
     let image = done(
         &cloud,
@@ -125,7 +125,7 @@ async fn a_machine_has_what_its_image_needs_and_its_backups_need_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_is_warm_and_the_backups_of_its_machines_are_not() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let import = format!("image import {} --name warm --format raw --warm", cloud.file("warm.raw", &[2; 512]));
     assert!(refused(&cloud, &format!("{import} --firmware uefi")).contains("must be bios for a warm image"));
     assert_eq!(done(&cloud, &import)["needs"]["warm"], true);
@@ -228,7 +228,7 @@ async fn a_password_is_shown_to_its_request_and_kept_nowhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_are_created_together_and_changed_alone() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let create = format!(
         "vm create web --count 3 --image disk --network blue --flavor tiny --wait --request-id {}",
         new_request_id()
@@ -250,7 +250,7 @@ const MACHINE: &str = "--image disk --network blue --flavor tiny";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_disks_count_against_the_quota_and_none_is_given_up_unasked() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let first = done(&cloud, &format!("vm create web {MACHINE} --data-disk db=1G --wait"));
     done(&cloud, "snapshot create web before --memory --wait");
     assert_eq!(done(&cloud, "snapshot list")[0]["has_memory"], true);
@@ -289,7 +289,7 @@ async fn data_disks_count_against_the_quota_and_none_is_given_up_unasked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_affinity_group_waits_for_its_label_and_is_drained_as_one() {
-    let cloud = TestCloud::with_image_and_network(3).await;
+    let cloud = TestCloud::single(3).await.add_image_and_network().await;
     let names = |filter: &str| -> Vec<_> {
         done(&cloud, &format!("vm list {filter}"))["vms"]
             .as_array()
@@ -328,7 +328,7 @@ async fn an_affinity_group_waits_for_its_label_and_is_drained_as_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watched_list_follows_a_machine_and_its_image_hands_the_login_name_on() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let import = format!("image import {} --name debian --format raw --login", cloud.file("debian.raw", &[8; 512]));
     cloud.refuses(&format!("{import} a@b"), "login is 'a@b'");
     cloud.typed(&format!("{import} admin"));

@@ -30,7 +30,7 @@ fn from_windows(text: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_and_user_data_are_checked_on_every_way_to_a_guest() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     cloud.typed("lb image disk");
     cloud.typed("lb create shop --network blue --port 80");
     let (team, script) = (format!("# team\n{ANN}\n{BOB}\n"), "#!/bin/sh\necho hi\n");
@@ -93,7 +93,7 @@ async fn keys_and_user_data_are_checked_on_every_way_to_a_guest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn typed_values_are_read_and_numbers_in_another_unit_are_refused() {
-    let cloud = TestCloud::start(0).await;
+    let cloud = TestCloud::single(0).await;
     let flavor = cloud.typed("flavor create s --vcpus 1 --memory 2Gi --disk 20GB --weight .5");
     assert_eq!([&flavor["memory_bytes"], &flavor["disk_bytes"], &flavor["weight_milli"]], [2 << 30, 20_u64 << 30, 500]);
     let group = cloud.typed("security-group create web --in TCP/22 --in 53/udp");

@@ -27,7 +27,7 @@ async fn rests(cloud: &TestCloud, name: &str, status: &str) -> Vm {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_goes_to_another_host_and_back_and_is_there_once() {
-    let cloud = TestCloud::with_image_and_network(2).await;
+    let cloud = TestCloud::single(2).await.add_image_and_network().await;
     cloud.create_vm("web", "tiny").await.unwrap();
     let before = cloud.vm_is("web", "running").await;
     let to = other(&cloud, &before.node);
@@ -49,7 +49,7 @@ async fn a_machine_goes_to_another_host_and_back_and_is_there_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_machine_takes_its_disk_to_another_host_and_stays_stopped() {
-    let cloud = TestCloud::with_image_and_network(2).await;
+    let cloud = TestCloud::single(2).await.add_image_and_network().await;
     cloud.create_vm("web", "tiny").await.unwrap();
     cloud.vm_is("web", "running").await;
     let told = |output: &std::process::Output| String::from_utf8_lossy(&output.stderr).into_owned();

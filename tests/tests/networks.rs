@@ -4,7 +4,7 @@ use testkit::test_cloud::{TestCloud, until};
 
 #[tokio::test]
 async fn a_floating_ip_goes_from_machine_to_machine_and_back_into_the_pool() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     for name in ["one", "two"] {
         cloud.create_vm(name, "tiny").await.unwrap();
         cloud.vm_is(name, "running").await;
@@ -37,7 +37,7 @@ async fn a_floating_ip_goes_from_machine_to_machine_and_back_into_the_pool() {
 
 #[tokio::test]
 async fn security_groups_say_what_a_machine_lets_in_and_why_something_does_not_reach_it() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     cloud.create_vm("web", "tiny").await.unwrap();
     cloud.create_vm("db", "tiny").await.unwrap();
     let explain = |port| cloud.trefoil_ok(&["network", "explain", "web", "--to", "db", "--port", port]);
@@ -84,7 +84,7 @@ async fn security_groups_say_what_a_machine_lets_in_and_why_something_does_not_r
 
 #[tokio::test]
 async fn a_machine_joins_the_network_of_its_hosts() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let create =
         |name, bridge, range, pool| ["network", "create", name, "--bridge", bridge, "--range", range, "--pool", pool];
     let refused = cloud.trefoil(&create("office", "vmbr0", "198.51.100.0/24", "x"));
@@ -107,7 +107,7 @@ async fn a_machine_joins_the_network_of_its_hosts() {
 
 #[tokio::test]
 async fn a_machine_has_several_cards_with_their_addresses_and_limits() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let ok = |line: &str| cloud.trefoil_ok(&line.split(' ').collect::<Vec<_>>());
     assert_eq!(ok("network create data --range 10.1.0.0/24 --range6 fd00:1::/64")["mtu"], 1450);
     assert!(ok("network create other --range 10.2.0.0/24 --range6 auto")["range6"].as_str().unwrap().starts_with("fd"));
@@ -141,7 +141,7 @@ async fn a_machine_has_several_cards_with_their_addresses_and_limits() {
 
 #[tokio::test]
 async fn a_network_goes_out_under_one_address_by_a_host_with_an_uplink() {
-    let cloud = TestCloud::with_image_and_network(2).await;
+    let cloud = TestCloud::single(2).await.add_image_and_network().await;
     let typed = |line: &str| cloud.trefoil_ok(&line.split(' ').collect::<Vec<_>>());
     let other_than = async |host: &str| {
         until("the gateway has another host", async || match typed("gateway list")["gateways"][0]["node"].as_str() {

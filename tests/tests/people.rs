@@ -121,7 +121,7 @@ async fn an_invoice_outlives_its_tenant_and_the_controllers_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     ok(&cloud, "vm create web --image disk --flavor tiny --network blue --wait");
     // These machines stay pending for lack of room, and fill more than one message of a list.
     ok(&cloud, "flavor create vast --vcpus 1 --memory 1000GiB --disk 1GiB");
@@ -191,7 +191,7 @@ async fn the_past_is_shown_as_it_was_and_only_to_its_tenant() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_that_lists_or_shows_prints_json() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let key = cloud.file("key.pub", KEY.as_bytes());
     for line in [
         "vm create web --image disk --flavor tiny --network blue --wait",

@@ -92,7 +92,7 @@ async fn former_disks_take_quota_until_they_are_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cloud_bills_disks_and_the_size_that_a_machine_has() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let weighs = async |wanted| {
         let is_so = async || {
             Some(weight(&cloud, "vm-1")).filter(|it| *it != Some(wanted)).map_or(Ok(()), |it| Err(format!("{it:?}")))

@@ -102,7 +102,7 @@ const BAD_INPUT: &[(&[&str], i32, &str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_gets_one_sentence_a_code_and_an_exit_status() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let mut wrong = Vec::new();
     for (arguments, exit, code, words) in BAD_INPUT {
         let mut all = arguments.to_vec();
@@ -122,7 +122,7 @@ async fn bad_input_gets_one_sentence_a_code_and_an_exit_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_shell_cannot_type_is_refused_too() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let odd = "a\0b";
     let refusals = [
         cloud.create_network(odd, "10.1.0.0/24").await.unwrap_err(),
@@ -205,7 +205,7 @@ async fn a_configuration_with_a_field_that_nobody_knows_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_larger_than_any_node_waits_with_the_reason() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     cloud.trefoil_ok(&["flavor", "create", "giant", "--vcpus", "255", "--memory", "1000GiB", "--disk", "1GiB"]);
     cloud.create_vm("web", "giant").await.unwrap();
     until("it says why it waits", async || {
@@ -221,7 +221,7 @@ async fn a_machine_larger_than_any_node_waits_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_no_image_is_refused() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     let text = cloud.file("text.qcow2", b"this is not an image");
     let mut broken = b"QFI\xfb\0\0\0\x03".to_vec();
     broken.extend([0xff; 96]);
@@ -253,7 +253,7 @@ async fn a_join_token_is_good_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_larger_than_the_limit_is_refused() {
-    let cloud = TestCloud::start(0).await;
+    let cloud = TestCloud::single(0).await;
     let call = |mut stub: Stub, request| async move { stub.set_parameter(request).await };
     for length in [100 << 10, 64 << 20] {
         let client = cloud.client.clone().with_deadline(Duration::from_secs(10));
@@ -314,7 +314,7 @@ async fn nobody_is_let_in_without_a_valid_token_and_members_see_their_tenant_alo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_changes_only_what_it_names() {
-    let cloud = TestCloud::with_image_and_network(1).await;
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
     cloud.typed("vm create web --image disk --network blue --flavor tiny --wait");
     let schedule = |flags: &str| {
         let backups = &cloud.typed(&format!("backup schedule web {flags}"))["backups"];

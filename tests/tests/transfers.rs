@@ -39,7 +39,7 @@ fn trickle(mallory: &Client, controller: usize, bytes: &[u8]) -> JoinHandle<Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_transfers_of_one_tenant_keep_nobody_from_images() {
-    let cloud = TestCloud::start(2).await;
+    let cloud = TestCloud::single(2).await;
     cloud.cluster.create_tenant("bolt").await.unwrap();
     let mallory = cloud.member("mallory", "bolt");
     // Keep the image on one host only, so that the other host has to fetch it.
@@ -81,7 +81,7 @@ async fn slow_transfers_of_one_tenant_keep_nobody_from_images() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_knows_the_digest_of_an_image_keeps_nobody_from_importing_it() {
-    let cloud = TestCloud::start(1).await;
+    let cloud = TestCloud::single(1).await;
     cloud.cluster.create_tenant("bolt").await.unwrap();
     let mallory = cloud.member("mallory", "bolt");
     let bytes = vec![7; 1 << 20];
@@ -106,7 +106,7 @@ fn stored(cloud: &TestCloud) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn images_that_are_deleted_are_gone_from_hosts_at_once() {
-    let cloud = TestCloud::start(1).await;
+    let cloud = TestCloud::single(1).await;
     for round in 0..10 {
         let disk = cloud.file("disk.raw", &vec![round; 1 << 20]);
         cloud.trefoil_ok(&["image", "import", &disk, "--name", "disk", "--format", "raw"]);
@@ -122,7 +122,7 @@ async fn images_that_are_deleted_are_gone_from_hosts_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_copy_is_replaced() {
-    let cloud = TestCloud::with_image_and_network(3).await;
+    let cloud = TestCloud::single(3).await.add_image_and_network().await;
     let digest = cloud.typed("image show disk")["digest"].as_str().unwrap().to_owned();
     let good = || {
         let files = (0..3).map(|host| cloud.cluster.agent_data(host).join("images").join(&digest));
