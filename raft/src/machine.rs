@@ -185,6 +185,8 @@ impl Machine {
 
     /// Applies the first entries to the state under the lock, for about `time` and at least one. Then writes the changes to disk, and
     /// then sends the replies.
+    // The count of a write's instructions finds this function by its name.
+    #[inline(never)]
     pub(crate) fn apply_chunk(
         &self,
         waiting: &mut VecDeque<EntryResponder<TypeConfig>>,

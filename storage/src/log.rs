@@ -81,6 +81,8 @@ impl Log {
     ///
     /// # Errors
     /// When the disk fails, after the failure handler was called; `done` is then not called.
+    // The count of a write's instructions finds this function by its name.
+    #[inline(never)]
     pub fn append(&self, records: impl IntoIterator<Item = (u64, Vec<u8>)>, done: Done) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         let entries = self.inner.table.entries();

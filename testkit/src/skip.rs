@@ -1,20 +1,11 @@
 //! Reports the tests that cannot run on this machine, so that none of them counts as passed.
 
-use std::{env, io::Write, thread};
+use std::{env, io::Write};
 
 /// Reports that a test was skipped on this machine, and why. Writes to the terminal, and to the file that the test command reads.
 pub fn skipped(test: &str, reason: &str) {
     eprintln!("skipped: {test}: {reason}");
     record(test, reason);
-}
-
-/// Returns whether one of these programs or absolute paths is not installed, and then reports this thread's test as skipped.
-pub fn lacks(programs: &[&str]) -> bool {
-    let missing: Vec<&str> = programs.iter().copied().filter(|program| !is_installed(program)).collect();
-    if !missing.is_empty() {
-        skipped(thread::current().name().unwrap_or_default(), &format!("not installed: {}", missing.join(", ")));
-    }
-    !missing.is_empty()
 }
 
 pub fn is_installed(program: &str) -> bool {

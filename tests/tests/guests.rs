@@ -41,7 +41,7 @@ async fn read(stream: &mut Streaming<ConsoleOutput>, wanted: &str) -> Result<(St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_console_types_once_follows_its_machine_and_is_its_owners_alone() {
-    let cloud = TestCloud::single(2).await.add_image_and_network().await;
+    let cloud = TestCloud::with_image_and_network(2).await;
     cloud.create_vm("web", "tiny").await.unwrap();
     cloud.vm_is("web", "running").await;
     cloud.cluster.create_tenant("bolt").await.unwrap();

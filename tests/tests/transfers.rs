@@ -39,7 +39,7 @@ fn trickle(mallory: &Client, controller: usize, bytes: &[u8]) -> JoinHandle<Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_transfers_of_one_tenant_keep_nobody_from_images() {
-    let cloud = TestCloud::single(2).await;
+    let cloud = TestCloud::start(2).await;
     cloud.cluster.create_tenant("bolt").await.unwrap();
     let mallory = cloud.member("mallory", "bolt");
     // Keep the image on one host only, so that the other host has to fetch it.
