@@ -67,6 +67,9 @@ struct Place {
     /// Folder for history, logs and report; by default a new one under the temporary folder
     #[arg(long)]
     folder: Option<PathBuf>,
+    /// Remove the folder after a pass
+    #[arg(long, env = "TREFOIL_DISCARD_PASSED")]
+    discard_passed: bool,
 }
 
 impl Place {
@@ -109,7 +112,12 @@ async fn main() -> ExitCode {
         () = asked_to_end() => Err(anyhow::anyhow!("interrupted")),
     };
     match outcome {
-        Ok(verdict) => ExitCode::from(verdict.exit_status()),
+        Ok(verdict) => {
+            if place.discard_passed && verdict == Verdict::Pass && std::fs::remove_dir_all(&folder).is_ok() {
+                eprintln!("{} is removed", folder.display());
+            }
+            ExitCode::from(verdict.exit_status())
+        }
         Err(error) => {
             eprintln!("harness failure, no verdict: {error:#}");
             eprintln!("logs: {}", folder.display());

@@ -152,7 +152,11 @@ fn jepsen(binary: &Path, run: &str, seed: u64, bug: Option<&str>) -> Result<(i32
     let folder = std::env::temp_dir().join(format!("tfs-{}", std::process::id()));
     let mut command = Command::new(&program);
     command.args(run.split_whitespace()).args(["--seed", &seed.to_string(), "--folder"]).arg(&folder);
-    command.env("TREFOIL_BIN", binary).env_remove(VARIABLE).envs(bug.map(|name| (VARIABLE, name)));
+    command
+        .env("TREFOIL_BIN", binary)
+        .env_remove("TREFOIL_DISCARD_PASSED")
+        .env_remove(VARIABLE)
+        .envs(bug.map(|name| (VARIABLE, name)));
     let output = command.output().with_context(|| program.display().to_string())?;
     let kept = fs::remove_dir_all(&folder);
     kept.with_context(|| format!("{} is left", folder.display()))?;
