@@ -26,6 +26,7 @@ use tonic::{
 use crate::{
     error::ApiError,
     proto::{self, join_client::JoinClient, trefoil_client::TrefoilClient},
+    revision::Condition,
     tls,
     token::JoinToken,
 };
@@ -53,6 +54,8 @@ pub const AT_KEY: &str = "trefoil-at";
 pub const OMIT_KEY: &str = "trefoil-omit";
 /// The metadata key of the changes of labels that go with a call: an encoded `LabelEdits`.
 pub const LABELS_KEY: &str = "trefoil-labels-bin";
+/// The metadata key of the revision that the changed thing must have.
+pub const IF_REVISION_KEY: &str = "trefoil-if-revision";
 /// The metadata key of the user's token, after `Bearer `.
 pub const TOKEN_KEY: &str = "authorization";
 
@@ -73,6 +76,7 @@ pub struct Client {
     at: Option<At>,
     omitted: Option<MetadataValue<Ascii>>,
     labels: Option<MetadataValue<Binary>>,
+    condition: Option<Condition>,
     deadline: Duration,
 }
 
@@ -102,7 +106,7 @@ impl Client {
         let endpoints = open(endpoints, &tls::client_tls_ca(ca_pem).judged(tls::none_of_the_past()))?;
         let shared =
             Arc::new(Shared { endpoints, preferred: AtomicUsize::new(0), leader: AtomicUsize::new(0), authorization });
-        Ok(Self { shared, at: None, omitted: None, labels: None, deadline: DEFAULT_DEADLINE })
+        Ok(Self { shared, at: None, omitted: None, labels: None, condition: None, deadline: DEFAULT_DEADLINE })
     }
 
     /// Returns the same client, whose calls give up after `deadline`.
@@ -116,6 +120,12 @@ impl Client {
     #[must_use]
     pub fn at(self, at: Option<At>) -> Self {
         Self { at, ..self }
+    }
+
+    /// Returns the same client, whose first change is made only if its thing still has a revision.
+    #[must_use]
+    pub fn if_revision(self, condition: Option<Condition>) -> Self {
+        Self { condition, ..self }
     }
 
     /// Returns the same client, whose requests leave these fields out, whatever the message has for them. Each keeps its value or
@@ -231,6 +241,9 @@ impl Client {
         if let Some(id) = id {
             let text = id.to_string().parse().expect("hexadecimal digits and dashes are ASCII");
             metadata.insert(REQUEST_KEY, text);
+            if let Some(revision) = self.condition.as_ref().and_then(|condition| condition.of(id)) {
+                metadata.insert(IF_REVISION_KEY, revision.parse().expect("hexadecimal digits are ASCII"));
+            }
         }
     }
 }

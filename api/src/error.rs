@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use model::{Noun, Rejection};
+use model::{Cause, Noun, Rejection};
 use tonic::{Code, Status, metadata::AsciiMetadataValue};
 
 /// The metadata key of the code.
@@ -13,6 +13,10 @@ pub const CODE_KEY: &str = "trefoil-code";
 pub const FIELD_KEY: &str = "trefoil-field";
 pub const DETAIL_KEY: &str = "trefoil-detail";
 pub const NOUN_KEY: &str = "trefoil-noun";
+pub const SUBJECT_KEY: &str = "trefoil-subject";
+
+/// The subject of the errors about too few floating IPs.
+pub const FLOATING_IPS: &str = "floating IPs";
 
 /// Longest message, in characters. A character may take twelve bytes on the wire, and the metadata of a response is limited to 16
 /// kB.
@@ -43,7 +47,7 @@ impl ErrorKind {
             "invalid-argument" | "too-large" => Self::Usage,
             "not-found" => Self::NotFound,
             "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition"
-            | "compacted" | "recovery-paused" => Self::Conflict,
+            | "compacted" | "recovery-paused" | "revision-mismatch" => Self::Conflict,
             "quota-exceeded" | "no-room" | "no-address" | "internal" | "unimplemented" | "failed" | "inconclusive"
             | "level-too-low" | "damaged" | "too-new" => Self::Refused,
             "unavailable" | "no-quorum" | "overloaded" => Self::Unavailable,
@@ -80,7 +84,7 @@ pub struct ApiError {
     pub detail: String,
     /// The kind of the thing that is missing, exists already or is in use.
     pub noun: Option<Noun>,
-    /// What a rejection is about, from which the controller finds `field`. It is not sent.
+    /// What a rejection is about, from which the controller finds `field`. Only its word is sent.
     pub subject: Option<Box<Subject>>,
 }
 
@@ -125,6 +129,28 @@ impl ApiError {
             .filter(|(_, text)| !text.is_empty())
     }
 
+    /// Refuses a value, as `Rejection::Invalid` does.
+    pub fn must_be(word: &str, value: impl fmt::Display, allowed: impl fmt::Display) -> Self {
+        Self::invalid(format!("{word} is '{value}', but must be {allowed}")).with_subject(word, value.to_string())
+    }
+
+    /// Names the value that the error is about, and the word for it.
+    #[must_use]
+    pub fn with_subject(self, word: &str, value: impl Into<String>) -> Self {
+        Self { subject: Some(Box::new(Subject { word: word.into(), value: value.into() })), ..self }
+    }
+
+    /// Returns the word for what is invalid, or has reached its quota; empty if there is none.
+    pub fn subject_word(&self) -> &str {
+        self.subject.as_deref().map_or("", |subject| &subject.word)
+    }
+
+    /// Gives a `precondition` its detail.
+    #[must_use]
+    pub fn because(self, cause: Cause) -> Self {
+        Self { detail: cause.detail().into(), ..self }
+    }
+
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new("invalid-argument", message)
     }
@@ -163,7 +189,7 @@ impl ApiError {
             (_, "overloaded" | "quota-exceeded" | "no-room" | "no-address") => Code::ResourceExhausted,
             (_, "unauthenticated") => Code::Unauthenticated,
             (_, "internal") => Code::Internal,
-            (_, "version-mismatch" | "stale") => Code::Aborted,
+            (_, "version-mismatch" | "revision-mismatch" | "stale") => Code::Aborted,
             (_, "unimplemented") => Code::Unimplemented,
             (ErrorKind::Refused | ErrorKind::Conflict, _) => Code::FailedPrecondition,
             (ErrorKind::Usage, _) => Code::InvalidArgument,
@@ -192,15 +218,28 @@ impl From<Rejection> for ApiError {
             | Rejection::InUse { noun, .. } => Some(*noun),
             _ => None,
         };
-        let error = Self { noun, ..Self::new(rejection.code(), rejection.to_string()) };
+        let error =
+            Self { noun, detail: rejection.detail().into(), ..Self::new(rejection.code(), rejection.to_string()) };
         let (word, value) = match rejection {
             Rejection::Invalid { field, value, .. } => (field, value),
             Rejection::NotFound { noun, name } | Rejection::Exists { noun, name } => (noun.to_string(), name),
             Rejection::InUse { noun, name, .. } => (noun.to_string(), name),
             Rejection::Version { expected, .. } => ("expected_version".into(), expected.to_string()),
+            Rejection::Quota { what, .. } => (what, String::new()),
+            Rejection::NoFloatingPool => (FLOATING_IPS.into(), String::new()),
+            Rejection::NoAddress { network } if network == Rejection::FLOATING_POOL => {
+                (FLOATING_IPS.into(), String::new())
+            }
+            Rejection::Blocked { cause, .. } => {
+                return match cause {
+                    Cause::Volume => error.with_subject(Noun::Volume.word(), ""),
+                    Cause::Snapshot => error.with_subject(Noun::VolumeSnapshot.word(), ""),
+                    _ => error,
+                };
+            }
             _ => return error,
         };
-        Self { subject: Some(Box::new(Subject { word, value })), ..error }
+        error.with_subject(&word, value)
     }
 }
 
@@ -209,9 +248,9 @@ impl From<ApiError> for Status {
         let mut status = Self::new(error.grpc_code(), &error.message);
         // These are plain ASCII. Any other code would be a bug here, and the gRPC code would still give the kind.
         let noun = error.noun.map(String::from).unwrap_or_default();
-        for (key, text) in
-            [(CODE_KEY, &error.code), (FIELD_KEY, &error.field), (DETAIL_KEY, &error.detail), (NOUN_KEY, &noun)]
-        {
+        let named =
+            [(CODE_KEY, &*error.code), (FIELD_KEY, &error.field), (DETAIL_KEY, &error.detail), (NOUN_KEY, &noun)];
+        for (key, text) in named.into_iter().chain([(SUBJECT_KEY, error.subject_word())]) {
             if let Some(text) = AsciiMetadataValue::try_from(text).ok().filter(|text| !text.is_empty()) {
                 status.metadata_mut().insert(key, text);
             }
@@ -228,7 +267,8 @@ impl From<Status> for ApiError {
             let [field, detail] = [FIELD_KEY, DETAIL_KEY].map(|key| sent(key).unwrap_or_default().to_owned());
             let noun = sent(NOUN_KEY).and_then(|word| Noun::try_from(word.to_owned()).ok());
             let message = status.message().into();
-            return Self { kind, code: code.into(), message, field, detail, noun, subject: None };
+            let subject = sent(SUBJECT_KEY).map(|word| Box::new(Subject { word: word.into(), value: String::new() }));
+            return Self { kind, code: code.into(), message, field, detail, noun, subject };
         }
         from_transport(&status)
     }
@@ -339,7 +379,7 @@ mod tests {
         for rejection in rejections {
             let code = rejection.code();
             assert!(ErrorKind::of_code(code).is_some(), "{code} has no kind");
-            let error = ApiError { subject: None, detail: "busy".into(), ..ApiError::from(rejection).about("vm") };
+            let error = ApiError::from(rejection).about("vm").because(Cause::Busy).with_subject("network", "");
             assert_eq!(ApiError::from(Status::from(error.clone())), error, "{code}");
             assert!(!error.is_retryable(), "{code}");
         }

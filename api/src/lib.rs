@@ -66,6 +66,7 @@ pub mod listen;
 pub mod probe;
 pub mod qcow2;
 pub mod quorum_backup;
+pub mod revision;
 pub mod seed;
 pub mod session;
 pub mod share;
@@ -125,6 +126,17 @@ impl proto::Vm {
     /// Returns what a list calls the machine: its name, unless that is only its long id and a label says more.
     pub fn shown_name(&self) -> &str {
         labels::Labeled::shown(&self.labels, &self.name)
+    }
+
+    /// Says how and when the last run ended; empty if none has.
+    pub fn last_end_text(&self, time: impl Fn(u64) -> String) -> String {
+        let how = match self.last_end.as_str() {
+            "" => return String::new(),
+            "shut-down" => "shut down",
+            "forced-off" => "had its power cut",
+            other => other,
+        };
+        format!("{how} at {}", time(self.last_end_at_millis))
     }
 
     /// Describes the virtual hardware for people: `Westmere, pc-i440fx-7.2, I/O thread, 2 queues a card`.

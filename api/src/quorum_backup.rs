@@ -247,7 +247,8 @@ mod tests {
         });
         let raise = Command::Cloud(CloudCommand::RaiseLevel { level: level::LATEST });
         for (index, command) in [(1, found), (2, raise)] {
-            let entry = Entry { at: Timestamp(7), request: None, actor: Actor::System, command };
+            let entry =
+                Entry { at: Timestamp(7), request: None, actor: Actor::System, command, basis: Default::default() };
             state.apply(index, &entry).unwrap();
         }
         state.drain_changes();

@@ -78,8 +78,9 @@ pub struct Roster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToAgent {
     /// Accepts the session. `beat_key` authenticates heartbeats from now on. With `take_stock`, the host must report its guests
-    /// before it gets an assignment.
-    Welcome { incarnation: u64, roster: Roster, beat_key: [u8; 32], take_stock: bool },
+    /// before it gets an assignment. The host has not been lost from the incarnation `since` on; that is 0 if it may have been,
+    /// and below feature level 3.
+    Welcome { incarnation: u64, roster: Roster, beat_key: [u8; 32], take_stock: bool, since: u64 },
     /// Sent whenever the roster has changed.
     Roster(Roster),
     /// Tells the host to request a new certificate, because its key is old or its authority was replaced.

@@ -69,11 +69,6 @@ fn take_port(params: &Params, name: &str) -> Result<Option<u32>> {
     Ok(params.number(name, 1..=65535)?.and_then(|port| port.try_into().ok()))
 }
 
-/// Returns the word for what a native refusal finds invalid, with which its sentence begins.
-fn invalid_field(error: &Error) -> &str {
-    error.message.split_once(" is '").filter(|_| error.native().is_some()).map_or("", |(field, _)| field)
-}
-
 fn misconfigured(message: impl Into<String>) -> Error {
     Error::new("InvalidConfigurationRequest", message)
 }

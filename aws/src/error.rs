@@ -1,6 +1,6 @@
 //! Refusals under AWS's codes, and the codes of native errors.
 
-use api::error::ApiError;
+use api::error::{ApiError, FLOATING_IPS};
 
 use crate::{action::Protocol, ids};
 
@@ -55,6 +55,11 @@ impl Error {
         self.native().is_some_and(|error| error.code == native || error.detail == native)
     }
 
+    /// Returns the word for what a native refusal finds invalid; empty for any other error.
+    pub fn invalid_word(&self) -> &str {
+        self.native().filter(|error| error.code == "invalid-argument").map_or("", ApiError::subject_word)
+    }
+
     /// Returns the code and the HTTP status, as a service of this protocol has them.
     pub fn on_the_wire(&self, protocol: Protocol) -> (&'static str, u16) {
         let status = match self.code {
@@ -98,7 +103,7 @@ pub(crate) fn shown(text: &str) -> String {
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
         let noun = error.noun.map_or("", |noun| noun.word());
-        let says = |words: &str| error.message.contains(words);
+        let subject = error.subject_word();
         let code = match (error.code.as_str(), noun) {
             _ if error.is_retryable() => "RequestLimitExceeded",
             ("not-found", _) => ids::missing_code(noun),
@@ -109,11 +114,11 @@ impl From<ApiError> for Error {
             ("in-use", _) => "DependencyViolation",
             ("stale" | "precondition", _) if noun == "vm" || error.field == "vm" => "IncorrectInstanceState",
             ("stale" | "precondition" | "version-mismatch", _) => "IncorrectState",
-            ("quota-exceeded", _) if says("vcpus") || says("vCPU") => "VcpuLimitExceeded",
-            ("quota-exceeded", _) if says("floating") => "AddressLimitExceeded",
+            ("quota-exceeded", _) if subject == "vCPUs" => "VcpuLimitExceeded",
+            ("quota-exceeded", _) if subject == FLOATING_IPS => "AddressLimitExceeded",
             ("quota-exceeded", _) => "ResourceLimitExceeded",
             ("no-room", _) => "InsufficientCapacity",
-            ("no-address", _) if says("floating") || says("pool") => "InsufficientAddressCapacity",
+            ("no-address", _) if subject == FLOATING_IPS => "InsufficientAddressCapacity",
             ("no-address", _) => "InsufficientFreeAddressesInSubnet",
             ("request-reused", _) => "IdempotentParameterMismatch",
             ("unauthenticated", _) => "AuthFailure",

@@ -41,6 +41,9 @@ pub struct Global {
     /// Show or list the state at an earlier point: a time (UTC), an age such as 2h or '7d ago', or a log index (a bare number)
     #[arg(long, global = true, value_name = "TIME", value_parser = at)]
     pub at: Option<When>,
+    /// Change the thing only if it still has this revision, which '-o json' shows
+    #[arg(long, global = true, value_name = "REVISION")]
+    pub if_revision: Option<api::revision::Condition>,
     /// The values of `--label`, which only some verbs have.
     #[arg(skip)]
     pub labels: Vec<String>,

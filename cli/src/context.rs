@@ -51,7 +51,7 @@ impl Context {
         tracing::debug!(%request, endpoints = ?config.endpoints, "client");
         let Config { endpoints, ca_pem, tenant, .. } = config;
         Ok(Self {
-            client: client.at(global.past()),
+            client: client.at(global.past()).if_revision(global.if_revision.clone()),
             tenant,
             format,
             stale: global.stale,

@@ -20,10 +20,11 @@ function tell(isLive) {
   label.textContent = isLive ? "live" : `not live since ${new Date().toISOString().slice(11, 16)} UTC: connecting`;
 }
 
-// What a person has typed, ticked or unfolded stays.
+// What a person has typed, ticked or unfolded stays. A form that shows a thing's values follows the thing until it is touched.
+const isFilled = (form) => form?.hasAttribute("data-filled");
 const callbacks = {
   beforeNodeMorphed: (shown) => !shown.hasAttribute?.("data-keep"),
-  beforeAttributeUpdated: (name) => name !== "open" && name !== "checked",
+  beforeAttributeUpdated: (name, shown) => name !== "open" && (name !== "checked" || Boolean(isFilled(shown.form))),
 };
 
 // On a phone a table has no head, so each cell gets the title of its column.
@@ -90,7 +91,9 @@ if (byId("page")) {
   document.addEventListener("visibilitychange", () => { watch(); if (!isStill()) renew(); });
   // The call of a long copy is made again until it has ended.
   if (byId("again")) setTimeout(() => byId("again").submit(), 1000);
-  document.addEventListener("input", ({ target }) => target.type === "checkbox" || target.form?.setAttribute("data-keep", ""));
+  document.addEventListener("input", ({ target }) => {
+    if (target.type !== "checkbox" || isFilled(target.form)) target.form?.setAttribute("data-keep", "");
+  });
   document.addEventListener("keydown", (key) => {
     if (key.key !== "/" || key.target.matches("input, textarea, select")) return;
     key.preventDefault();

@@ -38,6 +38,7 @@ mod key_pairs;
 mod labels;
 mod launch_templates;
 mod manual;
+mod merge;
 mod money;
 mod networks;
 mod overview;
@@ -123,6 +124,36 @@ async fn answer(api: &Api, head: &Parts, body: Result<Bytes, ApiError>) -> Respo
     with(with(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff"), header::CACHE_CONTROL, "no-store")
 }
 
+/// Works like `submit`. A form that was filled from a thing is merged with the thing as it is, and again if that changes meanwhile.
+async fn save(visit: &mut Visit<'_>) -> Option<String> {
+    const TRIES: usize = 4;
+    if visit.form.iter().all(|(name, _)| !name.starts_with(merge::WAS)) {
+        return submit::submit(visit, None).await;
+    }
+    visit.read_tenants().await;
+    let sent = visit.form.clone();
+    for _ in 0..TRIES {
+        (visit.form, visit.refusals, visit.present) = (sent.clone(), Vec::new(), Default::default());
+        // Drawing the page notes the present values of this form.
+        if let Err(error) = Box::pin(route(visit)).await {
+            visit.refusals.push(error);
+            return None;
+        }
+        let method = visit.sent("_do").and_then(|action| action.split('?').next()).unwrap_or_default();
+        let merged = merge::merge(&sent, &visit.present(), method);
+        (visit.form, visit.refusals) = (merged.form, merged.conflicts);
+        let Some(fields) = merged.call else { return Some(visit.here()) };
+        if !visit.refusals.is_empty() {
+            return None;
+        }
+        let then = submit::submit(visit, Some(fields)).await;
+        if visit.refusals.iter().all(|error| error.code != "revision-mismatch") {
+            return then;
+        }
+    }
+    None
+}
+
 async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
     visit.user = match visit.read("GetCaller", proto::Done {}).await {
         Ok(user) => user,
@@ -134,14 +165,11 @@ async fn signed_in(mut visit: Visit<'_>, is_post: bool) -> Response<Body> {
     }
     if is_post
         && visit.refusals.is_empty()
-        && let Some(then) = submit::submit(&mut visit).await
+        && let Some(then) = Box::pin(save(&mut visit)).await
     {
         return see_other(&then);
     }
-    let any_age = Some(proto::Consistency { stale: true });
-    let tenants =
-        visit.read("ListTenants", proto::ListRequest { limit: 1000, consistency: any_age, ..Default::default() });
-    visit.tenants = tenants.await.map(|reply: proto::ListTenantsReply| reply.tenants).unwrap_or_default();
+    visit.read_tenants().await;
     route(&visit).await.unwrap_or_else(|error| {
         let title = if error.code == "not-found" { "Not found" } else { "Cannot show this page" };
         let page = Page::new(title, html! { p { (widget::sentence(&error.message)) } });

@@ -12,17 +12,18 @@ use api::{
     share::{Backoff, Rate, Slots},
     tls::Credentials,
 };
-use model::{
-    Actor, Command, ControllerId, NetworkCache, Rejection, Reply, Request, State, Telemetry, TenantId, setting,
-};
+use model::{ControllerId, NetworkCache, State, Telemetry, TenantId};
 use nix::time::{ClockId, clock_gettime};
-use raft::{Committed, Proposal, ProposeError, ReadError, Replica};
+use raft::{ProposeError, ReadError, Replica};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub(crate) mod authority;
 pub(crate) mod caller;
+mod change;
+#[cfg(test)]
+pub(crate) mod delayed;
 mod durations;
 pub(crate) mod history;
 pub(crate) mod imports;
@@ -34,6 +35,7 @@ pub(crate) mod url;
 pub(crate) mod wakeups;
 
 use authority::Authorities;
+pub(crate) use change::{Make, Sender};
 use probe::Probes;
 use wakeups::Wakeups;
 
@@ -57,8 +59,9 @@ pub(crate) struct Core {
     network_cache: Mutex<Weak<NetworkCache>>,
     /// One permit for each report that is on its way through the log.
     reports: Semaphore,
-    /// Held while a change is made of a request and the present row.
-    amending: tokio::sync::Mutex<()>,
+    queues: change::Queues,
+    #[cfg(test)]
+    pub delayed: delayed::Delayed,
     /// Limits log lines about refused requests, by user: a refusal costs the caller nothing.
     pub refusals: Rate<String>,
     /// Slows down tenant users who keep exceeding a limit.
@@ -106,12 +109,11 @@ const MOST_READERS: usize = 32;
 const MOST_REPORTS: u32 = 2048;
 /// Limits how long a reply waits for this replica to apply the committed entry.
 const CATCH_UP: Duration = Duration::from_secs(5);
+/// Limits the wait for a read-index round that an answer can do without.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
 
 /// A reply or a request body that comes in parts.
 pub(crate) type Flow<T> = Pin<Box<dyn Stream<Item = Result<T, ApiError>> + Send>>;
-
-/// Builds a command from a state. It is no type parameter, so that the code around it is compiled once for all calls.
-pub(crate) type Make<'a> = &'a (dyn Fn(&State) -> Result<Command, ApiError> + Sync);
 
 /// Required freshness of the state that a call reads.
 #[derive(Clone, Copy)]
@@ -150,7 +152,9 @@ impl Core {
             turns: Semaphore::new(turns()),
             network_cache: Mutex::default(),
             reports: Semaphore::new(MOST_REPORTS as usize),
-            amending: Default::default(),
+            queues: Default::default(),
+            #[cfg(test)]
+            delayed: Default::default(),
             refusals: Rate::default(),
             backoff: Backoff::default(),
             transfers: Slots::new(MOST_TRANSFERS, TRANSFERS_OF_A_TENANT),
@@ -197,105 +201,23 @@ impl Core {
         Ok((None, ReadAt { stale, age_millis, ..ReadAt::default() }))
     }
 
+    /// Waits until this replica has all that was acknowledged before now. The running call's token must have outlasted that.
     pub async fn linearize(&self) -> Result<(), ApiError> {
-        self.replica.linearize().await.map(|_| ()).map_err(read_error)
+        #[cfg(test)]
+        self.delayed.arrive().await;
+        self.replica.linearize().await.map_err(read_error)?;
+        caller::check_running(self)
     }
 
-    /// Builds a command from the names in a request and proposes it.
-    ///
-    /// `command` runs on this replica's state, which may lag behind. If it fails, or if the quorum does not find a
-    /// thing, it runs once more after a read-index round. A remembered request gets its first reply, even when its
-    /// names no longer exist.
-    pub async fn change(&self, actor: &Actor, request: Request, command: Make<'_>) -> Result<(u64, Reply), ApiError> {
-        if let Actor::User { name, role } = actor
-            && role.right() == model::Right::User
-        {
-            let too_fast = |_| ApiError::overloaded("who only reads may sign in or change tokens once a second");
-            self.sign_ins.take(name.clone(), 1).map_err(too_fast)?;
-        } else if let Some(tenant) = actor.tenant() {
-            self.pace(tenant)?;
+    /// Works like `linearize`, for an answer that is also given without a majority. It then comes from this replica as it is.
+    pub async fn linearize_if_possible(&self) -> Result<(), ApiError> {
+        if self.replica.leadership().leader.is_none() {
+            return Ok(());
         }
-        for fresh in [false, true] {
-            if fresh {
-                self.linearize().await?;
-            }
-            let (remembered, command) = self.replica.read_indexed(|state, index| {
-                let seen = state
-                    .requests()
-                    .get(&request.id)
-                    .map(|seen| (seen.body == request.body, seen.outcome.clone(), index));
-                (seen, command(state))
-            });
-            match remembered {
-                Some((true, outcome, index)) => return Ok((index, outcome?)),
-                Some((false, ..)) => return Err(Rejection::RequestReused.into()),
-                None => {}
-            }
-            let committed = match command {
-                // This replica may lag behind, or the request may be done already: look again.
-                Err(_) if !fresh => continue,
-                Err(error) => return Err(error),
-                // Refuse here, so that the command does not take up the log.
-                Ok(command) if !actor.may(&command) => return Err(actor.forbidden().into()),
-                Ok(command) => {
-                    command.check()?;
-                    match self.replica.read(|state| state.check_references(actor, &command)) {
-                        Err(_) if !fresh => continue,
-                        checked => checked?,
-                    }
-                    // The leader checks this too, but one of an older version could not even read the command.
-                    let (needs, at) = (command.level(), self.replica.read(|state| state.quorum().level));
-                    if needs > at && fresh {
-                        return Err(propose_error(ProposeError::Level { needs, at }));
-                    } else if needs > at {
-                        continue;
-                    }
-                    self.propose(actor.clone(), Some(request), command).await?
-                }
-            };
-            match committed.applied {
-                Ok(reply) => return Ok((committed.index, reply)),
-                Err(Rejection::NotFound { .. }) if !fresh => {}
-                Err(rejection) => return Err(rejection.into()),
-            }
+        match tokio::time::timeout(SHORT_ROUND, self.linearize()).await {
+            Ok(Err(error)) if !error.is_retryable() => Err(error),
+            _ => Ok(()),
         }
-        Err(ApiError::internal("the second look at the state is always the last"))
-    }
-
-    /// Runs a `change` that copies values from the present row. It sees every acknowledged change, and this controller runs one at a
-    /// time, so that it does not put back what another has just changed.
-    pub async fn amend(
-        &self,
-        change: impl Future<Output = Result<(u64, Reply), ApiError>>,
-    ) -> Result<(u64, Reply), ApiError> {
-        self.replica.linearize().await.map_err(|error| match error {
-            ReadError::NoQuorum => propose_error(ProposeError::NoQuorum),
-            other => read_error(other),
-        })?;
-        let _turn = self.amending.lock().await;
-        let (index, reply) = change.await?;
-        self.applied(index).await.map(|()| (index, reply))
-    }
-
-    /// Limits a tenant's changes per second, so that no tenant takes the whole log.
-    fn pace(&self, tenant: TenantId) -> Result<(), ApiError> {
-        let per_second = self.replica.read(|state| state.setting(setting::TENANT_CHANGES));
-        let refused = |wait: Duration| {
-            ApiError::overloaded(format!(
-                "{tenant} asks for more than {per_second} changes a second; nothing was changed, and the next may come in {} ms",
-                wait.as_millis().max(1)
-            ))
-        };
-        self.changes.take(tenant, per_second).map(|_| ()).map_err(refused)
-    }
-
-    pub async fn propose(
-        &self,
-        actor: Actor,
-        request: Option<Request>,
-        command: Command,
-    ) -> Result<Committed, ApiError> {
-        self.replica.propose(Proposal { request, actor, command }).await.map_err(propose_error)
     }
 
     /// Waits, in the order of arrival, until the log has room for so many reports. A longer list waits for all the room.
@@ -412,50 +334,7 @@ pub(crate) fn propose_error(error: ProposeError) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use model::{CloudCommand, ParameterCommand, RequestId, Role};
-
     use super::*;
-    use crate::fixture::Fixture;
-
-    #[tokio::test]
-    async fn a_tenant_that_changes_too_much_waits_and_nobody_else_does() {
-        let cloud = Fixture::new().await;
-        cloud
-            .operator(Command::Cloud(CloudCommand::SetSetting { name: setting::TENANT_CHANGES.into(), value: 1 }))
-            .await;
-        let ask = async |role, id: u128| {
-            let actor = Actor::User { name: "somebody".into(), role };
-            let (tenant, key, value) = (TenantId(9), "k".into(), "v".into());
-            let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
-            let request = Request { id: RequestId(id), body: [0; 16], token: 0 };
-            cloud.core.change(&actor, request, &|_| Ok(command.clone())).await.unwrap_err()
-        };
-        // The tenant does not exist, so a request that passes the limit gets `not-found`.
-        let mut answers = Vec::new();
-        while answers.len() < 100 && answers.last().is_none_or(|last: &ApiError| last.code == "not-found") {
-            answers.push(ask(Role::Member(TenantId(7)), answers.len() as u128).await);
-        }
-        let refused = answers.last().unwrap();
-        assert!(refused.code == "overloaded" && refused.message.contains("the next may come in "), "{refused}");
-        assert!(answers.len() > 10, "ten seconds' worth comes at once");
-        assert_eq!(ask(Role::Member(TenantId(8)), 200).await.code, "not-found");
-        for id in 300..330 {
-            assert_eq!(ask(Role::Operator, id).await.code, "not-found");
-        }
-    }
-
-    #[tokio::test]
-    async fn what_no_state_would_take_does_not_enter_the_log() {
-        let cloud = Fixture::new().await;
-        let before = cloud.index();
-        let value = "x".repeat(60 << 10);
-        let (tenant, key) = (TenantId(1), "k".to_owned());
-        let command = Command::Parameter(ParameterCommand::Set { tenant, key, value, expected: None });
-        let actor = Actor::User { name: "ann".into(), role: Role::Member(tenant) };
-        let request = Request { id: RequestId(1), body: [0; 16], token: 0 };
-        let refused = cloud.core.change(&actor, request, &|_| Ok(command.clone())).await.unwrap_err();
-        assert_eq!((refused.code.as_str(), cloud.index()), ("invalid-argument", before));
-    }
 
     #[test]
     fn what_was_half_done_is_not_called_undone() {

@@ -45,7 +45,7 @@ impl Fixture {
         let replica = Replica::open(replica_config(&config, data.clone(), &credentials)).await.unwrap();
         let core = Arc::new(Core::new(replica, Authorities::new(data, authority).unwrap(), credentials));
         // Succeeds only once this controller leads.
-        core.propose(Actor::System, None, Command::Cloud(CloudCommand::PauseRecovery { paused: false })).await.unwrap();
+        core.propose(Actor::System, Command::Cloud(CloudCommand::PauseRecovery { paused: false })).await.unwrap();
         Self { core, token, _directory: directory }
     }
 
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     pub async fn done(&self, actor: Actor, command: Command) -> Reply {
-        let committed = self.core.propose(actor, None, command).await.unwrap();
+        let committed = self.core.propose(actor, command).await.unwrap();
         self.core.applied(committed.index).await.unwrap();
         committed.applied.unwrap()
     }

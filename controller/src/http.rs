@@ -12,7 +12,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use api::{
-    client::{AT_KEY, OMIT_KEY, REQUEST_KEY, TOKEN_KEY, new_request_id},
+    client::{AT_KEY, IF_REVISION_KEY, OMIT_KEY, REQUEST_KEY, TOKEN_KEY, new_request_id},
     codec::Plain,
     error::ApiError,
 };
@@ -22,7 +22,7 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody, combinators::UnsyncBoxB
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Frame, Incoming},
-    header::{CONTENT_TYPE, HeaderName, HeaderValue},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH},
     http::request::Parts,
     service::service_fn,
 };
@@ -43,6 +43,7 @@ use crate::{
 
 mod aws;
 mod backup_files;
+mod condition;
 mod connection_limits;
 mod image;
 mod listen;
@@ -50,6 +51,7 @@ mod openapi;
 mod request;
 mod screen;
 
+use condition::Condition;
 use connection_limits::ConnectionSlot;
 pub(crate) use listen::{Port, listen};
 pub(crate) use request::Asked;
@@ -163,6 +165,7 @@ impl Api {
             "/metrics" if caller.scope == model::Scope::Link => return Err(caller.forbidden()),
             "/metrics" => {
                 caller.must_see_all()?;
+                caller::running(caller::token_of(&metadata)?, self.core.linearize_if_possible()).await?;
                 let machines = metrics::wants_machines(pairs(head.uri.query().unwrap_or_default()))?;
                 return Ok(response(StatusCode::OK, metrics::MEDIA_TYPE, metrics::scrape(&self.core, machines).await));
             }
@@ -176,6 +179,9 @@ impl Api {
         let id = head.headers.get(REQUEST_KEY).cloned();
         let id = id.or_else(|| HeaderValue::from_str(&new_request_id().to_string()).ok());
         let answer = match (&head.method, &path.split('/').skip(2).collect::<Vec<_>>()[..]) {
+            (&Method::PUT, ["images", _, "bytes"] | ["image-imports", _]) if head.headers.contains_key(IF_MATCH) => {
+                Err(ApiError::invalid("If-Match is given, but must be left out of an upload"))
+            }
             (&Method::PUT, ["images", name, "bytes"]) => image::upload(self, &head, name, id.as_ref(), body).await,
             (&Method::GET, ["images", name, "bytes"]) => image::download(self, &head, name).await,
             (&Method::PUT, ["image-imports", file]) => image::convert(self, &head, file, id.as_ref(), body).await,
@@ -215,14 +221,15 @@ impl Api {
         id: Option<&HeaderValue>,
         message: Vec<u8>,
     ) -> Result<Streaming<Bytes>, ApiError> {
-        self.send_all(method, [token, id, None, None], stream::iter([message.into()])).await
+        self.send_all(method, [token, id, None, None, None], stream::iter([message.into()])).await
     }
 
-    /// Works like `send`, and tells the service which fields were left out. `headers`: the token, the request id, the time to read at.
+    /// Works like `send`, and tells the service which fields were left out. `headers`: the token, the request id, the time to
+    /// read at, the expected revision.
     pub async fn send_request(
         &self,
         method: &str,
-        [token, id, at]: [Option<&HeaderValue>; 3],
+        [token, id, at, revision]: [Option<&HeaderValue>; 4],
         asked: &Asked,
     ) -> Result<Streaming<Bytes>, ApiError> {
         let rules = Rules::of(method);
@@ -231,18 +238,18 @@ impl Api {
         let omitted = omitted.map(HeaderValue::try_from).transpose();
         let omitted = omitted.map_err(|_| ApiError::internal("the name of a field is not ASCII"))?;
         let message = prost::Message::encode_to_vec(&asked.message);
-        self.send_all(method, [token, id, at, omitted.as_ref()], stream::iter([message.into()])).await
+        self.send_all(method, [token, id, at, revision, omitted.as_ref()], stream::iter([message.into()])).await
     }
 
     /// Works like `send`, with any number of messages. `headers`: those of `send_request`, then the fields that are left out.
     async fn send_all(
         &self,
         method: &str,
-        headers: [Option<&HeaderValue>; 4],
+        headers: [Option<&HeaderValue>; 5],
         messages: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Streaming<Bytes>, ApiError> {
         let mut request = tonic::Request::new(messages);
-        for (key, value) in [TOKEN_KEY, REQUEST_KEY, AT_KEY, OMIT_KEY].into_iter().zip(headers) {
+        for (key, value) in [TOKEN_KEY, REQUEST_KEY, AT_KEY, IF_REVISION_KEY, OMIT_KEY].into_iter().zip(headers) {
             if let Some(value) = value.and_then(|value| value.to_str().ok()?.parse().ok()) {
                 request.metadata_mut().insert(key, value);
             }
@@ -285,12 +292,18 @@ impl Api {
         let at = at.map(|(_, text)| api::parse_at(&text, self.core.replica.now().0));
         let at = at.transpose().map_err(ApiError::invalid)?.and_then(|at| HeaderValue::try_from(at.to_string()).ok());
         let asked = Asked::read(method.input(), body, fields)?;
-        let headers = [headers.get(TOKEN_KEY), id, at.as_ref().or(headers.get(AT_KEY))];
+        let condition = Condition::of(headers)?;
+        let revision = condition.header().filter(|_| verb != Method::GET);
+        let headers = [headers.get(TOKEN_KEY), id, at.as_ref().or(headers.get(AT_KEY)), revision.as_ref()];
         let mut replies = self.send_request(method.name(), headers, &asked).await?;
         let shape = method.output();
         if !method.is_server_streaming() {
             let reply = replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))?;
-            return Ok(response(StatusCode::OK, "application/json", text(&read(&shape, reply)?)?));
+            let reply = read(&shape, reply)?;
+            if verb == Method::GET {
+                condition.check(&reply)?;
+            }
+            return Ok(condition::tagged(response(StatusCode::OK, "application/json", text(&reply)?), &reply));
         }
         let events = replies.map(move |reply| {
             let told = reply.map_err(ApiError::from).and_then(|reply| read(&shape, reply));
@@ -427,6 +440,7 @@ pub(crate) fn status_of(error: &ApiError) -> StatusCode {
         "not-found" => StatusCode::NOT_FOUND,
         "already-exists" | "in-use" | "version-mismatch" | "request-reused" | "stale" | "precondition"
         | "recovery-paused" | "level-too-low" => StatusCode::CONFLICT,
+        "revision-mismatch" => StatusCode::PRECONDITION_FAILED,
         "compacted" => StatusCode::GONE,
         "too-large" => StatusCode::PAYLOAD_TOO_LARGE,
         "quota-exceeded" | "no-room" | "no-address" => StatusCode::UNPROCESSABLE_ENTITY,

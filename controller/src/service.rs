@@ -36,6 +36,8 @@ mod key_pair;
 pub(crate) mod label;
 mod launch;
 mod launch_template;
+#[cfg(test)]
+mod linearizable;
 mod network;
 mod nic;
 mod node;
@@ -53,6 +55,7 @@ mod refusal;
 mod rehearsal;
 mod reservation;
 mod resolve;
+mod revision;
 mod route_table;
 mod scaling_group;
 mod schedule;
@@ -69,6 +72,8 @@ mod vm;
 mod volume;
 mod watch;
 mod zone;
+
+pub(crate) use revision::takes_revision;
 
 use call::Call;
 pub(crate) use grpc::{Server, server};
@@ -87,6 +92,9 @@ pub(crate) const MAX_LARGE_BYTES: usize = 1 << 20;
 /// Refusals logged per second and user. The system journal drops lines of a process that logs too much, and an alert could be among
 /// them.
 const LOGGED_REFUSALS: u64 = 1;
+
+/// The parts of a call that go into its command, beside its message.
+type Head<'a> = (&'a Caller, &'a omitted::Omitted, &'a proto::LabelEdits, &'a revision::Expected);
 
 /// The rows from which a tenant's page is selected.
 #[derive(Clone, Copy)]
@@ -194,7 +202,8 @@ impl Service {
         F: Fn(&State, &Caller, &B) -> Result<Command, ApiError> + Sync,
     {
         let command = |state: &State| command(state, &call.caller, &call.body);
-        self.propose(method, call.named(method)?, (&call.caller, &call.omitted, &call.labels), &command).await
+        self.propose(method, call.named(method)?, (&call.caller, &call.omitted, &call.labels, &call.expected), &command)
+            .await
     }
 
     /// Does the work of `change`, which is compiled for each call.
@@ -202,13 +211,19 @@ impl Service {
         &self,
         method: &str,
         id: model::Request,
-        (caller, omitted, labels): (&Caller, &omitted::Omitted, &proto::LabelEdits),
+        (caller, omitted, labels, expected): Head<'_>,
         command: Make<'_>,
     ) -> Result<(Caller, u64, Reply), ApiError> {
-        let make = |state: &State| label::attach(state, caller, command(state)?, labels);
-        let actor = caller.actor();
-        let change = self.core.change(&actor, id, &make);
-        let changed = if omitted.amends { Box::pin(self.core.amend(change)).await } else { change.await };
+        let sender = caller.sender();
+        let make = |state: &State| {
+            let command = command(state)?;
+            expected.check(state, &sender.actor, &command)?;
+            label::attach(state, caller, command, labels)
+        };
+        let changed = match omitted.amends {
+            true => Box::pin(self.core.amend(&sender, id, &make)).await,
+            false => self.core.change(&sender, id, &make).await,
+        };
         match &changed {
             // Parameters are a tenant's own data and may change often, so they are logged at a lower level.
             Ok((index, Reply::Version(_))) => {

@@ -107,6 +107,6 @@ fn to_agents() -> Vec<ToAgent> {
     let state = golden::state();
     let roster = Roster { controllers: vec!["192.0.2.1:7470".into()], gone: vec![(NodeId(4), NodeId(5))] };
     let deltas = state.nodes().values().filter_map(|node| state.assignment_delta(node.id, &mut Known::default()));
-    let welcome = ToAgent::Welcome { incarnation: 1, roster, beat_key: [7; 32], take_stock: true };
+    let welcome = ToAgent::Welcome { incarnation: 1, roster, beat_key: [7; 32], take_stock: true, since: 1 };
     deltas.map(|delta| ToAgent::Delta(delta.into())).chain([welcome]).collect()
 }

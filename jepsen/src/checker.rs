@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod balancer;
+pub mod calm;
 pub mod capacity;
 pub mod floating;
 pub mod home;

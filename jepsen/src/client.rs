@@ -10,8 +10,12 @@ use api::{
     },
     tls,
 };
+use prost_reflect::DynamicMessage;
 use testkit::cluster::Access;
+use testkit::tour::{self, Call};
 use tonic::{Request, Status, Streaming, metadata::AsciiMetadataValue, transport::Channel};
+
+mod dynamic;
 
 /// Outcome of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +37,7 @@ pub struct Client {
     /// Name of the client's controller in the history.
     pub name: String,
     api: Api,
+    channel: Channel,
     token: AsciiMetadataValue,
     tenant: String,
     timeout: Duration,
@@ -47,7 +52,8 @@ impl Client {
         let channel = tls::connect(endpoint, &tls::client_tls_ca(&access.ca_pem))?;
         Ok(Self {
             name: name.to_owned(),
-            api: TrefoilClient::new(channel),
+            api: TrefoilClient::new(channel.clone()),
+            channel,
             token: format!("Bearer {}", access.token).parse()?,
             tenant: tenant.to_owned(),
             timeout,
@@ -58,6 +64,26 @@ impl Client {
     #[must_use]
     pub fn within(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Returns this client with another user's token, on the same connection.
+    #[must_use]
+    pub fn with_token(self, token: &str) -> Self {
+        Self { token: format!("Bearer {token}").parse().unwrap_or(AsciiMetadataValue::from_static("")), ..self }
+    }
+
+    /// Sends a call that is given as JSON. `request_id` is as in `ask`.
+    pub async fn call(&self, request_id: &str, call: &Call) -> Answer<serde_json::Value> {
+        let send = |_, mut request: Request<DynamicMessage>| async move {
+            if let Ok(omitted) = call.omitted().parse() {
+                request.metadata_mut().insert(api::client::OMIT_KEY, omitted);
+            }
+            let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+            grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
+            let path = format!("/trefoil.v1.Trefoil/{}", call.name()).parse().expect("a call's name fits a path");
+            grpc.unary(request, path, dynamic::Dynamic(call.method.output())).await
+        };
+        self.ask(request_id, call.message(), send).await.map(|reply| tour::json(&reply))
     }
 
     pub fn tenant(&self) -> String {

@@ -72,6 +72,10 @@ pub enum Function {
     Servers,
     /// Changes a volume. The value is the verb, such as `attach`.
     Volume,
+    /// Any call of the API. The key is its name, and the value its request.
+    Call,
+    /// What a client has seen after an acknowledged call. The key is the promise that it bears on.
+    Observe,
     /// A message of a watch. The value is the index that the watch continues after, then `[index, kind, id, present]` for each
     /// change.
     Watch,
@@ -99,6 +103,7 @@ impl Function {
                 | Self::Weigh
                 | Self::Grow
                 | Self::Volume
+                | Self::Call
         )
     }
 }

@@ -37,7 +37,7 @@ struct Run {
     /// Families of faults; by default all, in turn.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Family::value_variants().to_vec())]
     nemesis: Vec<Family>,
-    /// Workloads; by default all but lb and volumes, which run separately, each together with register.
+    /// Workloads; by default all but lb, volumes and api, which run separately, each together with register.
     #[arg(long, value_delimiter = ',', value_parser = workload_names())]
     workload: Vec<String>,
     #[command(flatten)]
@@ -129,7 +129,7 @@ async fn main() -> ExitCode {
 async fn strike(arguments: &Run, seed: u64, folder: &Path) -> anyhow::Result<Verdict> {
     let wanted = |name: &str| arguments.workload.is_empty() || arguments.workload.iter().any(|asked| asked == name);
     let mut workloads: Vec<_> = workload::ALL.iter().copied().filter(|workload| wanted(workload.name())).collect();
-    for (name, together) in [("lb", workload::BALANCING), ("volumes", workload::STORAGE)] {
+    for (name, together) in [("lb", workload::BALANCING), ("volumes", workload::STORAGE), ("api", workload::WHOLE)] {
         if arguments.workload.iter().any(|asked| asked == name) {
             let alone = arguments.workload.iter().all(|asked| asked == name || asked == "register");
             anyhow::ensure!(alone, "workload {name} runs with register alone");
@@ -162,5 +162,5 @@ async fn hold_links(arguments: &Liveness, seed: u64, folder: &Path) -> anyhow::R
 }
 
 fn workload_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()).chain(["lb", "volumes"]))
+    PossibleValuesParser::new(workload::ALL.iter().map(|workload| workload.name()).chain(["lb", "volumes", "api"]))
 }

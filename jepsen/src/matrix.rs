@@ -18,6 +18,7 @@ pub fn runs(seconds: u64) -> Vec<String> {
     runs.extend(of_five.iter().map(|family| run(format!("NEMESIS={}\tCONTROLLERS=5", name(family)))));
     runs.push(run("WORKLOAD=lb\tNEMESIS=kill,pause,partition,host".into()));
     runs.push(run("WORKLOAD=volumes\tNEMESIS=kill,pause,partition,host,beats".into()));
+    runs.push(format!("jepsen\tWORKLOAD=api\tNEMESIS=kill,pause,partition\tTIME={}\tSEED=random", 2 * seconds));
     runs.extend([3, 5].map(|controllers| format!("liveness\tCONTROLLERS={controllers}\tSEED=random")));
     runs
 }

@@ -35,6 +35,8 @@ pub struct Report {
     pub seconds: f64,
     pub findings: Vec<(String, String)>,
     pub gaps: Vec<String>,
+    /// What the workloads have covered.
+    pub remarks: Vec<String>,
     /// Families that this machine cannot do, with the reason.
     pub skipped: Vec<String>,
     pub faults: Vec<Outcome>,
@@ -107,6 +109,7 @@ pub fn judge(plan: &Plan, about: About, seen: Seen<'_>, named: &[(&'static str, 
         seconds,
         findings: named.iter().map(|(name, finding)| ((*name).to_owned(), describe(finding))).collect(),
         gaps,
+        remarks: Vec::new(),
         skipped,
         operations: operations.len(),
         acknowledged: with(Kind::Ok),
@@ -155,11 +158,6 @@ fn gaps(plan: &Plan, operations: &[Operation], faults: &[Outcome]) -> Vec<String
     if calm_windows(faults).iter().map(|(from, to)| within(*from, *to)).sum::<usize>() < ENOUGH {
         gaps.push(format!("fewer than {ENOUGH} writes were acknowledged in calm"));
     }
-    for fault in faults {
-        if fault.doubt.is_empty() && fault.must_write && within(fault.began, fault.healed) == 0 {
-            gaps.push(format!("no write was acknowledged during '{}'", fault.fault));
-        }
-    }
     if let Some(last) = faults.last()
         && within(last.settled, u64::MAX) == 0
     {
@@ -184,7 +182,7 @@ fn gaps(plan: &Plan, operations: &[Operation], faults: &[Outcome]) -> Vec<String
 /// Returns true if the operation's latency says something about the cloud. A watch's latency depends on the changes that it waits
 /// for, and the hostile member's latency does not matter.
 fn is_timed(operation: &Operation) -> bool {
-    !matches!(operation.f, Function::Watch | Function::Harm | Function::Final)
+    !matches!(operation.f, Function::Watch | Function::Harm | Function::Final | Function::Observe)
 }
 
 fn latency(phase: &str, operations: &[Operation], windows: &[(u64, u64)]) -> Latency {
@@ -236,7 +234,7 @@ impl Report {
         for (promise, finding) in &self.findings {
             println!("{promise:<52} {finding}");
         }
-        for gap in &self.gaps {
+        for gap in self.gaps.iter().chain(&self.remarks) {
             println!("{:<52} {gap}", "coverage");
         }
         for skipped in &self.skipped {

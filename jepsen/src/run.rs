@@ -15,7 +15,7 @@ use testkit::{
 };
 
 use crate::{
-    checker::{Finding, log},
+    checker::{Finding, calm, log},
     effect::{self, Effect},
     history::{self, Event, Recorder},
     nemesis::{self, Family, Fault, Outcome, Unsettled, core, round, upgrade},
@@ -163,6 +163,8 @@ fn write_report(plan: &Plan, about: About, ended: Ended) -> anyhow::Result<Repor
     let undone = plan.workloads.iter().flat_map(|workload| workload.gaps(&evidence)).collect();
     let mut named: Vec<_> = plan.workloads.iter().flat_map(|workload| workload.judge(&evidence)).collect();
     named.extend(last);
+    named.push(("writes succeed while a majority is connected", calm::writes(&operations, &outcomes)));
+    named.push(("no guest of a reachable host pauses", calm::guests(&effects, &outcomes)));
     let own = |name, of: fn(&Fault) -> bool| {
         let mut those = outcomes.iter().filter(|fault| of(&fault.fault)).peekable();
         those.peek()?;
@@ -181,7 +183,8 @@ fn write_report(plan: &Plan, about: About, ended: Ended) -> anyhow::Result<Repor
         named.push(("disks: nothing acknowledged is missing", log::acknowledged(&events, &dumps)));
     }
     let seen = Seen { seconds, operations: &operations, faults: outcomes, skipped, undone, resolved: &resolved };
-    let report = report::judge(plan, about, seen, &named);
+    let remarks = plan.workloads.iter().flat_map(|workload| workload.remarks(&evidence)).collect();
+    let report = Report { remarks, ..report::judge(plan, about, seen, &named) };
     let write = |name: &str, text: String| std::fs::write(plan.folder.join(name), text);
     let lines = resolved.iter().map(|resolved| Ok(serde_json::to_string(resolved)? + "\n"));
     write("resolved.jsonl", lines.collect::<anyhow::Result<String>>()?)?;

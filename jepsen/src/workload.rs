@@ -31,6 +31,7 @@ use crate::{
 };
 
 pub mod balancers;
+pub mod calls;
 pub mod hostile;
 pub mod images;
 pub mod machines;
@@ -58,6 +59,9 @@ pub const BALANCING: &[&dyn Workload] = &[&register::Registers, &balancers::Bala
 
 /// Workloads for volumes. They run separately for the same reason, and because a released program has no volumes.
 pub const STORAGE: &[&dyn Workload] = &[&register::Registers, &volumes::Volumes];
+
+/// The workload of the whole API. It runs separately too, because it changes the cloud's settings and drains hosts.
+pub const WHOLE: &[&dyn Workload] = &[&register::Registers, &calls::WholeApi];
 
 /// The tenant in which all of them work.
 pub const TENANT: &str = "jepsen";
@@ -99,6 +103,11 @@ pub trait Workload: Sync {
 
     /// Returns the gaps in coverage: events that the checks need to be meaningful, but that did not happen.
     fn gaps(&self, _evidence: &Evidence<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns what the report says beside the findings.
+    fn remarks(&self, _evidence: &Evidence<'_>) -> Vec<String> {
         Vec::new()
     }
 

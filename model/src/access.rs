@@ -155,7 +155,9 @@ impl Command {
                 | I::Delete { .. }
                 | I::Rehearse { .. }
                 | I::EndRehearsal { .. } => Right::Member,
-                I::AddReplica { .. } | I::PlaceRehearsal { .. } | I::ExpireRehearsal { .. } => Right::Controller,
+                I::AddReplica { .. } | I::DropReplica { .. } | I::PlaceRehearsal { .. } | I::ExpireRehearsal { .. } => {
+                    Right::Controller
+                }
             },
             Self::Parameter(command) => match command {
                 P::Set { .. } | P::Delete { .. } => Right::Member,
@@ -229,6 +231,7 @@ impl Command {
                 | C::IssueJoinToken { .. }
                 | C::PauseRecovery { .. }
                 | C::RaiseLevel { .. }
+                | C::Note { .. }
                 | C::EndRebuilding => Right::Operator,
                 C::Found { .. }
                 | C::JoinController { .. }

@@ -75,6 +75,7 @@ struct EntryContext<'a> {
     actor: &'a Actor,
     /// 0 when the entry carries no request id.
     request: RequestId,
+    credential: crate::Credential,
 }
 
 impl State {
@@ -89,10 +90,13 @@ impl State {
         {
             return if seen.body == request.body { seen.outcome.clone() } else { Err(Rejection::RequestReused) };
         }
+        // Not remembered: the same request comes again with another basis.
+        self.check_basis(entry, now)?;
         let request = entry.request.map(|request| request.id).unwrap_or_default();
         let audited = self.before_audit(entry);
-        let m = EntryContext { index, now, actor: &entry.actor, request };
+        let m = EntryContext { index, now, actor: &entry.actor, request, credential: entry.basis.credential };
         let outcome = self.dispatch(m, &entry.command);
+        let outcome = outcome.map_err(|it| if self.knows(level::BASIS) { it } else { it.without_cause() });
         self.settle_pending_images(m);
         self.settle_storage(m);
         self.settle_labels();
@@ -313,6 +317,7 @@ impl State {
             C::Set { image, change } => self.set_image(m, *image, change),
             C::PlaceRehearsal { image, node } => self.place_rehearsal(m, *image, *node),
             C::ExpireRehearsal { image } => self.expire_rehearsal(m, *image),
+            C::DropReplica { image, node } => self.drop_replica(*image, *node),
             C::AddReplica { image, node } => self.add_replica(m, *image, *node),
         }
     }
@@ -373,6 +378,7 @@ impl State {
             C::IssueJoinToken { token, role, valid_millis } => self.issue_join_token(m, *token, *role, *valid_millis),
             C::PauseRecovery { paused } => self.pause_recovery(*paused),
             C::RaiseLevel { level } => self.raise_level(*level),
+            C::Note { .. } => Ok(Reply::Done),
             C::EndRebuilding => self.end_rebuilding(),
             C::Found { cluster, controller, address, operator, token } => {
                 self.found(m, cluster, (controller, address), (operator, *token))

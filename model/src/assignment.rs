@@ -28,6 +28,7 @@ pub mod delta;
 mod devices;
 mod display;
 mod image;
+mod leftover;
 mod metadata;
 mod names;
 mod network_cache;
@@ -286,7 +287,10 @@ impl State {
     }
 
     pub(crate) fn desired_vms(&self, node: &Node, vms: &[&Vm]) -> Vec<DesiredVm> {
-        vms.iter().filter_map(|vm| self.desired_vm(node, vm)).collect()
+        let own = vms.iter().filter_map(|vm| self.desired_vm(node, vm));
+        let mut all: Vec<DesiredVm> = own.chain(self.leftovers_on(node.id).map(DesiredVm::leftover)).collect();
+        all.sort_unstable_by_key(|desired| desired.vm);
+        all
     }
 
     pub(crate) fn desired_rehearsals(&self, node: &Node) -> Vec<DesiredRehearsal> {

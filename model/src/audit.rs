@@ -76,9 +76,14 @@ impl State {
         Some(Subject { token: self.token_name(name, entry).unwrap_or_default(), ..subject })
     }
 
+    /// Returns the id of the existing thing that a user's command is about, as its audit record has it.
+    pub(crate) fn subject_of(&self, actor: &Actor, command: &crate::Command) -> Option<String> {
+        let Actor::User { name, .. } = actor else { return None };
+        subject::of(self, name, command, None).map(|subject| subject.id).filter(|id| !id.is_empty())
+    }
+
     fn token_name(&self, user: &str, entry: &Entry) -> Option<String> {
-        let wanted = entry.request?.token;
-        let token = self.users.get(user)?.tokens.iter().find(|token| token.fingerprint() == wanted)?;
+        let token = self.users.get(user)?.token_with(entry.request?.token)?;
         Some(token.session_of.as_ref().map_or_else(|| token.name.clone(), |of| format!("{} of {of}", token.name)))
     }
 

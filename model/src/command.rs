@@ -6,15 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, Role, SecurityGroupId,
-    TenantId, Timestamp, VmId, amount::over_quota, apply::check, level, reserved, setting,
+    TenantId, Timestamp, VmId, apply::check, level, reserved, setting,
 };
 
 pub use balancer::BalancerCommand;
-pub use cloud::CloudCommand;
+pub use cause::Cause;
+pub use cloud::{CloudCommand, Operation};
 pub use image::ImageCommand;
 pub use network::{FloatingIpCommand, NetworkCommand, SecurityGroupCommand};
 pub use node::{HostCommand, NodeCommand};
 pub use noun::Noun;
+pub use rejection::Rejection;
 pub use report::{
     BackupMade, BackupReport, DevicesReport, FailedStart, ImageReport, MoveOutcome, MoveReport, RehearsalReport,
     Report, SizeReport, Topic, Unchanged, VmReport,
@@ -26,6 +28,7 @@ pub use volume::{
 };
 
 mod balancer;
+mod cause;
 mod cloud;
 mod creation;
 mod display;
@@ -33,6 +36,7 @@ mod image;
 mod network;
 mod node;
 mod noun;
+mod rejection;
 mod report;
 mod tenant;
 mod vm;
@@ -46,6 +50,7 @@ pub struct Entry {
     pub request: Option<Request>,
     pub actor: Actor,
     pub command: Command,
+    pub basis: crate::Basis,
 }
 
 /// Identifies a client's request, so that a retry is recognized.
@@ -119,6 +124,7 @@ impl Command {
     /// Returns the level that the command needs, by its variant and by the fields that are set.
     pub fn level(&self) -> u32 {
         match self {
+            _ if self.is_of_basis_level() => level::BASIS,
             _ if self.is_of_everyday_level() => level::EVERYDAY,
             _ if self.is_of_automation_level() => level::AUTOMATION,
             Self::Label(_)
@@ -173,6 +179,18 @@ impl Command {
             | Self::Node(_)
             | Self::Cloud(_)
             | Self::Host(_) => 1,
+        }
+    }
+
+    fn is_of_basis_level(&self) -> bool {
+        match self {
+            Self::Host(HostCommand::TakeStockWithVolumes { volumes, .. }) => !volumes.arrived.is_empty(),
+            Self::Vm(VmCommand::SetSchedule { schedule, .. })
+            | Self::Tenant(TenantCommand::SetSchedule { schedule, .. }) => {
+                schedule.as_ref().is_some_and(|schedule| schedule.last_zone.is_some())
+            }
+            Self::Image(ImageCommand::DropReplica { .. }) | Self::Cloud(CloudCommand::Note { .. }) => true,
+            _ => false,
         }
     }
 
@@ -386,67 +404,6 @@ impl fmt::Display for Reply {
             Self::Incarnation(number) => write!(f, "incarnation {number}"),
             Self::Version(number) => write!(f, "version {number}"),
             Self::Token(index) => write!(f, "token of {index}"),
-        }
-    }
-}
-
-/// A refusal: nothing changed. Each variant prints as one sentence. `code` is stable across versions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Rejection {
-    #[error("{noun} '{name}' does not exist")]
-    NotFound { noun: Noun, name: String },
-    #[error("{noun} '{name}' exists already")]
-    Exists { noun: Noun, name: String },
-    #[error("{field} is '{value}', but must be {allowed}")]
-    Invalid { field: String, value: String, allowed: String },
-    #[error("{noun} '{name}' is in use: {by}")]
-    InUse { noun: Noun, name: String, by: String },
-    #[error("{}", over_quota(tenant, what, *limit, *used, *asked))]
-    Quota { tenant: String, what: String, limit: u64, used: u64, asked: u64 },
-    #[error("{node} cannot take it: {reason}")]
-    NoRoom { node: String, reason: String },
-    #[error("the version of parameter '{key}' is {actual}, not the expected {expected}")]
-    Version { key: String, expected: u64, actual: u64 },
-    #[error("the request id was used before with another request")]
-    RequestReused,
-    #[error("the join token is unknown, expired or used")]
-    BadToken,
-    #[error("{0} may not do this")]
-    Forbidden(String),
-    /// The command does not fit the present state, such as a change that needs a stopped machine.
-    #[error("{0}")]
-    Stale(String),
-    #[error("nothing is recovered from lost hosts now: {0}")]
-    RecoveryPaused(String),
-    #[error("{network} has no free address")]
-    NoAddress { network: String },
-    #[error(
-        "the cloud has no pool of floating IPs: an operator names unused addresses of the hosts' network by \
-         'trefoil floating-ip pool FIRST-LAST'"
-    )]
-    NoFloatingPool,
-    /// As `Exists`, for a thing that clashes by more than its name.
-    #[error("{noun} '{name}' exists already {how}")]
-    ExistsAs { noun: Noun, name: String, how: String },
-}
-
-impl Rejection {
-    /// Returns the error code. It is stable across versions, and programs match on it.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::NotFound { .. } => "not-found",
-            Self::Exists { .. } | Self::ExistsAs { .. } => "already-exists",
-            Self::Invalid { .. } => "invalid-argument",
-            Self::InUse { .. } => "in-use",
-            Self::Quota { .. } => "quota-exceeded",
-            Self::NoRoom { .. } => "no-room",
-            Self::Version { .. } => "version-mismatch",
-            Self::RequestReused => "request-reused",
-            Self::BadToken => "bad-join-token",
-            Self::Forbidden(_) => "forbidden",
-            Self::Stale(_) => "stale",
-            Self::RecoveryPaused(_) => "recovery-paused",
-            Self::NoAddress { .. } | Self::NoFloatingPool => "no-address",
         }
     }
 }

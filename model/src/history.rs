@@ -18,9 +18,9 @@ use crate::{
 pub const VMS: u8 = 9;
 
 /// Returns whether a table has a history. These have none: join tokens, parameters, meters and unbilled usage, cached replies,
-/// uploads, carriers of VNIs, stored SSH keys, and the archive with its counters.
+/// uploads, carriers of VNIs, stored SSH keys, former hosts, and the archive with its counters.
 pub fn is_kept(table: u8) -> bool {
-    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | 36 | crate::archive::TABLE)
+    !matches!(table, 2 | 10 | 13..=15 | 17 | 18 | 24 | 25 | 36 | 50 | 51 | crate::archive::TABLE)
 }
 
 /// A point in the history.
@@ -130,7 +130,7 @@ impl State {
 }
 
 /// Clears the fields that change all the time, so that their changes take no room in the history.
-fn without_load(node: &Node) -> Node {
+pub(crate) fn without_load(node: &Node) -> Node {
     Node { generation: 0, summary: Default::default(), ..node.clone() }
 }
 

@@ -18,6 +18,7 @@ pub mod apply;
 pub mod archive;
 pub mod assignment;
 pub mod audit;
+pub mod basis;
 pub mod bill;
 pub mod calendar;
 pub mod command;
@@ -40,6 +41,7 @@ pub mod plan;
 pub mod quantity;
 pub mod reference;
 pub mod reserved;
+pub mod revision;
 pub mod routing;
 pub mod safety;
 pub mod scaling;
@@ -59,11 +61,12 @@ pub use assignment::{
     Leaving, MoveEnd, NetworkCache, NicRef, Power, Why,
     delta::{AssignmentDelta, Known},
 };
+pub use basis::{Basis, Credential};
 pub use calendar::{TimeOfDay, TimeZone};
 pub use command::{
-    Actor, BalancerCommand, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand, ImageCommand,
-    InvoiceCommand, NetworkCommand, NodeCommand, Noun, ParameterCommand, Rejection, Reply, Report, Request,
-    SecurityGroupCommand, StoragePoolCommand, TenantCommand, UserCommand, VmCommand, VolumeCommand,
+    Actor, BalancerCommand, Cause, CloudCommand, Command, Entry, FlavorCommand, FloatingIpCommand, HostCommand,
+    ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, Noun, Operation, ParameterCommand, Rejection, Reply,
+    Report, Request, SecurityGroupCommand, StoragePoolCommand, TenantCommand, UserCommand, VmCommand, VolumeCommand,
 };
 pub use id::{
     BalancerId, ControllerId, FloatingIpId, ImageId, InvoiceId, NetworkId, NodeId, RequestId, TenantId, VmId,

@@ -41,6 +41,7 @@ pub use provider::{Attachment, KernelFeature, Wiring};
 pub use quorum::{Held, INDICES_PER_SECOND, Quorum, Rebuilding};
 pub use rehearsal::{Rehearsal, Rehearsed, Verdict};
 pub use route_table::*;
+pub use run_end::{AbruptEnd, EndKind, RunEnd};
 pub use scaling_group::*;
 pub use schedule::{Retention, Schedule};
 pub use security::*;
@@ -48,7 +49,7 @@ pub use sharing::Sharing;
 pub use subnet::*;
 pub use target_group::*;
 pub use upload::Upload;
-pub use user::{Role, Scope, SshKey, Token, User};
+pub use user::{Origin, Role, Scope, SshKey, Token, User};
 pub use vm::*;
 pub use volume::{
     AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeCopy, VolumeId,
@@ -84,6 +85,7 @@ mod provider;
 mod quorum;
 mod rehearsal;
 mod route_table;
+mod run_end;
 mod scaling_group;
 mod schedule;
 mod security;
@@ -288,7 +290,7 @@ pub struct Node {
     pub clock_drifts: bool,
     /// Rises with every change of what the host should do; the agent refuses an older assignment.
     pub generation: u64,
-    /// Rises with every start of the agent: reports and heartbeats of an earlier one are refused.
+    /// Rises with every session of the agent: reports of an earlier one are refused.
     pub incarnation: u64,
     pub keys: Keys,
     pub joined_at: Timestamp,
@@ -304,6 +306,15 @@ pub struct Node {
     /// The highest feature level that the agent knows; 0 before its first session.
     pub level: u32,
     pub uplink: Uplink,
+    /// The first of the incarnations that have followed each other without a loss of the host; 0: only the present one.
+    pub unbroken_since: u64,
+}
+
+impl Node {
+    /// Returns the oldest incarnation that still gets leases. No VM was taken from the host unasked since it began (ADR 0117).
+    pub fn first_leased(&self) -> u64 {
+        if self.unbroken_since == 0 { self.incarnation } else { self.unbroken_since }
+    }
 }
 
 impl Node {

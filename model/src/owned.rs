@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     Balancer, BalancerId, FloatingIp, FloatingIpId, Image, ImageId, Network, NetworkId, Noun, Reply, State, TenantId,
-    Vm, VmId, table::Table,
+    Vm, VmId, basis::Read, table::Table,
 };
 
 /// Marks a row whose names are indexed when the state is loaded. Only `tables!` implements it.
@@ -16,7 +16,7 @@ use crate::{
 pub trait Indexed {}
 
 pub trait Owned: Indexed + Sized + 'static {
-    type Id: Copy + Ord + Default + From<u64> + Into<u64> + fmt::Display + FromStr<Err = ()>;
+    type Id: Copy + Ord + Serialize + Default + From<u64> + Into<u64> + fmt::Display + FromStr<Err = ()>;
     /// The kind of resource. Refusals use it as the noun, and names are unique within it.
     const NOUN: Noun;
 
@@ -61,7 +61,7 @@ impl Owned for Vm {
 }
 
 /// Gives write access to the table of a kind of resource.
-pub(crate) trait Stored: Owned<Id: Serialize + DeserializeOwned> + Clone + Serialize + DeserializeOwned {
+pub(crate) trait Stored: Owned<Id: DeserializeOwned> + Clone + Serialize + DeserializeOwned {
     fn table_mut(state: &mut State) -> &mut Table<Self::Id, Self>;
 }
 
@@ -162,7 +162,8 @@ impl State {
 
     /// Iterates over the numbers of the things whose key is this name, alone or before a slash.
     pub(crate) fn ids_named(&self, noun: Noun, tenant: TenantId, name: &str) -> impl Iterator<Item = u64> + use<'_> {
-        let (names, key) = (&self.index.names, |end: &str| (noun, tenant, format!("{name}{end}")));
+        let names = &self.index.answering(|| Read::Named(noun, tenant, name.into())).names;
+        let key = |end: &str| (noun, tenant, format!("{name}{end}"));
         let exact = names.get(&key("")).filter(|_| !name.contains('/'));
         // `0` is the character after the slash.
         let within = exact.is_none().then(|| names.range(key("/")..key("0")));
@@ -171,7 +172,7 @@ impl State {
 
     /// Iterates over everything of this kind that the tenant has, by name.
     pub fn owned<T: Owned>(&self, tenant: TenantId) -> impl Iterator<Item = &T> {
-        let own = self.index.names.range((T::NOUN, tenant, String::new())..);
+        let own = self.index.answering(|| Read::Owned(T::NOUN, tenant)).names.range((T::NOUN, tenant, String::new())..);
         let own = own.take_while(move |((noun, owner, _), _)| (*noun, *owner) == (T::NOUN, tenant));
         own.filter_map(|(_, id)| T::table(self).get(&(*id).into()))
     }
@@ -183,13 +184,19 @@ impl State {
     }
 
     pub fn owned_count(&self, noun: Noun, tenant: TenantId) -> usize {
-        self.index.ids.get(&(noun, tenant)).map_or(0, BTreeSet::len)
+        self.index.answering(|| Read::Owned(noun, tenant)).ids.get(&(noun, tenant)).map_or(0, BTreeSet::len)
     }
 
     /// Iterates over a tenant's rows after `after`, in order of id.
     pub fn owned_after<T: Owned>(&self, tenant: TenantId, after: T::Id) -> impl DoubleEndedIterator<Item = &T> {
         let later = (Bound::Excluded(after.into()), Bound::Unbounded);
-        let ids = self.index.ids.get(&(T::NOUN, tenant)).into_iter().flat_map(move |ids| ids.range::<u64, _>(later));
+        let ids = self
+            .index
+            .answering(|| Read::Owned(T::NOUN, tenant))
+            .ids
+            .get(&(T::NOUN, tenant))
+            .into_iter()
+            .flat_map(move |ids| ids.range::<u64, _>(later));
         ids.filter_map(|id| T::table(self).get(&(*id).into()))
     }
 }

@@ -11,9 +11,14 @@
 //! which gives it a new incarnation. So a new lease never revives a VM that only an old assignment lists. Until the host has both
 //! the new lease and the new assignment, the old permit stays in force and expires normally.
 //!
+//! A host that was not lost keeps its VMs from one incarnation to the next. The leader says since when that is so, and a lease of
+//! the new incarnation then extends the old permit. So no lease waits for the transfer of an assignment (ADR 0117).
+//!
 //! Deliberately not here: clocks, and what happens to a guest that may not run.
 
-use crate::{Assignment, DesiredVm, Recovery, VmId};
+use std::ops::Range;
+
+use crate::{Assignment, DesiredVm, NodeId, Recovery, State, VmId};
 
 /// Limits the placements that are remembered as denied; the newest stay. A placement is remembered even without a guest on this
 /// host, because a slow start may finish after the VM was reassigned. The limit is several times what a host can work on at once.
@@ -115,6 +120,8 @@ pub struct PermitTracker {
     lease: Option<Lease>,
     assigned: Option<Assigned>,
     force: Permit,
+    /// The earlier incarnations that the last session continues. The end is that session's own.
+    unbroken: Range<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -138,6 +145,11 @@ impl PermitTracker {
 
     pub fn force(&self) -> &Permit {
         &self.force
+    }
+
+    /// Records a new session. The host has not been lost from the incarnation `since` on; 0: it may have been.
+    pub fn welcomed(&mut self, incarnation: u64, since: u64) {
+        self.unbroken = if since == 0 { 0..0 } else { since..incarnation };
     }
 
     /// Records the ack to a heartbeat of this incarnation, which extends the lease to `until`.
@@ -164,10 +176,15 @@ impl PermitTracker {
     }
 
     fn settle(&mut self) -> bool {
-        let (Some(lease), Some(assigned)) = (&self.lease, &self.assigned) else { return false };
-        if lease.incarnation != assigned.incarnation {
-            return false;
-        }
+        let Some(lease) = self.lease else { return false };
+        let Some(assigned) = self.assigned.as_ref().filter(|assigned| assigned.incarnation == lease.incarnation) else {
+            let continues = lease.incarnation == self.unbroken.end && self.unbroken.contains(&self.force.incarnation);
+            let is_longer = continues && lease.until > self.force.until;
+            if is_longer {
+                self.force.until = lease.until;
+            }
+            return is_longer;
+        };
         let mut machines = assigned.machines.clone();
         let is_named = |old: &&Machine| assigned.machines.iter().any(|new| (new.vm, new.epoch) == (old.vm, old.epoch));
         let gone = self.force.machines.iter().filter(|old| old.standing != Standing::Free && !is_named(old));
@@ -179,6 +196,13 @@ impl PermitTracker {
         let changed = force != self.force;
         self.force = force;
         changed
+    }
+}
+
+impl State {
+    /// Returns the incarnation from which a host has not been lost, for the session of `incarnation`; 0 if it may have been.
+    pub fn unbroken_since(&self, node: NodeId, incarnation: u64) -> u64 {
+        self.nodes().get(&node).filter(|row| row.incarnation == incarnation).map_or(0, |row| row.unbroken_since)
     }
 }
 
@@ -242,6 +266,28 @@ mod tests {
         assert_eq!(t.force.verdict(VmId(1), None, 301), Verdict::Stop);
         t.granted(2, 9000);
         assert_eq!(t.force.until, 500, "an answer to a beat of an older incarnation");
+    }
+
+    #[test]
+    fn a_lease_extends_the_permit_of_an_earlier_session_unless_the_host_was_lost_between() {
+        let mut t = PermitTracker::default();
+        assign(&mut t, 1, &[machine(1, 10, Standing::Leased)]);
+        t.granted(1, 100);
+        for incarnation in [2, 3] {
+            t.welcomed(incarnation, 1);
+            assert!(t.granted(incarnation, 100 * incarnation));
+        }
+        assert_eq!([299, 300].map(|now| verdict(&t, 1, 10, now)), [Verdict::Run, Verdict::Stop]);
+        let mut restarted = PermitTracker::resume(t.force().clone());
+        restarted.welcomed(4, 1);
+        restarted.granted(4, 400);
+        assert_eq!(verdict(&restarted, 1, 10, 399), Verdict::Run);
+        // It is lost, attaches, and attaches again before its assignment has come.
+        for (incarnation, since) in [(5, 0), (6, 5)] {
+            t.welcomed(incarnation, since);
+            assert!(!t.granted(incarnation, 900));
+        }
+        assert_eq!(verdict(&t, 1, 10, 300), Verdict::Stop);
     }
 
     #[test]

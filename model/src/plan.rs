@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    BalancerCommand, Command, ImageCommand, ImageId, Node, NodeCommand, NodeId, NodeState, ReplicaState, State,
-    Telemetry, Timestamp, Vm, VmCommand, VmId,
+    BalancerCommand, Command, Node, NodeCommand, NodeId, NodeState, State, Telemetry, Timestamp, Vm, VmCommand, VmId,
     placement::{Need, Planned},
     setting,
     telemetry::Fitness,
 };
 
+mod copies;
 mod directors;
 mod explain;
 mod gateways;
@@ -28,6 +28,8 @@ use ranking::LoadRanking;
 
 /// Limits what one planner proposes at once: enough to keep the log busy, few enough to re-plan on fresh facts soon.
 const BATCH: usize = 256;
+/// 2^64 divided by the golden ratio. Its multiples spread evenly under any modulus.
+const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Limits the scaling groups that one plan tends. Each may create dozens of machines.
 const TENDED: usize = 16;
 
@@ -36,13 +38,6 @@ const TENDED: usize = 16;
 const PLACED: usize = 8192;
 /// Limits the waiting VMs that one plan looks at.
 const LOOKED_AT: usize = 2 * PLACED;
-
-/// 2^64 divided by the golden ratio. Its multiples spread evenly under any modulus.
-const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// Back-off for a node that lost its replica of an image or could not fetch it. After this time it is asked again if no other node
-/// can hold the replica. The cause, such as a full or bad disk, may be fixed by then.
-const REPLICA_PAUSE_MILLIS: u64 = 10 * 60_000;
 
 /// Time for which a node's clock must drift before the node is marked as drifting. Within twenty seconds it is known whether other
 /// nodes seem to drift too, which would mean that the leader's own clock drifts.
@@ -56,6 +51,7 @@ pub fn plan(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     let mut commands = watch(state, telemetry);
     commands.extend(press(state, now));
     commands.extend(tend(state, now));
+    commands.extend(mend(state, telemetry, now));
     commands.extend(work(state, telemetry, now));
     commands
 }
@@ -88,6 +84,11 @@ pub fn tend(state: &State, now: Timestamp) -> Vec<Command> {
     due.take(TENDED).map(|row| Command::ScalingGroup(crate::ScalingGroupCommand::Tend { group: row.id })).collect()
 }
 
+/// Plans the copies that follow from the loss and the return of hosts. Looks at every image of a host that has been lost for long.
+pub fn mend(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
+    [copies::repair(state, telemetry, now), copies::trim(state)].concat()
+}
+
 /// Plans all other work: storage jobs, placements, moves, rehearsals and replicas. Looks only at pending items.
 pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut ranking = LoadRanking::new(state, telemetry);
@@ -97,7 +98,7 @@ pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
     // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
     // show that yet.
     commands.extend(rehearsal::rehearse(state, telemetry, now, !ranking.has_promised()));
-    commands.extend(replicate(state, telemetry, now));
+    commands.extend(copies::replicate(state, telemetry, now));
     commands.into_iter().collect()
 }
 
@@ -241,40 +242,6 @@ fn share(part: u64, whole: u64) -> u64 {
         Some(part) => part / whole,
         None => u64::try_from(u128::from(part) * 1000 / u128::from(whole)).unwrap_or(u64::MAX),
     }
-}
-
-/// Adds a replica of each image that has too few. Prefers a node that has the image's parent, then the node with the most free
-/// disk. A node that lost its replica comes last, and only after its back-off.
-fn replicate(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
-    let judge = |id: &ImageId| {
-        let image = state.images().get(id)?;
-        let sound = |(node, replica): (&NodeId, &ReplicaState)| {
-            *replica == ReplicaState::Good && state.nodes().get(node).is_some_and(|node| node.state == NodeState::Up)
-        };
-        image.replicas.iter().any(sound).then_some(())?;
-        let parent = image.backup.and_then(|of| state.images().get(&of.parent?));
-        let rank = |node: &Node| {
-            let beside = parent.is_none_or(|parent| parent.keepers().any(|keeper| keeper == node.id));
-            let rank = |first| Some((first, beside, free_disk(telemetry, node), std::cmp::Reverse(node.id)));
-            match image.replicas.get(&node.id) {
-                _ if node.state != NodeState::Up => None,
-                None => rank(true),
-                Some(ReplicaState::Lost(at)) if now.millis_since(*at) >= REPLICA_PAUSE_MILLIS => rank(false),
-                Some(_) => None,
-            }
-        };
-        let (.., std::cmp::Reverse(node)) = state.nodes().values().filter_map(rank).max()?;
-        Some(Command::Image(ImageCommand::AddReplica { image: *id, node }))
-    };
-    // Some images cannot be replicated: there are fewer hosts than wanted replicas, or the only replica is gone. Each search
-    // starts at another position, so that those images do not starve the others.
-    let thin = &state.index.thin_images;
-    let first = if thin.len() > BATCH {
-        ImageId(now.0.wrapping_mul(SCATTER) % (state.cluster().last_image + 1))
-    } else {
-        ImageId(0)
-    };
-    thin.range(first..).chain(thin.range(..first)).take(BATCH).filter_map(judge).collect()
 }
 
 /// Returns the nodes that should receive a new image, best first: up, and with the most free disk for its size.

@@ -79,6 +79,7 @@ pub const DIRECTOR_SILENCE: &str = "director-silence-millis";
 pub const FREE_SIZES: &str = "free-sizes";
 pub const BILL_VCPU: &str = "bill-vcpu-milli";
 pub const BILL_MEMORY: &str = "bill-memory-milli-per-gib";
+pub const COPY_REPAIR: &str = "copy-repair-millis";
 pub const IMPORT_PRIVATE_URLS: &str = "import-private-urls";
 
 /// The two settings whose values are names. They are in [`crate::Cluster::hardware`].
@@ -305,6 +306,13 @@ pub const SETTINGS: &[Setting] = &[
         "1: machines may have other vCPUs and memory than a flavor; a new cloud begins with 1",
     ),
     setting(IMPORT_PRIVATE_URLS, 0, 0, 1, "1: controllers import images from URLs with private addresses too"),
+    setting(
+        COPY_REPAIR,
+        10 * MINUTE,
+        1000,
+        365 * DAY,
+        "how long a node is lost before its copies of images and backups are made again elsewhere",
+    ),
 ];
 
 /// The first and the last UDP port that a cloud's tunnels may use. IANA assigned the first to VXLAN. The range is small because
@@ -337,6 +345,7 @@ pub fn level(name: &str) -> u32 {
         BILL_DISK => level::BILLING,
         BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
         FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
+        COPY_REPAIR => level::BASIS,
         _ => 1,
     }
 }

@@ -9,7 +9,9 @@ use crate::{
     Balancer, BalancerId, Capacity, Cluster, Controller, ControllerId, Credit, Digest, Flavor, FloatingIp,
     FloatingIpId, Image, ImageId, Invoice, InvoiceId, JoinToken, Line, Meter, Network, NetworkId, Node, NodeId, Noun,
     Overcommit, Parameter, Quorum, Remembered, RequestId, Resource, SecurityGroup, SecurityGroupId, Tenant, TenantId,
-    Timestamp, Token, Upload, User, Vm, VmId, setting,
+    Timestamp, Token, Upload, User, Vm, VmId,
+    basis::Read,
+    setting,
     table::{LoadError, RowChange, Table},
 };
 
@@ -19,6 +21,7 @@ mod tables;
 mod affinity;
 mod change;
 mod deleted;
+mod former_hosts;
 mod generation;
 mod images;
 mod index;
@@ -103,6 +106,10 @@ tables! {
     47 deleted_vms: (TenantId, (Timestamp, VmId)), crate::DeletedVm;
     48 network_filters: NetworkId, crate::NetworkFilter => network_filters;
     49 template_versions: (crate::LaunchTemplateId, u64), crate::TemplateVersion => template_versions;
+    /// Hosts that a VM's disk was left on.
+    50 former_hosts: (VmId, NodeId), ();
+    /// Deleted VMs, by the former hosts that have yet to delete their disks.
+    51 leftovers: (NodeId, VmId), ();
 }
 
 /// Read access to the state.
@@ -148,7 +155,11 @@ impl State {
     }
 
     pub fn tenant_named(&self, name: &str) -> Option<&Tenant> {
-        self.index.tenant_by_name.get(name).and_then(|id| self.tenants.get(id))
+        self.index
+            .answering(|| Read::TenantNamed(name.into()))
+            .tenant_by_name
+            .get(name)
+            .and_then(|id| self.tenants.get(id))
     }
     /// Finds a deleted tenant by its id, or the last one that had this name.
     pub fn former_tenant(&self, name: &str) -> Option<(TenantId, &str)> {
@@ -158,7 +169,7 @@ impl State {
         found.next().map(|(id, name)| (*id, name.as_str()))
     }
     pub fn node_named(&self, name: &str) -> Option<&Node> {
-        self.index.node_by_name.get(name).and_then(|id| self.nodes.get(id))
+        self.index.answering(|| Read::NodeNamed(name.into())).node_by_name.get(name).and_then(|id| self.nodes.get(id))
     }
     /// Finds a token by its digest, also an expired one.
     pub fn token(&self, digest: &Digest) -> Option<(&User, &Token)> {
@@ -191,10 +202,10 @@ impl State {
     pub fn others_on_node(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
         self.index.others_by_node.get(&node).into_iter().flatten().filter_map(|id| self.vms.get(id))
     }
-    /// Returns whether a host may be granted a lease: it is a member at this incarnation, and not lost.
+    /// Returns whether a host may be granted a lease: it is a member, and has not been lost since this incarnation began.
     pub fn has_standing(&self, node: NodeId, incarnation: u64) -> bool {
         let gone = |node: &Node| matches!(node.state, crate::NodeState::Joined | crate::NodeState::Lost);
-        let stands = |node: &Node| node.incarnation == incarnation && !gone(node);
+        let stands = |node: &Node| (node.first_leased()..=node.incarnation).contains(&incarnation) && !gone(node);
         self.nodes.get(&node).is_some_and(stands)
     }
     pub fn vm_count_on_node(&self, node: NodeId) -> usize {
@@ -210,11 +221,17 @@ impl State {
         unplaced.chain(paused).chain(lost).filter_map(|id| self.vms.get(&id)).filter(|vm| !vm.ghost)
     }
     pub fn floating_ip_of(&self, vm: VmId) -> Option<&FloatingIp> {
-        self.index.floating_by_vm.get(&vm).and_then(|id| self.floating_ips.get(id))
+        self.index.answering(|| Read::FloatingIpOf(vm)).floating_by_vm.get(&vm).and_then(|id| self.floating_ips.get(id))
     }
     /// Iterates over the load balancers that the VM directs or serves.
     pub fn balancers_of(&self, vm: VmId) -> impl Iterator<Item = &Balancer> {
-        self.index.balancers_by_vm.get(&vm).into_iter().flatten().filter_map(|id| self.balancers.get(id))
+        self.index
+            .answering(|| Read::BalancersOf(vm))
+            .balancers_by_vm
+            .get(&vm)
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.balancers.get(id))
     }
     /// Returns the load balancer whose director the VM is.
     pub fn directed_by(&self, vm: VmId) -> Option<&Balancer> {
@@ -367,7 +384,12 @@ impl State {
         if concerns_neighbours {
             self.wake_members(&shared);
         }
-        old.iter().for_each(|old| self.release_images_and_clone_of(old));
+        if let Some(old) = old {
+            if !unchanged {
+                self.note_former_hosts(&old);
+            }
+            self.release_images_and_clone_of(&old);
+        }
     }
 
     pub(crate) fn remove_vm(&mut self, id: VmId) {
@@ -380,6 +402,7 @@ impl State {
         let before = self.members_of(&own, &shared);
         if let Some(old) = self.vms.remove(&id, &mut self.hash) {
             self.index.remove_vm(&old);
+            self.tell_former_hosts(&old);
             self.release_images_and_clone_of(&old);
         }
         let floating_ip = self.index.floating_by_vm.get(&id).and_then(|id| self.floating_ips.get(id)).cloned();

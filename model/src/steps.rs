@@ -321,9 +321,10 @@ fn machine(assignment: &Assignment, desired: &DesiredVm, observed: &Observed, ou
 /// for an answer, even when there was nothing to do.
 fn report(desired: &DesiredVm, observed: &Observed, phase: Phase, reason: String, retry: bool) -> Option<Report> {
     let rebooted = observed.record(desired).rebooted;
-    let report =
-        VmReport { vm: desired.vm, epoch: desired.epoch, attempt: desired.attempt, phase, rebooted, reason, retry };
-    let same = |told: &VmReport| (told.phase, told.rebooted, told.retry) == (phase, rebooted, retry);
+    let ended = observed.ends.get(&desired.vm).filter(|(epoch, _)| *epoch == desired.epoch).map(|(_, end)| *end);
+    let (vm, epoch, attempt) = (desired.vm, desired.epoch, desired.attempt);
+    let report = VmReport { vm, epoch, attempt, phase, rebooted, reason, retry, ended };
+    let same = |told: &VmReport| (told.phase, told.rebooted, told.retry, told.ended) == (phase, rebooted, retry, ended);
     (!observed.answer(desired).is_some_and(same)).then_some(Report::Vm(report))
 }
 

@@ -2,13 +2,14 @@
 
 use std::{
     borrow::Borrow,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map},
     ops::RangeBounds,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    basis::{self, Read},
     format::{FormatError, decode, encode},
     history::Before,
 };
@@ -52,30 +53,60 @@ pub struct LoadError {
     pub reason: String,
 }
 
-impl<K: Ord, V> Table<K, V> {
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+/// Each of these notes what it reads, for the [`basis`] of a command.
+impl<K: Ord + Serialize, V> Table<K, V> {
+    pub fn get<Q: Ord + Serialize + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
+        basis::note(|| Read::Row(self.number, encode(key)));
         self.rows.get(key).map(|held| &held.row)
     }
     pub fn contains(&self, key: &K) -> bool {
-        self.rows.contains_key(key)
+        self.get(key).is_some()
     }
     pub fn len(&self) -> usize {
-        self.rows.len()
+        self.all().len()
     }
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.all().is_empty()
     }
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.rows.iter().map(|(key, held)| (key, &held.row))
+        self.all().iter().map(|(key, held)| (key, &held.row))
     }
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
-        self.rows.values().map(|held| &held.row)
+        self.all().values().map(|held| &held.row)
     }
     pub fn range<R: RangeBounds<K>>(&self, range: R) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        basis::note_unknown();
         self.rows.range(range).map(|(key, held)| (key, &held.row))
+    }
+    /// Works like `range`, for a range that this question stands for.
+    pub(crate) fn range_for<R: RangeBounds<K>>(&self, read: impl FnOnce() -> Read, range: R) -> Rows<'_, K, V> {
+        basis::note(read);
+        Rows(self.rows.range(range))
+    }
+
+    fn all(&self) -> &BTreeMap<K, Box<Held<V>>> {
+        basis::note(|| Read::Table(self.number));
+        &self.rows
+    }
+}
+
+/// Iterates over a range of a table.
+pub(crate) struct Rows<'a, K, V>(btree_map::Range<'a, K, Box<Held<V>>>);
+
+impl<'a, K, V> Iterator for Rows<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|(key, held)| (key, &held.row))
+    }
+}
+
+impl<K, V> DoubleEndedIterator for Rows<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.next_back().map(|(key, held)| (key, &held.row))
     }
 }
 
@@ -188,6 +219,18 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
                 row
             });
             changes.push(RowChange { table: self.number, key: encoded_key, row });
+        }
+    }
+
+    /// Returns the hash of the row with this encoded key, or of all rows. It is the same before and after a `drain`.
+    pub(crate) fn hash_of(&self, key: Option<&[u8]>) -> u128 {
+        let hash = |key: &K, held: &Held<V>| match self.fresh.contains(key) || self.changed.contains(key) {
+            true => row_hash(self.number, &encode(key), &encode(&held.row)),
+            false => held.hash,
+        };
+        match key.map(decode::<K>) {
+            Some(key) => key.ok().and_then(|key| Some(hash(&key, self.rows.get(&key)?))).unwrap_or(0),
+            None => self.rows.iter().fold(0, |sum, (key, held)| sum.wrapping_add(hash(key, held))),
         }
     }
 

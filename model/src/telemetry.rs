@@ -129,8 +129,8 @@ impl Telemetry {
         heard.vms.get(&vm).filter(|_| self.clock.saturating_sub(heard.status_at) < 2 * STATUS_COUNTS_NANOS)
     }
 
-    /// Records a heartbeat that the node's guard sent for an absent agent. It counts only if the guard watches the VMs of the
-    /// node's current incarnation. Otherwise those VMs have no lease, and nothing may delay their recovery. `leads` is true if this
+    /// Records a heartbeat that the node's guard sent for an absent agent. It counts only if the guard watches the VMs of an
+    /// incarnation that has standing. Otherwise those VMs have no lease, and nothing may delay their recovery. `leads` is true if this
     /// controller may grant leases.
     pub fn believe_guard(
         &mut self,
@@ -150,7 +150,8 @@ impl Telemetry {
     fn grant(&mut self, node: NodeId, incarnation: u64, standing: bool) -> Option<Grant> {
         let (clock, confirmed) = (self.clock, self.confirmed?);
         let heard = self.nodes.entry(node).or_default();
-        if !standing || heard.condemned == Some(incarnation) {
+        // Earlier incarnations may have standing too.
+        if !standing || heard.condemned >= Some(incarnation) {
             return None;
         }
         let grant = Grant::given(clock, confirmed)?;

@@ -52,7 +52,7 @@ fn entries_are_encoded_as_ever() {
     }
 }
 
-const COMMANDS: usize = 203;
+const COMMANDS: usize = 205;
 const TABLES: u8 = 50;
 /// The tables of feature level 1.
 const FIRST_TABLES: u8 = 28;
@@ -113,7 +113,12 @@ fn every_command_of_a_user_is_audited() {
         // Most of a scaler's commands are refused before any lookup. The audit trail records those refusals too.
         let (mut state, name) = (examples::state(), examples::name(&entry.command));
         let before = state.trail(audit::EVERYTHING);
-        let by = |role| Entry { actor: Actor::User { name: "eve".into(), role }, request: None, ..entry.clone() };
+        let by = |role| Entry {
+            actor: Actor::User { name: "eve".into(), role },
+            request: None,
+            basis: Default::default(),
+            ..entry.clone()
+        };
         state.apply(1000, &by(Role::Auditor)).unwrap_err();
         assert_eq!(state.trail(audit::EVERYTHING), before, "who only reads pushes no record out");
         drop(state.apply(1001, &by(Role::Scaler(TenantId(1)))));
@@ -161,6 +166,11 @@ fn every_command_of_level_2_says_so() {
 }
 
 #[test]
+fn every_command_of_level_3_says_so() {
+    assert!(examples::of_level_3().iter().all(|entry| entry.command.level() == 3));
+}
+
+#[test]
 fn rows_are_encoded_as_ever() {
     let mut state = examples::state();
     routers::add(&mut state);
@@ -187,7 +197,8 @@ proptest! {
 
     #[test]
     fn a_damaged_entry_is_read_as_another_or_refused(which in any::<prop::sample::Index>(), at in any::<prop::sample::Index>(), byte in any::<u8>(), cut in any::<prop::sample::Index>()) {
-        let entries = examples::entries();
+        static ENTRIES: std::sync::LazyLock<Vec<Entry>> = std::sync::LazyLock::new(examples::entries);
+        let entries = &*ENTRIES;
         let mut bytes = format::encode(&entries[which.index(entries.len())]);
         let at = at.index(bytes.len());
         bytes[at] = byte;

@@ -375,7 +375,7 @@ fn a_refused_founding_leaves_nothing() {
     };
     for command in [found("Not a label", "192.0.2.1:7470"), found("one", "")] {
         let (before, mut state) = (State::default(), State::default());
-        let entry = Entry { at: Timestamp(5), request: None, actor: Actor::System, command };
+        let entry = Entry { at: Timestamp(5), request: None, actor: Actor::System, command, basis: Default::default() };
         assert!(matches!(state.apply(1, &entry), Err(Rejection::Invalid { .. })));
         assert_eq!(rows_besides_time(&before), rows_besides_time(&state));
     }

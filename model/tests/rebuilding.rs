@@ -74,8 +74,16 @@ impl Cloud {
     fn web_runs(&mut self) {
         let (incarnation, reason) = (self.state.nodes().get(&ALPHA).unwrap().incarnation, String::new());
         let (vm, epoch) = (VmId(1), self.placed(1).unwrap().1);
-        let report =
-            command::VmReport { vm, epoch, attempt: 0, phase: Phase::Running, rebooted: 0, reason, retry: false };
+        let report = command::VmReport {
+            vm,
+            epoch,
+            attempt: 0,
+            phase: Phase::Running,
+            rebooted: 0,
+            reason,
+            retry: false,
+            ended: None,
+        };
         self.done(Command::Host(HostCommand::Report { node: ALPHA, incarnation, reports: vec![Report::Vm(report)] }));
     }
 
@@ -94,7 +102,10 @@ impl Cloud {
             _ if command.right() == Right::Controller => Actor::System,
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
-        let applied = self.state.apply(self.index, &Entry { at: Timestamp(self.index), request: None, actor, command });
+        let applied = self.state.apply(
+            self.index,
+            &Entry { at: Timestamp(self.index), request: None, actor, command, basis: Default::default() },
+        );
         invariant::check(&self.state).expect("every rule holds");
         applied
     }

@@ -121,7 +121,10 @@ impl Cloud {
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
         self.index += 1;
-        self.state.apply(self.index, &Entry { at: Timestamp(self.index * 1000), request: None, actor, command })
+        self.state.apply(
+            self.index,
+            &Entry { at: Timestamp(self.index * 1000), request: None, actor, command, basis: Default::default() },
+        )
     }
 
     fn done(&mut self, command: Command) {
@@ -157,7 +160,7 @@ impl Cloud {
 
     fn report(&mut self, incarnation: u64, epoch: u64, phase: Phase) -> Applied {
         let reason = String::new();
-        let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false };
+        let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry: false, ended: None };
         self.apply(Command::Host(HostCommand::Report { node: NODE, incarnation, reports: vec![Report::Vm(report)] }))
     }
 
@@ -330,6 +333,7 @@ fn an_owner_ends_one_move_off_a_host_that_is_emptied_and_not_the_next() {
             rebooted: 0,
             reason: String::new(),
             retry: false,
+            ended: None,
         })];
         cloud.done(Command::Host(HostCommand::Report { node: other.node, incarnation: 1, reports }));
     }
@@ -424,7 +428,7 @@ fn a_guest_that_was_told_to_stop_is_started_again_when_its_owner_changed_their_m
     cloud.done(power(Wanted::Running));
     let mut told = |retry| {
         let (epoch, phase, reason) = (cloud.epoch(), Phase::Stopped, String::new());
-        let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry };
+        let report = VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason, retry, ended: None };
         cloud.done(Command::Host(HostCommand::Report {
             node: NODE,
             incarnation: 1,

@@ -284,6 +284,7 @@ pub async fn run_in(
         controllers: [config.controllers, known].concat(),
         introduction: Introduction { address, underlay: config.underlay, hypervisor, network, local },
         outbox: outbox.clone(),
+        leases: leases.clone(),
         heard: heard.clone(),
         leader,
     };

@@ -44,6 +44,11 @@ impl Leases {
         Ok(Self { tracker: Mutex::new(PermitTracker::resume(force)), page })
     }
 
+    /// Records a new session, before the first beat of its incarnation is sent.
+    pub fn welcomed(&self, incarnation: u64, since: u64) {
+        self.tracker().welcomed(incarnation, since);
+    }
+
     /// Extends the lease to `until`, because a beat of this incarnation was answered.
     pub fn granted(&self, incarnation: u64, until: u64) {
         self.change(|tracker| tracker.granted(incarnation, until));

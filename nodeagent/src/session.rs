@@ -42,6 +42,7 @@ use tonic::{Code, Status, Streaming};
 use crate::{
     clock,
     hypervisor::{Guest, GuestPower, Hypervisor, volumes},
+    lease::Leases,
     network::Network,
     outbox::Outbox,
     pool::local::Local,
@@ -96,6 +97,7 @@ pub struct Session {
     pub controllers: Vec<String>,
     pub introduction: Introduction,
     pub outbox: Arc<Outbox>,
+    pub leases: Arc<Leases>,
     pub heard: Heard,
     /// The controller that most recently claimed leadership in a heartbeat response.
     pub leader: watch::Receiver<Option<SocketAddr>>,
@@ -296,8 +298,9 @@ impl Session {
     /// `assigned` is the assignment to which the session's next incremental update applies.
     fn hear(&self, message: ToAgent, assigned: &mut Option<Arc<Assignment>>) {
         match message {
-            ToAgent::Welcome { incarnation, roster, beat_key, .. } => {
+            ToAgent::Welcome { incarnation, roster, beat_key, since, .. } => {
                 self.take(roster);
+                self.leases.welcomed(incarnation, since);
                 self.heard.beat_key.send_replace(BeatKey(beat_key));
                 self.heard.incarnation.send_replace(incarnation);
             }
@@ -356,7 +359,8 @@ impl Session {
 /// Lists the guests and volumes that this host holds, for a quorum that may know less. Never waits for Ceph.
 pub(crate) fn stock(hypervisor: &dyn Hypervisor, local: &Local) -> anyhow::Result<FromAgent> {
     let (guests, scanned) = volumes::scan(hypervisor)?;
-    let volumes = VolumeStock { open: volumes::stock(hypervisor, &guests)?, files: local.volumes()? };
+    let (open, arrived) = (volumes::stock(hypervisor, &guests)?, volumes::arrived(hypervisor, &guests)?);
+    let volumes = VolumeStock { open, files: local.volumes()?, arrived };
     let phase = |guest: &Guest| {
         Some(match guest.power {
             // Nobody has suspended a guest that waits for its clients to enter the log.

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{Actor, Applied, CloudCommand, Command, Entry, Timestamp, command::Request, format};
+use model::{Actor, Applied, Basis, CloudCommand, Command, Entry, Timestamp, command::Request, format, level};
 use openraft::errors::ClientWriteError;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -48,6 +48,7 @@ pub struct Proposal {
     pub request: Option<Request>,
     pub actor: Actor,
     pub command: Command,
+    pub basis: Basis,
 }
 
 /// Limits the proposals in flight. Users have a separate share, so that hosts can always report and planners can plan.
@@ -59,8 +60,8 @@ pub struct InFlight {
 impl Proposal {
     /// Encodes the entry as it will stand in the log.
     fn stamped(self, at: Timestamp) -> EncodedEntry {
-        let Self { request, actor, command } = self;
-        EncodedEntry(format::encode(&Entry { at, request, actor, command }).into())
+        let Self { request, actor, command, basis } = self;
+        EncodedEntry(format::encode(&Entry { at, request, actor, command, basis }).into())
     }
 }
 
@@ -141,9 +142,9 @@ impl Core {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose_as_leader(&self, term: u64, command: Command) -> Result<Committed, ProposeError> {
-        let proposal = Proposal { request: None, actor: Actor::System, command };
+        let proposal = Proposal { request: None, actor: Actor::System, command, basis: Default::default() };
         let _permit = self.in_flight.permit(&proposal.actor, checked_size(&proposal)?)?;
-        self.may_lead(&proposal.command)?;
+        self.may_lead(&proposal)?;
         let leader = LeaderId { term, node_id: self.id };
         let (responder, answer) = openraft::impls::ProgressResponder::complete_only();
         let write = self.raft.write(proposal.stamped(self.now())).responder(responder).with_leader(leader);
@@ -174,9 +175,12 @@ impl Core {
 
     /// Refuses commands that some member might not understand. Refuses every command when this leader has lost
     /// contact with a majority, because no entry that is appended now can be answered.
-    pub(super) fn may_lead(&self, command: &Command) -> Result<(), ProposeError> {
+    pub(super) fn may_lead(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let at = self.machine.level();
-        match command {
+        match &proposal.command {
+            _ if at < level::BASIS && !proposal.basis.is_empty() => {
+                Err(ProposeError::Level { needs: level::BASIS, at })
+            }
             Command::Cloud(CloudCommand::RaiseLevel { level }) if *level > self.knows => {
                 Err(ProposeError::Level { needs: *level, at: self.knows })
             }

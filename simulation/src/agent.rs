@@ -111,7 +111,9 @@ impl Agent {
             return;
         }
         self.next_beat = clock + BEAT_NANOS;
-        host.agent_beat_at = clock;
+        if self.incarnation != 0 {
+            host.agent_beat_at = clock;
+        }
         self.seq += 1;
         let status = self.status(host);
         for (number, tracker) in self.beat_trackers.iter_mut().enumerate() {
@@ -172,12 +174,13 @@ impl Agent {
         while let Some(message) = around.wires.next_down(now, stream) {
             match message {
                 Down::Refused => return self.end_session(around),
-                Down::Welcome { incarnation, takes_stock } => {
+                Down::Welcome { incarnation, takes_stock, since } => {
                     if takes_stock {
                         let stock = Up::Stock(crate::rebuild::stock(host), host.volume_stock(around));
                         around.wires.say_up(now, &mut around.dice, stream, stock);
                     }
                     self.welcomed = true;
+                    self.permit_tracker.welcomed(incarnation, since);
                     self.incarnation = incarnation;
                     self.next_beat = 0;
                     self.reports.reopen();

@@ -149,7 +149,8 @@ impl Balancing {
             };
             let (at, actor) =
                 (cloud.controllers[through].wall(now), Actor::User { name: "root".into(), role: Role::Operator });
-            let entry = Entry { at, request: None, actor, command: Command::Balancer(command) };
+            let entry =
+                Entry { at, request: None, actor, command: Command::Balancer(command), basis: Default::default() };
             *flight = Some(Flight::start(&mut cloud.around, entry, None));
         }
     }

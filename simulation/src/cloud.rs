@@ -174,7 +174,7 @@ impl Cloud {
             Command::Host(model::HostCommand::Describe { node, .. }) => Actor::Node(node),
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
-        let entry = Entry { at, request: None, actor, command };
+        let entry = Entry { at, request: None, actor, command, basis: Default::default() };
         let index = self.around.quorum.append(self.around.now, entry, &mut self.around.coverage);
         let Surroundings { now, quorum, story, .. } = &mut self.around;
         story.tell(*now, || format!("entry {index}: {}", quorum.slot(index)));

@@ -368,7 +368,7 @@ impl Controller {
             {
                 continue;
             }
-            let entry = Entry { at, request: None, actor: Actor::System, command };
+            let entry = Entry { at, request: None, actor: Actor::System, command, basis: Default::default() };
             self.plans.push(Flight::start(around, entry, self.leads));
         }
     }

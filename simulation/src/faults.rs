@@ -22,6 +22,7 @@ enum Heal {
     PowerOn(NodeId),
     Restart(usize),
     Loss,
+    Transfers,
     Steps(NodeId),
 }
 
@@ -72,6 +73,7 @@ impl Faults {
             24 => freeze_host(cloud, host),
             25..=26 => crash_guest(cloud, host),
             27 => step_wall_clock(cloud, controller),
+            28 if cloud.around.dice.permille(500) => self.slow_transfers(cloud, controller),
             28 => self.fail_steps(cloud, host),
             _ => replace_host(cloud, host),
         }
@@ -161,6 +163,15 @@ impl Faults {
         self.later(cloud, 2000, 15_000, Heal::Loss);
     }
 
+    /// Changes the leader while the first assignment of a session takes longer than a lease.
+    fn slow_transfers(&mut self, cloud: &mut Cloud, controller: usize) {
+        cloud.around.wires.transfer_nanos = cloud.around.dice.between(4000, 15_000) * MILLI;
+        let now = cloud.around.now;
+        cloud.around.story.tell(now, || "new sessions are slow".into());
+        transfer(cloud, controller);
+        self.later(cloud, 5000, 20_000, Heal::Transfers);
+    }
+
     fn cut_power(&mut self, cloud: &mut Cloud, host: NodeId) {
         let Some(host) = cloud.hosts.get_mut(&host).filter(|host| host.powered) else { return };
         host.cut_power(&mut cloud.around);
@@ -200,6 +211,7 @@ fn mend(cloud: &mut Cloud, heal: Heal) {
         }
         Heal::Restart(number) => cloud.controllers[number].running = true,
         Heal::Loss => (cloud.around.wires.loss_permille, cloud.around.wires.late_permille) = (0, 0),
+        Heal::Transfers => cloud.around.wires.transfer_nanos = 0,
         Heal::Steps(id) => {
             if let Some(host) = cloud.hosts.get_mut(&id) {
                 host.failing_permille = 0;

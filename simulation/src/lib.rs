@@ -18,6 +18,7 @@ pub mod calm;
 pub mod cloud;
 pub mod coverage;
 pub mod dice;
+pub mod failovers;
 pub mod scale;
 
 mod addresses;

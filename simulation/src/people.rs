@@ -64,7 +64,10 @@ impl People {
         // An operator's forced detaching asserts that the host is off, which these people do not know.
         let role = if matches!(command, Command::Volume(_)) { Role::Member(TenantId(1)) } else { Role::Operator };
         let actor = Actor::User { name: "root".into(), role };
-        self.send(cloud, Entry { at: Default::default(), request: Some(request), actor, command });
+        self.send(
+            cloud,
+            Entry { at: Default::default(), request: Some(request), actor, command, basis: Default::default() },
+        );
     }
 
     fn send(&mut self, cloud: &mut Cloud, mut entry: Entry) {
@@ -145,7 +148,7 @@ fn change_networks(dice: &mut Dice, networks: &[NetworkId]) -> Option<Command> {
     }))
 }
 
-fn create(cloud: &mut Cloud) -> Command {
+pub(crate) fn create(cloud: &mut Cloud) -> Command {
     let networks: Vec<NetworkId> = cloud.around.quorum.state.networks().iter().map(|(id, _)| *id).collect();
     let network = cloud.around.dice.pick(&networks).unwrap_or_default();
     let name = format!("vm{}", cloud.around.dice.below(1_000_000_000));

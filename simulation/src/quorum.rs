@@ -343,7 +343,9 @@ fn count(entry: &Entry, outcome: &Applied, before: &Before, coverage: &mut Cover
         (Command::Volume(model::VolumeCommand::Detach { force: true, .. }), Ok(_)) => {
             coverage.count(coverage::VOLUME_TAKEN_BY_FORCE);
         }
-        (Command::Host(_), Err(Rejection::Stale(_))) => coverage.count(coverage::REPORT_STALE),
+        (Command::Host(_), Err(Rejection::Stale(_) | Rejection::Blocked { .. })) => {
+            coverage.count(coverage::REPORT_STALE)
+        }
         (Command::Gateway(model::GatewayCommand::Place { node: Some(_), .. }), Ok(_)) => {
             coverage.count(coverage::GATEWAY_PLACED)
         }

@@ -250,6 +250,7 @@ impl Cloud {
                 rebooted: 0,
                 reason: String::new(),
                 retry: false,
+                ended: None,
             };
             let reports = self.state.vms_on_node(node).map(report).map(model::Report::Vm).collect();
             let incarnation = self.state.nodes().get(&node).expect("it was just listed").incarnation;
@@ -280,7 +281,7 @@ impl Cloud {
     /// Applies an entry as a replica does, and now and then encodes and hashes the changed rows.
     fn entry(&mut self, actor: Actor, command: Command) -> Reply {
         self.index += 1;
-        let entry = Entry { at: self.now(), request: None, actor, command };
+        let entry = Entry { at: self.now(), request: None, actor, command, basis: Default::default() };
         let applied: Applied = self.state.apply(self.index, &entry);
         self.pending += 1;
         if self.pending == BATCH {

@@ -111,7 +111,13 @@ impl Controller {
             (Up::Reports(..) | Up::Strays(_) | Up::Stock(..), None) => return false,
         };
         let at = self.wall(around.now);
-        let entry = Entry { at, request: None, actor: Actor::Node(node), command: Command::Host(command) };
+        let entry = Entry {
+            at,
+            request: None,
+            actor: Actor::Node(node),
+            command: Command::Host(command),
+            basis: Default::default(),
+        };
         session.flight = Some((Flight::start(around, entry, None), number));
         true
     }
@@ -129,7 +135,8 @@ impl Controller {
             (Ok(Reply::Incarnation(incarnation)), _) => {
                 self.with_telemetry(around.now, |telemetry| telemetry.greet(node));
                 session.incarnation = Some(incarnation);
-                let welcome = Down::Welcome { incarnation, takes_stock: self.state.awaits(node) };
+                let since = self.state.unbroken_since(node, incarnation);
+                let welcome = Down::Welcome { incarnation, takes_stock: self.state.awaits(node), since };
                 around.wires.say_down(around.now, &mut around.dice, stream, welcome);
                 true
             }

@@ -66,7 +66,7 @@ pub enum Up {
 
 pub enum Down {
     Refused,
-    Welcome { incarnation: u64, takes_stock: bool },
+    Welcome { incarnation: u64, takes_stock: bool, since: u64 },
     Delta(Box<AssignmentDelta>),
     Reported(u64),
 }
@@ -77,6 +77,7 @@ pub struct Stream {
     pub controller: usize,
     up: VecDeque<(u64, Up)>,
     down: VecDeque<(u64, Down)>,
+    has_assigned: bool,
     host_closed: Option<u64>,
     controller_closed: Option<u64>,
 }
@@ -91,6 +92,8 @@ pub struct Wires {
     pub loss_permille: u64,
     /// Share of datagrams that are delayed by seconds, in per mille.
     pub late_permille: u64,
+    /// Delay of each session's first assignment, as for a host with many machines or at a busy leader.
+    pub transfer_nanos: u64,
     packets: BTreeMap<(u64, u64), (Place, Packet)>,
     streams: BTreeMap<u64, Stream>,
     sent: u64,
@@ -149,6 +152,7 @@ impl Wires {
             controller,
             up: VecDeque::new(),
             down: VecDeque::new(),
+            has_assigned: false,
             host_closed: None,
             controller_closed: None,
         };
@@ -164,7 +168,9 @@ impl Wires {
 
     pub fn say_down(&mut self, now: u64, dice: &mut Dice, stream: u64, message: Down) {
         if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.down.push_back((now + dice.delay(60, 3000, 15), message));
+            let is_first = matches!(message, Down::Delta(_)) && !std::mem::replace(&mut stream.has_assigned, true);
+            let transfer = if is_first { self.transfer_nanos } else { 0 };
+            stream.down.push_back((now + transfer + dice.delay(60, 3000, 15), message));
         }
     }
 

@@ -3,6 +3,7 @@
 
 use simulation::{
     coverage::{Coverage, OF_VOLUMES},
+    failovers::Failovers,
     run, run_all,
 };
 
@@ -39,4 +40,26 @@ fn a_seed_is_the_same_run_again_and_another_is_not() {
     assert_eq!((one.digest, &one.coverage, &one.story), (again.digest, &again.coverage, &again.story));
     assert!(one.digest != other.digest && one.story != other.story);
     assert!(one.story.len() > 100, "the story of a run can be read");
+}
+
+/// These seeds have each found a fault.
+#[test]
+fn the_seeds_that_once_failed_pass() {
+    assert_eq!(run(238, false).broken, None);
+}
+
+#[test]
+fn slow_sessions_after_a_failover_pause_no_guest_and_a_host_that_is_cut_off_still_stops() {
+    let mut cloud = Failovers::new(1);
+    for round in 0..50 {
+        // Every third leader dies before the hosts have its assignments.
+        cloud.fail_over(round % 3 != 1);
+        assert_eq!((cloud.lapses(), cloud.broken()), (0, None), "failover {round}");
+    }
+    assert!(cloud.leaders_changed() >= 50 && cloud.all_run());
+    cloud.fail_over(false);
+    let guests = cloud.cut_off();
+    assert!(guests > 0 && cloud.lapses() == guests, "{} of {guests} have stopped", cloud.lapses());
+    cloud.pass(120 * simulation::dice::SECOND);
+    assert!(cloud.all_run() && cloud.broken().is_none(), "{:?}", cloud.broken());
 }

@@ -28,5 +28,6 @@ pub mod skip;
 pub mod storage_cloud;
 pub mod test_cloud;
 pub mod thief;
+pub mod tour;
 pub mod up;
 pub mod warm;

@@ -186,8 +186,13 @@ impl NodeSession for Welcome {
 
     async fn attach(&self, _: Request<Streaming<Frame>>) -> Result<Response<Self::AttachStream>, Status> {
         self.0.fetch_add(1, Ordering::SeqCst);
-        let welcome =
-            ToAgent::Welcome { incarnation: 9, roster: Roster::default(), beat_key: [0; 32], take_stock: false };
+        let welcome = ToAgent::Welcome {
+            incarnation: 9,
+            roster: Roster::default(),
+            beat_key: [0; 32],
+            take_stock: false,
+            since: 0,
+        };
         let first = stream::iter([Ok(Frame { body: encode(&welcome).into() })]);
         Ok(Response::new(Box::pin(first.chain(stream::pending()))))
     }

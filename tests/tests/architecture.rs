@@ -156,6 +156,19 @@ fn model_can_neither_wait_nor_look_nor_choose() {
     }
 }
 
+/// A name in a sentence could change the choice. Errors have `code`, `detail`, `field`, `noun` and a subject.
+#[test]
+fn no_code_chooses_by_the_words_of_an_error() {
+    for (path, text) in ["api", "aws", "cli", "controller"].iter().flat_map(|it| sources(&root().join(it).join("src")))
+    {
+        let is_test = path.components().any(|part| part.as_os_str().to_string_lossy().starts_with("tests"));
+        let code = text.split("#[cfg(test)]\nmod tests {").next().filter(|_| !is_test).unwrap_or_default();
+        for search in ["contains(", "starts_with(", "ends_with(", "split", "find("] {
+            assert!(!code.contains(&format!(".message.{search}")), "{} searches a message", path.display());
+        }
+    }
+}
+
 #[test]
 fn every_file_opens_by_saying_what_it_is_for() {
     none_of("do not open with //!", |path, text| !text.starts_with("//!") && !path.ends_with("build.rs"));

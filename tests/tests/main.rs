@@ -6,6 +6,7 @@ mod backup_files;
 mod balancers;
 mod beats;
 mod bench;
+mod consistency;
 mod console;
 mod debian12_libvirt;
 mod debian13_libvirt;

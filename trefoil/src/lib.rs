@@ -78,7 +78,13 @@ fn run(cli: Cli, format: Format) -> Result<(), ApiError> {
         false => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = runtime.enable_all().build().map_err(|e| ApiError::internal(e.to_string()))?;
-    let outcome = runtime.block_on(carry_out(cli, format));
+    let condition = cli.global.if_revision.clone();
+    let outcome = runtime.block_on(carry_out(cli, format)).and_then(|()| match condition {
+        Some(condition) if !condition.was_used() => {
+            Err(ApiError::invalid("--if-revision is given, but this command has changed nothing that has a revision"))
+        }
+        _ => Ok(()),
+    });
     if is_server {
         // Wait for the threads, because the last one that uses RocksDB closes it. If the process exited first, that thread would
         // use destroyed objects and abort.

@@ -54,7 +54,7 @@ async fn detach(cx: &Call, detach: Vec<String>) -> Answer {
     let row = take_group(cx).await?;
     match change(cx, &row, proto::ScalingGroupRequest { detach, ..Default::default() }, Edits::default()).await {
         // The Terraform provider takes these words for success.
-        Err(error) if error.is("invalid-argument") && error.message.starts_with("target group is") => {
+        Err(error) if error.invalid_word() == "target group" => {
             Err(refused(format!("Trying to remove Target Groups that are not part of the group: {}.", error.message)))
         }
         answer => answer,

@@ -165,9 +165,7 @@ async fn associate(cx: &Call) -> Answer {
     match cx.change::<proto::FloatingIp>("AttachFloatingIp", body).await.recode("in-use", "Resource.AlreadyAssociated")
     {
         Ok(row) => Ok(json!({ "AssociationId": association_id(cx, &row.id, &vm.id) })),
-        Err(error) if error.message.contains("no internet gateway") => {
-            Err(Error::new("Gateway.NotAttached", error.message))
-        }
+        Err(error) if error.is("no-internet-gateway") => Err(Error::new("Gateway.NotAttached", error.message)),
         Err(error) => Err(meant.refusal(error)),
     }
 }

@@ -60,7 +60,7 @@ impl Named {
     fn recoded(&self, mut error: Error) -> Error {
         if error.code == LAUNCH_TEMPLATE.missing {
             error.code = self.missing;
-        } else if error.is("invalid-argument") && error.message.starts_with("version is") {
+        } else if error.invalid_word() == "version" {
             error.code = VERSION_NOT_FOUND;
         }
         error

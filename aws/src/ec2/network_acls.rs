@@ -123,8 +123,8 @@ async fn change(cx: &Call, add: Vec<String>, remove: Vec<String>) -> Answer {
     Err(match is_of_entry {
         true if error.is("not-found") => Error::new("InvalidNetworkAclEntry.NotFound", error.message),
         true => Error::new("NetworkAclEntryAlreadyExists", error.message),
-        false if error.is("not-found") || error.message.starts_with("network is") => ACL.not_found(&id),
-        false if error.message.starts_with("entries is") => Error::new("NetworkAclEntryLimitExceeded", error.message),
+        false if error.is("not-found") || error.invalid_word() == "network" => ACL.not_found(&id),
+        false if error.invalid_word() == "entries" => Error::new("NetworkAclEntryLimitExceeded", error.message),
         false => error,
     })
 }

@@ -103,7 +103,7 @@ async fn change(cx: &Call, change: proto::LabelChange) -> Answer {
     }
     let body = proto::ChangeLabelsRequest { tenant: cx.tenant(), things, change: Some(change) };
     match cx.change::<proto::Done>("ChangeLabels", body).await {
-        Err(error) if error.is("invalid-argument") && error.message.starts_with("the number of labels") => {
+        Err(error) if error.invalid_word().starts_with("the number of labels") => {
             Err(Error::new("TagLimitExceeded", error.message))
         }
         changed => changed.map(|_| json!({})),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::{Noun, labels::Labeled};
 
-use super::{arns, at_most_one, invalid_field, misconfigured, named, tags, take_name, without};
+use super::{arns, at_most_one, misconfigured, named, tags, take_name, without};
 use crate::{ec2::subnets, prelude::*};
 
 const MOST_SUBNETS: usize = 26;
@@ -125,12 +125,8 @@ fn refusal(error: Error) -> Error {
         ("not-found", Some(Noun::FloatingIp)) => "AllocationIdNotFound",
         ("not-found", Some(Noun::Subnet)) => "SubnetNotFound",
         ("quota-exceeded", _) => "TooManyLoadBalancers",
-        _ if error.code == "InsufficientFreeAddressesInSubnet" || native.message.contains("internet gateway") => {
-            "InvalidSubnet"
-        }
-        _ if native.message.contains("security group") || invalid_field(&error).starts_with("security_group") => {
-            "InvalidSecurityGroup"
-        }
+        _ if error.code == "InsufficientFreeAddressesInSubnet" || error.is("no-internet-gateway") => "InvalidSubnet",
+        _ if matches!(error.invalid_word(), "group" | "security groups" | "security_groups") => "InvalidSecurityGroup",
         _ => return error,
     };
     Error::new(code, error.message)

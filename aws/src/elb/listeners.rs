@@ -7,7 +7,7 @@ use api::{
 
 use super::{
     arns::{self, LISTENER},
-    at_most_one, balancers, groups, invalid_field, tags, take_port,
+    at_most_one, balancers, groups, tags, take_port,
 };
 use crate::prelude::*;
 
@@ -90,7 +90,7 @@ fn must_be_for_groups(row: &proto::Balancer, group: Option<&str>) -> Result<()> 
 /// Gives a native refusal the code that ELB has for it.
 fn refusal(error: Error) -> Error {
     let Some(native) = error.native() else { return error };
-    let code = match (native.code.as_str(), invalid_field(&error)) {
+    let code = match (native.code.as_str(), error.invalid_word()) {
         ("already-exists", _) => "DuplicateListener",
         ("in-use", _) => "TargetGroupAssociationLimit",
         ("not-found", _) if native.noun == Some(Noun::Listener) => LISTENER.missing,

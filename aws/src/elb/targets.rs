@@ -1,6 +1,6 @@
 //! The targets of a group, and their health.
 
-use super::{groups, invalid_field, take_port};
+use super::{groups, take_port};
 use crate::prelude::*;
 
 /// The native id of an instance, and its port.
@@ -37,12 +37,10 @@ async fn change(cx: &Call, group: &proto::TargetGroup, targets: Vec<Target>, cal
         cx.change::<proto::TargetGroup>(calls[0], request).await.map(drop)
     };
     outcome.map(|()| json!({})).map_err(|error| match error.native() {
-        Some(native) if native.noun == Some(api::Noun::Vm) || invalid_field(&error) == "vm" => {
+        Some(native) if native.noun == Some(api::Noun::Vm) || error.invalid_word() == "vm" => {
             Error::new("InvalidTarget", error.message)
         }
-        Some(_) if matches!(invalid_field(&error), "targets" | "servers") => {
-            Error::new("TooManyTargets", error.message)
-        }
+        Some(_) if matches!(error.invalid_word(), "targets" | "servers") => Error::new("TooManyTargets", error.message),
         _ => error,
     })
 }

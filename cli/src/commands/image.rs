@@ -153,8 +153,19 @@ pub async fn run(command: ImageCommand, context: &Context) -> Result<(), ApiErro
             context.print(&image, || describe(&image))
         }
         ImageCommand::Export { image, file } => export(image, &file, context).await,
-        ImageCommand::Delete { image } => delete!(context, delete_image, image),
+        ImageCommand::Delete { image } => delete(image, context).await,
     }
+}
+
+/// Deletes an image. A snapshot or a backup is one too, so the answer says what it was.
+async fn delete(name: String, context: &Context) -> Result<(), ApiError> {
+    let kind = match read!(context, get_image, context.named(name.clone())) {
+        Ok(image) if image.snapshot => "snapshot ",
+        Ok(image) if !image.backup_of.is_empty() || !image.backup_of_volume.is_empty() => "backup ",
+        _ => "",
+    };
+    change!(context, delete_image, context.named(name.clone()))?;
+    context.print(&serde_json::json!({ "deleted": name }), || format!("deleted {kind}{name}"))
 }
 
 async fn create_while_stopped(CopyArgs { vm, name, wait }: CopyArgs, context: &Context) -> Result<(), ApiError> {

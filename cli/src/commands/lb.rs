@@ -290,7 +290,7 @@ pub(super) async fn network_or_default(given: Option<String>, context: &Context)
 /// Creates a load balancer. If the cloud has no image for it yet, an operator's command imports the packaged one first.
 async fn create(body: BalancerRequest, context: &Context) -> Result<Balancer, ApiError> {
     let refusal = match change!(context, create_balancer, body.clone()) {
-        Err(error) if error.code == "stale" && error.message.contains("no image for load balancers") => error,
+        Err(error) if error.detail == "not-set-up" => error,
         other => return other,
     };
     if packaged::file(packaged::DIRECTOR).is_none() || read!(context, get_caller, Done {})?.role != "operator" {

@@ -61,8 +61,8 @@ pub async fn run(command: TokenCommand, context: &Context) -> Result<(), ApiErro
     match command {
         TokenCommand::Create { name, scope, expires } => {
             let created = change!(context, create_token, CreateTokenRequest { name, scope, valid_millis: expires })?;
-            if let Some(millis) = expires.filter(|_| context.format == crate::output::Format::Table) {
-                eprintln!("the token expires in {}", duration_text(millis));
+            if context.format == crate::output::Format::Table {
+                tell_end(expires, created.expires_at_millis);
             }
             context.print(&created, || created.token.clone())
         }
@@ -79,14 +79,30 @@ pub async fn run(command: TokenCommand, context: &Context) -> Result<(), ApiErro
             let rows = tokens.map(|(user, token)| {
                 let name = format!("{}{}", token.name, if token.in_use { " (in use)" } else { "" });
                 let (created, expires) = (moment_text(token.created_at_millis), end_text(token.expires_at_millis));
-                vec![user.name.clone(), name, token.scope.clone(), created, expires]
+                vec![user.name.clone(), name, token.scope.clone(), created, expires, token.made_by.clone()]
             });
-            context.print(&reply, || Rows::new(&["USER", "NAME", "SCOPE", "CREATED", "EXPIRES"], rows).render(None))
+            context.print(&reply, || {
+                Rows::new(&["USER", "NAME", "SCOPE", "CREATED", "EXPIRES", "MADE BY"], rows).render(None)
+            })
         }
         TokenCommand::Delete { name, user } => {
             change!(context, delete_token, TokenRef { user: user.unwrap_or_default(), name: name.clone() })?;
             context.print(&json!({ "deleted": name }), || format!("deleted {name}"))
         }
+    }
+}
+
+/// Says when a new token ends, which may be earlier than asked.
+pub(super) fn tell_end(asked: Lifetime, at_millis: u64) {
+    /// Covers the difference between this machine's clock and the cloud's.
+    const SLACK_MILLIS: u64 = 60_000;
+    let now = millis(std::time::UNIX_EPOCH.elapsed().unwrap_or_default());
+    match asked {
+        Some(asked) if at_millis == 0 || at_millis + SLACK_MILLIS >= now.saturating_add(asked) => {
+            eprintln!("the token expires in {}", duration_text(asked));
+        }
+        _ if at_millis > 0 => eprintln!("the token expires at {}, as yours does", moment_text(at_millis)),
+        _ => {}
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     config::ConfigFile,
     context::{Context, change, read},
     output::Rows,
-    quantity::{duration, duration_text},
+    quantity::duration,
 };
 
 #[derive(Debug, Subcommand)]
@@ -87,9 +87,7 @@ pub async fn run(command: UserCommand, context: &Context) -> Result<(), ApiError
                     ApiError::new("failed", format!("{told}: {}: {e}; the token is {}", path.display(), created.token))
                 })?;
             }
-            if let Some(expires) = expires {
-                eprintln!("the token expires in {}", duration_text(millis(expires)));
-            }
+            super::token::tell_end(expires.map(millis), created.expires_at_millis);
             // Print only the token, so that it can be piped.
             context.print(&created, || created.token.clone())
         }

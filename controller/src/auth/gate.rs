@@ -99,7 +99,7 @@ where
             let began = Instant::now();
             let asked = history::asked(&core, &caller, method, request.headers()).await;
             let response = match asked {
-                Ok(past) => history::within(past, inner.call(request)).await?,
+                Ok(past) => caller::running(token, history::within(past, inner.call(request))).await?,
                 // The caller chooses the method name freely, so this refusal is not counted in the metrics under that name.
                 Err(error) => return Ok(Status::from(error).into_http()),
             };

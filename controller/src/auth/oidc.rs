@@ -163,7 +163,7 @@ impl SignOn {
         self.core.sign_ins.take(identity.to_string(), 1).map_err(busy)?;
         let (name, secret) = (user_name(&claims, identity), random().map_err(failed)?);
         let command = Command::User(UserCommand::SignOn { identity, name, role, token: Digest::of(&secret) });
-        match self.core.propose(Actor::System, None, command).await?.applied? {
+        match self.core.propose(Actor::System, command).await?.applied? {
             Reply::Token(index) => Ok(user_token(secret, index)),
             reply => Err(ApiError::internal(format!("a sign-on replied {reply}"))),
         }

@@ -117,7 +117,8 @@ async fn of_tenant(visit: &Visit<'_>, tenant: &str) -> Result<Markup, ApiError> 
 
 fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
     let backups = vm.backups.clone().unwrap_or_default();
-    let schedule = backups.schedule.clone().unwrap_or_default();
+    let schedule =
+        proto::BackupSchedule { revision: vm.revision.clone(), ..backups.schedule.clone().unwrap_or_default() };
     let it = format!("vm={}&tenant={}", vm.id, vm.tenant);
     let action = format!("SetVmBackup?{it}");
     html! {
@@ -146,7 +147,10 @@ fn is_on(schedule: &proto::BackupSchedule) -> bool {
 
 /// Draws the forms for backups at a time of day, and at an interval. The script offers the browser's zone where there is none yet.
 fn schedules(visit: &Visit, title: &str, schedule: &proto::BackupSchedule, action: &str) -> Markup {
-    let [daily, interval] = ["daily", "interval"].map(|id| Form::new(visit, id));
+    // Saving a schedule that a machine only follows makes it the machine's own.
+    let is_own = schedule.of_tenant == action.starts_with("SetBackupSchedule");
+    let daily = Form::filled_if(is_own && !schedule.time_of_day.is_empty(), visit, "daily", &schedule.revision);
+    let interval = Form::filled_if(is_own && schedule.every_millis > 0, visit, "interval", &schedule.revision);
     let at = html! {
         .pair data-own-zone[schedule.time_of_day.is_empty() && !daily.was_refused()] {
             (daily.text("time_of_day", "At", or(&schedule.time_of_day, "02:30"), ""))

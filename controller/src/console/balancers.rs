@@ -145,7 +145,7 @@ async fn changes(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Ma
     Ok(html! {
         (form.folded("Add servers", servers, "Add", &format!("JoinBalancer?{it}")))
         (listener(visit, lb, it))
-        (scaling_form(visit, lb.scaling.as_ref(), offer, &format!("ScaleBalancer?{it}")))
+        (scaling_form(visit, lb, offer, &format!("ScaleBalancer?{it}")))
         (deletion.confirmed("Delete", &lb.name, &warning, &format!("Delete {}", lb.name), &format!("DeleteBalancer?{it}&_then=/load-balancers")))
         .row.aside {
             @if lb.floating_ip.is_empty() { (form::button("Give it a floating IP", "", &format!("CreateFloatingIp?tenant={}&vm={}", lb.tenant, lb.directors.first().map_or(&lb.name, |it| &it.vm)))) }
@@ -157,7 +157,7 @@ async fn changes(visit: &Visit<'_>, lb: &proto::Balancer, it: &str) -> Result<Ma
 }
 
 fn listener(visit: &Visit, lb: &proto::Balancer, it: &str) -> Markup {
-    let form = Form::new(visit, "set");
+    let form = Form::filled(visit, "set", &lb.revision);
     let ways = [
         ("host", "host: servers need no change, and see the caller's address"),
         ("direct", "direct: servers have the balancer's address on their loopback device"),
@@ -198,13 +198,10 @@ fn removal(visit: &Visit, server: &proto::BalancerServer, action: &str) -> Marku
 }
 
 /// Draws the form that sets up autoscaling, or changes it. A change has no fields for keys and user data, so they stay.
-fn scaling_form(
-    visit: &Visit,
-    rule: Option<&proto::Scaling>,
-    [images, flavors, groups]: [Choices; 3],
-    action: &str,
-) -> Markup {
-    let (form, old) = (Form::new(visit, "scale"), rule.cloned().unwrap_or_default());
+fn scaling_form(visit: &Visit, lb: &proto::Balancer, [images, flavors, groups]: [Choices; 3], action: &str) -> Markup {
+    let rule = lb.scaling.as_ref();
+    let (form, old) =
+        (Form::filled_if(rule.is_some(), visit, "scale", &lb.revision), rule.cloned().unwrap_or_default());
     let number = |number: u32| if number == 0 { String::new() } else { number.to_string() };
     let fields = html! {
         .pair {

@@ -86,7 +86,7 @@ pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let proto::ListSettingsReply { settings, text_settings } = visit.read("ListSettings", visit.listing()).await?;
     let pools = pools::choices(&pools::all(visit).await?);
     let rows = html! { @for row in &settings {
-        @let form = Form::new(visit, &row.name);
+        @let form = Form::filled(visit, &row.name, "");
         @let field = form.text("value", &row.name, &count(row.value), &format!("{} to {}", row.min, row.max));
         tr {
             td { code { (row.name) } small { (row.about) } }
@@ -95,7 +95,7 @@ pub(super) async fn settings(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { @if visit.is_operator() { (form.folded("Change", field, "Save", &format!("SetSetting?name={}", row.name))) } }
         }
     } @for row in &text_settings {
-        @let form = Form::new(visit, &row.name);
+        @let form = Form::filled(visit, &row.name, "");
         @let field = if row.name == api::STORAGE_POOL {
             form.choice("value", &row.name, &row.value, pools.clone())
         } else {

@@ -3,18 +3,51 @@
 use api::client::new_request_id;
 use maud::{Markup, Render, html};
 
-use super::{Visit, widget::sentence};
+use super::{
+    Visit,
+    merge::{Shown, WAS},
+    widget::sentence,
+};
 
 /// Renders a form. After a refusal it keeps the user's input, and shows the API's error at the field that the error names.
 pub(super) struct Form<'a> {
     visit: &'a Visit<'a>,
     /// Unique on its page.
     id: String,
+    /// Set if the form is filled from a thing: its revision, or nothing.
+    revision: Option<String>,
 }
 
 impl<'a> Form<'a> {
     pub fn new(visit: &'a Visit<'a>, id: &str) -> Self {
-        Self { visit, id: id.into() }
+        Self { visit, id: id.into(), revision: None }
+    }
+
+    /// Makes a form that shows the present values of a thing. Saving it changes only what the person has changed.
+    pub fn filled(visit: &'a Visit<'a>, id: &str, revision: &str) -> Self {
+        Self { visit, id: id.into(), revision: Some(revision.into()) }
+    }
+
+    /// Works like `filled` where the values exist already, and like `new` where the form only offers some.
+    pub fn filled_if(exists: bool, visit: &'a Visit<'a>, id: &str, revision: &str) -> Self {
+        if exists { Self::filled(visit, id, revision) } else { Self::new(visit, id) }
+    }
+
+    /// Renders the hidden fields that remember what a filled form shows.
+    fn was(&self, name: &str, mut shown: Shown) -> Markup {
+        let Some(revision) = &self.revision else { return html! {} };
+        if self.was_refused() {
+            // A page that shows a refusal goes on from the values that the form was merged with.
+            let mut present = self.visit.present();
+            match present.values.iter().find(|it| it.0 == name) {
+                Some((_, merged_with)) => shown = merged_with.clone(),
+                None => {
+                    present.revision.clone_from(revision);
+                    present.values.push((name.into(), shown.clone()));
+                }
+            }
+        }
+        html! { @for text in shown.texts() { input type="hidden" name={ (WAS) (name) } value=(text); } }
     }
 
     pub fn was_refused(&self) -> bool {
@@ -23,7 +56,7 @@ impl<'a> Form<'a> {
 
     pub fn around(&self, inside: Markup) -> Markup {
         html! {
-            form id=(self.id) method="post" data-keep[self.was_refused() && self.id != "ticked"] {
+            form id=(self.id) method="post" data-filled[self.revision.is_some()] autocomplete=[self.revision.as_ref().map(|_| "off")] data-keep[self.was_refused() && self.id != "ticked"] {
                 input type="hidden" name="_form" value=(self.id);
                 input type="hidden" name="_request" value=(new_request_id());
                 (inside)
@@ -62,6 +95,7 @@ impl<'a> Form<'a> {
     /// Renders a text input with the initial value `first`.
     pub fn text(&self, name: &str, label: &str, first: &str, hint: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
+            (self.was(name, Shown::Text(first.into())))
             input id=(id) name=(name) value=(self.value(name, first)) autocomplete="off" aria-describedby=(about) aria-invalid=(wrong);
         })
     }
@@ -69,12 +103,14 @@ impl<'a> Form<'a> {
     /// Renders a text input that suggests the values of the page's [`suggestions`] with the id `list`.
     pub fn suggesting(&self, name: &str, label: &str, first: &str, hint: &str, list: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
+            (self.was(name, Shown::Text(first.into())))
             input id=(id) name=(name) value=(self.value(name, first)) list=(list) autocomplete="off" aria-describedby=(about) aria-invalid=(wrong);
         })
     }
 
     pub fn lines(&self, name: &str, label: &str, hint: &str) -> Markup {
         self.field(name, label, hint, |id, about, wrong| html! {
+            (self.was(name, Shown::Text(String::new())))
             textarea id=(id) name=(name) rows="3" aria-describedby=(about) aria-invalid=(wrong) { (self.value(name, "")) }
         })
     }
@@ -87,9 +123,13 @@ impl<'a> Form<'a> {
         first: &str,
         options: impl IntoIterator<Item = (V, T)>,
     ) -> Markup {
+        let options: Vec<(V, T)> = options.into_iter().collect();
+        // A browser shows the first option if none is selected.
+        let shown = options.iter().find(|it| it.0.as_ref() == first).or(options.first()).map_or("", |it| it.0.as_ref());
         self.field(name, label, "", |id, about, wrong| html! {
+            (self.was(name, Shown::Text(shown.into())))
             select id=(id) name=(name) aria-describedby=(about) aria-invalid=(wrong) {
-                @for (value, text) in options {
+                @for (value, text) in &options {
                     option value=(value.as_ref()) selected[value.as_ref() == self.value(name, first)] { (text.as_ref()) }
                 }
             }
@@ -99,7 +139,8 @@ impl<'a> Form<'a> {
     /// Renders a checkbox. Unticked, it leaves its field out.
     pub fn tick(&self, name: &str, label: &str, first: bool) -> Markup {
         let is_ticked = if self.was_refused() { self.visit.sent(name) == Some("true") } else { first };
-        html! { .field { label.tick { input type="checkbox" name=(name) value="true" checked[is_ticked]; (label) } } }
+        let shown = Shown::Text(if first { "true" } else { "" }.into());
+        html! { .field { (self.was(name, shown)) label.tick { input type="checkbox" name=(name) value="true" checked[is_ticked]; (label) } } }
     }
 
     /// Renders a checkbox for each pair of value and label. With none ticked the list is empty, and not left out.
@@ -114,6 +155,7 @@ impl<'a> Form<'a> {
         html! {
             fieldset.field {
                 legend { (label) }
+                (self.was(name, Shown::Ticks(first.into())))
                 input type="hidden" name=(name) value="";
                 .ticks { @for (value, text) in all {
                     label.tick { input id={ (self.id) "-" (name) "-" (value) } type="checkbox" name=(name) value=(value) checked[is_ticked(value)]; (text) }

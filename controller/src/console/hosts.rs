@@ -169,7 +169,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 }
 
 fn changes(visit: &Visit, node: &proto::Node) -> Markup {
-    let [labels, uplink, reboot, removal] = ["labels", "uplink", "reboot", "remove"].map(|id| Form::new(visit, id));
+    let [labels, uplink] = ["labels", "uplink"].map(|id| Form::filled(visit, id, &node.revision));
+    let [reboot, removal] = ["reboot", "remove"].map(|id| Form::new(visit, id));
     let (it, name) = (format!("name={}", node.id), &node.name);
     let of_labels = labels.text("labels", "Labels", &node.labels.join(", "), "By commas. A machine may ask for one.");
     let ways = [("true", "It reaches the outside"), ("false", "None: its machines go out by gateways on other hosts")];

@@ -191,7 +191,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 
 fn changes(visit: &Visit, image: &proto::Image, needs: &proto::ImageNeeds) -> Markup {
     let it = format!("name={}&tenant={}", image.id, image.tenant);
-    let [set, share, retire] = ["set", "share", "retire"].map(|id| Form::new(visit, id));
+    let (set, [share, retire]) =
+        (Form::filled(visit, "set", &image.revision), ["share", "retire"].map(|id| Form::new(visit, id)));
     let retiring = "This deletes the image for good, also if machines are made from it. They keep running.";
     let of_set = html! {
         (set.choice("hardware", "Kind of hardware", &needs.hardware, HARDWARE))

@@ -143,7 +143,7 @@ pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let machine =
         |form: &Form, vm: &str| form.suggesting("vm", "Machine", vm, "Or a load balancer. Empty: none.", "machines");
     let rows = html! { @for row in &addresses {
-        @let (form, set) = (Form::new(visit, &format!("set-{}", row.id)), format!("SetFloatingIp?tenant={}&floating_ip={}", row.tenant, row.id));
+        @let (form, set) = (Form::filled(visit, &format!("set-{}", row.id), &row.revision), format!("SetFloatingIp?tenant={}&floating_ip={}", row.tenant, row.id));
         tr id=(row.id) {
             td { (row.address) (owner(visit, &row.tenant)) }
             td { @if row.nat_gateway.is_empty() { (row.vm) } @else { "NAT gateway " (row.nat_gateway) } }
@@ -164,7 +164,7 @@ pub(super) async fn floating_ips(visit: &Visit<'_>) -> Result<Page, ApiError> {
             h2 { "Pool" }
             p { "Floating IPs are given from: " (or(&pool, "no addresses yet")) "." }
             @if visit.is_operator() {
-                @let form = Form::new(visit, "pool");
+                @let form = Form::filled(visit, "pool", "");
                 @let hint = "Unused addresses of the hosts' network, by commas, such as 203.0.113.10-203.0.113.99.";
                 (form.folded("Change the pool", form.text("ranges", "Addresses", &pool, hint), "Save pool", "SetFloatingPool"))
             }

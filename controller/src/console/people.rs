@@ -77,7 +77,8 @@ pub(super) async fn access(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (time(user.expires_at_millis)) }
             td { @for token in &user.tokens {
                 @let form = Form::new(visit, &format!("revoke-{}/{}", user.name, token.name));
-                @let about = format!("{}{}: {}, expires {}", token.name, if token.in_use { " (in use)" } else { "" }, token.scope, time(token.expires_at_millis));
+                @let maker = if token.made_by.is_empty() { String::new() } else { format!(", made by {}", token.made_by) };
+                @let about = format!("{}{}: {}, expires {}{maker}", token.name, if token.in_use { " (in use)" } else { "" }, token.scope, time(token.expires_at_millis));
                 @if manages || is_self {
                     @let renewal = html! { @if is_self && token.expires_at_millis > 0 && token.scope != "link" && !token.name.starts_with("session-") {
                         button name="_do" value={ "RenewToken?name=" (token.name) } { "Renew " (token.name) } " "
@@ -172,7 +173,7 @@ pub(super) async fn tenants(visit: &Visit<'_>) -> Result<Page, ApiError> {
         visit.list("ListTenants", ROWS, |page: proto::ListTenantsReply| (page.tenants, page.next)).await?;
     let rows = html! { @for row in &tenants {
         @let (used, limit) = (row.used.unwrap_or_default(), row.quota.unwrap_or_default());
-        @let form = Form::new(visit, &format!("quota-{}", row.id));
+        @let form = Form::filled(visit, &format!("quota-{}", row.id), &row.revision);
         tr id=(row.id) {
             td { a href={ "/?tenant=" (row.name) } { (row.name) } }
             td { (health(&row.health)) }

@@ -128,7 +128,7 @@ fn weights(visit: &Visit, settings: &[proto::Setting]) -> Markup {
 }
 
 fn selling(visit: &Visit, seller: &proto::Seller) -> Markup {
-    let form = Form::new(visit, "seller");
+    let form = Form::filled(visit, "seller", "");
     let fields = html! {
         (form.text("name", "Company", &seller.name, "From then on each month is closed when it ends."))
         .pair {

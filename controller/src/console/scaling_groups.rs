@@ -132,8 +132,9 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 
 async fn changes(visit: &Visit<'_>, row: &proto::ScalingGroup, it: &str) -> Result<Markup, ApiError> {
     let (templates, action) = (templates(visit, &row.tenant).await?, format!("ChangeScalingGroup?{it}"));
-    let [sizes, template, cpu, targets, deletion] =
-        ["size", "template", "cpu", "targets", "delete"].map(|id| Form::new(visit, id));
+    let [sizes, template, targets] = ["size", "template", "targets"].map(|id| Form::filled(visit, id, &row.revision));
+    let (cpu, deletion) =
+        (Form::filled_if(row.policy.is_some(), visit, "cpu", &row.revision), Form::new(visit, "delete"));
     let size_fields = html! {
         (sizes.text("desired", "Desired number of machines", &row.desired.to_string(), "Machines that are too many are deleted."))
         .pair {

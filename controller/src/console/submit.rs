@@ -12,6 +12,7 @@
 //! | `_clear` | a field that is sent empty when it is blank, and not left out |
 //! | `_then` | the page to show afterwards; `{id}` is the id in the reply |
 //! | `_sure`, `_confirm` | the text that the user must type to confirm, and the text that was typed |
+//! | `_was.NAME` | the value that the form showed in the field; see `merge.rs` |
 //! | `_form` | which form of the page was sent |
 //! | `_request` | makes the request id, so that a form that is sent twice counts once |
 
@@ -24,8 +25,9 @@ use crate::http::{self, Asked, Fields};
 /// Limits the number in a field's name, to the most cards or disks of a machine.
 const MOST_ITEMS: usize = 8;
 
-/// Makes the API call of a submitted form. Returns the page to redirect to, or stores in `visit` what a page must show.
-pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
+/// Makes the API call of a submitted form, or of those of its fields that are `changed`. Returns the page to redirect to, or stores
+/// in `visit` what a page must show.
+pub(super) async fn submit(visit: &mut Visit<'_>, changed: Option<Fields>) -> Option<String> {
     let action = visit.sent("_do").unwrap_or_default().to_owned();
     let (method, fixed) = action.split_once('?').unwrap_or((&action, ""));
     let typed = visit.form.len();
@@ -46,7 +48,11 @@ pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
             then = visit.link("/vms");
             several(visit, count).await
         }
-        _ => call(visit, method, visit.form.clone()).await,
+        _ => {
+            let with_fixed = |fields: Fields| fields.into_iter().chain(http::pairs(fixed)).collect();
+            let fields = changed.map_or_else(|| visit.form.clone(), with_fixed);
+            call(visit, method, without_kept_clears(fields, &visit.form)).await
+        }
     };
     let reply = reply.map_err(|error| visit.refusals.push(error)).ok()?;
     if let Some(unfinished) = unfinished(&reply) {
@@ -59,6 +65,14 @@ pub(super) async fn submit(visit: &mut Visit<'_>) -> Option<String> {
     // A redirection would lose the secret.
     visit.go_to(&then);
     visit.secret.is_none().then_some(then)
+}
+
+/// Drops each `_clear` of the button whose field was left out as untouched.
+fn without_kept_clears(mut fields: Fields, form: &Fields) -> Fields {
+    let has = |fields: &Fields, name: &str| fields.iter().any(|pair| pair.0 == name);
+    let sent = fields.clone();
+    fields.retain(|(name, cleared)| name != "_clear" || has(&sent, cleared) || !has(form, cleared));
+    fields
 }
 
 fn text(message: &DynamicMessage, name: &str) -> Option<String> {
@@ -118,7 +132,10 @@ async fn call(visit: &Visit<'_>, method: &str, fields: Fields) -> Result<Dynamic
     let mut asked = Asked::new(known.input());
     fill(&mut asked, &fields)?;
     let mut id = [0; 16];
-    blake3::Hasher::new().update(format!("{fields:?}").as_bytes()).finalize_xof().fill(&mut id);
+    blake3::Hasher::new()
+        .update(format!("{fields:?}{}", visit.present().revision).as_bytes())
+        .finalize_xof()
+        .fill(&mut id);
     let id = RequestId(u128::from_le_bytes(id));
     http::read(&known.output(), visit.submit(method, id, &asked).await?)
 }

@@ -95,7 +95,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 }
 
 fn settings(visit: &Visit, group: &proto::TargetGroup, it: &str) -> Markup {
-    let form = Form::new(visit, "set");
+    let form = Form::filled(visit, "set", &group.revision);
     let fields = html! {
         .pair {
             (form.text("check", "Health check", &group.check, CHECK_HINT))

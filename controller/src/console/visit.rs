@@ -1,10 +1,13 @@
 //! One request for a page: the user, the values in the URL and the form, and API calls on that user's behalf.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use api::{RequestId, error::ApiError, proto};
 use bytes::Bytes;
 use hyper::{Uri, header::HeaderValue};
 use prost::Message;
 
+use super::merge::Present;
 use crate::{
     core::url::encoded,
     http::{self, Api, Asked, Fields},
@@ -30,6 +33,8 @@ pub(super) struct Visit<'a> {
     pub secret: Option<(String, String)>,
     /// How far the form's call has come, if it must be made again to go on.
     pub unfinished: Option<proto::Progress>,
+    /// What the submitted form would show now, if it is filled from a thing.
+    pub present: Mutex<Present>,
 }
 
 /// One page of a list, and the cursor of the next page. The cursor is empty after the last page.
@@ -50,7 +55,19 @@ impl<'a> Visit<'a> {
             refusals,
             secret: None,
             unfinished: None,
+            present: Mutex::default(),
         }
+    }
+
+    pub async fn read_tenants(&mut self) {
+        let any_age = Some(proto::Consistency { stale: true });
+        let tenants =
+            self.read("ListTenants", proto::ListRequest { limit: 1000, consistency: any_age, ..Default::default() });
+        self.tenants = tenants.await.map(|reply: proto::ListTenantsReply| reply.tenants).unwrap_or_default();
+    }
+
+    pub fn present(&self) -> MutexGuard<'_, Present> {
+        self.present.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes this a request for another page.
@@ -142,7 +159,9 @@ impl<'a> Visit<'a> {
     /// Makes the call of a form.
     pub async fn submit(&self, method: &str, id: RequestId, asked: &Asked) -> Result<Bytes, ApiError> {
         let id = HeaderValue::from_str(&id.to_string()).ok();
-        let mut replies = self.api.send_request(method, [self.token.as_ref(), id.as_ref(), None], asked).await?;
+        let revision = HeaderValue::from_str(&self.present().revision).ok().filter(|revision| !revision.is_empty());
+        let headers = [self.token.as_ref(), id.as_ref(), None, revision.as_ref()];
+        let mut replies = self.api.send_request(method, headers, asked).await?;
         replies.message().await?.ok_or_else(|| ApiError::internal("a call had no answer"))
     }
 

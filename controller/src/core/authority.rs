@@ -146,7 +146,7 @@ impl Core {
         join_all(self.others().iter().map(|other| self.share_with(other))).await;
         let number = self.authorities.number();
         let note = Command::Cloud(CloudCommand::NoteAuthority { number: number.number });
-        let noted = self.propose(Actor::System, None, note).await;
+        let noted = self.propose(Actor::System, note).await;
         noted.map_err(|error| half_done(&format!("authority {number} signs"), error))?.applied?;
         Ok(number)
     }

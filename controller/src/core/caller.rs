@@ -6,10 +6,10 @@ use api::{
     tls::{self, Holder},
     token,
 };
-use model::{Actor, CallRight, Digest, NodeId, Role, Scope, TenantId, moment::moment_text};
+use model::{Actor, CallRight, Credential, Digest, NodeId, Role, Scope, TenantId, moment::moment_text};
 use tonic::metadata::MetadataMap;
 
-use super::Core;
+use super::{Core, Sender};
 
 /// The autoscaler's name in the audit trail. No user can have it.
 pub(crate) const AUTOSCALER: &str = "(autoscaler)";
@@ -45,6 +45,15 @@ impl Caller {
 
     pub fn actor(&self) -> Actor {
         Actor::User { name: self.name.clone(), role: self.role }
+    }
+
+    pub fn sender(&self) -> Sender {
+        let credential = match (self.name.as_str(), self.token.as_str()) {
+            (AUTOSCALER, _) => Credential::None,
+            (_, IMPORT) => Credential::User,
+            _ => Credential::Token(self.fingerprint),
+        };
+        Sender { actor: self.actor(), credential }
     }
 
     /// Names the group that shares one limit with this caller: its tenant, or all operators together.
@@ -120,6 +129,20 @@ pub(crate) fn still(core: &Core, token: &Digest, caller: &Caller) -> bool {
     matches!(known(core, token), Some(Ok(now)) if (&now.name, now.role, now.scope) == (&caller.name, caller.role, caller.scope))
 }
 
+tokio::task_local! {
+    static RUNNING: Digest;
+}
+
+/// Runs a call of this token.
+pub(crate) fn running<F: Future>(token: Digest, call: F) -> impl Future<Output = F::Output> {
+    RUNNING.scope(token, call)
+}
+
+/// Refuses the running call, if there is one, once this replica has seen the end of its token.
+pub(crate) fn check_running(core: &Core) -> Result<(), ApiError> {
+    RUNNING.try_with(|token| known(core, token).ok_or_else(refused)?.map(drop)).unwrap_or(Ok(()))
+}
+
 pub(crate) fn refused() -> ApiError {
     ApiError::unauthenticated("the call carries no valid token")
 }
@@ -131,8 +154,7 @@ fn known(core: &Core, digest: &Digest) -> Option<Result<Caller, ApiError>> {
     }
     let found = core.replica.read(|state| {
         let (user, token) = state.token(digest)?;
-        let role = token.access_key.as_ref().map_or(user.role, |key| user.role.in_tenant(key.tenant));
-        let (role, scope) = (role.within(token.scope), token.scope);
+        let (role, scope) = (user.role_of(token), token.scope);
         Some((
             Caller {
                 name: user.name.clone(),

@@ -119,9 +119,14 @@ impl Carried {
     }
 }
 
+/// Returns whether a call only shows or lists.
+pub(crate) fn is_read(method: &str) -> bool {
+    READS.iter().any(|verb| method.starts_with(verb))
+}
+
 /// Returns why a call cannot read the past; `None` if it can.
 pub(crate) fn why_not(method: &str) -> Option<&'static str> {
-    if !READS.iter().any(|verb| method.starts_with(verb)) {
+    if !is_read(method) {
         return Some("only calls that show or list can read the past");
     }
     PRESENT.iter().find(|(calls, _)| calls.contains(&method)).map(|(_, why)| *why)

@@ -18,7 +18,7 @@ use model::{
 use tonic::{Request, Response, Status};
 
 use crate::core::{
-    Core,
+    Core, Sender,
     authority::{from_wire, to_wire},
     half_done,
 };
@@ -153,7 +153,7 @@ impl Admission {
         let make = |state: &State| {
             if is_usable(state, token) { Ok(command.clone()) } else { Err(Rejection::BadToken.into()) }
         };
-        let (index, reply) = self.core.change(&Actor::System, Named { id, body, token: 0 }, &make).await?;
+        let (index, reply) = self.core.change(&Sender::SYSTEM, Named { id, body, token: 0 }, &make).await?;
         self.core.applied(index).await?;
         Ok(reply)
     }
@@ -168,7 +168,7 @@ impl Admission {
         });
         if known.is_none_or(|keys| keys.current != key) {
             let bind = Command::Cloud(CloudCommand::BindKey { part, key });
-            let bound = self.core.propose(Actor::System, None, bind).await;
+            let bound = self.core.propose(Actor::System, bind).await;
             let bound = bound.map_err(|error| half_done(&format!("{part} has joined"), error))?;
             bound.applied?;
             self.core.applied(bound.index).await?;

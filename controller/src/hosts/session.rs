@@ -30,8 +30,8 @@ use api::{
     tls::{self, Holder, TlsError},
 };
 use model::{
-    Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase,
-    Rejection, Reply, State, Survey, VmId, VolumeStock,
+    Actor, CloudCommand, Command, ControllerId, Held, HostCommand, Known, Node, NodeId, NodeState, Part, Phase, Reply,
+    State, Survey, VmId, VolumeStock,
     command::{Report, VmReport},
     format::{decode_known, encode},
     level, setting,
@@ -99,11 +99,11 @@ impl NodeSession for Sessions {
         let key = holder.key;
         if self.core.replica.read(|state| state.nodes().get(&node).is_some_and(|row| row.keys.next == Some(key))) {
             let settle = Command::Cloud(CloudCommand::SettleKey { node, key });
-            self.core.propose(Actor::System, None, settle).await?.applied.map_err(ApiError::from)?;
+            self.core.propose(Actor::System, settle).await?.applied.map_err(ApiError::from)?;
         }
         describe(&self.core, node, &survey).await?;
         let attach = HostCommand::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu, level };
-        let committed = self.core.propose(Actor::Node(node), None, Command::Host(attach)).await?;
+        let committed = self.core.propose(Actor::Node(node), Command::Host(attach)).await?;
         let Reply::Incarnation(incarnation) = committed.applied.map_err(ApiError::from)? else {
             return Err(ApiError::internal("an attach replied with another noun").into());
         };
@@ -186,8 +186,10 @@ impl Session {
         let (node, incarnation) = (self.node, self.incarnation);
         let (command, number) = match message {
             FromAgent::Hello { .. } => return Err(ApiError::invalid("a hello came twice")),
-            FromAgent::Reports { number, reports } => {
+            FromAgent::Reports { number, mut reports } => {
                 self.alert_of(&reports);
+                let level = self.level();
+                reports.iter_mut().for_each(|report| report.lower_to(level));
                 (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
             FromAgent::Stock(guests) => (self.take_stock(guests, None), None),
@@ -207,10 +209,9 @@ impl Session {
         };
         let _room = self.core.room_for_reports(reports_in(&command)).await;
         let command = Command::Host(command);
-        let propose = || self.core.propose(Actor::Node(node), None, command.clone());
+        let propose = || self.core.propose(Actor::Node(node), command.clone());
         match patiently(propose).await?.applied {
             Ok(_) => Ok(number.map(|number| ToAgent::Reported { number })),
-            Err(Rejection::Stale(why)) => Err(ApiError::new("stale", why)),
             Err(rejection) => Err(rejection.into()),
         }
     }
@@ -220,7 +221,8 @@ impl Session {
         tracing::info!(%node, guests = guests.len(), "a node said what it holds");
         self.alert_of_claims(&guests);
         match volumes {
-            Some(volumes) if self.core.replica.read(|state| state.quorum().level >= level::VOLUMES) => {
+            Some(mut volumes) if self.level() >= level::VOLUMES => {
+                volumes.arrived.retain(|_| self.level() >= level::BASIS);
                 return HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes };
             }
             // The backup is older than the feature level that has volumes.
@@ -253,7 +255,7 @@ impl Session {
         let (part, key) = (Part::Node(self.node), tls::requested_key(csr).map_err(refused)?);
         let certificate = self.core.authorities.now().sign(csr, &self.node.to_string()).map_err(refused)?;
         let bind = Command::Cloud(CloudCommand::BindKey { part, key });
-        patiently(|| self.core.propose(Actor::System, None, bind.clone())).await?.applied?;
+        patiently(|| self.core.propose(Actor::System, bind.clone())).await?.applied?;
         tracing::info!(node = %self.node, %key, "a node's key was renewed");
         Ok(ToAgent::Certificate(certificate))
     }
@@ -296,6 +298,10 @@ impl Session {
         }
     }
 
+    fn level(&self) -> u32 {
+        self.core.replica.read(|state| state.quorum().level)
+    }
+
     fn may_be_away(&self) -> bool {
         self.core.replica.read(|state| state.nodes().get(&self.node).is_some_and(Node::may_be_away))
     }
@@ -308,7 +314,8 @@ impl Session {
             return "the authority's key is not usable".into();
         };
         let (incarnation, take_stock) = (self.incarnation, self.core.replica.read(|state| state.awaits(self.node)));
-        let welcome = ToAgent::Welcome { incarnation, roster: self.roster(), beat_key, take_stock };
+        let since = self.core.replica.read(|state| state.unbroken_since(self.node, incarnation));
+        let welcome = ToAgent::Welcome { incarnation, roster: self.roster(), beat_key, take_stock, since };
         if !tell(&down, &welcome).await {
             return "the agent hung up".into();
         }
@@ -319,7 +326,7 @@ impl Session {
         let (mut sent, mut known, mut asked_to_renew) = (None, Known::sharing(self.core.network_cache()), false);
         let mut told_level = 1;
         loop {
-            let level = self.core.replica.read(|state| state.quorum().level);
+            let level = self.level();
             if mem::replace(&mut told_level, level) < level && !tell(&down, &ToAgent::Level(level)).await {
                 return "the agent hung up".into();
             }
@@ -406,7 +413,7 @@ async fn describe(core: &Core, node: NodeId, survey: &Survey) -> Result<(), ApiE
     let is_news = |state: &State| state.surveys().get(&node).unwrap_or(&Survey::default()) != &survey;
     if core.replica.read(|state| state.knows_hardware() && is_news(state)) {
         let command = Command::Host(HostCommand::Describe { node, survey });
-        patiently(|| core.propose(Actor::Node(node), None, command.clone())).await?.applied?;
+        patiently(|| core.propose(Actor::Node(node), command.clone())).await?.applied?;
     }
     Ok(())
 }
@@ -447,42 +454,4 @@ async fn next(up: &mut Streaming<Frame>) -> Result<Option<FromAgent>, Status> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::cell::RefCell;
-
-    use super::*;
-
-    /// Runs `patiently` with these replies, the last one repeated. Returns the outcome and the number of attempts.
-    async fn tried(answers: &[Result<u8, &str>]) -> (Result<u8, String>, usize) {
-        let made = RefCell::new(0);
-        let attempt = || {
-            let answer = answers[(*made.borrow()).min(answers.len() - 1)];
-            *made.borrow_mut() += 1;
-            async move { answer.map_err(|code| ApiError::new(code, "text")) }
-        };
-        let outcome = patiently(attempt).await.map_err(|error| error.code);
-        (outcome, made.into_inner())
-    }
-
-    #[tokio::test]
-    async fn reports_wait_while_the_log_is_full_of_others() {
-        let core = &crate::fixture::Fixture::new().await.core;
-        let all = core.room_for_reports(usize::MAX).await;
-        let mut next = std::pin::pin!(core.room_for_reports(1));
-        assert!(futures::poll!(&mut next).is_pending());
-        drop(all);
-        assert!(next.await.is_some());
-    }
-
-    #[tokio::test]
-    async fn what_was_surely_not_proposed_is_proposed_again() {
-        assert_eq!(tried(&[Err("overloaded"), Err("no-quorum"), Ok(7)]).await, (Ok(7), 3));
-        for ends in ["timeout", "stale", "unavailable"] {
-            assert_eq!(tried(&[Err("overloaded"), Err(ends), Ok(7)]).await, (Err(ends.into()), 2));
-        }
-        let began = Instant::now();
-        let (outcome, _) = tried(&[Err("overloaded")]).await;
-        assert_eq!(outcome, Err("overloaded".into()));
-        assert!((PATIENCE..2 * PATIENCE).contains(&began.elapsed()), "but not for ever");
-    }
-}
+mod tests;

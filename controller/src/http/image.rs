@@ -63,8 +63,12 @@ pub(super) async fn upload(
     };
     let parts = tokio_stream::once(Part::Header(header)).chain(chunks(start.into(), body).map(Part::Data));
     let messages = parts.map(|part| proto::ImportImageRequest { part: Some(part) }.encode_to_vec().into());
-    answer(api, "GetImage", api.send_all("ImportImage", [head.headers.get(TOKEN_KEY), id, None, None], messages).await?)
-        .await
+    answer(
+        api,
+        "GetImage",
+        api.send_all("ImportImage", [head.headers.get(TOKEN_KEY), id, None, None, None], messages).await?,
+    )
+    .await
 }
 
 /// Takes a file of any format that `trefoil image import` reads, for the controller to convert.
@@ -89,7 +93,7 @@ pub(super) async fn convert(
     answer(
         api,
         "FetchImage",
-        api.send_all("ConvertImage", [head.headers.get(TOKEN_KEY), id, None, None], messages).await?,
+        api.send_all("ConvertImage", [head.headers.get(TOKEN_KEY), id, None, None, None], messages).await?,
     )
     .await
 }

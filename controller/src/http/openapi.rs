@@ -68,6 +68,12 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
             json!({ "type": "string", "format": "uuid" }),
         );
         parameters.push(json!({ "name": "trefoil-request", "in": "header", "description": about, "schema": schema }));
+        if crate::service::takes_revision(method.name()) {
+            let about = "The `ETag` of the thing that the call changes. If it has another by now, the answer is 412.";
+            parameters.push(
+                json!({ "name": "If-Match", "in": "header", "description": about, "schema": { "type": "string" } }),
+            );
+        }
     }
     let kind = if method.is_server_streaming() { "text/event-stream" } else { "application/json" };
     let mut operation = json!({

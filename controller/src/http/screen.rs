@@ -39,7 +39,7 @@ pub(super) async fn open(api: &Api, head: &Parts, vm: &str) -> Result<Response<B
     let messages = stream::iter([first]).chain(ReceiverStream::new(typed)).map(|it| it.encode_to_vec().into());
     // Makes the call before checking for the upgrade. A page cannot read why a WebSocket was refused, so it repeats the request as
     // plain HTTP to get the error.
-    let output = api.send_all("OpenScreen", [head.headers.get(TOKEN_KEY), None, None, None], messages).await?;
+    let output = api.send_all("OpenScreen", [head.headers.get(TOKEN_KEY), None, None, None, None], messages).await?;
     let asked = head.headers.get(header::SEC_WEBSOCKET_KEY).zip(head.extensions.get::<OnUpgrade>().cloned());
     let (key, upgrade) = asked.ok_or_else(|| ApiError::invalid("the request must open a WebSocket"))?;
     tokio::spawn(async move {

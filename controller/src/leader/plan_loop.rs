@@ -49,6 +49,7 @@ pub(crate) async fn lead(core: Arc<Core>) {
             () = term_ended => tracing::info!(term, "this controller no longer leads"),
             () = watch(&core, term) => {}
             () = work(&core, term) => {}
+            () = mend(&core, term) => {}
             () = ask_ages(&core) => {}
             () = membership::run(&core) => {}
             () = step_aside(&core, &mut stepped_aside) => {}
@@ -104,6 +105,19 @@ async fn watch(core: &Core, term: u64) {
 
 async fn work(core: &Core, term: u64) {
     plan_on(core, term, TICK, plan::work).await;
+}
+
+/// Runs the planner for the copies of lost hosts. It looks at all their images, so it does not follow every entry.
+async fn mend(core: &Core, term: u64) {
+    let mut looked = Instant::now();
+    let look = |state: &State, telemetry: &Telemetry, now| {
+        if looked.elapsed() < TICK {
+            return Vec::new();
+        }
+        looked = Instant::now();
+        plan::mend(state, telemetry, now)
+    };
+    plan_on(core, term, TICK, look).await;
 }
 
 /// Plans after every change, and after `tick` without one.

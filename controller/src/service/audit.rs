@@ -26,7 +26,7 @@ impl Service {
         let noted = model::format::encode(&(&access, self.core.replica.now().0 / NOTED_MILLIS));
         blake3::Hasher::new_keyed(&call.token()?.0).update(&noted).finalize_xof().fill(&mut id);
         let request = Request { id: RequestId(u128::from_le_bytes(id)), body: id, token: caller.fingerprint };
-        self.core.change(&caller.actor(), request, &|_| Ok(Command::User(access.clone()))).await.map(drop)
+        self.core.change(&caller.sender(), request, &|_| Ok(Command::User(access.clone()))).await.map(drop)
     }
 
     pub(super) async fn audit_list(
@@ -37,7 +37,7 @@ impl Service {
         let limit = page::limit(body.limit)?;
         super::bill::plausible_time("since_millis", body.since_millis)?;
         let before = if body.after.is_empty() { Ok(u64::MAX) } else { body.after.parse() };
-        let before = before.map_err(|_| ApiError::invalid("after is not a cursor that a list gave"))?;
+        let before = before.map_err(|_| ApiError::invalid("after is not a cursor that a list gave").about("after"))?;
         let look = |state: &State| {
             let trail = match body.tenant.as_str() {
                 _ if body.cloud => caller.must_see_all().map(|()| audit::CLOUD)?,

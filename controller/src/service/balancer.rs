@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use api::{defaults, error::ApiError, proto};
 use model::{
-    Balancer, BalancerCommand, Check, Command, Forwarding, Image, Listener, Load, Network, Scaling, State, Vm, VmId,
+    Balancer, BalancerCommand, Cause, Check, Command, Forwarding, Image, Listener, Load, Network, Scaling, State, Vm,
+    VmId, basis::advisory,
 };
 
 use super::{Service, call::Call, omitted::Omitted, resolve, security, view};
@@ -73,7 +74,8 @@ impl Service {
 fn must_have_image(state: &State) -> Result<(), ApiError> {
     if state.cluster().director_image.is_none() {
         let how = "an operator imports one and names it with 'lb image'";
-        return Err(ApiError::new("precondition", format!("this cloud has no image for load balancers yet: {how}")));
+        return Err(ApiError::new("precondition", format!("this cloud has no image for load balancers yet: {how}"))
+            .because(Cause::NotSetUp));
     }
     Ok(())
 }
@@ -83,7 +85,7 @@ fn create(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Resu
     Ok(Command::Balancer(BalancerCommand::Create {
         tenant: resolve::tenant(state, caller, &body.tenant)?.id,
         name: body.name.clone(),
-        network: resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        network: resolve::id::<Network>(state, caller, &body.tenant, &body.network)?,
         flavor: body.flavor.clone(),
         listener: listener(&Listener::default(), body)?,
         pair: body.pair,
@@ -110,7 +112,7 @@ fn set(state: &State, caller: &Caller, body: &proto::BalancerRequest) -> Result<
 fn listener(old: &Listener, body: &proto::BalancerRequest) -> Result<Listener, ApiError> {
     let forwarding = |text: &str| {
         let known = Forwarding::ALL.into_iter().find(|known| known.word().eq_ignore_ascii_case(text.trim()));
-        known.ok_or_else(|| ApiError::invalid(format!("forwarding is '{text}', but must be host, direct or nat")))
+        known.ok_or_else(|| ApiError::must_be("forwarding", text, "host, direct or nat"))
     };
     let check_port = |port: u32| small("check_port", port).map(|port| (port > 0).then_some(port));
     Ok(Listener {
@@ -128,7 +130,7 @@ fn listener(old: &Listener, body: &proto::BalancerRequest) -> Result<Listener, A
 }
 
 pub(super) fn small(field: &str, number: u32) -> Result<u16, ApiError> {
-    number.try_into().map_err(|_| ApiError::invalid(format!("{field} is '{number}', but must be below 65536")))
+    number.try_into().map_err(|_| ApiError::must_be(field, number, "below 65536"))
 }
 
 fn join(
@@ -158,7 +160,8 @@ fn leave(state: &State, caller: &Caller, body: &proto::BalancerServerRequest) ->
     let servers = state.balancers().get(&balancer).map(|row| &row.servers);
     let stranger = vms.iter().zip(&body.vms).find(|(vm, _)| servers.is_none_or(|servers| !servers.contains_key(vm)));
     if let Some((_, name)) = stranger {
-        return Err(ApiError::not_found(format!("'{name}' is not a server of load balancer '{}'", body.name)));
+        return Err(ApiError::not_found(format!("'{name}' is not a server of load balancer '{}'", body.name))
+            .with_subject("vm", name));
     }
     if body.keep && vms.iter().any(|vm| state.maker_of(*vm).is_some_and(|row| row.id == balancer)) {
         return Ok(Command::Balancer(BalancerCommand::Keep { balancer, vms, now: body.now }));
@@ -218,25 +221,25 @@ fn scale(
             .map_or(Ok(old.user_data), |it| api::seed::user_data(it))?,
         groups: omitted.given("security_groups", &body.security_groups).map_or(Ok(old.groups), groups)?,
     };
-    state.check_scaling(row, &scaling)?;
+    advisory(|| state.check_scaling(row, &scaling))?;
     Ok(Command::Balancer(BalancerCommand::SetScaling { balancer: row.id, scaling: Some(scaling) }))
 }
 
 fn grow(state: &State, caller: &Caller, body: &proto::GrowBalancerRequest) -> Result<Command, ApiError> {
     let row = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?;
     let (present, by) = (small("present", body.present)?, small("by", body.by)?);
-    state.check_growth(row, present, by)?;
+    advisory(|| state.check_growth(row, present, by))?;
     Ok(Command::Balancer(BalancerCommand::Grow { balancer: row.id, present, by }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Balancer(BalancerCommand::Delete { balancer }))
 }
 
 pub(super) fn set_image(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
-    let image = resolve::owned::<Image>(state, caller, &body.tenant, &body.name)?.id;
+    let image = resolve::id::<Image>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Balancer(BalancerCommand::SetImage { image }))
 }
 
@@ -254,8 +257,8 @@ fn named(
     caller: &Caller,
     body: &proto::BalancerServerRequest,
 ) -> Result<(model::BalancerId, Vec<VmId>), ApiError> {
-    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
-    let vm = |name: &String| resolve::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
+    let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
+    let vm = |name: &String| resolve::id::<Vm>(state, caller, &body.tenant, name);
     Ok((balancer, body.vms.iter().map(vm).collect::<Result<_, _>>()?))
 }
 
@@ -266,14 +269,12 @@ fn ports(texts: &[String]) -> Result<BTreeMap<u16, u16>, ApiError> {
         let bare = lower.strip_prefix("tcp/").or_else(|| lower.strip_suffix("/tcp")).unwrap_or(&lower);
         let (own, to) = bare.split_once(':').unwrap_or((bare, bare));
         let port = own.trim().parse().ok().zip(to.trim().parse().ok());
-        port.ok_or_else(|| ApiError::invalid(format!("port is '{text}', but must be one such as 80, or 80:8080")))
+        port.ok_or_else(|| ApiError::must_be("port", text, "one such as 80, or 80:8080"))
     };
     texts.iter().map(port).collect()
 }
 
 pub(super) fn check(text: &str) -> Result<Check, ApiError> {
     let (kind, path) = text.trim().split_at(text.trim().find(':').unwrap_or(text.trim().len()));
-    (kind.to_ascii_lowercase() + path)
-        .parse()
-        .map_err(|()| ApiError::invalid(format!("check is '{text}', but must be {}", Check::ALLOWED)))
+    (kind.to_ascii_lowercase() + path).parse().map_err(|()| ApiError::must_be("check", text, Check::ALLOWED))
 }

@@ -43,10 +43,7 @@ impl Service {
         let to = if body.to_millis == 0 { Timestamp(u64::MAX) } else { Timestamp(body.to_millis) };
         let from = Timestamp(body.from_millis);
         if from >= to {
-            return Err(ApiError::invalid(format!(
-                "from is '{}', but must be before the bill's end",
-                moment_text(from.0)
-            )));
+            return Err(ApiError::must_be("from", moment_text(from.0), "before the bill's end"));
         }
         let now = self.core.replica.now();
         let look = |state: &State| {
@@ -104,7 +101,8 @@ pub(super) fn set_price(state: &State, caller: &Caller, body: &proto::SetPriceRe
         return Err(ApiError::invalid(format!(
             "from is '{}', but must not have passed: prices never change backwards",
             moment_text(from.0)
-        )));
+        ))
+        .about("from"));
     }
     Ok(Command::Cloud(CloudCommand::SetPrice { nano_per_hour: body.nano_per_hour, from }))
 }

@@ -20,6 +20,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use super::{
     Flow,
     omitted::{Omitted, Rules},
+    revision::Expected,
 };
 use crate::{
     auth::gate::Admitted,
@@ -38,6 +39,7 @@ pub(crate) struct Call<T> {
     pub omitted: Omitted,
     /// The changes of labels that go into the call's log entry.
     pub labels: LabelEdits,
+    pub expected: Expected,
     pub body: T,
 }
 
@@ -52,19 +54,20 @@ impl<T> Call<T> {
         let token = request.metadata().get(TOKEN_KEY).map(MetadataValue::as_bytes).unwrap_or_default().to_vec();
         let id = request_id(request.metadata())?;
         let labels = label_edits(request.metadata())?;
-        Ok(Self { caller, token, id, omitted: Omitted::default(), labels, body: request.into_inner() })
+        let expected = Expected::of(request.metadata())?;
+        Ok(Self { caller, token, id, omitted: Omitted::default(), labels, expected, body: request.into_inner() })
     }
 
     /// Separates the body, for a body that is read in parts.
     pub fn split(self) -> (Call<()>, T) {
-        let Self { caller, token, id, omitted, labels, body } = self;
-        (Call { caller, token, id, omitted, labels, body: () }, body)
+        let Self { caller, token, id, omitted, labels, expected, body } = self;
+        (Call { caller, token, id, omitted, labels, expected, body: () }, body)
     }
 
     /// Returns the same call with this body.
     pub fn with<U>(self, body: U) -> Call<U> {
-        let Self { caller, token, id, omitted, labels, .. } = self;
-        Call { caller, token, id, omitted, labels, body }
+        let Self { caller, token, id, omitted, labels, expected, .. } = self;
+        Call { caller, token, id, omitted, labels, expected, body }
     }
 
     /// Returns the digest of the caller's token.
@@ -108,7 +111,7 @@ impl<T> Call<T> {
 impl<T: Message> Call<T> {
     /// Identifies the request, so that a retry is recognised.
     pub fn named(&self, method: &str) -> Result<Request, ApiError> {
-        self.named_by(method, &with_metadata(self.body.encode_to_vec(), &self.omitted, &self.labels))
+        self.named_by(method, &with_metadata(self.body.encode_to_vec(), &self.omitted, &self.labels, &self.expected))
     }
 }
 
@@ -125,6 +128,7 @@ impl Call<Bytes> {
         if right.is_checked_first() {
             call.caller.must_have(right)?;
         }
+        call.expected.must_suit(rules.method.name())?;
         call.omitted.amends = rules.amends();
         if named.is_empty() && !rules.reads_zeros() {
             return Ok(call);
@@ -149,8 +153,9 @@ fn identify(id: RequestId, caller: &Caller, method: &str, body: &[u8]) -> Reques
 }
 
 /// Appends the metadata that makes two requests with one message differ.
-fn with_metadata(mut message: Vec<u8>, omitted: &Omitted, labels: &LabelEdits) -> Vec<u8> {
+fn with_metadata(mut message: Vec<u8>, omitted: &Omitted, labels: &LabelEdits, expected: &Expected) -> Vec<u8> {
     message.extend(omitted.mark());
+    expected.mark(&mut message);
     if !labels.edits.is_empty() {
         message.extend([0, 0]);
         message.extend(labels.encode_to_vec());

@@ -13,6 +13,7 @@ pub(super) fn insert(state: &State, caller: &Caller, body: &proto::InsertVmCdrom
     let first_with = |content| (0..).zip(vm.devices.cdroms).find(|(_, has)| *has == content).map(|(drive, _)| drive);
     let full = || {
         ApiError::invalid(format!("drive is missing, and both drives of {} have a CD: name one, or eject one", vm.name))
+            .about("drive")
     };
     let drive = drive(body.drive)?.or(first_with(image)).or(first_with(None)).ok_or_else(full)?;
     Ok(Command::Vm(VmCommand::SetCdrom { vm: vm.id, drive, image }))
@@ -26,7 +27,8 @@ pub(super) fn eject(state: &State, caller: &Caller, body: &proto::EjectVmCdromRe
             return Err(ApiError::invalid(format!(
                 "drive is missing, and both drives of {} have a CD: name 1 or 2",
                 vm.name
-            )));
+            ))
+            .about("drive"));
         }
         (None, [_, second]) => second.is_some().into(),
     };
@@ -38,7 +40,7 @@ pub(super) fn set_boot_order(
     caller: &Caller,
     body: &proto::SetVmBootOrderRequest,
 ) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::SetBootOrder { vm, order: boot_order(&body.boot_order)? }))
 }
 
@@ -51,6 +53,6 @@ pub(super) fn boot_order(items: &[String]) -> Result<Vec<BootDevice>, ApiError> 
 fn drive(number: u32) -> Result<Option<u8>, ApiError> {
     match number as usize {
         0..=Devices::DRIVES => Ok((number as u8).checked_sub(1)),
-        _ => Err(ApiError::invalid(format!("drive is '{number}', but must be 1 or 2"))),
+        _ => Err(ApiError::must_be("drive", number, "1 or 2")),
     }
 }

@@ -52,7 +52,8 @@ impl Service {
         if vm.password {
             return Err(ApiError::invalid(
                 "password is true, but must be false for several machines: set one for each",
-            ));
+            )
+            .about("password"));
         }
         let vms = self.create("CreateVms", &call, &vm, "", Some(call.body.count)).await?;
         Ok(proto::ListVmsReply { vms, ..Default::default() })
@@ -187,7 +188,7 @@ impl Service {
     /// Runs a step under a new request id. A retry of the call sees in the state which steps are left.
     async fn step(&self, caller: &Caller, command: Command) -> Result<Reply, ApiError> {
         let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
-        Ok(self.core.change(&caller.actor(), request, &|_| Ok(command.clone())).await?.1)
+        Ok(self.core.change(&caller.sender(), request, &|_| Ok(command.clone())).await?.1)
     }
 }
 

@@ -7,21 +7,21 @@ use super::resolve;
 use crate::core::caller::Caller;
 
 pub(super) fn add(state: &State, caller: &Caller, body: &proto::VmDiskRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::ChangeDisk { vm, name: body.name.clone(), change: DiskChange::Add(body.size_bytes) }))
 }
 
 pub(super) fn grow(state: &State, caller: &Caller, body: &proto::VmDiskRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::ChangeDisk { vm, name: body.name.clone(), change: DiskChange::Grow(body.size_bytes) }))
 }
 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmDiskRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::ChangeDisk { vm, name: body.name.clone(), change: DiskChange::Remove }))
 }
 
 pub(super) fn move_root(state: &State, caller: &Caller, body: &proto::MoveVmDiskRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::MoveDisk { vm, pool: resolve::pool(state, &body.storage_pool)?.id }))
 }

@@ -173,9 +173,7 @@ async fn receive(
     }
     match received == size_bytes {
         true => Ok(file),
-        false => Err(ApiError::invalid(format!(
-            "size_bytes is '{size_bytes}', but must be what was sent ({received} bytes)"
-        ))),
+        false => Err(ApiError::must_be("size_bytes", size_bytes, format!("what was sent ({received} bytes)"))),
     }
 }
 

@@ -65,40 +65,37 @@ fn create(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Re
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Command, ApiError> {
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?.id;
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?;
     Ok(Command::FloatingIp(FloatingIpCommand::Set { floating_ip, vm: target(state, caller, body)? }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::FloatingIp(FloatingIpCommand::Delete { floating_ip }))
 }
 
 fn attach(state: &State, caller: &Caller, body: &proto::AttachFloatingIpRequest) -> Result<Command, ApiError> {
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.name)?;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::FloatingIp(FloatingIpCommand::Replace { floating_ip, vm, if_free: body.if_free }))
 }
 
 fn detach(state: &State, caller: &Caller, body: &proto::DetachFloatingIpRequest) -> Result<Command, ApiError> {
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.name)?;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::FloatingIp(FloatingIpCommand::Detach { floating_ip, vm }))
 }
 
 pub(super) fn release(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.name)?.id;
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::FloatingIp(FloatingIpCommand::DeleteUnused { floating_ip }))
 }
 
 pub(super) fn set_pool(_: &State, caller: &Caller, body: &proto::FloatingPool) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
     let range = |text: &String| {
-        range(text).ok_or_else(|| {
-            ApiError::invalid(format!(
-                "range is '{text}', but must be an IPv4 address or two, as 203.0.113.10-203.0.113.99"
-            ))
-        })
+        range(text)
+            .ok_or_else(|| ApiError::must_be("range", text, "an IPv4 address or two, as 203.0.113.10-203.0.113.99"))
     };
     let ranges = body.ranges.iter().map(range).collect::<Result<_, _>>()?;
     Ok(Command::FloatingIp(FloatingIpCommand::SetPool { ranges }))
@@ -113,7 +110,7 @@ pub(super) fn range(text: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
 fn target(state: &State, caller: &Caller, body: &proto::FloatingIpRequest) -> Result<Option<VmId>, ApiError> {
     let vm = Some(body.vm.as_str()).filter(|vm| !vm.is_empty());
     let find = |name| {
-        let vm = resolve::owned::<Vm>(state, caller, &body.tenant, name).map(|vm| vm.id);
+        let vm = resolve::id::<Vm>(state, caller, &body.tenant, name);
         vm.or_else(|missing| super::balancer::director(state, caller, &body.tenant, name).ok_or(missing))
     };
     vm.map(find).transpose()

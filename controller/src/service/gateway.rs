@@ -29,7 +29,7 @@ impl Service {
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::SetGatewayRequest) -> Result<Command, ApiError> {
-    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.network)?;
     let address = Some(&body.address).filter(|address| !address.is_empty());
     let row = address.map(|address| resolve::owned::<FloatingIp>(state, caller, &body.tenant, address)).transpose()?;
     Ok(Command::Gateway(GatewayCommand::SetAddress { network, floating_ip: row.map(|row| row.id) }))
@@ -44,6 +44,7 @@ fn view(state: &State, network: &Network) -> proto::Gateway {
     let placement = state.gateways().get(&network.id).copied();
     let judged = if state.needs_gateway(network.id) { health::of_gateway(state, network) } else { Default::default() };
     proto::Gateway {
+        revision: state.revision(network),
         network: network.name.clone(),
         tenant: state.customer(network.tenant).cloned().unwrap_or_default(),
         node: health::answering(state, placement).map(|node| node.name.clone()).unwrap_or_default(),

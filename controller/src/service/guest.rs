@@ -9,7 +9,7 @@ use api::{
     share::Slot,
 };
 use futures::stream;
-use model::{Command, State, Status, Vm, VmCommand, VmId};
+use model::{Cause, Command, State, Status, Vm, VmCommand, VmId};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
@@ -74,7 +74,8 @@ impl Service {
         if !(1..=MAX_CONSOLE_INPUT_BYTES).contains(&bytes) {
             return Err(ApiError::invalid(format!(
                 "data has {bytes} bytes, but must have 1 to {MAX_CONSOLE_INPUT_BYTES}"
-            )));
+            ))
+            .about("data"));
         }
         let guest = self.guest(caller, &body.tenant, &body.vm).await?;
         guest.may_be_entered_by(caller)?;
@@ -105,9 +106,7 @@ impl Service {
         let (caller, body) = (&call.caller, &call.body);
         let user = body.user.as_str();
         if user.len() > 32 || !user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
-            return Err(ApiError::invalid(format!(
-                "user is '{user}', but must be 1 to 32 letters, digits, '.', '_' or '-'"
-            )));
+            return Err(ApiError::must_be("user", user, "1 to 32 letters, digits, '.', '_' or '-'"));
         }
         let guest = self.guest(caller, &body.tenant, &body.vm).await?;
         guest.may_be_entered_by(caller)?;
@@ -133,7 +132,8 @@ impl Located {
     fn of(state: &State, vm: &Vm) -> Result<Self, ApiError> {
         transfer::must_reach(state, vm)?;
         let placed = vm.placement.and_then(|placement| Some((placement.epoch, state.nodes().get(&placement.node)?)));
-        let (epoch, node) = placed.ok_or_else(|| ApiError::new("stale", format!("{} has no node", vm.name)))?;
+        let (epoch, node) =
+            placed.ok_or_else(|| ApiError::new("stale", format!("{} has no node", vm.name)).because(Cause::NoHost))?;
         Ok(Self { vm: vm.id, epoch, status: vm.status(), host: node.into() })
     }
 
@@ -148,7 +148,11 @@ impl Located {
     fn must_run(&self) -> Result<(), ApiError> {
         match self.status {
             Status::Running | Status::Migrating | Status::Rebooting | Status::Stopping => Ok(()),
-            status => Err(ApiError::new("precondition", format!("{} is {status}, but must be running", self.vm))),
+            status => {
+                let cause = if status == Status::Lost { Cause::HostDown } else { Cause::NotRunning };
+                Err(ApiError::new("precondition", format!("{} is {status}, but must be running", self.vm))
+                    .because(cause))
+            }
         }
     }
 }
@@ -181,7 +185,7 @@ fn offset_of(cursor: &str, epoch: u64) -> Result<Option<u64>, ApiError> {
     match cursor.split_once('-').map(|(of, offset)| (of.parse::<u64>(), offset.parse())) {
         Some((Ok(of), Ok(offset))) => Ok((of == epoch).then_some(offset)),
         _ if cursor.is_empty() => Ok(None),
-        _ => Err(ApiError::invalid(format!("after is '{cursor}', but must be the cursor of an earlier message"))),
+        _ => Err(ApiError::must_be("after", cursor, "the cursor of an earlier message")),
     }
 }
 

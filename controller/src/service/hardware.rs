@@ -36,7 +36,9 @@ impl Service {
                         image: image.map_err(|error| error.about("value"))?,
                     }));
                 }
-                _ if value.is_empty() => return Err(ApiError::invalid("value is '', but must be a name, or auto")),
+                _ if value.is_empty() => {
+                    return Err(ApiError::invalid("value is '', but must be a name, or auto").about("value"));
+                }
                 CPU_MODEL => HardwareChoice { cpu_model: value, ..HardwareChoice::default() },
                 MACHINE_TYPE => HardwareChoice { machine_type: value, ..HardwareChoice::default() },
                 other => return Err(resolve::missing(Noun::Setting, other)),
@@ -56,7 +58,8 @@ fn image_of_anybody<'a>(state: &'a State, caller: &Caller, name: &str) -> Result
     match (owners.next(), owners.next()) {
         (Some(only), None) => resolve::usable_image(state, caller, &only.name, name),
         (Some(one), Some(_)) => {
-            Err(ApiError::invalid(format!("value is '{name}', but must name its owner too, as {}/{name}", one.name)))
+            Err(ApiError::invalid(format!("value is '{name}', but must name its owner too, as {}/{name}", one.name))
+                .about("value"))
         }
         (None, _) => resolve::usable_image(state, caller, "", name).map_err(|_| {
             let all = state.images().values().filter(|image| image.is_listed() && image.backup.is_none());
@@ -108,7 +111,7 @@ pub(super) fn settings(state: &State) -> Vec<proto::TextSetting> {
 }
 
 pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVmHardwareRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let choice = choice([&body.cpu_model, &body.machine_type, &body.hardware, &body.firmware])?;
     Ok(Command::Vm(VmCommand::SetHardware { vm, choice }))
 }
@@ -132,7 +135,7 @@ pub(super) fn limit_disks(
     caller: &Caller,
     body: &proto::SetVmDiskLimitRequest,
 ) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let (operations, bytes, enforced) = (body.disk_iops, body.disk_bandwidth_bytes, body.enforce);
     Ok(Command::Vm(VmCommand::SetDiskLimit { vm, operations, bytes, enforced }))
 }

@@ -65,14 +65,14 @@ impl Service {
             nodes: holders.clone(),
             resumable: resumed.is_some(),
         });
-        let mut reservation = Reservation::make(&self.core, caller.actor(), id.id, reserve).await?;
+        let mut reservation = Reservation::make(&self.core, caller.sender(), id.id, reserve).await?;
         let parts = if resumed.is_some() { self.while_reserved(id.id, parts) } else { parts };
         let upload = transfer::upload(&self.core, &caller, &targets, digest, header.size_bytes, resumed, parts);
         reservation.during(upload).await?;
         call.still(&self.core)?;
         let make =
             |state: &State| import(resolve::tenant(state, &caller, &header.tenant)?.id, &header, digest, &holders);
-        let (index, reply) = self.core.change(&caller.actor(), id, &make).await?;
+        let (index, reply) = self.core.change(&caller.sender(), id, &make).await?;
         reservation.close();
         tracing::info!(request = %id.id, user = caller.name, index, name = header.name, %digest, "image imported");
         self.shown(index, &reply, view::image).await
@@ -240,7 +240,9 @@ pub(super) fn needs_of(given: &proto::ImageNeeds) -> Result<ImageNeeds, ApiError
     let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login, hardware, boots } = given.clone();
     let (firmware, hardware) = (word(&firmware)?.unwrap_or_default(), word(&hardware)?.unwrap_or_default());
     if warm && firmware != Firmware::Bios {
-        return Err(ApiError::invalid(format!("firmware is {firmware}, but must be bios for a warm image")));
+        return Err(
+            ApiError::invalid(format!("firmware is {firmware}, but must be bios for a warm image")).about("firmware")
+        );
     }
     let boots: Vec<Firmware> =
         boots.iter().map(|it| it.parse().map_err(ApiError::invalid)).collect::<Result<_, _>>()?;
@@ -251,8 +253,9 @@ pub(super) fn needs_of(given: &proto::ImageNeeds) -> Result<ImageNeeds, ApiError
 }
 
 fn digest_of(text: &str) -> Result<Digest, ApiError> {
-    text.parse()
-        .map_err(|()| ApiError::invalid("digest must be the BLAKE3 digest of the file in 64 hexadecimal digits"))
+    text.parse().map_err(|()| {
+        ApiError::invalid("digest must be the BLAKE3 digest of the file in 64 hexadecimal digits").about("digest")
+    })
 }
 
 fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
@@ -260,7 +263,7 @@ fn format_of(name: &str) -> Result<ImageFormat, ApiError> {
         "qcow2" => Ok(ImageFormat::Qcow2),
         "raw" => Ok(ImageFormat::Raw),
         "iso" => Ok(ImageFormat::Iso),
-        other => Err(ApiError::invalid(format!("format is '{other}', but must be qcow2, raw or iso"))),
+        other => Err(ApiError::must_be("format", other, "qcow2, raw or iso")),
     }
 }
 

@@ -15,7 +15,7 @@ impl Service {
     ) -> Result<proto::Invitation, ApiError> {
         let (user, valid_millis) = (&call.caller.name, call.body.valid_millis);
         if !VALID_MILLIS.contains(&valid_millis) {
-            return Err(ApiError::invalid(format!("valid_millis is '{valid_millis}', but must be from 1s to 7d")));
+            return Err(ApiError::must_be("valid_millis", valid_millis, "from 1s to 7d"));
         }
         // The name follows from the request id, so that a retry is the same request.
         let token_name = format!("join-{:.8}", blake3::hash(&call.id()?.0.to_le_bytes()).to_hex().as_str());

@@ -69,7 +69,10 @@ impl Service {
         let look = |state: &State| {
             let id = body.name.parse();
             let found = visible(state, &caller, &body.tenant)?.into_iter().find(|invoice| id == Ok(invoice.id));
-            let found = found.ok_or_else(|| ApiError::not_found(format!("invoice '{}' does not exist", body.name)))?;
+            let found = found.ok_or_else(|| {
+                ApiError::not_found(format!("invoice '{}' does not exist", body.name))
+                    .with_subject("invoice", &body.name)
+            })?;
             Ok::<_, ApiError>((head(state, found), found.id, found.digest))
         };
         let (found, at) = self.core.read(body.stale.into(), look).await?;

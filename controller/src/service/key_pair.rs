@@ -26,12 +26,13 @@ pub(super) fn create(state: &State, caller: &Caller, body: &proto::CreateKeyPair
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let key_pair = resolve::owned::<KeyPair>(state, caller, &body.tenant, &body.name)?.id;
+    let key_pair = resolve::id::<KeyPair>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::KeyPair(KeyPairCommand::Delete { key_pair }))
 }
 
 pub(super) fn view(state: &State, row: &KeyPair) -> proto::KeyPair {
     proto::KeyPair {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: super::view::tenant_name(state, row.tenant),
         name: row.name.clone(),

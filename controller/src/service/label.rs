@@ -24,7 +24,7 @@ const fn kind<T: Owned>() -> Kind {
         noun: T::NOUN,
         number: |text| text.parse::<T::Id>().ok().map(Into::into),
         id: |number| T::Id::from(number).to_string(),
-        named: |state, caller, tenant, name| Ok(resolve::owned::<T>(state, caller, tenant, name)?.id().into()),
+        named: |state, caller, tenant, name| Ok(resolve::id::<T>(state, caller, tenant, name)?.into()),
     }
 }
 
@@ -56,7 +56,9 @@ impl Service {
         let limit = page::limit(body.limit)?;
         for (field, count) in [("things", body.things.len()), ("labels", body.labels.len())] {
             if count > MOST_NAMED {
-                return Err(ApiError::invalid(format!("{field} has {count} items, but may have {MOST_NAMED}")));
+                return Err(
+                    ApiError::invalid(format!("{field} has {count} items, but may have {MOST_NAMED}")).about(field)
+                );
             }
         }
         let look = |state: &State| listed(state, &caller, &body, limit);
@@ -73,7 +75,7 @@ fn listed(
 ) -> Result<(Vec<proto::LabeledThing>, String), ApiError> {
     let is_of_all = caller.sees_all() && body.tenant.is_empty();
     let tenant = if is_of_all { None } else { Some(resolve::tenant(state, caller, &body.tenant)?.id) };
-    let unfit = || ApiError::invalid("after is not a cursor that a list gave");
+    let unfit = || ApiError::invalid("after is not a cursor that a list gave").about("after");
     let after = resolve::given(&body.after, |id| by_id(id).ok_or_else(unfit))?;
     let named = body.things.iter().map(|text| find(state, caller, &body.tenant, text).map(|it| (it.noun, it.id)));
     let named = named.collect::<Result<BTreeSet<_>, _>>()?;
@@ -129,7 +131,8 @@ pub(super) fn change_of(change: Option<&proto::LabelChange>) -> Result<LabelChan
     let mut change = LabelChange { remove, clear, title, ..LabelChange::default() };
     for proto::Label { key, value } in set {
         if change.set.insert(key.clone(), value.clone()).is_some_and(|other| other != value) {
-            return Err(ApiError::invalid(format!("label '{key}' is given twice, but can have only one value")));
+            return Err(ApiError::invalid(format!("label '{key}' is given twice, but can have only one value"))
+                .with_subject("label", key));
         }
     }
     Ok(change)
@@ -170,8 +173,8 @@ fn find(state: &State, caller: &Caller, tenant: &str, text: &str) -> Result<Thin
     let (noun, id) = by_id(row).ok_or_else(|| ApiError::invalid(unfit()).about("things"))?;
     let meant = resolve::given(tenant, |name| resolve::tenant(state, caller, name))?;
     let fits = |owner: TenantId| caller.role.sees(owner) && meant.is_none_or(|meant| meant.id == owner);
-    match state.holder_of(noun, id) {
-        Some((owner, _)) if fits(owner) => Ok(Thing::new(noun, id).part(part)),
+    match state.owner_of_thing(noun, id) {
+        Some(owner) if fits(owner) => Ok(Thing::new(noun, id).part(part)),
         _ => Err(resolve::missing(noun, row)),
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn set_options(
     caller: &Caller,
     body: &proto::SetVmOptionsRequest,
 ) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let change = VmChange {
         metadata_off: body.metadata_off,
         tokens_optional: body.tokens_optional,
@@ -65,11 +65,9 @@ pub(super) fn of_new_vm(state: &State, caller: &Caller, asked: &proto::CreateVmR
     let tenant = &asked.tenant;
     let volumes = asked.new_volumes.iter().map(|volume| new_volume(state, caller, tenant, volume));
     Ok(Launch {
-        subnet: resolve::given(&asked.subnet, |name| Ok(resolve::owned::<Subnet>(state, caller, tenant, name)?.id))?,
+        subnet: resolve::given(&asked.subnet, |name| resolve::id::<Subnet>(state, caller, tenant, name))?,
         floating_ip: asked.floating_ip,
-        key_pair: resolve::given(&asked.key_pair, |name| {
-            Ok(resolve::owned::<KeyPair>(state, caller, tenant, name)?.id)
-        })?,
+        key_pair: resolve::given(&asked.key_pair, |name| resolve::id::<KeyPair>(state, caller, tenant, name))?,
         protected: asked.protected,
         metadata: metadata(asked.metadata.unwrap_or_default())?,
         user_data: user_data(&asked.user_data_base64)?,
@@ -91,7 +89,8 @@ pub(super) fn new_volume(
         _ => {
             return Err(ApiError::invalid(
                 "new_volumes has one with a snapshot and an image, but it can have one source",
-            ));
+            )
+            .about("new_volumes"));
         }
     };
     Ok(NewVolume {
@@ -116,6 +115,6 @@ pub(super) fn user_data(base64: &str) -> Result<Vec<u8>, ApiError> {
 
 fn hop_limit(hops: u32) -> Result<u8, ApiError> {
     let most = MetadataOptions::MOST_HOPS;
-    let refused = || ApiError::invalid(format!("hop_limit is '{hops}', but must be 0 to {most}"));
+    let refused = || ApiError::must_be("hop_limit", hops, format!("0 to {most}"));
     u8::try_from(hops).ok().filter(|hops| *hops <= most).ok_or_else(refused)
 }

@@ -53,7 +53,7 @@ impl Service {
     ) -> Result<proto::ListTemplateVersionsReply, ApiError> {
         let Call { caller, body, .. } = call;
         let limit = page::limit(body.limit)?;
-        let unfit = |_| ApiError::invalid("after is not a cursor that a list gave");
+        let unfit = |_| ApiError::invalid("after is not a cursor that a list gave").about("after");
         let after: u64 = if body.after.is_empty() { 0 } else { body.after.parse().map_err(unfit)? };
         let look = |state: &State| {
             let row = resolve::owned::<LaunchTemplate>(state, &caller, &body.tenant, &body.name)?;
@@ -103,12 +103,12 @@ pub(super) fn delete_versions(
     caller: &Caller,
     body: &proto::DeleteTemplateVersionsRequest,
 ) -> Result<Command, ApiError> {
-    let template = resolve::owned::<LaunchTemplate>(state, caller, &body.tenant, &body.name)?.id;
+    let template = resolve::id::<LaunchTemplate>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::LaunchTemplate(LaunchTemplateCommand::DeleteVersions { template, versions: body.versions.clone() }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let template = resolve::owned::<LaunchTemplate>(state, caller, &body.tenant, &body.name)?.id;
+    let template = resolve::id::<LaunchTemplate>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::LaunchTemplate(LaunchTemplateCommand::Delete { template }))
 }
 
@@ -133,18 +133,24 @@ fn machine(
     let user_data = match (asked.user_data.as_str(), asked.user_data_base64.as_str()) {
         ("", base64) => launch::user_data(base64)?,
         (text, "") => text.into(),
-        _ => return Err(ApiError::invalid("user_data_base64 is given, but must be left out beside user_data")),
+        _ => {
+            return Err(ApiError::invalid("user_data_base64 is given, but must be left out beside user_data")
+                .about("user_data_base64"));
+        }
     };
     let mut labels = BTreeMap::<(Noun, String), BTreeMap<String, String>>::new();
     for proto::MadeLabel { noun, part, key, value } in asked.labels.iter().cloned() {
         let noun = match noun.as_str() {
             "" | "vm" => Noun::Vm,
             "volume" => Noun::Volume,
-            _ => return Err(ApiError::invalid(format!("a label's noun is '{noun}', but must be vm or volume"))),
+            _ => {
+                return Err(ApiError::invalid(format!("a label's noun is '{noun}', but must be vm or volume"))
+                    .with_subject("noun", noun));
+            }
         };
         labels.entry((noun, part)).or_default().insert(key, value);
     }
-    let group = |name: &String| resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id);
+    let group = |name: &String| resolve::id::<SecurityGroup>(state, caller, tenant, name);
     let volume = |volume| launch::new_volume(state, caller, tenant, volume);
     let key_pair = |name: &str| resolve::owned::<KeyPair>(state, caller, tenant, name).map(|row| called(state, row));
     Ok(MachineTemplate {
@@ -154,10 +160,7 @@ fn machine(
         groups: asked.security_groups.iter().map(group).collect::<Result<_, _>>()?,
         key_pair: resolve::given(&asked.key_pair, key_pair)?.unwrap_or_default(),
         launch: Launch {
-            subnet: resolve::given(
-                &asked.subnet,
-                |name| Ok(resolve::owned::<Subnet>(state, caller, tenant, name)?.id),
-            )?,
+            subnet: resolve::given(&asked.subnet, |name| resolve::id::<Subnet>(state, caller, tenant, name))?,
             floating_ip: asked.floating_ip,
             protected: asked.protected,
             metadata: launch::metadata(asked.metadata.unwrap_or_default())?,
@@ -172,6 +175,7 @@ fn machine(
 
 pub(super) fn shown(state: &State, row: &LaunchTemplate) -> proto::LaunchTemplate {
     proto::LaunchTemplate {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: view::tenant_name(state, row.tenant),
         name: row.name.clone(),

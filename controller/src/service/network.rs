@@ -32,7 +32,7 @@ impl Service {
         let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
         let command = |_: &State| Ok(Command::Network(NetworkCommand::CreateDefault { tenant }));
         self.core
-            .change(&caller.actor(), request, &command)
+            .change(&caller.sender(), request, &command)
             .await
             .err()
             .map_or_else(String::new, |error| warning(&error.message))
@@ -78,12 +78,12 @@ pub(super) fn create_default(state: &State, caller: &Caller, body: &proto::Tenan
 }
 
 pub(super) fn delete_empty(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Network(NetworkCommand::DeleteEmpty { network }))
 }
 
 fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiError> {
-    let refuse = |id, allowed| ApiError::invalid(format!("vlan is '{id}', but must be {allowed}"));
+    let refuse = |id, allowed| ApiError::must_be("vlan", id, allowed);
     let attachment = match (body.physical, body.vlan) {
         (false, None) => Attachment::Bridge,
         (false, Some(id)) => return Err(refuse(id, "left out for a bridge")),
@@ -94,20 +94,19 @@ fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiE
         false => super::floating::range(&body.pool),
         true if body.pool.is_empty() => Some((range.gateway(), (u32::from(range.broadcast()) - 1).into())),
         true => {
-            return Err(ApiError::invalid(format!("pool is '{}', but must be left out with external DHCP", body.pool)));
+            return Err(ApiError::must_be("pool", &body.pool, "left out with external DHCP"));
         }
     };
     let pool = pool.ok_or_else(|| {
         let allowed = "the first and the last address for machines, such as 192.0.2.100-192.0.2.199";
-        ApiError::invalid(format!("pool is '{}', but must be {allowed}", body.pool))
+        ApiError::must_be("pool", &body.pool, allowed)
     })?;
     let router = Some(&body.router).filter(|router| !router.is_empty()).map(|router| router.parse()).transpose();
-    let router =
-        router.map_err(|_| ApiError::invalid(format!("router is '{}', but must be an IPv4 address", body.router)))?;
+    let router = router.map_err(|_| ApiError::must_be("router", &body.router, "an IPv4 address"))?;
     Ok(HostBridge { device: body.device.clone(), router, pool, attachment, external_dhcp: body.external_dhcp })
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Network(NetworkCommand::Delete { network }))
 }

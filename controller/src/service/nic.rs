@@ -10,7 +10,7 @@ pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRates
     let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let network = match vm.nics.first().filter(|_| body.network.is_empty()) {
         Some(first) => first.network,
-        None => resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        None => resolve::id::<Network>(state, caller, &body.tenant, &body.network)?,
     };
     Ok(Command::Vm(VmCommand::SetRates {
         vm: vm.id,
@@ -21,22 +21,23 @@ pub(super) fn set_rates(state: &State, caller: &Caller, body: &proto::SetVmRates
 }
 
 pub(super) fn add(state: &State, caller: &Caller, body: &proto::AddVmNicRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
-    let nic = body.nic.as_ref().ok_or_else(|| ApiError::invalid("nic is missing, but must name a network"))?;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    let nic =
+        body.nic.as_ref().ok_or_else(|| ApiError::invalid("nic is missing, but must name a network").about("nic"))?;
     Ok(Command::Vm(VmCommand::AddNic { vm, nic: new_nic(state, caller, &body.tenant, nic)? }))
 }
 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::RemoveVmNicRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
-    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.network)?;
     Ok(Command::Vm(VmCommand::RemoveNic { vm, network }))
 }
 
 pub(super) fn new_nic(state: &State, caller: &Caller, tenant: &str, nic: &proto::NewNic) -> Result<NewNic, ApiError> {
     let ip = (!nic.ip.is_empty()).then(|| nic.ip.parse()).transpose();
     Ok(NewNic {
-        network: resolve::owned::<Network>(state, caller, tenant, &nic.network)?.id,
-        ip: ip.map_err(|_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", nic.ip)))?,
+        network: resolve::id::<Network>(state, caller, tenant, &nic.network)?,
+        ip: ip.map_err(|_| ApiError::must_be("ip", &nic.ip, "an IPv4 address"))?,
         rates: Rates { in_mbit: nic.rate_in_mbit, out_mbit: nic.rate_out_mbit },
     })
 }

@@ -72,7 +72,7 @@ impl Service {
         let Call { caller, body, .. } = call;
         if body.grace_millis > MOST_GRACE_MILLIS {
             let [given, most] = [body.grace_millis, MOST_GRACE_MILLIS].map(api::quantity::exact_duration_text);
-            return Err(ApiError::invalid(format!("grace is '{given}', but must be 0s to {most}")));
+            return Err(ApiError::must_be("grace", given, format!("0s to {most}")));
         }
         let look = |state: &State| {
             let node = resolve::node(state, &body.name)?;
@@ -86,6 +86,7 @@ impl Service {
             }
         };
         let target = self.core.read(false.into(), look).await?.0?;
+        self.core.note(&caller.sender(), model::Operation::RebootNode(target.node)).await?;
         tracing::info!(user = caller.name, node = %target.node, "asked to reboot a node");
         transfer::reboot(&self.core, &target, body.grace_millis).await?;
         let (node, _) = self.core.read(false.into(), |state| self.node_shown(state, &body.name)).await?;

@@ -122,9 +122,9 @@ impl Rules {
         self.fields.iter().any(|field| field.has_no_zero)
     }
 
-    /// Returns whether the service copies kept values from the row. `apply` keeps those of optional fields by itself.
+    /// Returns whether the service may copy kept values from the row.
     pub fn amends(&self) -> bool {
-        self.fields.iter().any(|field| field.is_kept() && !field.shape.supports_presence())
+        self.fields.iter().any(Field::is_kept)
     }
 
     /// Applies the rules to the fields that `metadata` names.

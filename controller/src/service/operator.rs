@@ -133,7 +133,7 @@ fn shown_setting(known: &setting::Setting, value: u64) -> proto::Setting {
 pub(super) fn delete_tenant(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
     caller.must_be_operator()?;
     if body.name.is_empty() {
-        return Err(ApiError::invalid("name is '', but must be the tenant's"));
+        return Err(ApiError::invalid("name is '', but must be the tenant's").about("name"));
     }
     let tenant = resolve::tenant(state, caller, &body.name)?.id;
     Ok(Command::Tenant(TenantCommand::Delete { tenant }))

@@ -9,7 +9,7 @@ pub(super) fn limit(asked: u32) -> Result<usize, ApiError> {
     match asked {
         0 => Ok(DEFAULT as usize),
         1..=MOST => Ok(asked as usize),
-        _ => Err(ApiError::invalid(format!("limit is '{asked}', but must be 1 to {MOST}"))),
+        _ => Err(ApiError::must_be("limit", asked, format!("1 to {MOST}"))),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn after<T: std::str::FromStr<Err = ()> + Default>(cursor: &str) -> R
     if cursor.is_empty() {
         return Ok(T::default());
     }
-    cursor.parse().map_err(|()| ApiError::invalid("after is not a cursor that a list gave"))
+    cursor.parse().map_err(|()| ApiError::invalid("after is not a cursor that a list gave").about("after"))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::core::caller::Caller;
 impl Service {
     pub(super) async fn image_create(&self, call: Call<proto::CreateImageRequest>) -> Result<proto::Image, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::CreateImageRequest| {
-            let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+            let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
             let (name, stop_grace_millis) = (body.name.clone(), body.stop.then_some(GRACE_MILLIS));
             Ok(Command::Image(ImageCommand::Create { vm, name, stop_grace_millis }))
         };

@@ -124,7 +124,7 @@ impl Service {
                 },
             }))
         };
-        let (index, reply) = self.core.change(&caller.actor(), id, &make).await?;
+        let (index, reply) = self.core.change(&caller.sender(), id, &make).await?;
         tracing::info!(request = %id.id, user = caller.name, index, name = body.name, "a disk that was set aside is an image");
         self.saved(index, reply).await
     }
@@ -136,7 +136,8 @@ impl Service {
 
     pub(super) async fn set_aside_delete(&self, call: Call<proto::SetAsideRef>) -> Result<proto::Done, ApiError> {
         let Call { caller, body: of, .. } = call;
-        let node = self.core.replica.read(|state| resolve::node(state, &of.node).cloned())?;
+        let node = self.core.read(false.into(), |state| resolve::node(state, &of.node).cloned()).await?.0?;
+        self.core.note(&caller.sender(), model::Operation::DeleteSetAside(node.id)).await?;
         let asked = proto::QuarantineRef { name: of.entry.clone() };
         let deleted = self.on_node(&node, async |mut client| client.delete_quarantined(asked.clone()).await).await;
         // A repeated call finds the disk gone, and still has to free its quota.

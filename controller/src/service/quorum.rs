@@ -7,7 +7,7 @@ use api::{
     tls::AuthorityNumber,
     token::JoinToken,
 };
-use model::{Actor, CloudCommand, Command, ControllerId, JoinRole, State, invariant};
+use model::{Actor, CloudCommand, Command, ControllerId, JoinRole, Operation, State, invariant};
 use raft::{MembershipError, Role};
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,7 +30,7 @@ impl Service {
         let role = match call.body.role.as_str() {
             "controller" => JoinRole::Controller,
             "agent" => JoinRole::Agent,
-            other => return Err(ApiError::invalid(format!("role is '{other}', but must be controller or agent"))),
+            other => return Err(ApiError::must_be("role", other, "controller or agent")),
         };
         let secret = call.secret("trefoil join token of one request, version 2")?;
         let controllers = self.core.addresses();
@@ -126,7 +126,7 @@ impl Service {
         let caller = call.caller.clone();
         let turn = ONE_CHECK.try_acquire();
         let turn = turn.map_err(|_| ApiError::overloaded("another check or backup runs on this controller"))?;
-        self.core.linearize().await?;
+        self.core.note(&caller.sender(), Operation::BackUpQuorum).await?;
         let core = self.core.clone();
         let term = core.replica.leadership().term;
         let copy = move || {
@@ -196,6 +196,7 @@ impl Service {
             row.map(|controller| controller.address.clone())
         });
         let address = address.ok_or_else(|| ApiError::not_found(format!("{id} has not joined, or was removed")))?;
+        self.core.note(&call.caller.sender(), Operation::AddVoter(id)).await?;
         if !self.core.replica.members().contains_key(&id) {
             self.core.replica.add_learner(id, &address).await.map_err(membership_error)?;
         }
@@ -215,6 +216,7 @@ impl Service {
         if member && self.core.replica.members().len() == 1 {
             return Err(ApiError::new("in-use", format!("{id} is the only controller")));
         }
+        self.core.note(&call.caller.sender(), Operation::RemoveController(id)).await?;
         // Removes the voter first, so that a refusal changes nothing. If the leader adds the controller again before the state
         // marks it as removed, the leader removes it again afterwards.
         if member {
@@ -226,7 +228,7 @@ impl Service {
         }
         if known {
             let retire = Command::Cloud(CloudCommand::RetireController { controller: id });
-            let retired = self.core.propose(Actor::System, None, retire).await;
+            let retired = self.core.propose(Actor::System, retire).await;
             retired.map_err(|error| half_done(&format!("{id} is out of the quorum"), error))?.applied?;
         }
         Ok(proto::Done {})
@@ -245,7 +247,9 @@ impl Service {
         call: Call<proto::Authority>,
     ) -> Result<proto::AuthorityReply, ApiError> {
         let caller = call.caller.clone();
-        let number = self.core.exchange_authority(authority::from_wire(call.body)?).await?;
+        let offered = authority::from_wire(call.body)?;
+        self.core.note(&caller.sender(), Operation::ExchangeAuthority).await?;
+        let number = self.core.exchange_authority(offered).await?;
         tracing::info!(user = caller.name, %number, "the authority was exchanged");
         Ok(self.authority_reply(number))
     }
@@ -256,7 +260,11 @@ impl Service {
     }
 
     pub(super) async fn quorum_transfer(&self, call: Call<proto::ControllerRef>) -> Result<proto::Done, ApiError> {
-        self.core.replica.transfer(ControllerId(call.body.id)).await.map_err(membership_error)?;
+        let id = ControllerId(call.body.id);
+        if self.core.replica.members().contains_key(&id) {
+            self.core.note(&call.caller.sender(), Operation::TransferLeader(id)).await?;
+        }
+        self.core.replica.transfer(id).await.map_err(membership_error)?;
         Ok(proto::Done {})
     }
 }

@@ -1,55 +1,37 @@
-//! Gives a refusal the field of the request that it is about, and a detail where its code says only "not in this state".
-//!
-//! The model knows commands, not requests, so it cannot name the field. Nor can its rejections carry a detail: they are part of the
-//! replicated state, and must equal those of released members. For the same reason their sentences do not change.
+//! Gives a refusal the field of the request that it is about. The model knows commands, not requests, so it cannot name the field.
 
 use api::error::{ApiError, Subject};
+use model::{Cause, Noun, Rejection, level};
 use prost_reflect::{DynamicMessage, Value};
 
 use super::omitted::{self, Field, Rules};
 
-/// Each detail, and the phrases of the refusals that have it. The first match counts.
-const DETAILS: &[(&str, &[&str])] = &[
-    ("not-set-up", &["need a seller first", "no image for load balancers"]),
-    ("no-room", &["no node has room"]),
-    ("not-under-way", &["no rehearsal of", "it is not being moved"]),
-    ("not-stopped", &["while it is stopped", "only a stopped machine", "stop it ", "after 'vm stop'"]),
-    ("not-running", &["only a running", "but must be running", "start it to move it", "start it first"]),
-    ("host-down", &["is not up", "which is lost", "no node that is up"]),
-    ("busy", &["afterwards", "is under way", "cleared away", "on its way to", "when it has arrived"]),
-    ("deleting", &["is being deleted"]),
-    ("no-host", &["has no node"]),
-    ("no-disk", &["has no disk any more"]),
-    ("no-backup", &["has no safe backup"]),
-    ("no-pool-access", &["does not reach storage pool"]),
-];
-/// The detail of the other refusals that depend on the state.
-const OTHER: &str = "wrong-state";
+mod sentences;
+
 /// The model's words that differ from the names of their fields.
 const WORDS: [(&str, &str); 3] = [("lifetime", "valid"), ("amount", "nano"), ("rule", "add")];
 
-/// Completes an error of a call. `request` is the call's message, encoded.
-pub(crate) fn explain(rules: &Rules, request: &[u8], mut error: ApiError) -> ApiError {
+/// Completes an error of a call. `request` is the call's message, encoded; `level` is the cloud's feature level.
+pub(crate) fn explain(rules: &Rules, request: &[u8], level: u32, mut error: ApiError) -> ApiError {
     let has = |path: &str| rules.fields.iter().any(|field| field.path == path);
     if ["stale", "precondition"].contains(&error.code.as_str()) {
         if error.detail.is_empty() {
-            let fits = |(_, phrases): &&(_, &[&str])| phrases.iter().any(|phrase| error.message.contains(phrase));
-            // Such a sentence goes on with the status that the call needs, which nobody can bring about.
-            let lost = error.message.contains(" is lost; ").then_some("host-down");
-            error.detail =
-                lost.or_else(|| DETAILS.iter().find(fits).map(|(detail, _)| *detail)).unwrap_or(OTHER).into();
+            error = match sentences::cause(&error.message).filter(|_| level < level::BASIS && error.code == "stale") {
+                Some(cause) => Rejection::Blocked { cause, message: error.message }.into(),
+                None => ApiError { detail: Cause::OTHER.into(), ..error },
+            };
         }
-        if has("present") && error.message.starts_with("load balancer '") && error.message.ends_with(" servers") {
-            (error.field, error.detail) = ("present".into(), "changed".into());
+        if has("present") && error.detail == Cause::Changed.detail() {
+            error.field = "present".into();
         }
-        if let Some(field) = of_volume(rules.method.name(), &error.message) {
+        if let Some(field) = of_volume(rules.method.name(), error.subject_word()) {
             error.field = field.into();
         }
         if !has(&error.field) {
             let target = ["vm", "volume", "name", "floating_ip", "network"].into_iter().find(|path| has(path));
-            error.field = target.filter(|_| error.detail != "not-set-up").unwrap_or_default().into();
+            error.field = target.filter(|_| error.detail != Cause::NotSetUp.detail()).unwrap_or_default().into();
         }
-    } else if !has(&error.field) {
+    } else if !has(&error.field) && !["quota-exceeded", "no-address"].contains(&error.code.as_str()) {
         let request = DynamicMessage::decode(rules.method.input(), request).ok();
         let found = subject(&error).zip(request).and_then(|(subject, request)| field(rules, &request, &subject));
         error.field = found.unwrap_or_default().into();
@@ -58,9 +40,9 @@ pub(crate) fn explain(rules: &Rules, request: &[u8], mut error: ApiError) -> Api
 }
 
 /// Returns the field of a volume or a snapshot whose state is in the way, in a call that is about something else too.
-fn of_volume(call: &str, sentence: &str) -> Option<&'static str> {
-    match (call, sentence.split(' ').next()?) {
-        ("CreateVolume", "snapshot") => Some("from_snapshot"),
+fn of_volume(call: &str, subject: &str) -> Option<&'static str> {
+    match (call, subject) {
+        ("CreateVolume", _) if subject == Noun::VolumeSnapshot.word() => Some("from_snapshot"),
         ("CreateVolume", _) => Some("from_volume"),
         ("CreateVm", "volume") => Some("volumes"),
         ("AttachVolume", "volume") => Some("name"),
@@ -68,16 +50,10 @@ fn of_volume(call: &str, sentence: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns what an error is about. The service's own refusals have the form of the model's: `WORD is 'VALUE', but must be …`.
+/// Returns what an error is about.
 fn subject(error: &ApiError) -> Option<Subject> {
-    if !error.field.is_empty() {
-        return Some(Subject { word: error.field.clone(), value: String::new() });
-    }
-    let own = ["invalid-argument", "not-found"].contains(&error.code.as_str()).then(|| Subject {
-        word: error.message.split(' ').next().unwrap_or_default().into(),
-        value: error.message.split('\'').nth(1).unwrap_or_default().into(),
-    });
-    error.subject.as_deref().cloned().or(own)
+    let named = (!error.field.is_empty()).then(|| Subject { word: error.field.clone(), value: String::new() });
+    named.or_else(|| error.subject.as_deref().cloned())
 }
 
 /// Finds the field that has the subject's value and name, or else its value, or else its name.
@@ -115,9 +91,6 @@ fn holds(value: &Value, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::Path};
-
-    use model::{Noun, Rejection};
     use prost::Message;
     use serde_json::json;
 
@@ -126,7 +99,7 @@ mod tests {
     fn explained(call: &str, request: &serde_json::Value, error: impl Into<ApiError>) -> (String, String) {
         let rules = Rules::of(call).unwrap();
         let request = DynamicMessage::deserialize(rules.method.input(), request).unwrap();
-        let error = explain(rules, &request.encode_to_vec(), error.into());
+        let error = explain(rules, &request.encode_to_vec(), level::BASIS - 1, error.into());
         (error.field, error.detail)
     }
 
@@ -148,7 +121,7 @@ mod tests {
             ("CreateVms", &json!({ "vm": vm }), ApiError::invalid("it is cut off").about("ssh_keys"), "vm.ssh_keys"),
             ("SetSecurityGroup", &group, missing(Noun::SecurityGroup, "app"), "add"),
             ("SetSecurityGroup", &group, missing(Noun::SecurityGroup, "web"), "name"),
-            ("SetSecurityGroup", &group, ApiError::invalid("rule is 'tcp/0', but must be a port"), "remove"),
+            ("SetSecurityGroup", &group, ApiError::must_be("rule", "tcp/0", "a port"), "remove"),
             ("SetVmPower", &json!({}), invalid("grace", "2h"), "grace_millis"),
             ("SetBalancer", &json!({}), invalid("check interval", "0s"), "check_interval_millis"),
             ("CreateToken", &json!({}), invalid("lifetime", "0s"), "valid_millis"),
@@ -158,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_by_the_state_has_a_field_and_a_detail() {
+    fn a_refusal_of_an_older_level_has_a_field_and_a_detail() {
         for (call, sentence, field, detail) in [
             ("AddVmDisk", "web is running; disks can be changed while it is stopped", "vm", "not-stopped"),
             ("RebootVm", "web is stopped; only a running machine can be rebooted", "vm", "not-running"),
@@ -178,18 +151,28 @@ mod tests {
         }
     }
 
-    fn sources(folder: &Path) -> String {
-        let read = |path: &Path| if path.is_dir() { sources(path) } else { fs::read_to_string(path).unwrap() };
-        fs::read_dir(folder).unwrap().map(|entry| read(&entry.unwrap().path())).collect()
+    #[test]
+    fn no_name_changes_a_detail() {
+        for name in ["afterwards", "volume", "snapshot"] {
+            let sentence = format!("{name} is pending; there is nothing to back up");
+            for level in [level::BASIS - 1, level::BASIS] {
+                let error =
+                    explain(Rules::of("BackUpVm").unwrap(), &[], level, Rejection::Stale(sentence.clone()).into());
+                assert_eq!((&*error.field, &*error.detail), ("vm", "wrong-state"), "{sentence}");
+            }
+        }
     }
 
     #[test]
-    fn each_phrase_is_still_that_of_a_refusal() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let text =
-            ["../model/src/apply", "../model/src/plan", "src/service"].map(|it| sources(&root.join(it))).concat();
-        for phrase in DETAILS.iter().flat_map(|(_, phrases)| *phrases) {
-            assert!(text.contains(phrase), "no refusal says \"{phrase}\"");
+    fn a_cause_counts_whatever_its_sentence_says() {
+        for (call, cause, field, detail) in [
+            ("MigrateVm", Cause::NotRunning, "vm", "not-running"),
+            ("GrowBalancer", Cause::Changed, "present", "changed"),
+            ("CreateVolume", Cause::Snapshot, "from_snapshot", "wrong-state"),
+            ("CreateVm", Cause::Volume, "volumes", "wrong-state"),
+        ] {
+            let refusal = Rejection::Blocked { cause, message: "it is under way afterwards".into() };
+            assert_eq!(explained(call, &json!({}), refusal), (field.into(), detail.into()));
         }
     }
 }

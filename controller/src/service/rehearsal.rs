@@ -39,11 +39,13 @@ fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Re
         Ok(image) if image.backup.is_some() && !(image.is_snapshot() && vm.is_ok()) => return Ok(image),
         Ok(image) if image.of_volume.is_some() => {
             let try_it = "'volume create --from-image' restores that of a volume";
-            return Err(ApiError::invalid(format!("name is '{name}', but must be a machine or its backup; {try_it}")));
+            return Err(ApiError::must_be("name", name, format!("a machine or its backup; {try_it}")));
         }
         _ => {}
     }
-    let vm = vm.map_err(|_| ApiError::not_found(format!("'{name}' is neither a backup nor a machine")))?;
+    let vm = vm.map_err(|_| {
+        ApiError::not_found(format!("'{name}' is neither a backup nor a machine")).with_subject("name", name)
+    })?;
     let under_way = state.backups_of(vm.id).find(|image| image.rehearsal.is_some());
     under_way
         .or_else(|| state.backups_of(vm.id).next_back())

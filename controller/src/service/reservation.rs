@@ -3,10 +3,10 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use api::error::ApiError;
-use model::{Actor, Command, ImageCommand, RequestId};
+use model::{Command, ImageCommand, RequestId};
 use tokio::time::sleep;
 
-use crate::core::Core;
+use crate::core::{Core, Sender};
 
 /// Pause between two renewals. The quorum gives up an upload after ten minutes without one.
 const TELL_AGAIN: Duration = Duration::from_secs(120);
@@ -14,7 +14,7 @@ const TELL_AGAIN: Duration = Duration::from_secs(120);
 /// A quota reservation that is released when dropped. A resumable upload keeps its reservation, unless its bytes were wrong.
 pub(crate) struct Reservation {
     core: Arc<Core>,
-    actor: Actor,
+    sender: Sender,
     request: RequestId,
     command: Command,
     releases: bool,
@@ -25,10 +25,15 @@ impl Reservation {
     ///
     /// # Errors
     /// When the quorum refuses the image already now, or does not answer.
-    pub async fn make(core: &Arc<Core>, actor: Actor, request: RequestId, command: Command) -> Result<Self, ApiError> {
+    pub async fn make(
+        core: &Arc<Core>,
+        sender: Sender,
+        request: RequestId,
+        command: Command,
+    ) -> Result<Self, ApiError> {
         let releases = !matches!(command, Command::Image(ImageCommand::ReserveUpload { resumable: true, .. }));
         // Create the guard first: a proposal without a reply may still have been committed.
-        let reservation = Self { core: core.clone(), actor, request, command, releases };
+        let reservation = Self { core: core.clone(), sender, request, command, releases };
         let index = reservation.tell().await?;
         let behind = |_| ApiError::new("unavailable", "this controller is too far behind to take an image in");
         core.applied(index).await.map_err(behind)?;
@@ -41,7 +46,7 @@ impl Reservation {
     }
 
     async fn tell(&self) -> Result<u64, ApiError> {
-        let told = self.core.propose(self.actor.clone(), None, self.command.clone()).await?;
+        let told = self.core.propose_for(&self.sender, self.command.clone()).await?;
         told.applied.map(|_| told.index).map_err(ApiError::from)
     }
 
@@ -72,10 +77,10 @@ impl Drop for Reservation {
         if !self.releases {
             return;
         }
-        let (core, actor, request) = (self.core.clone(), self.actor.clone(), self.request);
+        let (core, actor, request) = (self.core.clone(), self.sender.actor.clone(), self.request);
         tokio::spawn(async move {
-            // If this does not reach the quorum, the reservation expires by itself.
-            let _ = core.propose(actor, None, Command::Image(ImageCommand::EndUpload { request })).await;
+            // If this does not reach the quorum, the reservation expires by itself. It is also released for a token that has ended.
+            let _ = core.propose(actor, Command::Image(ImageCommand::EndUpload { request })).await;
         });
     }
 }

@@ -1,7 +1,10 @@
 //! Resolves names that users type. An id in its printed form works too. A wrong name is answered with those that the caller may use.
 
 use api::error::ApiError;
-use model::{Flavor, Image, Node, Noun, Owned, Rejection, State, StoragePool, Tenant, TenantId, Vm, VolumeSnapshot};
+use model::{
+    Flavor, Image, Node, Noun, Owned, Rejection, State, StoragePool, Tenant, TenantId, Vm, VolumeSnapshot,
+    basis::{advisory, identity_only},
+};
 
 use super::view;
 use crate::core::caller::Caller;
@@ -17,6 +20,10 @@ pub(crate) fn missing(noun: Noun, name: &str) -> ApiError {
     Rejection::NotFound { noun, name: name.into() }.into()
 }
 
+fn is_empty(noun: Noun) -> ApiError {
+    ApiError::invalid(format!("{noun} is empty, but must be a name or an id")).with_subject(noun.word(), "")
+}
+
 /// Works like `missing`, and lists the valid names.
 pub(crate) fn unknown(noun: Noun, name: &str, valid: impl Iterator<Item = String>) -> ApiError {
     let (missing, valid) = (missing(noun, name), choices(name, valid));
@@ -28,7 +35,7 @@ pub(crate) fn unknown(noun: Noun, name: &str, valid: impl Iterator<Item = String
 
 /// Lists names for a refusal. Of many it has those that are most like `typed`.
 pub(crate) fn choices(typed: &str, valid: impl Iterator<Item = String>) -> String {
-    let mut names: Vec<String> = valid.take(MOST_COMPARED).collect();
+    let mut names: Vec<String> = advisory(|| valid.take(MOST_COMPARED).collect());
     if names.len() <= MOST_NAMED {
         names.sort();
         return names.join(", ");
@@ -47,7 +54,7 @@ pub(crate) fn closest(typed: &str, mut names: Vec<String>) -> Vec<String> {
 
 /// Adds the valid names to a refusal of the model that is about a flavor or a setting, which all callers may list.
 pub(crate) fn with_choices(state: &State, error: ApiError) -> ApiError {
-    match error.subject.as_deref().filter(|_| error.message.ends_with("does not exist")) {
+    match error.subject.as_deref().filter(|_| error.code == "not-found") {
         Some(subject) if subject.word == Noun::Flavor.word() => flavor(state, &subject.value).err().unwrap_or(error),
         Some(subject) if subject.word == Noun::Setting.word() => {
             let texts = super::hardware::settings(state).into_iter().map(|setting| setting.name);
@@ -87,7 +94,7 @@ pub(crate) fn tenant<'a>(state: &'a State, caller: &Caller, name: &str) -> Resul
                 (Some(only), None) => Ok(only),
                 (None, _) => Err(ApiError::invalid(
                     "there is no tenant yet: make one with 'trefoil tenant create', or begin with 'trefoil image import debian-13'",
-                )),
+                ).about("there")),
                 _ => {
                     let count = state.tenants().len();
                     let names = choices("", all_names());
@@ -116,7 +123,7 @@ pub(crate) fn owned<'a, T: Owned>(
     name: &str,
 ) -> Result<&'a T, ApiError> {
     if name.is_empty() {
-        return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", T::NOUN)));
+        return Err(is_empty(T::NOUN));
     }
     let row = match name.parse() {
         Ok(id) => {
@@ -126,7 +133,7 @@ pub(crate) fn owned<'a, T: Owned>(
         }
         Err(()) => {
             let tenant = tenant(state, caller, tenant_name)?.id;
-            let valid = || state.owned::<T>(tenant).filter(|row| row.is_there()).map(Owned::name);
+            let valid = || advisory(|| state.owned::<T>(tenant)).filter(|row| row.is_there()).map(Owned::name);
             return state
                 .named(tenant, name)
                 .filter(|row: &&T| row.is_there())
@@ -135,6 +142,11 @@ pub(crate) fn owned<'a, T: Owned>(
         }
     };
     row.filter(|row| row.is_there()).ok_or_else(|| missing(T::NOUN, name))
+}
+
+/// Works like `owned`, for a command that takes nothing from the row. Other changes of the thing then do not make it start again.
+pub(crate) fn id<T: Owned>(state: &State, caller: &Caller, tenant: &str, name: &str) -> Result<T::Id, ApiError> {
+    identity_only(|| owned::<T>(state, caller, tenant, name))
 }
 
 /// Finds a row by its long id, or by its title if only one has that.
@@ -221,7 +233,7 @@ pub(crate) fn own_image<'a>(
     let is_offered = |image: &&Image| {
         image.is_listed() && (image.backup.is_some() && !image.is_snapshot()) == name.starts_with("backup")
     };
-    let valid = state.owned::<Image>(tenant).take(MOST_COMPARED).chain(shared).filter(is_offered);
+    let valid = advisory(|| state.owned::<Image>(tenant)).take(MOST_COMPARED).chain(shared).filter(is_offered);
     Err(unknown(Noun::Image, name, valid.map(|image| view::image_name(state, image.id, tenant))))
 }
 
@@ -275,6 +287,7 @@ fn with_machine(state: &State, image: &Image) -> String {
 
 fn ambiguous(name: &str, meant: impl Iterator<Item = String>) -> ApiError {
     ApiError::invalid(format!("image is '{name}', which several have: name one of {}", choices(name, meant)))
+        .about("image")
 }
 
 /// Finds a snapshot of a volume. One that only serves a clone is not found.
@@ -291,7 +304,7 @@ pub(crate) fn volume_snapshot<'a>(
 /// Finds a storage pool, also the built-in one.
 pub(crate) fn pool(state: &State, name: &str) -> Result<StoragePool, ApiError> {
     if name.is_empty() {
-        return Err(ApiError::invalid(format!("{} is empty, but must be a name or an id", Noun::StoragePool)));
+        return Err(is_empty(Noun::StoragePool));
     }
     state.pool_named(name).ok_or_else(|| unknown(Noun::StoragePool, name, state.all_pools().map(|pool| pool.name)))
 }

@@ -45,17 +45,17 @@ pub(super) fn create_route(
     caller: &Caller,
     body: &proto::CreateRouteRequest,
 ) -> Result<Command, ApiError> {
-    let table = resolve::owned::<RouteTable>(state, caller, &body.tenant, &body.name)?.id;
+    let table = resolve::id::<RouteTable>(state, caller, &body.tenant, &body.name)?;
     let target = match (body.internet_gateway.as_str(), body.nat_gateway.as_str()) {
-        (name, "") => RouteTarget::Internet(resolve::owned::<InternetGateway>(state, caller, &body.tenant, name)?.id),
-        ("", name) => RouteTarget::Nat(resolve::owned::<NatGateway>(state, caller, &body.tenant, name)?.id),
+        (name, "") => RouteTarget::Internet(resolve::id::<InternetGateway>(state, caller, &body.tenant, name)?),
+        ("", name) => RouteTarget::Nat(resolve::id::<NatGateway>(state, caller, &body.tenant, name)?),
         _ => return Err(ApiError::invalid("a route leads either to an internet gateway or to a NAT gateway")),
     };
     Ok(Command::RouteTable(RouteTableCommand::SetRoute { table, target: Some(target), exists: body.exists }))
 }
 
 pub(super) fn delete_route(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let table = resolve::owned::<RouteTable>(state, caller, &body.tenant, &body.name)?.id;
+    let table = resolve::id::<RouteTable>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::RouteTable(RouteTableCommand::SetRoute { table, target: None, exists: Some(true) }))
 }
 
@@ -69,9 +69,7 @@ fn associate(state: &State, caller: &Caller, body: &proto::AssociateRouteTableRe
             Chooser::Network(network) if network.id == row.network => None,
             Chooser::Network(network) => {
                 let (table, network) = (&row.name, &network.name);
-                return Err(ApiError::invalid(format!(
-                    "name is '{table}', but must be a table of network '{network}'"
-                )));
+                return Err(ApiError::must_be("name", table, format!("a table of network '{network}'")));
             }
         },
         _ => return Err(ApiError::invalid("only one of subnet, main and association may be given")),
@@ -101,7 +99,7 @@ pub(super) fn disassociate(
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let table = resolve::owned::<RouteTable>(state, caller, &body.tenant, &body.name)?.id;
+    let table = resolve::id::<RouteTable>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::RouteTable(RouteTableCommand::Delete { table }))
 }
 
@@ -116,13 +114,17 @@ fn chooser(state: &State, tenant: TenantId, number: u64) -> Result<Chooser<'_>, 
     let subnet = state.owned::<Subnet>(tenant).find(|row| is_it(row.route_table)).map(Chooser::Subnet);
     let network =
         || state.owned::<Network>(tenant).find(|row| is_it(row.routed.map(|it| it.main))).map(Chooser::Network);
-    subnet.or_else(network).ok_or_else(|| ApiError::not_found(format!("association '{number}' does not exist")))
+    subnet.or_else(network).ok_or_else(|| {
+        ApiError::not_found(format!("association '{number}' does not exist"))
+            .with_subject("association", number.to_string())
+    })
 }
 
 pub(super) fn view(state: &State, row: &RouteTable) -> proto::RouteTable {
     let (id, network) = (row.id.to_string(), state.networks().get(&row.network));
     let all = network.and_then(as_main).into_iter().chain(state.subnets_in(row.network).filter_map(of_subnet));
     proto::RouteTable {
+        revision: state.revision(row),
         associations: all.filter(|choice| choice.route_table_id == id).collect(),
         id,
         tenant: state.customer(row.tenant).cloned().unwrap_or_default(),

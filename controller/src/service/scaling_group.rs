@@ -64,13 +64,13 @@ pub(super) fn delete(
     caller: &Caller,
     body: &proto::DeleteScalingGroupRequest,
 ) -> Result<Command, ApiError> {
-    let group = resolve::owned::<ScalingGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::id::<ScalingGroup>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::ScalingGroup(ScalingGroupCommand::Delete { group, force: body.force }))
 }
 
 /// Takes an id as it is, because a member's machine may be gone.
 fn member(state: &State, caller: &Caller, tenant: &str, name: &str) -> Result<VmId, ApiError> {
-    name.parse().or_else(|()| resolve::owned::<Vm>(state, caller, tenant, name).map(|vm| vm.id))
+    name.parse().or_else(|()| resolve::id::<Vm>(state, caller, tenant, name))
 }
 
 fn settings(
@@ -79,11 +79,11 @@ fn settings(
     tenant: &str,
     body: &proto::ScalingGroupRequest,
 ) -> Result<ScalingChange, ApiError> {
-    let template = |name: &String| resolve::owned::<LaunchTemplate>(state, caller, tenant, name).map(|row| row.id);
-    let target_group = |name: &String| resolve::owned::<TargetGroup>(state, caller, tenant, name).map(|row| row.id);
+    let template = |name: &String| resolve::id::<LaunchTemplate>(state, caller, tenant, name);
+    let target_group = |name: &String| resolve::id::<TargetGroup>(state, caller, tenant, name);
     let removal = |text: &String| {
         let allowed = "default, oldest, newest or oldest-template";
-        text.parse::<Removal>().map_err(|()| ApiError::invalid(format!("removal is '{text}', but must be {allowed}")))
+        text.parse::<Removal>().map_err(|()| ApiError::must_be("removal", text, allowed))
     };
     let removal: Vec<Removal> = body.removal.iter().map(removal).collect::<Result<_, _>>()?;
     let mut protected = BTreeMap::new();
@@ -136,7 +136,7 @@ fn place(
 ) -> Result<Option<(NetworkId, Vec<SubnetId>)>, ApiError> {
     let subnets = body.subnets.iter().map(|name| resolve::owned::<Subnet>(state, caller, tenant, name));
     let mut subnets: Vec<&Subnet> = subnets.collect::<Result<_, _>>()?;
-    let named = resolve::given(&body.network, |name| Ok(resolve::owned::<Network>(state, caller, tenant, name)?.id))?;
+    let named = resolve::given(&body.network, |name| resolve::id::<Network>(state, caller, tenant, name))?;
     let Some(network) = named.or(subnets.first().map(|subnet| subnet.network)) else { return Ok(None) };
     if subnets.is_empty() {
         subnets.extend(state.subnets_in(network));

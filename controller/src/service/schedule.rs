@@ -32,9 +32,11 @@ impl Service {
             // A machine's first time of day is in the zone of its tenant's schedule.
             let of_tenant =
                 state.tenants().get(&vm.tenant).and_then(|tenant| Some(&tenant.backups.as_ref()?.at.as_ref()?.zone));
-            let zone = zone.as_ref().or(of_tenant.filter(|_| old.at.is_none() && asked.time_of_day.is_some()));
-            Ok(Command::Vm(match amended(old, &asked, zone)? {
-                Schedule { every_millis, keep, full_every, at: None, retention }
+            let zone = zone
+                .as_ref()
+                .or(of_tenant.filter(|_| old.at.is_none() && old.last_zone.is_none() && asked.time_of_day.is_some()));
+            Ok(Command::Vm(match amended(state, old, &asked, zone)? {
+                Schedule { every_millis, keep, full_every, at: None, retention, last_zone: None }
                     if retention == Retention::default() && !state.knows(level::EVERYDAY) =>
                 {
                     VmCommand::SetBackup { vm: vm.id, every_millis, keep, full_every }
@@ -48,13 +50,12 @@ impl Service {
 
     pub(super) async fn schedule_set(
         &self,
-        mut call: Call<proto::SetBackupScheduleRequest>,
+        call: Call<proto::SetBackupScheduleRequest>,
     ) -> Result<proto::BackupSchedule, ApiError> {
-        call.omitted.amends = true;
         let zone = call.body.zone.as_deref().map(zone::named).transpose()?;
         let make = |state: &State, caller: &Caller, body: &proto::SetBackupScheduleRequest| {
             let tenant = resolve::tenant(state, caller, &body.tenant)?;
-            let schedule = amended(tenant.backups.clone().unwrap_or_default(), body, zone.as_ref())?;
+            let schedule = amended(state, tenant.backups.clone().unwrap_or_default(), body, zone.as_ref())?;
             let makes_backups = schedule.at.is_some() || schedule.every_millis > 0;
             if !makes_backups && body.time_of_day.is_none() && body.every_millis.is_none() {
                 return Err(lacks_time(&format!("tenant {} has no schedule yet", tenant.name)));
@@ -64,7 +65,8 @@ impl Service {
                 schedule: makes_backups.then_some(schedule),
             }))
         };
-        self.change("SetBackupSchedule", &call, make).await?;
+        let (_, index, _) = self.change("SetBackupSchedule", &call, make).await?;
+        self.core.applied(index).await?;
         self.core.replica.read(|state| of_tenant(state, &call.caller, &call.body.tenant))
     }
 
@@ -74,11 +76,14 @@ impl Service {
 }
 
 fn of_tenant(state: &State, caller: &Caller, name: &str) -> Result<proto::BackupSchedule, ApiError> {
-    Ok(view::schedule(&resolve::tenant(state, caller, name)?.backups.clone().unwrap_or_default(), true))
+    let tenant = resolve::tenant(state, caller, name)?;
+    let shown = view::schedule(&tenant.backups.clone().unwrap_or_default(), true);
+    Ok(proto::BackupSchedule { revision: state.revision(tenant), ..shown })
 }
 
 /// Changes in `old` what the request gives. `zone` is the one that it names.
 fn amended(
+    state: &State,
     old: Schedule,
     asked: &proto::SetBackupScheduleRequest,
     zone: Option<&TimeZone>,
@@ -98,8 +103,11 @@ fn amended(
             return Err(about("every_millis")("a schedule has a time of day or an interval, but not both".into()));
         }
     };
-    let (had_days, had_zone) = old.at.map_or((0, TimeZone::utc()), |at| (at.weekdays, at.zone));
+    let (had_days, had_zone) =
+        old.at.map_or((0, old.last_zone.unwrap_or_else(TimeZone::utc)), |at| (at.weekdays, at.zone));
+    let keeps_zone = minute.is_none() && had_zone != TimeZone::utc() && state.knows(level::BASIS);
     Ok(Schedule {
+        last_zone: keeps_zone.then(|| had_zone.clone()),
         every_millis,
         keep: asked.keep.unwrap_or(old.keep),
         full_every: asked.full_every.unwrap_or(old.full_every),

@@ -129,9 +129,7 @@ fn called<'a>(
         match (holders.next(), holders.next()) {
             (Some(holder), None) => return Ok(holder),
             (Some(_), Some(_)) => {
-                return Err(ApiError::invalid(format!(
-                    "to is '{ip}', but must be a name: several machines have that address"
-                )));
+                return Err(ApiError::must_be("to", ip, "a name: several machines have that address"));
             }
             (None, _) => {}
         }
@@ -151,7 +149,7 @@ fn called<'a>(
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::id::<SecurityGroup>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::SecurityGroup(SecurityGroupCommand::Delete { group }))
 }
 
@@ -160,7 +158,7 @@ pub(super) fn set_of_vm(
     caller: &Caller,
     body: &proto::SetVmSecurityGroupsRequest,
 ) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm).map(|vm| vm.id);
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm);
     let vm = vm.or_else(|missing| super::balancer::director(state, caller, &body.tenant, &body.vm).ok_or(missing))?;
     let groups = groups(state, caller, &body.tenant, &body.security_groups)?;
     Ok(Command::Vm(VmCommand::SetGroups { vm, groups }))
@@ -172,9 +170,9 @@ pub(super) fn groups(
     tenant: &str,
     names: &[String],
 ) -> Result<Vec<SecurityGroupId>, ApiError> {
-    names.iter().map(|name| resolve::owned::<SecurityGroup>(state, caller, tenant, name).map(|row| row.id)).collect()
+    names.iter().map(|name| resolve::id::<SecurityGroup>(state, caller, tenant, name)).collect()
 }
 
 fn traffic(text: &str) -> Result<Traffic, ApiError> {
-    text.parse().map_err(|()| ApiError::invalid(format!("traffic is '{text}', but must be {}", Traffic::ALLOWED)))
+    text.parse().map_err(|()| ApiError::must_be("traffic", text, Traffic::ALLOWED))
 }

@@ -24,7 +24,8 @@ pub(super) fn copy(state: &State, caller: &Caller, body: &proto::CopyVmDiskReque
         other => {
             return Err(ApiError::invalid(format!(
                 "kind is '{other:.80}', but must be snapshot, memory-snapshot or image"
-            )));
+            ))
+            .about("kind"));
         }
     };
     Ok(Command::Vm(VmCommand::CopyDisk { vm, kind, name: body.name.clone() }))
@@ -45,7 +46,7 @@ pub(super) fn clone(state: &State, caller: &Caller, body: &proto::CloneVmRequest
 }
 
 pub(super) fn revert(state: &State, caller: &Caller, body: &proto::RevertVmRequest) -> Result<Command, ApiError> {
-    let (vm, name) = (resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id, &body.snapshot);
+    let (vm, name) = (resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?, &body.snapshot);
     let image =
         state.snapshot_named(vm, name).map_or_else(|| resolve::own_image(state, caller, &body.tenant, name), Ok);
     let image = image.map_err(|refusal| match refusal.code.as_str() {
@@ -64,9 +65,7 @@ pub(super) fn revert(state: &State, caller: &Caller, body: &proto::RevertVmReque
 pub(super) fn restore(state: &State, caller: &Caller, body: &proto::RestoreBackupRequest) -> Result<Command, ApiError> {
     let (backup, name) = (resolve::backup(state, caller, &body.tenant, &body.name)?, &body.name);
     let Some(of) = backup.backup else {
-        return Err(ApiError::invalid(format!(
-            "name is '{name}', but must be a machine, or a backup or a snapshot of one"
-        )));
+        return Err(ApiError::must_be("name", name, "a machine, or a backup or a snapshot of one"));
     };
     if !state.vms().get(&of.vm).is_some_and(Owned::is_there) {
         let remedy = format!("'trefoil backup restore {name} NAME' makes a new one");

@@ -22,7 +22,8 @@ impl Service {
                 return Err(ApiError::invalid(format!(
                     "key has {} keys, but must be one: add each by itself",
                     keys.len()
-                )));
+                ))
+                .about("key"));
             }
         };
         let stored = |state: &State| {

@@ -64,7 +64,9 @@ impl Service {
         stale: bool,
         find: impl FnOnce(&State, u64) -> Result<Found, ApiError>,
     ) -> Result<proto::Stats, ApiError> {
-        let unknown = || ApiError::invalid(format!("period is '{period:.40}', but must be hour, day, month or year"));
+        let unknown = || {
+            ApiError::invalid(format!("period is '{period:.40}', but must be hour, day, month or year")).about("period")
+        };
         let period = if period.is_empty() { Period::Hour } else { Period::named(period).ok_or_else(unknown)? };
         let now = self.core.replica.now().0;
         let (found, read_at) = self.core.read(stale.into(), |state| find(state, now)).await?;

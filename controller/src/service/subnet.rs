@@ -36,12 +36,12 @@ pub(super) fn create(state: &State, caller: &Caller, body: &proto::CreateSubnetR
 }
 
 pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetSubnetRequest) -> Result<Command, ApiError> {
-    let subnet = resolve::owned::<Subnet>(state, caller, &body.tenant, &body.name)?.id;
+    let subnet = resolve::id::<Subnet>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Subnet(SubnetCommand::Set { subnet, public_addresses: body.public_addresses }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let subnet = resolve::owned::<Subnet>(state, caller, &body.tenant, &body.name)?.id;
+    let subnet = resolve::id::<Subnet>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Subnet(SubnetCommand::Delete { subnet }))
 }
 
@@ -53,6 +53,7 @@ pub(super) fn view(state: &State, row: &Subnet) -> proto::Subnet {
         WayOut::Nat(address) => ("nat", address.to_string()),
     };
     proto::Subnet {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: state.customer(row.tenant).cloned().unwrap_or_default(),
         name: row.name.clone(),

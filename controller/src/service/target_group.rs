@@ -45,7 +45,7 @@ pub(super) fn create(state: &State, caller: &Caller, body: &proto::TargetGroupRe
     Ok(Command::TargetGroup(TargetGroupCommand::Create {
         tenant: resolve::tenant(state, caller, &body.tenant)?.id,
         name: body.name.clone(),
-        network: resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id,
+        network: resolve::id::<Network>(state, caller, &body.tenant, &body.network)?,
         port: small("port", body.port)?,
         check: checked(&TargetCheck::default(), body)?,
         drain_millis: body.drain_millis.unwrap_or(Listener::default().drain_millis),
@@ -85,40 +85,43 @@ fn checked(old: &TargetCheck, body: &proto::TargetGroupRequest) -> Result<Target
 }
 
 pub(super) fn add(state: &State, caller: &Caller, body: &proto::TargetsRequest) -> Result<Command, ApiError> {
-    let (row, targets) = named(state, caller, body)?;
-    Ok(Command::TargetGroup(TargetGroupCommand::Add { group: row.id, targets }))
+    let (group, targets) = named(state, caller, body)?;
+    Ok(Command::TargetGroup(TargetGroupCommand::Add { group, targets }))
 }
 
 pub(super) fn remove(state: &State, caller: &Caller, body: &proto::TargetsRequest) -> Result<Command, ApiError> {
-    let (row, targets) = named(state, caller, body)?;
-    if let Some((_, text)) = targets.iter().zip(&body.targets).find(|(target, _)| !row.targets.contains_key(target)) {
+    let (group, targets) = named(state, caller, body)?;
+    let has = |target| state.target_groups().get(&group).is_some_and(|row| row.targets.contains_key(target));
+    if let Some((_, text)) = targets.iter().zip(&body.targets).find(|(target, _)| !has(target)) {
         return Err(ApiError::not_found(format!("'{text}' is no target of group '{}'", body.name)).about("targets"));
     }
-    Ok(Command::TargetGroup(TargetGroupCommand::Remove { group: row.id, targets, now: body.now }))
+    Ok(Command::TargetGroup(TargetGroupCommand::Remove { group, targets, now: body.now }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let group = resolve::owned::<TargetGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::id::<TargetGroup>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::TargetGroup(TargetGroupCommand::Delete { group }))
 }
 
-fn named<'a>(
-    state: &'a State,
+fn named(
+    state: &State,
     caller: &Caller,
     body: &proto::TargetsRequest,
-) -> Result<(&'a TargetGroup, Vec<GroupTarget>), ApiError> {
-    let row = resolve::owned::<TargetGroup>(state, caller, &body.tenant, &body.name)?;
+) -> Result<(model::TargetGroupId, Vec<GroupTarget>), ApiError> {
+    let group = resolve::id::<TargetGroup>(state, caller, &body.tenant, &body.name)?;
+    // A group's port never changes.
+    let usual = model::basis::advisory(|| state.target_groups().get(&group)).map(|row| row.port);
     let target = |text: &String| {
         let (name, port) = match text.split_once(':') {
             Some((name, port)) => (name, port.trim().parse().ok().filter(|port| *port > 0)),
-            None => (text.as_str(), Some(row.port)),
+            None => (text.as_str(), usual),
         };
         let wrong =
             || ApiError::invalid(format!("target is '{text}', but must be MACHINE or MACHINE:PORT")).about("targets");
         let port = port.ok_or_else(wrong)?;
-        Ok(GroupTarget { vm: resolve::owned::<Vm>(state, caller, &body.tenant, name)?.id, port })
+        Ok(GroupTarget { vm: resolve::id::<Vm>(state, caller, &body.tenant, name)?, port })
     };
-    Ok((row, body.targets.iter().map(target).collect::<Result<_, ApiError>>()?))
+    Ok((group, body.targets.iter().map(target).collect::<Result<_, ApiError>>()?))
 }
 
 fn balancer_of<'a>(state: &'a State, row: &TargetGroup) -> Option<&'a Balancer> {
@@ -157,6 +160,7 @@ pub(super) fn shown(state: &State, row: &TargetGroup) -> proto::TargetGroup {
         })
     };
     proto::TargetGroup {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: view::tenant_name(state, row.tenant),
         name: row.name.clone(),

@@ -28,7 +28,7 @@ impl Service {
         call: Call<proto::CreateTokenRequest>,
     ) -> Result<proto::CreateUserReply, ApiError> {
         let body = &call.body;
-        let wrong = || ApiError::invalid(format!("scope is '{}', but must be all, read, metrics or link", body.scope));
+        let wrong = || ApiError::must_be("scope", &body.scope, "all, read, metrics or link");
         let scope = Scope::ALL.into_iter().find(|scope| scope.to_string() == body.scope).ok_or_else(wrong)?;
         if scope == Scope::Metrics {
             call.caller.must_see_all()?;
@@ -70,11 +70,18 @@ impl Service {
     ) -> Result<proto::CreateUserReply, ApiError> {
         let secret = call.secret("trefoil user token of one request, version 2")?;
         let make = |state: &State, _: &Caller, _: &B| command(state, Digest::of(&secret)).map(Command::User);
-        let (_, _, reply) = self.change(method, call, make).await?;
+        let (_, at, reply) = self.change(method, call, make).await?;
         let Reply::Token(index) = reply else {
             return Err(ApiError::internal(format!("a user's command replied {reply:?}")));
         };
-        Ok(proto::CreateUserReply { name: name.into(), token: token::user_token(secret, index) })
+        self.core.applied(at).await?;
+        let digest = Digest::of(&secret).given_at(index);
+        let end = |state: &State| {
+            let users = [name, &call.caller.name].into_iter().filter_map(|name| state.users().get(name));
+            users.flat_map(|user| &user.tokens).find(|token| token.digest == digest)?.expires_at
+        };
+        let expires_at_millis = self.core.replica.read(end).unwrap_or_default().0;
+        Ok(proto::CreateUserReply { name: name.into(), token: token::user_token(secret, index), expires_at_millis })
     }
 
     /// Lists the caller, and the users that the caller manages or audits.
@@ -110,7 +117,7 @@ fn role(state: &State, caller: &Caller, body: &proto::CreateUserRequest) -> Resu
     let tenant = || resolve::tenant(state, caller, &body.tenant).map(|tenant| tenant.id);
     match body.role.as_str() {
         role @ ("operator" | "auditor") if !body.tenant.is_empty() => {
-            Err(ApiError::invalid(format!("tenant is '{}', but must be empty for an {role}", body.tenant)))
+            Err(ApiError::must_be("tenant", &body.tenant, format!("empty for an {role}")))
         }
         "operator" => Ok(Role::Operator),
         "auditor" => Ok(Role::Auditor),
@@ -118,9 +125,7 @@ fn role(state: &State, caller: &Caller, body: &proto::CreateUserRequest) -> Resu
         "member" => tenant().map(Role::Member),
         "reader" => tenant().map(Role::Reader),
         "scaler" => tenant().map(Role::Scaler),
-        other => Err(ApiError::invalid(format!(
-            "role is '{other}', but must be operator, auditor, admin, member, reader or scaler"
-        ))),
+        other => Err(ApiError::must_be("role", other, "operator, auditor, admin, member, reader or scaler")),
     }
 }
 
@@ -131,6 +136,7 @@ fn shown(state: &State, caller: &Caller, user: &User) -> proto::User {
         created_at_millis: token.created_at.0,
         expires_at_millis: token.expires_at.unwrap_or_default().0,
         in_use: user.name == caller.name && token.name == caller.token,
+        made_by: token.origin.made_by.clone(),
     };
     proto::User {
         name: user.name.clone(),

@@ -83,6 +83,7 @@ pub(crate) fn floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp
     let owner = state.owner_of(row);
     let node = health::answering(state, owner);
     proto::FloatingIp {
+        revision: state.revision(row),
         labels: super::label::view(state, row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
@@ -126,6 +127,7 @@ fn opens_ssh(state: &State, vm: &Vm) -> String {
 pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
     let (first, last) = network.addresses();
     proto::Network {
+        revision: state.revision(network),
         labels: super::label::view(state, network),
         id: network.id.to_string(),
         tenant: tenant_name(state, network.tenant),
@@ -170,6 +172,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let of_volume = image.of_volume.map(|of| (image.created_at, of.consistency));
     let taken = image.backup.map(|of| (of.taken_at, of.consistency)).or(of_volume);
     proto::Image {
+        revision: state.revision(image),
         labels: super::label::view(state, image),
         safety: safety.word().into(),
         status: "ready".into(),
@@ -255,6 +258,7 @@ pub(crate) fn tenant(state: &State, tenant: &Tenant) -> proto::Tenant {
     let usage = state.usage(tenant.id);
     let used = Quota { vms: usage.vms, size: usage.size, networks: usage.networks, image_bytes: usage.image_bytes };
     proto::Tenant {
+        revision: state.revision(tenant),
         id: tenant.id.to_string(),
         name: tenant.name.clone(),
         quota: Some(quota(tenant.quota)),

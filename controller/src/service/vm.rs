@@ -5,7 +5,8 @@ use std::ops::Bound;
 use api::{error::ApiError, proto, seed};
 use futures::{StreamExt, future, stream};
 use model::{
-    Command, DiskSource, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    Cause, Command, DiskSource, Reply, State, Status as VmStatus, Vm, VmCommand, VmId, Wanted,
+    basis::advisory,
     plan::moves::{self, MigrationMode},
 };
 
@@ -32,7 +33,8 @@ impl Service {
                 moves::would_go(vm, mode)?;
             }
             let to = match body.to.as_str() {
-                "" => self.core.with_telemetry(|telemetry| moves::destination(state, telemetry, vm))?,
+                // A plan may be stale: `apply` checks the host.
+                "" => advisory(|| self.core.with_telemetry(|telemetry| moves::destination(state, telemetry, vm)))?,
                 node => resolve::node(state, node)?.id,
             };
             Ok(Command::Vm(VmCommand::Migrate { vm: vm.id, to }))
@@ -44,7 +46,7 @@ impl Service {
     pub(super) async fn vm_migration_cancel(&self, call: Call<proto::VmRef>) -> Result<proto::Vm, ApiError> {
         let make = |state: &State, caller: &Caller, body: &proto::VmRef| {
             caller.must_be_operator()?;
-            let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+            let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
             Ok(Command::Vm(VmCommand::CancelMigration { vm }))
         };
         let (_, index, reply) = self.change("CancelMigration", &call, make).await?;
@@ -119,8 +121,10 @@ impl Service {
             let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?;
             transfer::must_reach(state, vm)?;
             let node = vm.placement.and_then(|placement| state.nodes().get(&placement.node));
-            let node = node
-                .ok_or_else(|| ApiError::new("stale", format!("{} has no node yet, so it has no console", vm.name)))?;
+            let node = node.ok_or_else(|| {
+                ApiError::new("stale", format!("{} has no node yet, so it has no console", vm.name))
+                    .because(Cause::NoHost)
+            })?;
             Ok::<_, ApiError>((vm.id, transfer::Target::from(node)))
         };
         let (found, _) = self.core.read(false.into(), look).await?;
@@ -154,7 +158,7 @@ pub(super) fn set_recovery(
 }
 
 pub(super) fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let from = match body.from_image.as_deref() {
         None => DiskSource::NewestBackup,
         Some("") => DiskSource::FirstImage,
@@ -164,7 +168,7 @@ pub(super) fn recover(state: &State, caller: &Caller, body: &proto::RecoverVmReq
 }
 
 pub(super) fn back_up(state: &State, caller: &Caller, body: &proto::BackUpVmRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::BackUp { vm, full: body.full }))
 }
 
@@ -177,11 +181,7 @@ async fn page_of_vms(
     let after: VmId = page::after(&asked.after)?;
     let known = VmStatus::ALL.map(|status| status.to_string());
     if !asked.status.is_empty() && !known.contains(&asked.status) {
-        return Err(ApiError::invalid(format!(
-            "status is '{}', but must be one of {}",
-            asked.status,
-            known.join(", ")
-        )));
+        return Err(ApiError::must_be("status", &asked.status, format!("one of {}", known.join(", "))));
     }
     let now = crate::core::history::current().map_or_else(|| core.replica.now(), |past| past.state.now());
     let look = |state: &State| {
@@ -195,6 +195,7 @@ async fn page_of_vms(
         let (image, network) = (image.transpose()?, network.transpose()?);
         let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_backup(vm)?.backup?.taken_at));
         let has_label = |vm: &Vm| Some(state.nodes().get(&vm.placement?.node)?.labels.contains(&asked.node_label));
+        let text = asked.text.to_lowercase();
         let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         let fits = |vm: &Vm| {
             !vm.ghost
@@ -204,7 +205,7 @@ async fn page_of_vms(
                 && asked.no_backup_within_millis.is_none_or(|most| backup_age(vm).is_none_or(|age| age > most))
                 && (asked.node_label.is_empty() || has_label(vm) == Some(true))
                 && (asked.status.is_empty() || vm.status().to_string() == asked.status)
-                && (vm.name.contains(&asked.text) || (may_be_address && has_address(state, vm, &asked.text)))
+                && (vm.name.contains(&text) || (may_be_address && has_address(state, vm, &asked.text)))
         };
         let rows: Box<dyn Iterator<Item = &Vm>> = match (node, tenant) {
             (Some(node), _) => Box::new(state.vms_on_node(node).filter(|vm| vm.id > after)),
@@ -230,7 +231,8 @@ fn has_address(state: &State, vm: &Vm, part: &str) -> bool {
 }
 
 pub(super) fn priority(number: u32) -> Result<u8, ApiError> {
-    u8::try_from(number).map_err(|_| ApiError::invalid(format!("priority is {number}, but must be 0 to 255")))
+    u8::try_from(number)
+        .map_err(|_| ApiError::invalid(format!("priority is {number}, but must be 0 to 255")).about("priority"))
 }
 
 fn migration_mode(text: &str) -> Result<Option<MigrationMode>, ApiError> {
@@ -238,7 +240,7 @@ fn migration_mode(text: &str) -> Result<Option<MigrationMode>, ApiError> {
         "" => Ok(None),
         "live" => Ok(Some(MigrationMode::Live)),
         "offline" => Ok(Some(MigrationMode::Offline)),
-        other => Err(ApiError::invalid(format!("manner is '{other}', but must be live or offline"))),
+        other => Err(ApiError::must_be("manner", other, "live or offline")),
     }
 }
 
@@ -248,46 +250,44 @@ pub(super) fn power(state: &State, caller: &Caller, body: &proto::SetVmPowerRequ
         "suspended" => Wanted::Suspended,
         "stopped" => Wanted::Stopped,
         other => {
-            return Err(ApiError::invalid(format!("wanted is '{other}', but must be running, suspended or stopped")));
+            return Err(ApiError::must_be("wanted", other, "running, suspended or stopped"));
         }
     };
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::SetPower { vm, wanted, stop_grace_millis: body.grace_millis }))
 }
 
 pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetVmRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let proto::SetVmRequest { name, protected, disk_bytes, .. } = body.clone();
     Ok(Command::Vm(VmCommand::Set { vm, name, protected, disk_bytes }))
 }
 
 fn set_seed(state: &State, caller: &Caller, body: &proto::SetVmCloudInitRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let ssh_keys = Some(super::ssh_key::given(state, caller, &body.ssh_keys)?).filter(|keys| !keys.is_empty());
     let user_data = body.user_data.as_deref().map(seed::user_data).transpose()?;
     Ok(Command::Vm(VmCommand::SetSeed { vm, ssh_keys, user_data }))
 }
 
 pub(super) fn resize(state: &State, caller: &Caller, body: &proto::ResizeVmRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     let [vcpus, memory_bytes] = [body.vcpus, body.memory_bytes].map(|size| (size > 0).then_some(size));
     match (vcpus.or(memory_bytes), body.flavor.as_str()) {
         (None, flavor) => Ok(Command::Vm(VmCommand::Resize { vm, flavor: flavor.into() })),
         (Some(_), "") => Ok(Command::Vm(VmCommand::SetSize { vm, vcpus, memory_bytes })),
-        (Some(_), flavor) => {
-            Err(ApiError::invalid(format!("flavor is '{flavor}', but must be left out when vCPUs or memory are given")))
-        }
+        (Some(_), flavor) => Err(ApiError::must_be("flavor", flavor, "left out when vCPUs or memory are given")),
     }
 }
 
 pub(super) fn reboot(state: &State, caller: &Caller, body: &proto::RebootVmRequest) -> Result<Command, ApiError> {
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Vm(VmCommand::Reboot { vm, stop_grace_millis: body.grace_millis }))
 }
 
 pub(super) fn delete(state: &State, caller: &Caller, body: &proto::DeleteVmRequest) -> Result<Command, ApiError> {
     Ok(Command::Vm(VmCommand::Delete {
-        vm: resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id,
+        vm: resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?,
         force: body.force,
     }))
 }

@@ -33,7 +33,7 @@ impl Service {
         let (call, asked) = call.split();
         let sees_all = call.caller.sees_all();
         let select = |state: &State, caller: &Caller| {
-            let vm = resolve::given(&asked.vm, |vm| Ok(resolve::owned::<Vm>(state, caller, &asked.tenant, vm)?.id))?;
+            let vm = resolve::given(&asked.vm, |vm| resolve::id::<Vm>(state, caller, &asked.tenant, vm))?;
             let pool = pool_id(state, &asked.storage_pool)?;
             let node = resolve::given(&asked.node, |node| Ok(resolve::node_for(state, caller, node)?.id))?;
             Ok(move |row: &Volume, _| {
@@ -120,7 +120,10 @@ fn source(state: &State, caller: &Caller, body: &proto::CreateVolumeRequest) -> 
         ("", "", volume) => ("from_volume", id(state, caller, tenant, volume).map(VolumeSource::Volume)),
         (.., volume) => {
             let second = if volume.is_empty() { "from_snapshot" } else { "from_volume" };
-            (second, Err(ApiError::invalid(format!("{second} is given, but a volume has at most one source"))))
+            (
+                second,
+                Err(ApiError::invalid(format!("{second} is given, but a volume has at most one source")).about(second)),
+            )
         }
     };
     found.map_err(|error| error.about(field))
@@ -131,7 +134,7 @@ pub(super) fn attach(state: &State, caller: &Caller, body: &proto::AttachVolumeR
     let is_of_volume = |error: &ApiError| error.subject.as_ref().is_some_and(|subject| subject.word == "volume");
     let volume = id(state, caller, &body.tenant, &body.name);
     let volume = volume.map_err(|error| if is_of_volume(&error) { error.about("name") } else { error })?;
-    let vm = resolve::owned::<Vm>(state, caller, &body.tenant, &body.vm)?.id;
+    let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
     Ok(Command::Volume(VolumeCommand::Attach { volume, vm }))
 }
 
@@ -179,7 +182,7 @@ pub(super) fn of_new_vm(state: &State, caller: &Caller, body: &proto::CreateVmRe
 }
 
 fn id(state: &State, caller: &Caller, tenant: &str, name: &str) -> Result<VolumeId, ApiError> {
-    resolve::owned::<Volume>(state, caller, tenant, name).map(|row| row.id)
+    resolve::id::<Volume>(state, caller, tenant, name)
 }
 
 fn pool_id(state: &State, name: &str) -> Result<Option<StoragePoolId>, ApiError> {

@@ -81,7 +81,8 @@ impl Service {
         let Call { caller, body, .. } = call;
         let only: BTreeSet<String> = body.only.split_terminator(',').map(str::to_owned).collect();
         if only.len() > MOST_NAMED {
-            return Err(ApiError::invalid(format!("only has {} kinds and ids, but may have {MOST_NAMED}", only.len())));
+            return Err(ApiError::invalid(format!("only has {} kinds and ids, but may have {MOST_NAMED}", only.len()))
+                .about("only"));
         }
         let slot = self.core.watchers.take(caller.share()).ok_or_else(|| {
             let share = caller.share();
@@ -92,7 +93,8 @@ impl Service {
         })?;
         // Ask the quorum first: an isolated controller must not accept watchers, and an index from another controller
         // may be newer than this replica.
-        let now = self.core.replica.linearize().await.map_err(crate::core::read_error)?;
+        self.core.linearize().await?;
+        let now = *self.core.replica.watch_applied().borrow();
         let scope = match (caller.role.tenant(), body.tenant.as_str()) {
             (None, "") => Scope::All,
             _ => Scope::Tenant(
@@ -101,7 +103,7 @@ impl Service {
         };
         let told = body.after.unwrap_or(now);
         if told > now {
-            return Err(ApiError::invalid(format!("after is {told}, but the log has come to {now}")));
+            return Err(ApiError::invalid(format!("after is {told}, but the log has come to {now}")).about("after"));
         }
         let look = self.core.replica.changes(told, 0, |_| false);
         look.map_err(|compacted| too_old(told, compacted))?;

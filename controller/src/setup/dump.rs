@@ -102,7 +102,7 @@ fn entry(slot: Slot) -> Result<Value> {
         Content::Blank => ("blank", json!({})),
         Content::Membership(members) => ("membership", voters(&members)),
         Content::Entry(entry) => {
-            let Entry { at, request, actor, command } = *entry;
+            let Entry { at, request, actor, command, .. } = *entry;
             let request = request.map(|request| request.id.to_string());
             ("command", json!({ "at": at.0, "request": request, "actor": actor, "command": to_json(&command)? }))
         }

@@ -72,7 +72,7 @@ pub async fn init(args: InitArgs) -> Result<InitOutcome> {
         operator: args.operator,
         token: digest,
     });
-    let proposal = Proposal { request: None, actor: Actor::System, command: found };
+    let proposal = Proposal { request: None, actor: Actor::System, command: found, basis: Default::default() };
     let founded = replica.propose(proposal).await?;
     if let Err(rejection) = founded.applied {
         bail!("{rejection}");
@@ -81,7 +81,9 @@ pub async fn init(args: InitArgs) -> Result<InitOutcome> {
     raise_level(&replica, level::LATEST).await?;
     for (name, value) in model::setting::OF_A_NEW_CLOUD {
         let command = Command::Cloud(CloudCommand::SetSetting { name: (*name).into(), value: *value });
-        let set = replica.propose(Proposal { request: None, actor: Actor::System, command }).await?;
+        let set = replica
+            .propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() })
+            .await?;
         set.applied.with_context(|| format!("the setting {name} could not be written down"))?;
     }
     replica.shutdown().await;
@@ -93,14 +95,16 @@ pub async fn init(args: InitArgs) -> Result<InitOutcome> {
 pub(crate) async fn bind_key(replica: &Replica, credentials: &Credentials) -> Result<()> {
     let (part, key) = (Part::Controller(replica.id()), credentials.identity().holder()?.key);
     let command = Command::Cloud(CloudCommand::BindKey { part, key });
-    let bound = replica.propose(Proposal { request: None, actor: Actor::System, command }).await?;
+    let bound =
+        replica.propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() }).await?;
     bound.applied.map(|_| ()).context("the controller's key could not be written down")
 }
 
 /// Raises the feature level. Need not ask other controllers, because there are none.
 async fn raise_level(replica: &Replica, level: u32) -> Result<()> {
     let command = Command::Cloud(CloudCommand::RaiseLevel { level });
-    let raised = replica.propose(Proposal { request: None, actor: Actor::System, command }).await?;
+    let raised =
+        replica.propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() }).await?;
     raised.applied.map(|_| ()).context("the feature level could not be raised")
 }
 

@@ -287,7 +287,8 @@ async fn begin(
         operator,
     });
     let command = rebuild;
-    let rebuilt = replica.propose(Proposal { request: None, actor: Actor::System, command }).await?;
+    let rebuilt =
+        replica.propose(Proposal { request: None, actor: Actor::System, command, basis: Default::default() }).await?;
     rebuilt.applied.context("the quorum was not rebuilt")?;
     bind_key(&replica, &credentials).await?;
     replica.shutdown().await;

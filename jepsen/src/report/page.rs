@@ -79,6 +79,9 @@ fn coverage(report: &Report) -> String {
         text += "<p class=\"holds\">Every kind of operation was acknowledged, every family of faults really struck, and \
                  writes went on under each fault that leaves a majority, and after it.</p>\n";
     }
+    for remark in &report.remarks {
+        let _ = writeln!(text, "<p>{}</p>", escape(remark));
+    }
     for gap in &report.gaps {
         let _ = writeln!(text, "<p class=\"undecided\">{}</p>", escape(gap));
     }

@@ -152,10 +152,19 @@ async fn prepare(site: &Site<'_>) -> anyhow::Result<()> {
 
 /// Imports bytes as an image of this name; the answer is its digest.
 pub(super) async fn import(client: &Client, request_id: &str, name: &str, bytes: Vec<u8>) -> Answer<String> {
+    import_as(client, request_id, (name, "raw"), bytes).await
+}
+
+pub(super) async fn import_as(
+    client: &Client,
+    request_id: &str,
+    (name, format): (&str, &str),
+    bytes: Vec<u8>,
+) -> Answer<String> {
     let header = ImportImageHeader {
         tenant: client.tenant(),
         name: name.into(),
-        format: "raw".into(),
+        format: format.into(),
         size_bytes: bytes.len() as u64,
         virtual_bytes: bytes.len() as u64,
         digest: blake3::hash(&bytes).to_string(),

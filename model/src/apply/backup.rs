@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use super::{Applied, EntryContext, check, image::MOST_BYTES};
 use crate::{
-    Consistency, CopyKind, Extent, Image, ImageFormat, Network, NodeId, NodeState, Owned, Phase, Rejection,
+    Cause, Consistency, CopyKind, Extent, Image, ImageFormat, Network, NodeId, NodeState, Owned, Phase, Rejection,
     ReplicaState, Reply, SpecNic, State, Status, Timestamp, Vm, VmId, VmSpec, Wanted,
+    basis::Read,
     command::{BackupMade, BackupReport, Noun},
     level,
     noun::BackupOf,
@@ -26,7 +27,9 @@ impl State {
     /// Refuses to copy a VM that has not run since it was created or restored. Its host has not made its disk yet.
     pub(super) fn must_have_its_disk(&self, vm: &Vm) -> Result<(), Rejection> {
         if vm.never_ran && !self.has_only_volumes(vm) && self.knows(level::EVERYDAY) {
-            return Err(Rejection::Stale(format!("{} gets its disk at its next start; start it first", vm.name)));
+            return Err(
+                Cause::NotRunning.refusal(format!("{} gets its disk at its next start; start it first", vm.name))
+            );
         }
         Ok(())
     }
@@ -87,22 +90,27 @@ impl State {
         let there =
             matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) && vm.placement.is_some();
         if vm.status() == Status::Lost && self.knows(level::AUTOMATION) {
-            return Err(Rejection::Stale(format!("{} is lost; its disk can be copied when its host is back", vm.name)));
+            return Err(
+                Cause::HostDown.refusal(format!("{} is lost; its disk can be copied when its host is back", vm.name))
+            );
         }
         if !there {
-            return Err(Rejection::Stale(format!("{} is {}; there is nothing to back up", vm.name, vm.status())));
+            return Err(Rejection::in_status(
+                vm.status(),
+                format!("{} is {}; there is nothing to back up", vm.name, vm.status()),
+            ));
         }
         if vm.is_moving() {
-            return Err(Rejection::Stale(format!("{} is {}; it can be backed up afterwards", vm.name, vm.status())));
+            return Err(Cause::Busy
+                .unless_lost(vm.status(), format!("{} is {}; it can be backed up afterwards", vm.name, vm.status())));
         }
         if vm.backups.pending_kind() == Some(CopyKind::Image) {
-            return Err(Rejection::Stale(format!(
-                "an image of {} is being made; it can be backed up afterwards",
-                vm.name
-            )));
+            return Err(
+                Cause::Busy.refusal(format!("an image of {} is being made; it can be backed up afterwards", vm.name))
+            );
         }
         if vm.copies_for().is_some() {
-            return Err(Rejection::Stale(format!("{} is being cloned; it can be backed up afterwards", vm.name)));
+            return Err(Cause::Busy.refusal(format!("{} is being cloned; it can be backed up afterwards", vm.name)));
         }
         if vm.backups.pending().is_none() || (full && !vm.backups.full) {
             let room = vm.backups.room();
@@ -225,7 +233,8 @@ impl State {
 
     /// Iterates over the VM's backups, oldest first.
     pub fn backups_of(&self, vm: VmId) -> impl DoubleEndedIterator<Item = &Image> {
-        self.index.backups_by_vm.get(&vm).into_iter().flatten().filter_map(|id| self.images.get(id))
+        let index = self.index.answering(|| Read::Backups(vm));
+        index.backups_by_vm.get(&vm).into_iter().flatten().filter_map(|id| self.images.get(id))
     }
 
     /// The newest backup from which the machine could be made again if its host were lost now.

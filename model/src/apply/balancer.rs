@@ -7,7 +7,7 @@ use std::{
 
 use super::{Applied, EntryContext, check, create, vm};
 use crate::{
-    Balancer, BalancerCommand, BalancerId, Check, FloatingIp, Forwarding, ImageId, Listener, Network, NetworkId,
+    Balancer, BalancerCommand, BalancerId, Cause, Check, FloatingIp, Forwarding, ImageId, Listener, Network, NetworkId,
     NewNic, Noun, Recovery, Rejection, Reply, Scaling, SecurityGroupId, Server, State, Status, TenantId, Timestamp, Vm,
     VmExtras, VmId, setting,
 };
@@ -164,7 +164,8 @@ impl State {
     fn director_image(&self) -> Result<ImageId, Rejection> {
         let image = self.cluster().director_image.filter(|image| self.images.contains(image));
         image.ok_or_else(|| {
-            Rejection::Stale("this cloud has no image for load balancers: an operator sets it with 'lb image'".into())
+            Cause::NotSetUp
+                .refusal("this cloud has no image for load balancers: an operator sets it with 'lb image'".into())
         })
     }
 
@@ -226,10 +227,9 @@ impl State {
                 return Err(check::invalid("vm", &vm.name, format!("in the network of load balancer '{}'", row.name)));
             }
             if self.nic_at(&row, vm.id).is_some_and(|nic| vm.devices.changes_card(nic.mac)) {
-                return Err(Rejection::Stale(format!(
-                    "{} is getting or losing that card; ask again afterwards",
-                    vm.name
-                )));
+                return Err(
+                    Cause::Busy.refusal(format!("{} is getting or losing that card; ask again afterwards", vm.name))
+                );
             }
             if let Some(other) = self.directed_by(vm.id) {
                 let allowed = format!("a machine that is not the director of load balancer '{}'", other.name);

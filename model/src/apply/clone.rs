@@ -8,8 +8,8 @@
 
 use super::{Applied, EntryContext, check, create::Order, snapshot::must_not_be_copied, vm::AfterLoss};
 use crate::{
-    Capacity, CopyKind, DiskLimits, Hardware, Image, ImageId, Launch, NewNic, NodeId, NodeState, Phase, Rejection,
-    Reply, Sizing, State, Vm, VmExtras, VmId, Wanted,
+    Capacity, Cause, CopyKind, DiskLimits, Hardware, Image, ImageId, Launch, NewNic, NodeId, NodeState, Phase,
+    Rejection, Reply, Sizing, State, Vm, VmExtras, VmId, Wanted,
 };
 
 /// Begins the reason of a clone whose copy has failed.
@@ -86,16 +86,15 @@ impl State {
         let name = &source.name;
         if !matches!(source.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) || source.is_moving() {
             let status = source.status();
-            return Err(Rejection::Stale(format!(
-                "{name} is {status}; it can be cloned while it runs, or is suspended or stopped"
-            )));
+            return Err(Rejection::in_status(
+                status,
+                format!("{name} is {status}; it can be cloned while it runs, or is suspended or stopped"),
+            ));
         }
         let host = source.placement.and_then(|placement| self.nodes.get(&placement.node));
         if let Some(node) = host.filter(|node| node.state == NodeState::Lost) {
-            return Err(Rejection::Stale(format!(
-                "{name} is on {}, which is lost; clone it when that is back",
-                node.name
-            )));
+            return Err(Cause::HostDown
+                .refusal(format!("{name} is on {}, which is lost; clone it when that is back", node.name)));
         }
         self.must_have_its_disk(source)?;
         self.has_room_for_root_like(m, source)

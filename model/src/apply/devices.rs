@@ -11,8 +11,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    BootDevice, DeviceChange, Devices, ImageId, NodeId, NodeState, Placement, Rejection, Reply, State, Status, Vm,
-    VmId,
+    BootDevice, Cause, DeviceChange, Devices, ImageId, NodeId, NodeState, Placement, Rejection, Reply, State, Status,
+    Vm, VmId,
     command::{DevicesReport, Unchanged},
     level,
 };
@@ -39,7 +39,7 @@ impl State {
                     "{} has no CD drives yet; it gets them when the first CD is inserted while it is stopped",
                     vm.name
                 );
-                return Err(Rejection::Stale(why));
+                return Err(Cause::NotStopped.refusal(why));
             }
             vm.hardware.peripherals = true;
         }
@@ -52,10 +52,9 @@ impl State {
         let mut vm = self.owned_vm(m, id)?.clone();
         self.directs_nothing(&vm)?;
         if vm.is_moving() {
-            return Err(Rejection::Stale(format!(
-                "{} is migrating; its boot order can be changed afterwards",
-                vm.name
-            )));
+            return Err(
+                Cause::Busy.refusal(format!("{} is migrating; its boot order can be changed afterwards", vm.name))
+            );
         }
         (vm.devices.boot_order, vm.request) = (order.to_vec(), m.request);
         self.put_vm(vm);
@@ -71,11 +70,14 @@ impl State {
         self.directs_nothing(vm)?;
         let (name, status) = (&vm.name, vm.status());
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
-        let why = match (status, host.filter(|node| node.state != NodeState::Up)) {
-            (_, Some(node)) => {
-                format!("{name} is on {}, which is not up; {devices} can be changed when it is back", node.name)
+        Err(match (status, host.filter(|node| node.state != NodeState::Up)) {
+            (_, Some(node)) => Cause::HostDown.refusal(format!(
+                "{name} is on {}, which is not up; {devices} can be changed when it is back",
+                node.name
+            )),
+            (Status::Migrating, None) => {
+                Cause::Busy.refusal(format!("{name} is {status}; {devices} can be changed afterwards"))
             }
-            (Status::Migrating, None) => format!("{name} is {status}; {devices} can be changed afterwards"),
             (
                 Status::Running
                 | Status::Creating
@@ -87,9 +89,11 @@ impl State {
             ) => {
                 return Ok(vm.clone());
             }
-            (_, None) => format!("{name} is {status}; {devices} can be changed while it runs or is stopped"),
-        };
-        Err(Rejection::Stale(why))
+            (_, None) => Rejection::in_status(
+                status,
+                format!("{name} is {status}; {devices} can be changed while it runs or is stopped"),
+            ),
+        })
     }
 
     /// Stores a VM with a change of its devices. One that is to get a card or a CD has it in its row already.

@@ -2,7 +2,8 @@
 
 use super::{Applied, EntryContext, check, snapshot::must_not_be_copied};
 use crate::{
-    DataDisk, DataDisks, DiskChange, Image, Noun, Rejection, Reply, State, Status, Vm, VmId, Wanted, amount::size_text,
+    Cause, DataDisk, DataDisks, DiskChange, Image, Noun, Rejection, Reply, State, Status, Vm, VmId, Wanted,
+    amount::size_text,
 };
 
 impl State {
@@ -15,7 +16,7 @@ impl State {
             Some(_) if old.wanted == Wanted::Stopped => self.directs_nothing(old)?,
             Some(status) => {
                 let why = format!("{} is {status}; disks can be changed after 'vm stop'", old.name);
-                return Err(Rejection::Stale(why));
+                return Err(Cause::NotStopped.unless_lost(status, why));
             }
         }
         if stuck != Some(Status::Lost) {

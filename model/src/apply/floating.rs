@@ -50,7 +50,7 @@ impl State {
         // Ranges may overlap, so an address is taken once it is chosen.
         let free = pool.filter(|ip| !self.index.floating_ips.contains_key(ip) && taken.insert(IpAddr::V4(*ip)));
         let free: Vec<Ipv4Addr> = free.take(count).collect();
-        let network = "the pool of floating IPs, which operators set with 'trefoil floating-ip pool',";
+        let network = Rejection::FLOATING_POOL;
         if free.len() < count { Err(Rejection::NoAddress { network: network.into() }) } else { Ok(free) }
     }
 

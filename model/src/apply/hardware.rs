@@ -2,8 +2,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Actor, Capacity, DiskLimit, Firmware, Hardware, HardwareChoice, HardwareKind, Image, ImageId, NodeId, Noun, Offer,
-    Rejection, Reply, State, Status, Survey, Vm, VmExtras, VmId, amount::size_text, level, setting,
+    Actor, Capacity, Cause, DiskLimit, Firmware, Hardware, HardwareChoice, HardwareKind, Image, ImageId, NodeId, Noun,
+    Offer, Rejection, Reply, State, Status, Survey, Vm, VmExtras, VmId, amount::size_text, level, setting,
 };
 
 impl State {
@@ -69,9 +69,8 @@ impl State {
         let vm = self.owned_vm(m, id)?;
         if vm.placement.is_some() && vm.status() != Status::Stopped {
             let (name, status) = (&vm.name, vm.status());
-            return Err(Rejection::Stale(format!(
-                "{name} is {status}; its hardware can be changed while it is stopped"
-            )));
+            return Err(Cause::NotStopped
+                .unless_lost(status, format!("{name} is {status}; its hardware can be changed while it is stopped")));
         }
         let kind = choice.kind.unwrap_or(vm.hardware.kind);
         must_be_of(kind, &choice.machine_type)?;

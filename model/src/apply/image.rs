@@ -328,6 +328,24 @@ impl State {
             .collect()
     }
 
+    /// Returns whether other hosts that are up have all the good copies that the image wants.
+    pub(crate) fn can_spare_copy(&self, image: &Image, node: NodeId) -> bool {
+        let is_up = |id: &NodeId| self.nodes.get(id).is_some_and(|it| it.state == crate::NodeState::Up);
+        let others = image.replicas.iter().filter(|(id, it)| **id != node && **it == ReplicaState::Good && is_up(id));
+        others.count() >= image.wanted_replicas.max(1) as usize
+    }
+
+    pub(super) fn drop_replica(&mut self, id: ImageId, node: NodeId) -> Applied {
+        let mut image = self.images.get(&id).ok_or_else(|| check::missing(Noun::Image, id))?.clone();
+        if !self.can_spare_copy(&image, node) || image.replicas.remove(&node).is_none() {
+            return Err(Rejection::Stale(format!("{id} has no spare copy on {node}")));
+        }
+        self.put_image(image);
+        self.renumber_node(node);
+        self.renumber_fetchers(id);
+        Ok(Reply::Done)
+    }
+
     pub(super) fn add_replica(&mut self, m: EntryContext, id: ImageId, node: NodeId) -> Applied {
         let image = self.images.get(&id).ok_or_else(|| check::missing(Noun::Image, id))?;
         if !self.nodes.contains(&node) {

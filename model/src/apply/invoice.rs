@@ -2,7 +2,7 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Rejection, Reply, Seller, State, TenantId,
+    Cause, Credit, Digest, Invoice, InvoiceCommand, InvoiceId, Line, Meter, Noun, Reply, Seller, State, TenantId,
     Timestamp,
     archive::Key,
     bill::{self, Account, BillLine},
@@ -53,8 +53,9 @@ impl State {
 
     fn close_invoice(&mut self, m: EntryContext, tenant: TenantId, to: Timestamp) -> Applied {
         let tenant_name = self.customer(tenant).cloned().ok_or_else(|| check::missing(Noun::Tenant, tenant))?;
-        let unset =
-            || Rejection::Stale("invoices need a seller first: trefoil invoice seller NAME --currency EUR".into());
+        let unset = || {
+            Cause::NotSetUp.refusal("invoices need a seller first: trefoil invoice seller NAME --currency EUR".into())
+        };
         let seller = self.cluster().seller.clone().ok_or_else(unset)?;
         let from = self.open_since(tenant);
         if to <= from || to > m.now {

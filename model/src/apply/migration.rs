@@ -12,8 +12,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Migration, MigrationStage, MoveFailure, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply, State, Status,
-    Timestamp, Vm, VmId, Wanted,
+    Cause, Migration, MigrationStage, MoveFailure, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply, State,
+    Status, Timestamp, Vm, VmId, Wanted,
     command::{MoveOutcome, MoveReport},
     placement::{Need, Planned},
     setting,
@@ -39,7 +39,8 @@ impl State {
     pub(super) fn cancel_migration(&mut self, m: EntryContext, id: VmId) -> Applied {
         let vm = self.vms.get(&id).filter(|vm| !vm.ghost).ok_or_else(|| check::missing(Noun::Vm, id))?;
         if !vm.is_moving() {
-            return Err(Rejection::Stale(format!("{} is {}; it is not being moved", vm.name, vm.status())));
+            return Err(Cause::NotUnderWay
+                .unless_lost(vm.status(), format!("{} is {}; it is not being moved", vm.name, vm.status())));
         }
         let mut vm = vm.clone();
         if self.hand_over_may_be_unknown(&vm) {
@@ -52,34 +53,35 @@ impl State {
 
     /// Returns the VM's placement if the VM may be moved now, whatever the destination. Otherwise returns the refusal.
     pub(crate) fn may_leave(&self, vm: &Vm) -> Result<Placement, Rejection> {
-        let refuse = |why: String| Err(Rejection::Stale(why));
-        let Some(placement) = vm.placement else { return refuse(format!("{} has no node", vm.name)) };
+        let refuse = |cause: Cause, why: String| Err(cause.refusal(why));
+        let Some(placement) = vm.placement else { return refuse(Cause::NoHost, format!("{} has no node", vm.name)) };
         if let Some(migration) = vm.migration {
             let other = self.node_name(migration.other.node);
-            return refuse(match migration.stage {
-                MigrationStage::Moving => format!("{} is on its way to {other}", vm.name),
-                _ => format!("what the last move of {} left on {other} is not cleared away yet", vm.name),
-            });
+            return refuse(
+                Cause::Busy,
+                match migration.stage {
+                    MigrationStage::Moving => format!("{} is on its way to {other}", vm.name),
+                    _ => format!("what the last move of {} left on {other} is not cleared away yet", vm.name),
+                },
+            );
         }
         if !matches!(vm.status(), Status::Running | Status::Suspended | Status::Stopped) {
-            return refuse(format!(
-                "{} is {}; only what runs, or is suspended or stopped, can be moved",
-                vm.name,
-                vm.status()
-            ));
+            let why =
+                format!("{} is {}; only what runs, or is suspended or stopped, can be moved", vm.name, vm.status());
+            return Err(Rejection::in_status(vm.status(), why));
         }
         if let Some(why) = self.volumes_hold_back(vm) {
-            return refuse(why);
+            return refuse(Cause::Busy, why);
         }
         if vm.backups.pending().is_some() {
-            return refuse(format!("a backup of {} is under way", vm.name));
+            return refuse(Cause::Busy, format!("a backup of {} is under way", vm.name));
         }
         if !vm.devices.pending.is_empty() {
-            return refuse(format!("a change of the cards or CDs of {} is under way", vm.name));
+            return refuse(Cause::Busy, format!("a change of the cards or CDs of {} is under way", vm.name));
         }
         match self.nodes.get(&placement.node) {
             Some(node) if node.state == NodeState::Up => Ok(placement),
-            _ => refuse(format!("{} is not up", self.node_name(placement.node))),
+            _ => refuse(Cause::HostDown, format!("{} is not up", self.node_name(placement.node))),
         }
     }
 
@@ -233,13 +235,21 @@ impl State {
 
     /// Ends a migration when its other host reports that nothing of the VM is left there.
     pub(super) fn report_cleared(&mut self, vm: VmId, node: NodeId, epoch: u64) {
+        if epoch == crate::DesiredVm::LEFTOVER_EPOCH {
+            return self.forget_leftover(node, vm);
+        }
         let Some(vm) = self.vms.get(&vm) else { return };
         let cleared = |migration: &Migration| {
             migration.stage != MigrationStage::Moving && migration.other == Placement { node, epoch }
         };
         if vm.migration.as_ref().is_some_and(cleared) {
-            let vm = Vm { migration: None, ..vm.clone() };
+            // The host has deleted its copy, so only an earlier stay there makes it a former host.
+            let (vm, key) = (Vm { migration: None, ..vm.clone() }, (vm.id, node));
+            let is_former = self.former_hosts.contains(&key);
             self.put_vm(vm);
+            if !is_former {
+                self.forget_former(key);
+            }
         }
     }
 

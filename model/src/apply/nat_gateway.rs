@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    FloatingIp, FloatingIpId, NatGateway, NatGatewayCommand, NatGatewayId, Noun, Rejection, Reply, State, Subnet,
-    SubnetId, TenantId,
+    Cause, FloatingIp, FloatingIpId, NatGateway, NatGatewayCommand, NatGatewayId, Noun, Rejection, Reply, State,
+    Subnet, SubnetId, TenantId,
 };
 
 impl State {
@@ -94,9 +94,8 @@ impl State {
     /// Checks that floating IPs may be used in this network: a routed one needs an internet gateway.
     pub(super) fn check_internet_gateway(&self, id: crate::NetworkId) -> Result<(), Rejection> {
         match self.networks.get(&id).filter(|row| row.routed.is_some() && self.internet_gateway_of(id).is_none()) {
-            Some(network) => {
-                Err(Rejection::Stale(format!("network '{}' has no internet gateway attached", network.name)))
-            }
+            Some(network) => Err(Cause::NoInternetGateway
+                .refusal(format!("network '{}' has no internet gateway attached", network.name))),
             None => Ok(()),
         }
     }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use super::{Applied, EntryContext, check, network::overlap};
 use crate::{
-    DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, Subnet, TenantId,
-    Vm, VmId, level, placement::Need,
+    Cause, DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, Subnet,
+    TenantId, Vm, VmId, level, placement::Need,
 };
 
 impl State {
@@ -145,7 +145,8 @@ impl State {
         self.directs_nothing(vm)?;
         if vm.placement.is_some() && vm.status() != Status::Stopped {
             let (name, status) = (&vm.name, vm.status());
-            return Err(Rejection::Stale(format!("{name} is {status}; {devices} can be changed while it is stopped")));
+            return Err(Cause::NotStopped
+                .unless_lost(status, format!("{name} is {status}; {devices} can be changed while it is stopped")));
         }
         Ok(vm)
     }
@@ -180,7 +181,7 @@ impl State {
             return Err(check::invalid(
                 "ip",
                 ip,
-                format!("a free address of network '{}', {first} to {last}", network.name),
+                format!("{} network '{}', {first} to {last}", Rejection::FREE_ADDRESS, network.name),
             ));
         }
         Ok(())
@@ -205,9 +206,11 @@ impl State {
         let name = &network.name;
         match free.len() {
             0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),
-            left if left < count => {
-                Err(check::invalid("count", count, format!("at most {left}, the free addresses of network '{name}'")))
-            }
+            left if left < count => Err(check::invalid(
+                "count",
+                count,
+                format!("at most {left}{} network '{name}'", Rejection::FREE_ADDRESSES),
+            )),
             _ => Ok(free),
         }
     }

@@ -63,6 +63,7 @@ impl State {
             labels: Vec::new(),
             level: 0,
             uplink: Uplink::Up,
+            unbroken_since: 0,
         });
         Ok(Reply::Node(id))
     }
@@ -92,7 +93,9 @@ impl State {
         let known = before.state != NodeState::Joined;
         let moved = known && (before.address != host.address || before.underlay != host.underlay);
         let (incarnation, was_lost) = (before.incarnation + 1, before.state == NodeState::Lost);
+        let is_unbroken = known && !was_lost && !moved && self.knows(crate::level::BASIS);
         self.put_node(Node {
+            unbroken_since: if is_unbroken { before.first_leased() } else { 0 },
             address: host.address.into(),
             underlay: host.underlay,
             hypervisor: host.hypervisor,
@@ -228,6 +231,7 @@ impl State {
         }
         self.remove_routers_on(id);
         self.forget_carrier(id);
+        self.forget_former_host(id);
         self.remove_node(id);
         Ok(Reply::Done)
     }

@@ -8,7 +8,9 @@
 //! After each entry, `settle_pending_images` compares the rows with their machines, so no other handler has to remember them.
 
 use super::{Applied, EntryContext, check, snapshot::must_not_be_copied};
-use crate::{CopyKind, ImageId, Noun, PendingImage, PendingStage, Rejection, Reply, State, Status, Vm, VmId, Wanted};
+use crate::{
+    Cause, CopyKind, ImageId, Noun, PendingImage, PendingStage, Rejection, Reply, State, Status, Vm, VmId, Wanted,
+};
 
 impl State {
     pub(super) fn create_image(&mut self, m: EntryContext, id: VmId, name: &str, grace: Option<u64>) -> Applied {
@@ -22,7 +24,7 @@ impl State {
             return Err(Rejection::Quota { tenant, what, limit: PendingImage::MOST, used, asked: 1 });
         }
         if self.pending_image_of(id).is_some() {
-            return Err(Rejection::Stale(format!("an image of {} is being made; ask again afterwards", vm.name)));
+            return Err(Cause::Busy.refusal(format!("an image of {} is being made; ask again afterwards", vm.name)));
         }
         let copied = self.with_copy_for(&vm, name)?;
         let grace = grace.filter(|_| (vm.status(), vm.wanted) == (Status::Running, Wanted::Running));
@@ -81,6 +83,11 @@ impl State {
         let row = row.ok_or_else(|| check::missing(Noun::Image, id))?.clone();
         self.remove_pending_image(id);
         self.drop_all_labels(Noun::Image, id.0);
+        // The machine's alert about this failure ends with the image.
+        let is_told = self.vms.get(&row.vm).is_some_and(|vm| row.failure() == Some(&vm.backups.reason));
+        if is_told && self.knows(crate::level::BASIS) {
+            self.vms.update(&row.vm, |vm| vm.backups.reason.clear());
+        }
         self.let_go_of_machine(m, &row);
         Ok(Reply::Done)
     }

@@ -2,7 +2,7 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Fill, NodeId, Noun, PoolAccess, Rejection, Reply, State, StoragePool, StoragePoolCommand, StoragePoolId,
+    Cause, Fill, NodeId, Noun, PoolAccess, Rejection, Reply, State, StoragePool, StoragePoolCommand, StoragePoolId,
     amount::size_text, command::PoolReport,
 };
 
@@ -149,7 +149,7 @@ impl State {
             return Ok(());
         }
         let (node, pool) = (self.node_name(node), self.pool_name(pool));
-        Err(Rejection::Stale(format!(
+        Err(Cause::NoPoolAccess.refusal(format!(
             "node {node} does not reach storage pool {pool}; an operator can see why with 'storage-pool show {pool}', or migrate the machine"
         )))
     }

@@ -91,10 +91,18 @@ impl State {
         for node in nodes {
             let state = if node.state == NodeState::Up { NodeState::Silent } else { node.state };
             let (incarnation, generation) = (m.index, m.index);
-            self.put_node(Node { state, incarnation, generation, changed_at: m.now, ..node });
+            self.put_node(Node { state, incarnation, generation, unbroken_since: 0, changed_at: m.now, ..node });
         }
         let floor = VmId(self.cluster().last_vm);
-        let rebuilding = Rebuilding { at: m.now, index: m.index, floor, awaited, orphans: Default::default() };
+        let rebuilding = Rebuilding {
+            at: m.now,
+            index: m.index,
+            floor,
+            awaited,
+            orphans: Default::default(),
+            arrived: Default::default(),
+            missed: Default::default(),
+        };
         let level = self.quorum().level;
         self.put_quorum(Quorum { epoch, level, authority: 0, rebuilding: Some(rebuilding) });
         self.settle_rebuilding();

@@ -5,8 +5,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    AutoRecovery, DiskSource, Image, ImageId, Loss, Node, NodeId, NodeState, Noun, Phase, Placement, Rejection, Reply,
-    Stage, State, Status, Vm, VmId, Wanted, amount::size_text, setting,
+    AutoRecovery, Cause, DiskSource, Image, ImageId, Loss, Node, NodeId, NodeState, Noun, Phase, Placement, Rejection,
+    Reply, Stage, State, Status, Vm, VmId, Wanted, amount::size_text, setting,
 };
 
 impl State {
@@ -183,9 +183,9 @@ impl State {
     /// keeps its host. That host sets the old disk aside before it creates the new disk, so that two copies never run.
     pub(super) fn replace_disk(&mut self, m: EntryContext, id: VmId, from: DiskSource) -> Applied {
         let mut vm = self.owned_vm(m, id)?.clone();
-        let stale = |why: &str| Err(Rejection::Stale(format!("{} {why}", vm.name)));
+        let stale = |cause: Cause, why: &str| Err(cause.refusal(format!("{} {why}", vm.name)));
         if vm.migration.is_some() {
-            return stale("is not done with its move; its disk can be replaced afterwards");
+            return stale(Cause::Busy, "is not done with its move; its disk can be replaced afterwards");
         }
         let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         let lost = host.filter(|node| node.state == NodeState::Lost);
@@ -193,13 +193,16 @@ impl State {
             return Err(Rejection::RecoveryPaused(why));
         }
         if lost.is_none() && !matches!(vm.status(), Status::Stopped | Status::Failed) {
-            return stale(&format!("is {}; its disk can be replaced while it is stopped, failed or lost", vm.status()));
+            return stale(
+                Cause::NotStopped,
+                &format!("is {}; its disk can be replaced while it is stopped, failed or lost", vm.status()),
+            );
         }
         if let Some(volume) = self.tying_volume(&vm).filter(|_| lost.is_some()) {
-            return stale(&format!(
-                "has the local volume {} on its lost host; detach it with --force first",
-                volume.name
-            ));
+            return stale(
+                Cause::Volume,
+                &format!("has the local volume {} on its lost host; detach it with --force first", volume.name),
+            );
         }
         // A root volume outlasts its host, so it is replaced only by a named image, or on a host that is still there.
         let (stays, root) = (vm.placement.is_some() && lost.is_none(), self.root_volume(id));
@@ -213,7 +216,12 @@ impl State {
             DiskSource::FirstImage => None,
             DiskSource::Image(image) => Some(self.fitting_image(m, &vm, image)?),
             DiskSource::NewestBackup => match self.safe_backup(&vm) {
-                None => return stale("has no safe backup; it can only be made anew from its image, blank"),
+                None => {
+                    return stale(
+                        Cause::NoBackup,
+                        "has no safe backup; it can only be made anew from its image, blank",
+                    );
+                }
                 backup => backup,
             },
         };

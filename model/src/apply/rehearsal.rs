@@ -3,7 +3,7 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Capacity, Image, ImageId, Node, NodeId, NodeState, Placement, Rehearsal, Rehearsed, Rejection, Reply, State,
+    Capacity, Cause, Image, ImageId, Node, NodeId, NodeState, Placement, Rehearsal, Rehearsed, Rejection, Reply, State,
     Verdict,
     command::{Noun, RehearsalReport},
     placement::{Need, Planned},
@@ -59,7 +59,7 @@ impl State {
     pub(super) fn end_rehearsal(&mut self, m: EntryContext, id: ImageId) -> Applied {
         let image = self.visible::<Image>(m, id)?;
         if image.rehearsal.is_none() {
-            return Err(Rejection::Stale(format!("no rehearsal of {} is under way", image.name)));
+            return Err(Cause::NotUnderWay.refusal(format!("no rehearsal of {} is under way", image.name)));
         }
         self.finish_rehearsal(m, id, None);
         Ok(Reply::Image(id))

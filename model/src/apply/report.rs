@@ -2,7 +2,8 @@
 
 use super::{Applied, EntryContext};
 use crate::{
-    NodeId, NodeState, Noun, Phase, Rejection, ReplicaState, Reply, State, Status, Vm, Wanted,
+    AbruptEnd, EndKind, NodeId, NodeState, Noun, Phase, Rejection, ReplicaState, Reply, RunEnd, State, Status,
+    Timestamp, Vm, Wanted,
     command::{FailedStart, ImageReport, Report, VmReport},
     setting,
 };
@@ -76,7 +77,7 @@ impl State {
             }
             return;
         }
-        let before = (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone());
+        let before = (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end);
         let was_on = matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Interrupted | Phase::Lost));
         match report.phase {
             Phase::Failed if report.attempt != vm.tries => return,
@@ -101,6 +102,9 @@ impl State {
                 }
             }
         }
+        if was_on && self.knows(crate::level::BASIS) {
+            vm.last_end = end_of_run(vm.last_end, report, now);
+        }
         if report.phase != Phase::Stopped {
             vm.backups.outdate();
             vm.disk_images.clear();
@@ -116,7 +120,7 @@ impl State {
         vm.rebooted = vm.rebooted.max(report.rebooted.min(vm.reboots));
         vm.retry_at = None;
         self.settle_move(now, &mut vm);
-        if (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone()) == before {
+        if (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end) == before {
             return;
         }
         if !vm.in_transition() {
@@ -207,4 +211,14 @@ impl State {
 
 fn pause_millis(attempts: u32) -> u64 {
     (FIRST_PAUSE_MILLIS << attempts.saturating_sub(1).min(10)).min(LONGEST_PAUSE_MILLIS)
+}
+
+/// Returns the last end of a machine that was on before this report. A crash is reported once the machine runs again.
+fn end_of_run(last: Option<RunEnd>, report: &VmReport, at: Timestamp) -> Option<RunEnd> {
+    let mark = last.map_or(0, |last| last.mark);
+    match report.ended.filter(|ended| ended.mark != mark) {
+        Some(AbruptEnd { kind, mark }) => Some(RunEnd { kind, at, mark }),
+        None if report.phase == Phase::Stopped => Some(RunEnd { kind: EndKind::ShutDown, at, mark }),
+        None => last,
+    }
 }

@@ -2,8 +2,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Capacity, DiskLimit, DiskLimits, Flavor, Growing, ImageId, NodeId, Noun, Placement, Rejection, Reply, Sizing,
-    State, Status, Vm, VmId, amount::size_text, command::SizeReport, level, setting,
+    Capacity, Cause, DiskLimit, DiskLimits, Flavor, Growing, ImageId, NodeId, Noun, Placement, Rejection, Reply,
+    Sizing, State, Status, Vm, VmId, amount::size_text, command::SizeReport, level, setting,
 };
 
 /// A size with its price: a flavor's, or a free one.
@@ -136,11 +136,13 @@ impl State {
             } else {
                 "its local disks change their size only while it is stopped"
             };
-            return Err(Rejection::Stale(format!("{} is {}; {allowed}", vm.name, vm.status())));
+            return Err(
+                Cause::NotStopped.unless_lost(vm.status(), format!("{} is {}; {allowed}", vm.name, vm.status()))
+            );
         }
         // The other host of a move reserves the VM's size until it has cleaned up.
         if grows && vm.migration.is_some() {
-            return Err(Rejection::Stale(format!("{} can grow when its last move is cleared away", vm.name)));
+            return Err(Cause::Busy.refusal(format!("{} can grow when its last move is cleared away", vm.name)));
         }
         self.has_room_to_resize(m, vm, size)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    CpuPolicy, Labels, LaunchTemplate, MemberStage, Noun, Rejection, Reply, ScalingChange, ScalingGroup,
+    Cause, CpuPolicy, Labels, LaunchTemplate, MemberStage, Noun, Rejection, Reply, ScalingChange, ScalingGroup,
     ScalingGroupCommand, ScalingGroupId, State, TargetGroup, VmId,
 };
 
@@ -154,7 +154,7 @@ impl State {
     fn lasting_group(&self, m: EntryContext, id: ScalingGroupId) -> Result<ScalingGroup, Rejection> {
         let row = self.visible::<ScalingGroup>(m, id)?;
         if row.deleting {
-            return Err(Rejection::Stale(format!("scaling group '{}' is being deleted", row.name)));
+            return Err(Cause::Deleting.refusal(format!("scaling group '{}' is being deleted", row.name)));
         }
         Ok(row.clone())
     }

@@ -3,8 +3,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    CopyKind, DiskSource, Image, ImageId, NodeState, Noun, Rejection, ReplicaState, Reply, Reverted, State, Status, Vm,
-    VmId, level,
+    Cause, CopyKind, DiskSource, Image, ImageId, NodeState, Noun, Rejection, ReplicaState, Reply, Reverted, State,
+    Status, Vm, VmId, level,
 };
 
 impl State {
@@ -17,11 +17,10 @@ impl State {
         }
         self.may_name_copy(&vm, kind != CopyKind::Image, name)?;
         if kind == CopyKind::MemorySnapshot && !matches!(vm.status(), Status::Running | Status::Suspended) {
-            return Err(Rejection::Stale(format!(
-                "{} is {}; only a running or suspended machine has memory to keep",
-                vm.name,
-                vm.status()
-            )));
+            return Err(Cause::NotRunning.unless_lost(
+                vm.status(),
+                format!("{} is {}; only a running or suspended machine has memory to keep", vm.name, vm.status()),
+            ));
         }
         if kind == CopyKind::MemorySnapshot && self.volumes_of(id).next().is_some() {
             return Err(Rejection::Stale(format!(
@@ -108,13 +107,16 @@ impl State {
         let (noun, done) = if image.is_snapshot() { ("snapshot", "reverted") } else { ("backup", "restored") };
         let mut all = Vec::new();
         if !matches!(vm.status(), Status::Stopped | Status::Failed | Status::Lost) {
-            all.push(Rejection::Stale(format!("{} is {}; stop it before it is {done}", vm.name, vm.status())));
+            all.push(
+                Cause::NotStopped
+                    .unless_lost(vm.status(), format!("{} is {}; stop it before it is {done}", vm.name, vm.status())),
+            );
         }
         all.extend(must_not_be_copied(vm).err().filter(|_| vm.status() != Status::Lost));
         let is_up = |node: &crate::NodeId| self.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
         let is_away = |it: &&Image| !it.replicas.iter().any(|(node, copy)| *copy == ReplicaState::Good && is_up(node));
         let away = self.chain(image).find(is_away);
-        all.extend(away.map(|link| Rejection::Stale(format!("no node that is up has a copy of {}", link.name))));
+        all.extend(away.map(|link| Cause::HostDown.refusal(format!("no node that is up has a copy of {}", link.name))));
         // A former root volume stays, and a disk that is gone or has never run has nothing to lose.
         let loses_nothing =
             self.knows(level::EVERYDAY) && (self.has_only_volumes(vm) || vm.lacks_disk() || vm.never_ran);
@@ -141,13 +143,14 @@ fn all_at_once(mut all: Vec<Rejection>) -> Option<Rejection> {
     let sentence = format!("{} things are in the way: {}", all.len(), clauses.join("; "));
     Some(match all.swap_remove(0) {
         Rejection::InUse { noun, name, .. } => Rejection::InUse { noun, name, by: sentence },
+        Rejection::Blocked { cause, .. } => cause.refusal(sentence),
         _ => Rejection::Stale(sentence),
     })
 }
 
 pub(super) fn must_not_be_copied(vm: &Vm) -> Result<(), Rejection> {
     match vm.backups.pending() {
-        Some(_) => Err(Rejection::Stale(format!("the disk of {} is being copied; ask again afterwards", vm.name))),
+        Some(_) => Err(Cause::Busy.refusal(format!("the disk of {} is being copied; ask again afterwards", vm.name))),
         None => Ok(()),
     }
 }

@@ -1,7 +1,10 @@
 //! The SSH keys that users store (ADR 0100).
 
 use super::{Applied, EntryContext, check, user::has_room};
-use crate::{Digest, Noun, Rejection, Reply, SshKey, State, User};
+use crate::{
+    Digest, Noun, Rejection, Reply, SshKey, State, User,
+    basis::{self, Read},
+};
 
 impl User {
     /// Returns what the user's keys are stored under. A user of single sign-on is removed between sessions, and another person
@@ -14,8 +17,10 @@ impl User {
 impl State {
     /// Iterates over a user's keys, by name.
     pub fn ssh_keys_of(&self, user: &str) -> impl Iterator<Item = &SshKey> + use<'_> {
-        let own = |ring: Digest| self.ssh_keys.range((ring, String::new())..).take_while(move |(key, _)| key.0 == ring);
-        self.users.get(user).map(User::keyring).into_iter().flat_map(own).map(|(_, row)| row)
+        // The user's row changes with each sign-in, and the question stands for all that counts of it.
+        let ring = basis::advisory(|| self.users.get(user).map(User::keyring));
+        let later = self.ssh_keys.range_for(|| Read::SshKeys(user.into()), (ring.unwrap_or_default(), String::new())..);
+        later.take_while(move |(key, _)| Some(key.0) == ring).map(|(_, row)| row)
     }
 
     pub(super) fn add_ssh_key(&mut self, m: EntryContext, name: &str, key: &str) -> Applied {

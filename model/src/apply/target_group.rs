@@ -8,7 +8,7 @@ use super::{
     check,
 };
 use crate::{
-    Check, GroupTarget, HttpStatuses, Network, Noun, Rejection, Reply, State, TargetCheck, TargetGroup,
+    Cause, Check, GroupTarget, HttpStatuses, Network, Noun, Rejection, Reply, State, TargetCheck, TargetGroup,
     TargetGroupCommand, TargetGroupId, Timestamp, VmId,
 };
 
@@ -114,10 +114,9 @@ impl State {
                 return Err(check::invalid("vm", &vm.name, format!("in the network of target group '{}'", row.name)));
             };
             if vm.devices.changes_card(nic.mac) {
-                return Err(Rejection::Stale(format!(
-                    "{} is getting or losing that card; ask again afterwards",
-                    vm.name
-                )));
+                return Err(
+                    Cause::Busy.refusal(format!("{} is getting or losing that card; ask again afterwards", vm.name))
+                );
             }
             if self.directed_by(vm.id).is_some() {
                 return Err(check::invalid("vm", &vm.name, "a machine that directs no load balancer"));

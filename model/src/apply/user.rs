@@ -4,7 +4,9 @@
 //! log index, so that such a retry cannot revive a deleted token.
 
 use super::{Applied, EntryContext, check};
-use crate::{Actor, Digest, Noun, Rejection, Reply, Role, Scope, State, Timestamp, Token, User, UserCommand};
+use crate::{
+    Actor, Credential, Digest, Noun, Origin, Rejection, Reply, Role, Scope, State, Timestamp, Token, User, UserCommand,
+};
 
 /// Limits what a tenant's admin can put into every controller's memory.
 const USERS_OF_A_TENANT: usize = 200;
@@ -22,6 +24,12 @@ const OVERLAP_MILLIS: u64 = 3_600_000;
 const SIGN_ON: &str = "single-sign-on";
 /// Longest validity: a century. A longer one is taken for a mistake.
 const LONGEST_MILLIS: u64 = 36_525 * 86_400_000;
+
+/// Returns whether a token is for a new machine, which makes a lasting operator with it. Clients of all releases name it so.
+fn is_of_invitation(name: &str, valid_millis: Option<u64>) -> bool {
+    let is_drawn = |rest: &str| rest.len() == 8 && rest.bytes().all(|digit| digit.is_ascii_hexdigit());
+    name.strip_prefix("join-").is_some_and(is_drawn) && valid_millis.is_some()
+}
 
 impl State {
     pub(super) fn apply_user(&mut self, m: EntryContext, command: &UserCommand) -> Applied {
@@ -100,6 +108,12 @@ impl State {
         }
         let used = user.tokens.iter().filter(|token| token.session_of.is_none()).count();
         has_room(&user.name, "tokens", MOST_TOKENS, used)?;
+        let is_invitation = access_key.is_none() && user.role == Role::Operator && is_of_invitation(name, valid_millis);
+        // The new machine would lose its client, and with it the nightly backups.
+        if let Some(maker) = self.asking_token(m).filter(|maker| is_invitation && maker.horizon().is_some()) {
+            let remedy = "invite with one that does not, such as root's on a controller";
+            return Err(Rejection::Stale(format!("token '{}' expires: {remedy}", maker.name)));
+        }
         let (digest, expires_at) = (token.given_at(m.index), self.end_of(m, valid_millis)?);
         user.tokens.push(Token {
             name: name.into(),
@@ -109,6 +123,7 @@ impl State {
             expires_at,
             session_of: None,
             access_key,
+            origin: self.origin(m, is_invitation || scope == Scope::Link),
         });
         self.put_user(user);
         Ok(Reply::Token(m.index))
@@ -125,8 +140,13 @@ impl State {
             return Err(check::invalid("name", name, "a token that is no session and was not replaced"));
         }
         let lifetime = old.expires_at.map(|end| end.0.saturating_sub(old.created_at.0).max(1000));
-        let (digest, expires_at) = (token.given_at(m.index), self.end_of(m, lifetime)?);
-        let new = Token { digest, created_at: m.now, expires_at, ..old.clone() };
+        // A token that renews itself starts its lifetime again. One that is renewed by another is made by that one too.
+        let is_own = self.asking_token(m).is_some_and(|asking| asking.digest == old.digest);
+        let maker = EntryContext { credential: if is_own { Credential::None } else { m.credential }, ..m };
+        let expires_at = self.end_of(maker, lifetime)?.into_iter().chain(old.origin.limit).min();
+        let limit = old.origin.limit.into_iter().chain(self.origin(maker, false).limit).min();
+        let (digest, origin) = (token.given_at(m.index), Origin { limit, ..old.origin.clone() });
+        let new = Token { digest, created_at: m.now, expires_at, origin, ..old.clone() };
         let expires_at = old.expires_at.into_iter().chain([m.now.plus_millis(OVERLAP_MILLIS)]).min();
         let old = Token { name: format!("{name}{OLD}"), expires_at, ..old };
         user.tokens.retain(|token| {
@@ -211,9 +231,10 @@ impl State {
             digest: token.given_at(m.index),
             scope,
             created_at: m.now,
-            expires_at: limit.into_iter().chain([m.now.plus_millis(SESSION_MILLIS)]).min(),
+            expires_at: [limit, by.origin.limit, Some(m.now.plus_millis(SESSION_MILLIS))].into_iter().flatten().min(),
             session_of: Some(by.name.clone()),
             access_key: None,
+            origin: self.origin(m, true),
         });
         self.put_user(user);
         Ok(Reply::Token(m.index))
@@ -229,17 +250,29 @@ impl State {
         if let Actor::User { name, .. } = m.actor { self.users.get(name) } else { None }
     }
 
+    /// Returns the token of the entry. Below feature level 3 an entry has none.
+    fn asking_token(&self, m: EntryContext) -> Option<&Token> {
+        let Credential::Token(fingerprint) = m.credential else { return None };
+        self.asking(m)?.token_with(fingerprint)
+    }
+
+    fn origin(&self, m: EntryContext, stands_in: bool) -> Origin {
+        let of = |maker: &Token| Origin { made_by: maker.name.clone(), limit: maker.horizon(), stands_in };
+        self.asking_token(m).map(of).unwrap_or_default()
+    }
+
     /// Finds the named user, who must be the requesting user or be managed by the requesting user.
     fn managed(&self, m: EntryContext, name: &str) -> Result<&User, Rejection> {
         let user = self.users.get(name).filter(|user| is_asking(m, name) || manages(m, user.role));
         user.ok_or_else(|| check::missing(Noun::User, name))
     }
 
-    /// Returns when a new user or token expires: never later than the user who makes it.
+    /// Returns when a new user or token expires: never later than the user and the token that make it.
     pub(super) fn end_of(&self, m: EntryContext, valid_millis: Option<u64>) -> Result<Option<Timestamp>, Rejection> {
         valid_millis.map_or(Ok(()), |millis| check::lasts("lifetime", millis, 1000, LONGEST_MILLIS))?;
         let own = self.asking(m).and_then(|user| user.expires_at);
-        Ok(valid_millis.map(|millis| m.now.plus_millis(millis)).into_iter().chain(own).min())
+        let maker = self.asking_token(m).and_then(Token::horizon);
+        Ok([valid_millis.map(|millis| m.now.plus_millis(millis)), own, maker].into_iter().flatten().min())
     }
 
     /// Refuses a change that would eventually lock all operators out.

@@ -2,8 +2,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Balancer, Capacity, NodeState, Noun, Phase, Recovery, Rejection, Reply, State, Status, Tenant, TenantId, Timestamp,
-    Vm, VmId, Wanted, amount::size_text, setting,
+    Balancer, Capacity, Cause, NodeState, Noun, Phase, Recovery, Rejection, Reply, State, Status, Tenant, TenantId,
+    Timestamp, Vm, VmId, Wanted, amount::size_text, setting,
 };
 
 /// The policy for a VM whose host is lost.
@@ -130,14 +130,14 @@ impl State {
             )));
         }
         if vm.lacks_disk() {
-            return Err(Rejection::Stale(format!(
-                "{} has no disk any more: {}; 'vm recover' makes it anew",
-                vm.name, vm.reason
-            )));
+            return Err(Cause::NoDisk
+                .refusal(format!("{} has no disk any more: {}; 'vm recover' makes it anew", vm.name, vm.reason)));
         }
         self.may_be_held_up(&vm)?;
         if wanted == Wanted::Suspended && vm.phase == Some(Phase::Stopped) {
-            return Err(Rejection::Stale(format!("{} is stopped; only a running machine can be suspended", vm.name)));
+            return Err(
+                Cause::NotRunning.refusal(format!("{} is stopped; only a running machine can be suspended", vm.name))
+            );
         }
         // A reboot under way keeps its own grace period.
         if wanted != Wanted::Running || vm.status() != Status::Rebooting {
@@ -159,11 +159,14 @@ impl State {
         let becomes_exclusive = recovery == Recovery::Exclusive && vm.recovery != recovery;
         // A host that misses this change would let the guest run beyond its lease, while a second copy runs elsewhere.
         if becomes_exclusive && vm.placement.is_some() && vm.status() != Status::Stopped {
-            return Err(Rejection::Stale(format!(
-                "{} is {}; a machine can be made exclusive only while it is stopped or has no host",
-                vm.name,
-                vm.status()
-            )));
+            return Err(Cause::NotStopped.unless_lost(
+                vm.status(),
+                format!(
+                    "{} is {}; a machine can be made exclusive only while it is stopped or has no host",
+                    vm.name,
+                    vm.status()
+                ),
+            ));
         }
         if becomes_exclusive {
             self.may_be_exclusive(&vm)?;
@@ -181,7 +184,7 @@ impl State {
         let former = vm.loss.and_then(|loss| loss.node).into_iter().chain(fenced);
         let lost = former.filter_map(|node| self.nodes.get(&node)).find(|node| node.state == NodeState::Lost);
         if let Some(node) = lost {
-            return Err(Rejection::Stale(format!(
+            return Err(Cause::HostDown.refusal(format!(
                 "{} may still run on {}, which is lost; it can be made exclusive when that node is back, or removed",
                 vm.name, node.name
             )));
@@ -200,11 +203,10 @@ impl State {
         check::lasts("grace", grace, 0, MOST_GRACE_MILLIS)?;
         let mut vm = self.owned_vm(m, id)?.clone();
         if vm.status() != Status::Running {
-            return Err(Rejection::Stale(format!(
-                "{} is {}; only a running machine can be rebooted",
-                vm.name,
-                vm.status()
-            )));
+            return Err(Cause::NotRunning.unless_lost(
+                vm.status(),
+                format!("{} is {}; only a running machine can be rebooted", vm.name, vm.status()),
+            ));
         }
         self.may_be_held_up(&vm)?;
         vm.reboots += 1;
@@ -249,7 +251,7 @@ impl State {
     fn may_be_held_up(&self, vm: &Vm) -> Result<(), Rejection> {
         let from = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
         match from.filter(|node| node.draining && vm.is_moving() && vm.move_failure.is_some()) {
-            Some(node) => Err(Rejection::Stale(format!(
+            Some(node) => Err(Cause::Busy.refusal(format!(
                 "{} is being moved off {}, which is emptied: ask again when it has arrived",
                 vm.name, node.name
             ))),
@@ -307,7 +309,7 @@ impl State {
     pub(super) fn owned_vm(&self, m: EntryContext, id: VmId) -> Result<&Vm, Rejection> {
         let vm = self.visible_vm(m, id)?;
         if vm.wanted == Wanted::Deleted {
-            return Err(Rejection::Stale(format!("{} is being deleted", vm.name)));
+            return Err(Cause::Deleting.refusal(format!("{} is being deleted", vm.name)));
         }
         Ok(vm)
     }

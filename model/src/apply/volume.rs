@@ -4,9 +4,9 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Base, BaseId, Capacity, Image, ImageId, ImageParts, Noun, Rejection, Reply, Resource, Stage, State, StoragePoolId,
-    TenantId, Volume, VolumeCommand, VolumeId, VolumeSnapshot, VolumeSnapshotId, VolumeSource, amount::size_text,
-    setting,
+    Base, BaseId, Capacity, Cause, Image, ImageId, ImageParts, Noun, Rejection, Reply, Resource, Stage, State,
+    StoragePoolId, TenantId, Volume, VolumeCommand, VolumeId, VolumeSnapshot, VolumeSnapshotId, VolumeSource,
+    amount::size_text, setting,
 };
 
 pub(super) use attach::disk_exists;
@@ -89,10 +89,9 @@ impl State {
                 let row = self.volume_snapshots.get(&id).filter(|row| row.tenant == tenant && row.clone.is_none());
                 let row = row.ok_or_else(|| check::missing(Noun::VolumeSnapshot, id))?;
                 if row.stage != Stage::Ready {
-                    return Err(Rejection::Stale(format!(
-                        "snapshot {} is {}; it has to be ready",
-                        row.name, row.stage
-                    )));
+                    return Err(
+                        Cause::Snapshot.refusal(format!("snapshot {} is {}; it has to be ready", row.name, row.stage))
+                    );
                 }
                 Ok((row.bytes, Some(row.pool)))
             }
@@ -185,7 +184,7 @@ impl State {
     fn ready_volume(&self, m: EntryContext, id: VolumeId) -> Result<&Volume, Rejection> {
         let row = self.visible::<Volume>(m, id)?;
         if row.stage != Stage::Ready {
-            return Err(Rejection::Stale(format!("volume {} is {}; it has to be ready", row.name, row.stage)));
+            return Err(Cause::Volume.refusal(format!("volume {} is {}; it has to be ready", row.name, row.stage)));
         }
         self.must_not_move(row)?;
         Ok(row)
@@ -283,7 +282,7 @@ impl State {
     fn set_ends_with_vm(&mut self, m: EntryContext, id: VolumeId, ends_with_vm: bool) -> Applied {
         let mut row = self.visible::<Volume>(m, id)?.clone();
         let Some(attachment) = &mut row.attachment else {
-            return Err(Rejection::Stale(format!("volume {} is not attached; attach it first", row.name)));
+            return Err(Cause::Volume.refusal(format!("volume {} is not attached; attach it first", row.name)));
         };
         attachment.ends_with_vm = ends_with_vm;
         self.put_volume(row);

@@ -6,7 +6,7 @@ use super::facts::{
 };
 use crate::{
     BalancerCommand, CloudCommand, Command, CopyKind, DiskChange, Flavor, FlavorCommand, FloatingIpCommand,
-    GatewayCommand, Image, ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, NodeId, Owned, Reply,
+    GatewayCommand, Image, ImageCommand, InvoiceCommand, NetworkCommand, NodeCommand, NodeId, Operation, Owned, Reply,
     SecurityGroupCommand, State, StoragePool, StoragePoolCommand, TenantCommand, TenantId, UserCommand, Vm, VmCommand,
     VolumeCommand, Wanted,
     apply::check::printable,
@@ -187,6 +187,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Cloud(C::PauseRecovery { paused: false }) => ("recovery resume", see.cloud()),
         Of::Cloud(C::RaiseLevel { .. }) => ("quorum upgrade", see.cloud()),
         Of::Cloud(C::EndRebuilding) => ("recovery settle", see.cloud()),
+        Of::Cloud(C::Note { operation }) => see.operation(*operation),
         // The remaining commands are not audited: hosts and controllers send them, and parameters change too often.
         _ => return None,
     };
@@ -198,6 +199,7 @@ pub(super) fn of_version(state: &State, vm: &Vm) -> Subject {
     let node = |id: NodeId| state.nodes().get(&id).map_or_else(|| id.to_string(), |node| node.name.clone());
     let mut facts = vec![("status", vm.status().to_string()), ("reason", vm.reason.clone())];
     facts.extend(vm.placement.map(|placement| ("node", node(placement.node))));
+    facts.extend(vm.last_end.map(|end| ("last end", format!("{} at {}", end.kind, moment_text(end.at.0)))));
     facts.extend(of_vm(state, vm));
     named(&vm.name, Some(facts))
 }
@@ -267,6 +269,23 @@ impl Sight<'_> {
         let labels = node.labels.iter().map(|label| ("labels", label.clone()));
         let facts = flags.map(|(field, on)| (field, on.to_string())).chain(labels).collect();
         Subject { id: id.to_string(), ..named(&node.name, Some(facts)) }
+    }
+
+    /// The record comes before the operation, so it cannot say how that ended.
+    fn operation(&self, operation: Operation) -> (&'static str, Subject) {
+        let controller = |id: crate::ControllerId| {
+            let name = self.state.controllers().get(&id).map_or("", |row| &row.name);
+            Subject { id: id.to_string(), ..named(name, None) }
+        };
+        match operation {
+            Operation::RebootNode(node) => ("node reboot (requested)", self.node(node)),
+            Operation::DeleteSetAside(node) => ("quarantine delete (requested)", self.node(node)),
+            Operation::AddVoter(id) => ("quorum add (requested)", controller(id)),
+            Operation::RemoveController(id) => ("quorum remove (requested)", controller(id)),
+            Operation::TransferLeader(id) => ("quorum transfer (requested)", controller(id)),
+            Operation::ExchangeAuthority => ("authority change (requested)", named("", None)),
+            Operation::BackUpQuorum => ("quorum backup (requested)", named("", None)),
+        }
     }
 
     fn cloud(&self) -> Subject {

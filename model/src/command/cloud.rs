@@ -89,4 +89,20 @@ pub enum CloudCommand {
     SetRegion {
         name: String,
     },
+    /// Record in the audit trail what an operator is about to do outside the log.
+    Note {
+        operation: Operation,
+    },
+}
+
+/// What operators do to the quorum or to a host, and no other entry tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Operation {
+    RebootNode(NodeId),
+    DeleteSetAside(NodeId),
+    AddVoter(ControllerId),
+    RemoveController(ControllerId),
+    TransferLeader(ControllerId),
+    ExchangeAuthority,
+    BackUpQuorum,
 }

@@ -44,6 +44,7 @@ impl fmt::Display for Command {
             Self::Node(NodeCommand::SetClock { node, drifts: true }) => write!(f, "the clock of {node} drifts"),
             Self::Node(NodeCommand::SetClock { node, drifts: false }) => write!(f, "the clock of {node} is fit again"),
             Self::Image(ImageCommand::AddReplica { image, node }) => write!(f, "copy {image} to {node}"),
+            Self::Image(ImageCommand::DropReplica { image, node }) => write!(f, "drop the copy of {image} on {node}"),
             Self::Node(NodeCommand::FreeVnis { node, generation }) => {
                 write!(f, "{node} has let go of networks, generation {generation}")
             }

@@ -59,4 +59,6 @@ pub enum ImageCommand {
     Create { vm: crate::VmId, name: String, stop_grace_millis: Option<u64> },
     /// Delete an image for its owner, also if disks are made from it. Its bytes go with the last of them.
     Retire { image: ImageId },
+    /// Give up a copy that the image can do without.
+    DropReplica { image: ImageId, node: NodeId },
 }

@@ -62,10 +62,18 @@ impl Report {
     /// Returns the feature level that the report needs.
     pub fn level(&self) -> u32 {
         match self {
+            Self::Vm(VmReport { ended: Some(_), .. }) => crate::level::BASIS,
             Self::Vm(_) | Self::Image(_) | Self::Backup(_) | Self::Rehearsal(_) | Self::Move(_) => 1,
             Self::Size(_) => crate::level::BILLING,
             Self::Pool(_) | Self::Job(_) | Self::Volume(_) | Self::Lifted(_) => crate::level::VOLUMES,
             Self::Devices(_) => crate::level::EVERYDAY,
+        }
+    }
+
+    /// Leaves out what the members of a cloud at this feature level cannot read.
+    pub fn lower_to(&mut self, level: u32) {
+        if let (Self::Vm(report), true) = (self, level < crate::level::BASIS) {
+            report.ended = None;
         }
     }
 
@@ -134,6 +142,8 @@ pub struct VmReport {
     /// True if the VM should be retried. With `Phase::Failed` it means that another attempt could help, here or on another host.
     /// With `Phase::Stopped` it means that the guest did not switch itself off.
     pub retry: bool,
+    /// The last time that this agent saw the guest end without a shutdown.
+    pub ended: Option<crate::AbruptEnd>,
 }
 
 /// The vCPUs and the memory that a guest has after its host has tried to grow it.

@@ -34,12 +34,20 @@ fn of_copies(state: &State, image: &Image) -> Health {
     let are = if lost.len() == 1 { "is" } else { "are" };
     let has_failed = image.replicas.values().any(|replica| matches!(replica, ReplicaState::Lost(_)));
     let (why, remedy, needs_person) = match &lost[..] {
+        [_, ..] if !fetching.is_empty() && !there.is_empty() && there.len() + fetching.len() >= wanted => (
+            format!("{} {are} lost, and one is being made on {}", names(&lost), names(&fetching)),
+            String::new(),
+            false,
+        ),
         [_, ..] if lost.iter().all(|node| node.may_be_away()) => {
             (format!("{} {are} away as planned", names(&lost)), format!("Bring {} back.", names(&lost)), false)
         }
         [_, ..] => {
-            let anew =
-                if there.is_empty() { "" } else { " If it is gone for good, 'trefoil node remove' makes new copies." };
+            let anew = match (there.is_empty(), state.knows(crate::level::BASIS)) {
+                (true, _) => "",
+                (false, true) => " After copy-repair-millis, another host gets a copy if there is one.",
+                (false, false) => " If it is gone for good, 'trefoil node remove' makes new copies.",
+            };
             (format!("{} {are} lost", names(&lost)), format!("Bring {} back.{anew}", names(&lost)), true)
         }
         [] if there.is_empty() => {

@@ -12,8 +12,13 @@ use crate::{
 const STUCK_AFTER: u32 = 3;
 
 pub fn of_pool(state: &State, pool: &StoragePool) -> Health {
+    let closed = match pool.closed && state.cluster().storage_pool == pool.id {
+        true => Health::new(Grade::Degraded, "it is the default pool and closed, so new volumes must name another")
+            .remedy("Open it, or change the setting storage-pool."),
+        false => Health::default(),
+    };
     if pool.id.is_local() {
-        return Health::default();
+        return closed;
     }
     let name = &pool.name;
     let filling = |grade, what: &str| {
@@ -26,7 +31,7 @@ pub fn of_pool(state: &State, pool: &StoragePool) -> Health {
         Fill::NearlyFull => filling(Grade::Degraded, "Ceph is 85 % full or more, so no volume is created or grown"),
         Fill::Full => filling(Grade::Down, "Ceph is full, so every write waits"),
     };
-    of_reach(state, pool).and(fill)
+    of_reach(state, pool).and(fill).and(closed)
 }
 
 /// A host that lacks the pool is no trouble unless a machine there uses the pool.

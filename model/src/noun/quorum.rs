@@ -53,6 +53,10 @@ pub struct Rebuilding {
     pub awaited: BTreeSet<NodeId>,
     /// Machines that were found on hosts and that the quorum does not know: left as they are, and listed.
     pub orphans: BTreeMap<NodeId, BTreeMap<VmId, Held>>,
+    /// The files that live migrations have filled, of guests that their hosts have not taken over.
+    pub arrived: BTreeMap<crate::VolumeId, crate::Placement>,
+    /// The known files of local volumes that their hosts do not have.
+    pub missed: BTreeMap<crate::VolumeId, crate::Placement>,
 }
 
 /// A machine as its host holds it.

@@ -22,6 +22,8 @@ pub struct Schedule {
     /// The time of day, instead of an interval.
     pub at: Option<TimeOfDay>,
     pub retention: Retention,
+    /// The zone of an earlier time of day, which the next one has again. From feature level 3 on.
+    pub last_zone: Option<TimeZone>,
 }
 
 /// The numbers of days, weeks and months whose last backup is kept. Periods without a backup do not count.
@@ -96,10 +98,21 @@ impl Backups {
     /// Returns the VM's own schedule.
     pub fn schedule(&self) -> Schedule {
         let (every_millis, keep, full_every) = (self.every_millis, self.keep, self.full_every);
-        Schedule { every_millis, keep, full_every, at: self.at.as_deref().cloned(), retention: self.retention }
+        Schedule {
+            every_millis,
+            keep,
+            full_every,
+            at: self.at.as_deref().cloned(),
+            retention: self.retention,
+            last_zone: self.last_zone.as_deref().cloned(),
+        }
     }
 
-    pub(crate) fn set_schedule(&mut self, Schedule { every_millis, keep, full_every, at, retention }: Schedule) {
+    pub(crate) fn set_schedule(
+        &mut self,
+        Schedule { every_millis, keep, full_every, at, retention, last_zone }: Schedule,
+    ) {
+        self.last_zone = last_zone.map(Box::new);
         (self.every_millis, self.keep, self.full_every) = (every_millis, keep, full_every);
         (self.at, self.retention) = (at.map(Box::new), retention);
     }

@@ -92,6 +92,15 @@ pub struct User {
 }
 
 impl User {
+    pub fn token_with(&self, fingerprint: u64) -> Option<&Token> {
+        self.tokens.iter().find(|token| token.fingerprint() == fingerprint)
+    }
+
+    /// Returns the role that one of the user's tokens has.
+    pub fn role_of(&self, token: &Token) -> Role {
+        token.access_key.as_ref().map_or(self.role, |key| self.role.in_tenant(key.tenant)).within(token.scope)
+    }
+
     /// Makes a user with one token, named `first`, that lasts as long as the user.
     pub(crate) fn new(name: &str, role: Role, digest: Digest, now: Timestamp, expires_at: Option<Timestamp>) -> Self {
         let first = Token {
@@ -102,6 +111,7 @@ impl User {
             expires_at,
             session_of: None,
             access_key: None,
+            origin: Origin::default(),
         };
         Self { name: name.into(), role, tokens: vec![first], created_at: now, expires_at, identity: None }
     }
@@ -128,17 +138,36 @@ pub struct Token {
     pub session_of: Option<String>,
     /// Set if this token is an access key. Nobody is shown such a token.
     pub access_key: Option<crate::AccessKey>,
+    /// Empty for the first token of a user, and below feature level 3.
+    pub origin: Origin,
+}
+
+/// Where a token comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The name of the token that made it.
+    pub made_by: String,
+    /// The latest end that its maker could give. No renewal goes beyond it.
+    pub limit: Option<Timestamp>,
+    /// It only stands in for its maker, as a session, a sign-in link or an invitation does.
+    pub stands_in: bool,
 }
 
 impl Token {
     /// Returns a short number that distinguishes this token from its user's other tokens. It takes fewer bytes than the name.
     pub fn fingerprint(&self) -> u64 {
-        u64::from_le_bytes(std::array::from_fn(|at| self.digest.0[at]))
+        let [a, b, c, d, e, f, g, h, ..] = self.digest.0;
+        u64::from_le_bytes([a, b, c, d, e, f, g, h])
     }
 
     /// Returns whether a person can use it with all of the user's rights.
     pub(crate) fn has_all_rights(&self) -> bool {
         self.scope == Scope::All && self.access_key.is_none()
+    }
+
+    /// Returns the latest end of the tokens and users that it makes.
+    pub fn horizon(&self) -> Option<Timestamp> {
+        if self.origin.stands_in { self.origin.limit } else { self.expires_at }
     }
 
     pub fn has_expired(&self, now: Timestamp) -> bool {

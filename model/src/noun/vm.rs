@@ -158,6 +158,7 @@ pub struct Vm {
     /// A root volume is to outlive the VM. Set only while the root disk is local, after a move from a pool.
     pub keeps_root: bool,
     pub launched: crate::Launched,
+    pub last_end: Option<crate::RunEnd>,
 }
 
 /// The rarer options of a new VM, as in [`Vm`].
@@ -264,6 +265,8 @@ pub struct Backups {
     pub retention: crate::Retention,
     /// The tenant's schedule does not apply, even while the VM has none of its own.
     pub exempt: bool,
+    /// As [`crate::Schedule::last_zone`].
+    pub last_zone: Option<Box<crate::TimeZone>>,
 }
 
 impl Backups {

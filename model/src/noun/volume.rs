@@ -255,6 +255,8 @@ pub struct VolumeStock {
     pub open: Vec<HeldVolume>,
     /// The whole files of local volumes, each with the epoch in its name.
     pub files: Vec<(VolumeId, u64)>,
+    /// The files that a live migration has filled for a guest that has not been taken over here.
+    pub arrived: Vec<(VolumeId, u64)>,
 }
 
 /// A volume that a guest has open.

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{LoadRanking, share};
 use crate::{
-    Capacity, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand, Volume,
+    Capacity, Cause, Command, Node, NodeId, NodeState, Rejection, State, Status, Telemetry, Timestamp, Vm, VmCommand,
+    Volume,
     placement::{Failed, Need, Planned, takes_machines},
     setting,
 };
@@ -36,11 +37,13 @@ pub enum MigrationMode {
 /// # Errors
 /// Says what would have to be done first.
 pub fn would_go(vm: &Vm, mode: MigrationMode) -> Result<(), Rejection> {
-    let refuse = |what: &str| Err(Rejection::Stale(format!("{} is {}: {what}", vm.name, vm.status())));
+    let refuse = |cause: Cause, what: &str| Err(cause.refusal(format!("{} is {}: {what}", vm.name, vm.status())));
     match (mode, vm.status()) {
-        (MigrationMode::Live, Status::Stopped) => refuse("start it to move it live, or move it offline"),
+        (MigrationMode::Live, Status::Stopped) => {
+            refuse(Cause::NotRunning, "start it to move it live, or move it offline")
+        }
         (MigrationMode::Offline, Status::Running | Status::Suspended) => {
-            refuse("stop it to move it offline, or move it live")
+            refuse(Cause::NotStopped, "stop it to move it offline, or move it live")
         }
         // `State::may_leave` checks whether the VM can be moved at all.
         _ => Ok(()),
@@ -53,7 +56,7 @@ pub fn would_go(vm: &Vm, mode: MigrationMode) -> Result<(), Rejection> {
 /// The reason why the VM cannot be moved, or why no node takes it.
 pub fn destination(state: &State, telemetry: &Telemetry, vm: &Vm) -> Result<NodeId, Rejection> {
     state.may_leave(vm)?;
-    best(state, &mut LoadRanking::new(state, telemetry), vm).map_err(Rejection::Stale)
+    best(state, &mut LoadRanking::new(state, telemetry), vm).map_err(|why| Cause::NoRoom.refusal(why))
 }
 
 fn best(state: &State, ranking: &mut LoadRanking, vm: &Vm) -> Result<NodeId, String> {

@@ -85,7 +85,7 @@ impl State {
             return Err(check::invalid(
                 "ip",
                 ip,
-                format!("a free address of subnet '{}', {first} to {last}", subnet.name),
+                format!("{} subnet '{}', {first} to {last}", Rejection::FREE_ADDRESS, subnet.name),
             ));
         }
         Ok(subnet)

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{State, forget};
-use crate::{Image, ImageId, NodeId, Noun, PendingImage, TenantId, Vm, VmId};
+use crate::{
+    Image, ImageId, NodeId, Noun, PendingImage, TenantId, Vm, VmId,
+    basis::{self, Read},
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PendingIndex {
@@ -22,7 +25,14 @@ impl PendingIndex {
 impl State {
     /// Iterates over the tenant's images that are being made or have failed, oldest first.
     pub fn pending_images_of(&self, tenant: TenantId) -> impl Iterator<Item = &PendingImage> {
-        let ids = self.index.pending_images.by_tenant.get(&tenant).into_iter().flatten();
+        let ids = self
+            .index
+            .answering(|| Read::PendingImages(tenant))
+            .pending_images
+            .by_tenant
+            .get(&tenant)
+            .into_iter()
+            .flatten();
         ids.filter_map(|id| self.pending_images.get(id))
     }
 
@@ -80,10 +90,13 @@ impl State {
     /// Iterates over the disk images and ISOs that the tenant has or may use, its own first. Leaves out backups, snapshots and
     /// the directors' image.
     pub fn images_for(&self, tenant: TenantId) -> impl Iterator<Item = &Image> {
-        let shared = self.index.shared_images.iter().filter_map(|id| self.images.get(id));
-        let all =
-            self.owned::<Image>(tenant).chain(shared.filter(move |it| it.tenant != tenant && it.is_usable_by(tenant)));
-        all.filter(|it| it.backup.is_none() && it.of_volume.is_none() && self.cluster().director_image != Some(it.id))
+        let shared = self.index.answering(|| Read::UsableImages(tenant)).shared_images.iter();
+        let shared = shared.filter_map(|id| self.images.get(id));
+        let is_for = move |it: &&Image| it.tenant != tenant && it.is_usable_by(tenant);
+        // Backups come and go all the time, and must not outdate a command that passes over them.
+        let mut all = basis::advisory(|| self.owned::<Image>(tenant).chain(shared.filter(is_for)))
+            .filter(|it| it.backup.is_none() && it.of_volume.is_none() && self.cluster().director_image != Some(it.id));
+        std::iter::from_fn(move || self.images.get(&basis::advisory(|| all.next())?.id))
     }
 
     pub(crate) fn put_image(&mut self, row: Image) {
@@ -104,6 +117,7 @@ impl State {
             forget(&mut self.index.images_by_node, *node, id);
         }
         self.index.thin_images.remove(&id);
+        self.index.surplus_images.remove(&id);
         self.index.shared_images.remove(&id);
         if let Some(of) = row.backup {
             forget(&mut self.index.backups_by_vm, of.vm, id);

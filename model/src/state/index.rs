@@ -3,13 +3,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
+    ops::{Deref, DerefMut},
 };
 
 use super::{Queue, State};
 use crate::{
     Balancer, BalancerId, Capacity, Digest, FloatingIp, FloatingIpId, Image, ImageId, Meter, Network, NetworkId, Node,
     NodeId, NodeState, Noun, Parameter, Remembered, RequestId, Resource, Tenant, TenantId, Timestamp, User, VmId,
-    assignment::delta, owned::Owned, placement::Group,
+    assignment::delta,
+    basis::{self, Read},
+    owned::Owned,
+    placement::Group,
 };
 
 /// Lookup tables that are derived from the rows. Equal rows give equal indexes.
@@ -89,6 +93,35 @@ pub struct Index {
     pub(crate) requests_by_tenant: BTreeMap<Option<TenantId>, BTreeSet<(Timestamp, RequestId)>>,
     /// Images with too few replicas. Replicas that are still being fetched count as present.
     pub(crate) thin_images: BTreeSet<ImageId>,
+    /// Images with more replicas than they want, as after the return of a host whose copies were made again.
+    pub(crate) surplus_images: BTreeSet<ImageId>,
+}
+
+/// The indexes, behind a note of each use for the [`basis`] of a command.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Noted(Index);
+
+impl Noted {
+    /// Returns the indexes for a use that this question stands for.
+    pub(crate) fn answering(&self, read: impl FnOnce() -> Read) -> &Index {
+        basis::note(read);
+        &self.0
+    }
+}
+
+impl Deref for Noted {
+    type Target = Index;
+
+    fn deref(&self) -> &Index {
+        basis::note_unknown();
+        &self.0
+    }
+}
+
+impl DerefMut for Noted {
+    fn deref_mut(&mut self) -> &mut Index {
+        &mut self.0
+    }
 }
 
 impl State {
@@ -267,6 +300,8 @@ impl Index {
         }
         if row.keepers().count() < row.wanted_replicas as usize {
             self.thin_images.insert(row.id);
+        } else if row.keepers().count() > row.wanted_replicas as usize {
+            self.surplus_images.insert(row.id);
         }
         if row.sharing != Default::default() {
             self.shared_images.insert(row.id);

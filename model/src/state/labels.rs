@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{State, forget};
-use crate::{ImageId, LabelChange, Labels, Noun, Owned, TenantId, Thing};
+use crate::{ImageId, LabelChange, Labels, Noun, Owned, TenantId, Thing, basis::Read};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LabelIndex {
@@ -42,7 +42,7 @@ impl State {
 
     /// Iterates over the labels of a row and of its parts. The row's own come first, under an empty name.
     pub fn labels_of_parts(&self, noun: Noun, id: u64) -> impl Iterator<Item = (&str, &Labels)> {
-        let all = self.labels.range(Thing::new(noun, id)..);
+        let all = self.labels.range_for(|| Read::Labels(noun, id), Thing::new(noun, id)..);
         all.take_while(move |(thing, _)| (thing.noun, thing.id) == (noun, id))
             .map(|(thing, row)| (thing.part.as_str(), row))
     }
@@ -78,7 +78,8 @@ impl State {
     }
 
     pub(crate) fn ids_titled(&self, noun: Noun, tenant: TenantId, title: &str) -> impl Iterator<Item = u64> + use<'_> {
-        self.index.labels.titles.get(&(noun, tenant, title.to_owned())).into_iter().flatten().copied()
+        let index = self.index.answering(|| Read::Titled(noun, tenant, title.into()));
+        index.labels.titles.get(&(noun, tenant, title.to_owned())).into_iter().flatten().copied()
     }
 
     /// Returns the tenant and the name of a row that can have labels, unless it is gone for its owner.
@@ -86,6 +87,12 @@ impl State {
         let pending = || self.pending_images.get(&ImageId(id)).filter(|_| noun == Noun::Image);
         let row = self.owned_row(noun, id).and_then(|(tenant, name, is_there)| is_there.then_some((tenant, name)));
         row.or_else(|| pending().map(|row| (row.tenant, row.name.clone())))
+    }
+
+    /// Works like `holder_of`, for a command that uses only the thing's id and its tenant, which never changes.
+    pub fn owner_of_thing(&self, noun: Noun, id: u64) -> Option<TenantId> {
+        crate::basis::note(|| Read::Exists(noun, id));
+        crate::basis::advisory(|| self.holder_of(noun, id)).map(|(tenant, _)| tenant)
     }
 
     /// Returns the size of all labels of a tenant.

@@ -8,7 +8,7 @@ use std::{
 use super::{State, forget};
 use crate::{
     FloatingIpId, InternetGateway, InternetGatewayId, NatGateway, NatGatewayId, Network, NetworkId, RouteTable,
-    RouteTableId, Subnet, SubnetId, TenantId, Timestamp,
+    RouteTableId, Subnet, SubnetId, TenantId, Timestamp, basis::Read,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,12 @@ impl State {
     /// Iterates over a network's subnets, in order of address.
     pub fn subnets_in(&self, network: NetworkId) -> impl Iterator<Item = &Subnet> {
         let all = (network, Ipv4Addr::UNSPECIFIED)..=(network, Ipv4Addr::BROADCAST);
-        self.index.routed.subnets.range(all).filter_map(|(_, id)| self.subnets.get(id))
+        self.index
+            .answering(|| Read::Subnets(network))
+            .routed
+            .subnets
+            .range(all)
+            .filter_map(|(_, id)| self.subnets.get(id))
     }
 
     /// Finds the subnet that has this address.

@@ -2,12 +2,12 @@
 //! the network, like the hosts of its VMs.
 
 use super::{Index, State, forget};
-use crate::{FloatingIp, Lingering, NetworkId, NodeId, Placement, VmId};
+use crate::{FloatingIp, Lingering, NetworkId, NodeId, Placement, VmId, basis::Read};
 
 impl State {
     /// Returns the floating IP that the network's outbound traffic uses.
     pub fn egress_of(&self, network: NetworkId) -> Option<&FloatingIp> {
-        self.floating_ips.get(self.index.floating_by_network.get(&network)?)
+        self.floating_ips.get(self.index.answering(|| Read::Egress(network)).floating_by_network.get(&network)?)
     }
 
     /// Iterates over the networks in which the host holds the gateway or lingers, some of them several times.

@@ -78,7 +78,7 @@ macro_rules! tables {
         #[derive(Clone, Debug)]
         pub struct State {
             $($(#[$doc])* pub(crate) $table: Table<$Key, $Row>,)*
-            pub(crate) index: Index,
+            pub(crate) index: index::Noted,
             /// The networks whose hosts `take_woken` returns.
             woken_networks: BTreeSet<NetworkId>,
             /// Further hosts that it returns.
@@ -100,7 +100,7 @@ macro_rules! tables {
             fn default() -> Self {
                 let mut state = Self {
                     $($table: Table::new($number),)*
-                    index: Index::default(),
+                    index: index::Noted::default(),
                     woken_networks: BTreeSet::new(),
                     woken: BTreeSet::new(),
                     unsettled: BTreeSet::new(),
@@ -146,6 +146,14 @@ macro_rules! tables {
                 $($($(if_owned!($whose, self.$table.take_removed(|id| rows.push((Noun::$Noun, u64::from(id)))));)?)?)*
                 $(self.$table.take_removed(drop);)*
                 rows
+            }
+
+            /// See [`Table::hash_of`].
+            pub(crate) fn hash_of_rows(&self, table: u8, key: Option<&[u8]>) -> u128 {
+                match table {
+                    $($number => self.$table.hash_of(key),)*
+                    _ => 0,
+                }
             }
 
             /// Shows every row, in the order of tables and keys.
@@ -221,7 +229,7 @@ macro_rules! tables {
                     }
                 }
                 state.cluster.settle();
-                state.index = Index::of(&state);
+                *state.index = Index::of(&state);
                 Ok(state)
             }
         }

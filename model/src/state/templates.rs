@@ -1,12 +1,16 @@
 //! Stores and finds the versions of launch templates.
 
 use super::State;
-use crate::{LaunchTemplate, LaunchTemplateId, Noun, Rejection, TemplateVersion, VersionChoice, apply::check};
+use crate::{
+    LaunchTemplate, LaunchTemplateId, Noun, Rejection, TemplateVersion, VersionChoice, apply::check, basis::Read,
+};
 
 impl State {
     /// Iterates over the versions of a template, oldest first.
     pub fn versions_of(&self, id: LaunchTemplateId) -> impl DoubleEndedIterator<Item = (u64, &TemplateVersion)> {
-        self.template_versions.range((id, 0)..=(id, u64::MAX)).map(|((_, number), row)| (*number, row))
+        self.template_versions
+            .range_for(|| Read::Versions(id), (id, 0)..=(id, u64::MAX))
+            .map(|((_, number), row)| (*number, row))
     }
 
     /// Returns the chosen version of a template, with its number.

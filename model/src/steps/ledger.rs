@@ -14,14 +14,15 @@ use std::{
 };
 
 use super::{
-    Observed, ObservedGuest, Seen, Stale, Step, Subject, VmRecord, accept,
+    Observed, ObservedGuest, ObservedPower, Seen, Stale, Step, Subject, VmRecord, accept,
     caps::has_room,
     conflicts::{Conflict, conflict},
     power::{is_going_down, last_words},
     steps,
 };
 use crate::{
-    Assignment, Capacity, DesiredNetwork, DesiredVm, Digest, ImageId, NetworkId, Phase, Power, VmId,
+    AbruptEnd, Assignment, Capacity, DesiredNetwork, DesiredVm, Digest, EndKind, ImageId, NetworkId, Phase, Power,
+    VmId,
     assignment::DesiredStorage,
     command::{BackupReport, Report, Topic},
 };
@@ -181,6 +182,11 @@ impl Ledger {
             self.doubt_networks(under.map_or(&[], |under| &under.networks));
         }
         let observed = &mut self.observed;
+        for (vm, guest) in scan.guests.iter().filter(|(_, guest)| guest.power == ObservedPower::Crashed) {
+            if observed.guests.get(vm) != Some(guest) {
+                observed.ends.insert(*vm, (guest.epoch, AbruptEnd { kind: EndKind::Crashed, mark: now_millis }));
+            }
+        }
         (observed.now_millis, observed.guests, observed.expected) = (now_millis, scan.guests, scan.expected);
         (observed.images, observed.pinned_images, observed.sizes) = (scan.images, scan.pinned_images, scan.sizes);
         (observed.has, observed.disk_limits, observed.storage) = (scan.has, scan.disk_limits, scan.storage);
@@ -214,6 +220,7 @@ impl Ledger {
                 matches!(subject, Subject::Vm(vm) if up(vm)) && now > failure.not_before_millis + RECOVERED_MILLIS;
             !recovered && now < failure.not_before_millis + FORGET_MILLIS
         });
+        observed.ends.retain(|vm, _| observed.guests.contains_key(vm));
         observed.answered.retain(|vm, _| assigned.vms.contains_key(vm));
         observed.rehearsals.retain(|image, report| assigned.rehearsals.contains(&(*image, report.epoch)));
         observed.moves_failed.retain(|vm, (epoch, _)| assigned.moves(*vm, *epoch));

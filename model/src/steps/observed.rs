@@ -54,6 +54,8 @@ pub struct Observed {
     /// The ISO in each CD drive of these guests.
     pub cdroms: BTreeMap<VmId, Vec<Option<Digest>>>,
     pub device_records: BTreeMap<VmId, super::DeviceRecord>,
+    /// The last end without a shutdown of each VM, with the epoch of its placement.
+    pub ends: BTreeMap<VmId, (u64, crate::AbruptEnd)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

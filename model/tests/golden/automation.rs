@@ -248,7 +248,7 @@ pub fn add(state: &mut State) {
     let mut done = |state: &mut State, command: Command| {
         let (actor, told) = (Actor::User { name: "root".into(), role: Role::Operator }, format!("{command:?}"));
         index += 1;
-        let entry = Entry { at: Timestamp(0), request: None, actor, command };
+        let entry = Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() };
         state.apply(index, &entry).unwrap_or_else(|refusal| panic!("{told}: {refusal}"))
     };
     let quota = Quota { networks: 10, ..state.tenants().get(&TENANT).unwrap().quota };
@@ -273,7 +273,12 @@ pub fn add(state: &mut State) {
     let reports = vec![Report::Backup(command::BackupReport { vm, epoch, number, outcome: Err("full".into()) })];
     let incarnation = state.nodes().get(&node).unwrap().incarnation;
     let command = Command::Host(HostCommand::Report { node, incarnation, reports });
-    state.apply(5900, &Entry { at: Timestamp(0), request: None, actor: Actor::Node(node), command }).unwrap();
+    state
+        .apply(
+            5900,
+            &Entry { at: Timestamp(0), request: None, actor: Actor::Node(node), command, basis: Default::default() },
+        )
+        .unwrap();
     done(state, Command::Vm(VmCommand::Delete { vm: clone, force: false }));
     done(state, Command::Image(ImageCommand::Create { vm, name: String::new(), stop_grace_millis: None }));
 }

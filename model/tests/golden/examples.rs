@@ -1,6 +1,7 @@
 //! One entry for each command, in an order in which a cloud accepts them, and the state that follows.
 
 use model::{
+    basis::Read,
     command::{BackupMade, BackupReport, ImageReport, MoveOutcome, MoveReport, RehearsalReport, VmReport},
     *,
 };
@@ -12,15 +13,52 @@ const GIB: u64 = 1 << 30;
 /// Returns the state after all example commands of feature level 1. Some of them are refused.
 pub fn state() -> State {
     let mut state = State::default();
-    for (i, entry) in entries().iter().take_while(|entry| entry.command.level() == 1).enumerate() {
+    for (i, entry) in released().iter().take_while(|entry| entry.command.level() == 1).enumerate() {
         let _ = state.apply(i as u64 + 1, entry);
     }
     state
 }
 
 pub fn entries() -> Vec<Entry> {
+    [released(), of_level_3()].concat()
+}
+
+fn released() -> Vec<Entry> {
     let commands = start().into_iter().chain(life()).chain(end()).chain(people()).chain(super::level2::commands());
-    commands.chain(super::automation::commands()).enumerate().map(|(i, command)| entry(i as u64, command)).collect()
+    let commands = commands.chain(super::automation::commands());
+    commands.enumerate().map(|(i, command)| entry(i as u64, command)).collect()
+}
+
+/// The first has each kind of question in its basis.
+pub fn of_level_3() -> Vec<Entry> {
+    let (tenant, vm, network, name) = (TenantId(1), VmId(1), NetworkId(1), || "a".to_owned());
+    let reads = vec![
+        Read::Row(1, vec![2]),
+        Read::Table(1),
+        Read::Exists(Noun::Vm, 1),
+        Read::Named(Noun::Vm, tenant, name()),
+        Read::Titled(Noun::Vm, tenant, name()),
+        Read::Owned(Noun::Vm, tenant),
+        Read::Labels(Noun::Vm, 1),
+        Read::TenantNamed(name()),
+        Read::NodeNamed(name()),
+        Read::SshKeys(name()),
+        Read::UsableImages(tenant),
+        Read::PendingImages(tenant),
+        Read::Backups(vm),
+        Read::FloatingIpOf(vm),
+        Read::BalancersOf(vm),
+        Read::Subnets(network),
+        Read::Egress(network),
+        Read::Versions(LaunchTemplateId(1)),
+    ];
+    // The answers are part of the format: every member must find the same.
+    let basis = Basis::new(&state(), Credential::Token(7), reads);
+    let note = entry(900, Command::Cloud(CloudCommand::Note { operation: Operation::RebootNode(NodeId(1)) }));
+    vec![
+        Entry { basis, ..note },
+        entry(901, Command::Image(ImageCommand::DropReplica { image: ImageId(1), node: NodeId(2) })),
+    ]
 }
 
 fn entry(i: u64, command: Command) -> Entry {
@@ -38,7 +76,7 @@ fn entry(i: u64, command: Command) -> Entry {
         Right::Agent => (Actor::Node(NodeId(1)), None),
         Right::Controller => (Actor::System, None),
     };
-    Entry { at, request, actor, command }
+    Entry { at, request, actor, command, basis: Default::default() }
 }
 
 fn people() -> Vec<Command> {
@@ -122,8 +160,16 @@ fn reported<T>(kind: fn(T) -> Report, reports: Vec<T>) -> Command {
 
 fn life() -> Vec<Command> {
     let (vm, node_id, tenant, digest) = (VmId(1), NodeId(1), TenantId(1), Digest([5; 32]));
-    let report =
-        |epoch, phase| VmReport { vm, epoch, attempt: 2, phase, rebooted: 1, reason: "as asked".into(), retry: true };
+    let report = |epoch, phase| VmReport {
+        vm,
+        epoch,
+        attempt: 2,
+        phase,
+        rebooted: 1,
+        reason: "as asked".into(),
+        retry: true,
+        ended: None,
+    };
     let reports = |reports| reported(Report::Vm, reports);
     let summary = NodeSummary {
         from: Timestamp(1),

@@ -50,8 +50,11 @@ fn survey() -> Survey {
 pub fn add(state: &mut State) {
     let nodes: Vec<NodeId> = state.nodes().values().map(|node| node.id).collect();
     let node = nodes[0];
-    let mut done =
-        |actor, command| state.apply(2000, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap();
+    let mut done = |actor, command| {
+        state
+            .apply(2000, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .unwrap()
+    };
     for &node in &nodes {
         let mut attach = example("host.attach");
         if let Command::Host(HostCommand::Attach { node: id, level, .. }) = &mut attach {
@@ -186,7 +189,9 @@ pub fn add_everyday(state: &mut State) {
             _ => root,
         };
         index += 1;
-        state.apply(index, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap()
+        state
+            .apply(index, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .unwrap()
     };
     let tell = |report| Command::Host(HostCommand::Report { node, incarnation, reports: vec![report] });
     done(state, Command::Cloud(CloudCommand::SetSetting { name: setting::FREE_SIZES.into(), value: 1 }));

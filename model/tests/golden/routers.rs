@@ -19,7 +19,9 @@ pub fn add(state: &mut State) {
             Right::Controller => Actor::System,
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
-        state.apply(INDEX, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap()
+        state
+            .apply(INDEX, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .unwrap()
     };
     let [from, to] = [21, 22].map(|number| {
         let (token, role, nobody) = (Digest([number; 32]), JoinRole::Agent, NodeId(0));
@@ -47,7 +49,16 @@ pub fn add(state: &mut State) {
         (from, Command::Vm(VmCommand::Place { vm, node: from })),
         report(
             from,
-            Report::Vm(VmReport { vm, epoch, attempt: 0, phase: Phase::Running, rebooted: 0, reason, retry: false }),
+            Report::Vm(VmReport {
+                vm,
+                epoch,
+                attempt: 0,
+                phase: Phase::Running,
+                rebooted: 0,
+                reason,
+                retry: false,
+                ended: None,
+            }),
         ),
         (from, Command::Vm(VmCommand::Migrate { vm, to })),
         report(from, Report::Move(MoveReport { vm, epoch, outcome: MoveOutcome::Left })),

@@ -48,7 +48,7 @@ pub fn commands() -> Vec<Command> {
     let (client, source) = (Some(CLIENT), VolumeSource::Snapshot(VolumeSnapshotId(2)));
     let held =
         HeldVolume { volume, vm, epoch: 19, pool: POOL, name: name(), slot: 1, bytes: GIB, client, file_epoch: 4 };
-    let volumes = VolumeStock { open: vec![held], files: vec![(volume, 4)] };
+    let volumes = VolumeStock { open: vec![held], files: vec![(volume, 4)], arrived: vec![] };
     let mut all = vec![create_pool(), Command::Vm(VmCommand::MoveDisk { vm, pool: POOL })];
     let of_pools = [
         P::Set { pool: POOL, bytes: Some(GIB), weight_milli: Some(1), closed: Some(true) },
@@ -102,7 +102,9 @@ pub fn add(state: &mut State) {
     let mut done = |state: &mut State, command: Command| {
         let actor = if command.right() == Right::Agent { Actor::Node(node) } else { Actor::System };
         index += 1;
-        state.apply(index, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap()
+        state
+            .apply(index, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .unwrap()
     };
     let tell = |report| Command::Host(HostCommand::Report { node, incarnation, reports: vec![report] });
     done(state, create_pool());

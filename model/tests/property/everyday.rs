@@ -48,7 +48,7 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
             (root(), vm.and_then(|vm| of_machine(state, vm, below)).unwrap_or_else(|| of_cloud(state, below)))
         }
     };
-    Entry { at: Timestamp(clock), request: None, actor, command }
+    Entry { at: Timestamp(clock), request: None, actor, command, basis: Default::default() }
 }
 
 fn of_machine(state: &State, row: &Vm, below: &mut impl FnMut(usize) -> usize) -> Option<Command> {

@@ -53,5 +53,5 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
         }
     };
     let actor = if command.right() == Right::Agent { Actor::Node(node) } else { root() };
-    Entry { at: Timestamp(clock), request: None, actor, command }
+    Entry { at: Timestamp(clock), request: None, actor, command, basis: Default::default() }
 }

@@ -108,7 +108,7 @@ impl Source {
     }
 
     fn entry(&mut self, actor: Actor, command: Command) -> Entry {
-        Entry { at: Timestamp(self.clock), request: None, actor, command }
+        Entry { at: Timestamp(self.clock), request: None, actor, command, basis: Default::default() }
     }
     fn system(&mut self, command: Command) -> Entry {
         self.entry(Actor::System, command)
@@ -299,7 +299,8 @@ impl Source {
         let other = vm.migration.map_or(Placement { node, epoch: 0 }, |migration| migration.other);
         if !vm.is_moving() && other.node == node {
             let (phase, reason, retry) = (Phase::Absent, String::new(), false);
-            let report = VmReport { vm: vm.id, epoch: other.epoch, attempt: 0, phase, rebooted: 0, reason, retry };
+            let report =
+                VmReport { vm: vm.id, epoch: other.epoch, attempt: 0, phase, rebooted: 0, reason, retry, ended: None };
             return self.node(node, HostCommand::Report { node, incarnation, reports: vec![Report::Vm(report)] });
         }
         let outcome = match r.below(12) {

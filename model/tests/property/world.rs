@@ -124,7 +124,10 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
         // A backup schedule would keep the cloud from ever settling.
         index += 1;
         let command = Command::Vm(VmCommand::SetSchedule { vm, schedule: Some(Schedule::default()) });
-        let _ = state.apply(index, &Entry { at: state.now(), request: None, actor: Actor::System, command });
+        let _ = state.apply(
+            index,
+            &Entry { at: state.now(), request: None, actor: Actor::System, command, basis: Default::default() },
+        );
     }
     for _ in 0..ROUNDS {
         source.clock += ROUND_MILLIS;
@@ -146,7 +149,13 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
             };
             for command in commands {
                 index += 1;
-                let entry = Entry { at: now, request: None, actor: Actor::System, command: command.clone() };
+                let entry = Entry {
+                    at: now,
+                    request: None,
+                    actor: Actor::System,
+                    command: command.clone(),
+                    basis: Default::default(),
+                };
                 state
                     .apply(index, &entry)
                     .map_err(|refusal| format!("{command:?} was planned and refused: {refusal}"))?;
@@ -156,7 +165,7 @@ pub fn settle(state: &mut State, source: &mut Source) -> Result<(), String> {
         let before = rows_besides_time(state);
         for (actor, command) in reports(state) {
             index += 1;
-            let _ = state.apply(index, &Entry { at: now, request: None, actor, command });
+            let _ = state.apply(index, &Entry { at: now, request: None, actor, command, basis: Default::default() });
         }
         if said.is_empty() && rows_besides_time(state) == before {
             return Ok(());
@@ -209,5 +218,6 @@ fn done(desired: &DesiredVm) -> Option<VmReport> {
         rebooted: desired.reboots,
         reason: String::new(),
         retry: true,
+        ended: None,
     })
 }

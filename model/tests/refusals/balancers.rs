@@ -80,6 +80,7 @@ fn a_director_is_told_its_servers_and_a_server_that_leaves_keeps_its_connections
         rebooted: 0,
         reason: String::new(),
         retry: false,
+        ended: None,
     };
     cloud.done(Command::Host(HostCommand::Report {
         node: NodeId(2),
@@ -280,7 +281,8 @@ impl Cloud {
         let row = self.state.vms().get(&vm).unwrap();
         let Placement { node, epoch } = row.placement.unwrap();
         let (phase, rebooted, reason) = (Phase::Running, row.reboots, String::new());
-        let reports = vec![Report::Vm(VmReport { vm, epoch, attempt: 0, phase, rebooted, reason, retry: false })];
+        let reports =
+            vec![Report::Vm(VmReport { vm, epoch, attempt: 0, phase, rebooted, reason, retry: false, ended: None })];
         let incarnation = self.state.nodes().get(&node).unwrap().incarnation;
         self.done(Command::Host(HostCommand::Report { node, incarnation, reports }));
     }

@@ -132,7 +132,13 @@ impl Cloud {
     fn as_ann(&mut self, command: UserCommand) -> Result<Vec<String>, &'static str> {
         self.index += 1;
         let actor = Actor::User { name: "ann".into(), role: Role::Member(TenantId(1)) };
-        let entry = Entry { at: self.state.now(), request: None, actor, command: Command::User(command) };
+        let entry = Entry {
+            at: self.state.now(),
+            request: None,
+            actor,
+            command: Command::User(command),
+            basis: Default::default(),
+        };
         self.state.apply(self.index, &entry).map_err(|refusal| refusal.code())?;
         Ok(self.state.ssh_keys_of("ann").map(|key| key.name.clone()).collect())
     }

@@ -61,7 +61,8 @@ fn a_floating_ip_is_refused_beyond_the_limit_and_from_others() {
     assert!(matches!(cloud.floating_ip(None), Err(Rejection::Quota { .. })));
     let command = Command::FloatingIp(FloatingIpCommand::Delete { floating_ip: FloatingIpId(1) });
     let actor = Actor::User { name: "eve".into(), role: Role::Member(TenantId(2)) };
-    let refused = cloud.state.apply(1000, &Entry { at: Timestamp(1), request: None, actor, command });
+    let refused =
+        cloud.state.apply(1000, &Entry { at: Timestamp(1), request: None, actor, command, basis: Default::default() });
     assert!(matches!(refused, Err(Rejection::NotFound { .. })), "{refused:?}");
     for ranges in
         [vec![([10, 0, 0, 9].into(), [10, 0, 0, 1].into())], vec![([10, 0, 0, 0].into(), [11, 0, 0, 0].into())]]

@@ -78,8 +78,16 @@ impl Cloud {
         self.report_move(from.node, to.epoch, MoveOutcome::Left);
         self.report_move(to.node, to.epoch, MoveOutcome::Arrived);
         for (Placement { node, epoch }, phase) in [(to, Phase::Running), (from, Phase::Absent)] {
-            let report =
-                VmReport { vm: VM, epoch, attempt: 0, phase, rebooted: 0, reason: String::new(), retry: false };
+            let report = VmReport {
+                vm: VM,
+                epoch,
+                attempt: 0,
+                phase,
+                rebooted: 0,
+                reason: String::new(),
+                retry: false,
+                ended: None,
+            };
             self.done(Command::Host(HostCommand::Report { node, incarnation: 1, reports: vec![Report::Vm(report)] }));
         }
     }

@@ -84,7 +84,16 @@ impl Cloud {
     fn shows_at(&mut self, Placement { node, epoch }: Placement, vm: VmId, phase: Phase) {
         self.tells(
             node,
-            Report::Vm(VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: String::new(), retry: false }),
+            Report::Vm(VmReport {
+                vm,
+                epoch,
+                attempt: 0,
+                phase,
+                rebooted: 0,
+                reason: String::new(),
+                retry: false,
+                ended: None,
+            }),
         );
     }
 
@@ -307,7 +316,7 @@ fn a_problem_is_an_alert_as_long_as_its_host_reports_it() {
     cloud.describe(BETA, survey(BETA, NEW));
     assert!(cloud.told().is_empty());
     let command = Command::Host(HostCommand::Describe { node: BETA, survey: Survey::default() });
-    let entry = Entry { at: Timestamp(0), request: None, actor: Actor::Node(NODE), command };
+    let entry = Entry { at: Timestamp(0), request: None, actor: Actor::Node(NODE), command, basis: Default::default() };
     assert!(matches!(cloud.state.apply(1000, &entry), Err(Rejection::Forbidden(_))), "a host describes only itself");
 }
 

@@ -106,7 +106,10 @@ fn only_members_of_its_tenant_label_a_thing() {
     let (mut cloud, vm) = (cloud_at(2), Thing::new(Noun::Vm, 1));
     let mut asked_by = |role, command| {
         let actor = Actor::User { name: "eve".into(), role };
-        cloud.state.apply(1000, &Entry { at: Timestamp(0), request: None, actor, command }).map_err(|it| it.code())
+        cloud
+            .state
+            .apply(1000, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .map_err(|it| it.code())
     };
     let beside = group(BOLT, "own", "").with_label_change(LabelTarget::Existing(vm.clone()), set("a=1"));
     assert_eq!(asked_by(Role::Member(BOLT), label(&[&vm], set("a=1"))), Err("not-found"));

@@ -220,7 +220,10 @@ fn a_refusal_names_a_few_users_and_none_of_another_tenant() {
     let (command, _) = make(Reference::TemplateSharedImage, &mut cloud);
     let mut asked_by = |tenant| {
         let (actor, command) = (Actor::User { name: "ann".into(), role: Role::Member(tenant) }, command.clone());
-        cloud.state.apply(1000, &Entry { at: Timestamp(0), request: None, actor, command }).unwrap_err()
+        cloud
+            .state
+            .apply(1000, &Entry { at: Timestamp(0), request: None, actor, command, basis: Default::default() })
+            .unwrap_err()
     };
     assert!(asked_by(ACME).to_string().contains("another tenant's load balancer creates servers with it"));
     assert_eq!(asked_by(BOLT).code(), "not-found");

@@ -71,6 +71,7 @@ fn an_upload_counts_from_before_its_first_byte_until_it_ends() {
     });
     cloud.index += 1;
     let entry = Entry {
+        basis: Default::default(),
         at: Timestamp(cloud.index * 1000),
         request: Some(Request { id: RequestId(2), body: [0; 16], token: 0 }),
         actor: Actor::User { name: "root".into(), role: Role::Operator },

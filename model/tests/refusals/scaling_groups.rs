@@ -64,7 +64,8 @@ impl Cloud {
             self.done(Command::Vm(VmCommand::Place { vm, node: NodeId(2) }));
         }
         let epoch = self.state.vms().get(&vm).unwrap().placement.unwrap().epoch;
-        let report = VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: "broken".into(), retry: false };
+        let report =
+            VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: "broken".into(), retry: false, ended: None };
         self.done(Command::Host(HostCommand::Report {
             node: NodeId(2),
             incarnation: 1,

@@ -49,8 +49,10 @@ impl Cloud {
     fn asked_by(&mut self, name: &str, role: Role, command: UserCommand) -> Result<Digest, &'static str> {
         self.index += 1;
         let (actor, command) = (Actor::User { name: name.into(), role }, Command::User(command));
-        let applied =
-            self.state.apply(self.index, &Entry { at: Timestamp(self.index * 1000), request: None, actor, command });
+        let applied = self.state.apply(
+            self.index,
+            &Entry { at: Timestamp(self.index * 1000), request: None, actor, command, basis: Default::default() },
+        );
         assert_eq!(invariant::check(&self.state), Ok(()));
         applied.map(|_| SECRET.given_at(self.index)).map_err(|refusal| refusal.code())
     }
@@ -123,7 +125,9 @@ fn single_sign_on_knows_people_by_their_identity_and_takes_over_no_user() {
     let mut sign_on = |day: u64, person: u8, name: &str, role| {
         let command = UserCommand::SignOn { identity: Digest([person; 32]), name: name.into(), role, token: SECRET };
         let (at, command) = (Timestamp(day * 86_400_000), Command::User(command));
-        state.apply(1000 + day, &Entry { at, request: None, actor: Actor::System, command }).map_err(|it| it.code())?;
+        state
+            .apply(1000 + day, &Entry { at, request: None, actor: Actor::System, command, basis: Default::default() })
+            .map_err(|it| it.code())?;
         Ok(state.users().values().map(|user| format!("{} {};", user.name, user.role)).collect::<String>())
     };
     assert_eq!(sign_on(1, 1, "root", Role::Auditor), Err("already-exists"));

@@ -116,7 +116,10 @@ impl Story {
             (node, Some("reports")) => self.report(node, &line),
             (node, Some("attaches")) => self.attach(node, &line),
             (node, Some("offers")) => self.offer(node, &line),
-            ("upgrade", _) => Ok(self.said(root(), None, Command::Cloud(CloudCommand::RaiseLevel { level: 2 }))),
+            ("upgrade", _) => {
+                let level = line.number("to", 2)? as u32;
+                Ok(self.said(root(), None, Command::Cloud(CloudCommand::RaiseLevel { level })))
+            }
             (node, Some("runs")) => self.clock(node, &line),
             (node, Some("loses")) => {
                 self.without_agent.insert(node.into());
@@ -146,7 +149,7 @@ impl Story {
 
     fn apply(&mut self, actor: Actor, request: Option<Request>, command: Command) -> Applied {
         self.index += 1;
-        self.state.apply(self.index, &Entry { at: self.now, request, actor, command })
+        self.state.apply(self.index, &Entry { at: self.now, request, actor, command, basis: Default::default() })
     }
 
     fn said(&mut self, actor: Actor, request: Option<Request>, command: Command) -> String {
@@ -341,6 +344,9 @@ impl Story {
             rebooted,
             reason: line.reason.clone(),
             retry: line.has("retry"),
+            ended: [("forced", EndKind::Forced), ("crashed", EndKind::Crashed)]
+                .into_iter()
+                .find_map(|(key, kind)| Some(AbruptEnd { kind, mark: line.values.get(key)?.parse().ok()? })),
         })];
         Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }

@@ -106,6 +106,9 @@ fn machine(state: &State, vm: &Vm) -> String {
     if let Some(at) = vm.deadline {
         line += &format!(", given {}", after(at));
     }
+    if let Some(end) = vm.last_end {
+        line += &format!(", last run {}", end.kind);
+    }
     if let Some(number) = vm.backups.pending() {
         line += &format!(", backup {number} under way");
     } else if !vm.backups.reason.is_empty() {

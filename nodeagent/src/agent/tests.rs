@@ -201,7 +201,9 @@ impl NodeSession for Controller {
             let tell = |message: ToAgent| down.send(Ok(Frame { body: encode(&message).into() }));
             let incarnation = played.incarnation.fetch_add(1, Ordering::SeqCst);
             let roster = Roster { controllers: played.targets.lock().unwrap().clone(), gone: vec![] };
-            tell(ToAgent::Welcome { incarnation, roster, beat_key: played.beat_key, take_stock: false }).await.unwrap();
+            tell(ToAgent::Welcome { incarnation, roster, beat_key: played.beat_key, take_stock: false, since: 0 })
+                .await
+                .unwrap();
             let assignment = Assignment { incarnation, ..played.assignment.lock().unwrap().clone() };
             tell(ToAgent::Delta(Box::new(all_new(assignment)))).await.unwrap();
             loop {

@@ -131,7 +131,10 @@ impl AgentSender {
     /// Returns the parts of the status, if it is due.
     fn parts(&mut self, has_targets: bool) -> Vec<StatusPart> {
         self.contact.check(has_targets);
-        self.leases.page().write_beat(clock::boottime_nanos());
+        // A beat without a session earns no lease, so the guard goes on standing in.
+        if *self.incarnation.borrow() != 0 {
+            self.leases.page().write_beat(clock::boottime_nanos());
+        }
         let now = clock::boottime_millis();
         let due = now.saturating_sub(self.status_at) >= STATUS_PERIOD_MILLIS;
         let mut status = self.view.status();

@@ -35,7 +35,7 @@ pub struct Append {
 impl Core {
     /// Appends to this replica's own log, if it leads.
     pub(super) async fn append(&self, proposal: Proposal, deadline: Instant) -> Attempt {
-        if let Err(refusal) = self.may_lead(&proposal.command) {
+        if let Err(refusal) = self.may_lead(&proposal) {
             return Attempt::Refused(refusal);
         }
         let (answer, outcome) = oneshot::channel();

@@ -8,7 +8,7 @@ use raft::{OpenError, Proposal, ProposeError, Replica};
 use super::support::{Quorum, SOON, eventually, tenant};
 
 fn operator(command: Command) -> Proposal {
-    Proposal { request: None, actor: Actor::System, command }
+    Proposal { request: None, actor: Actor::System, command, basis: Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -321,7 +321,7 @@ async fn a_removed_member_leads_nobody_over_a_stream_that_it_opened_before() {
     let quorum = Quorum::found().await;
     let done = async |command: Command| {
         eventually("it leads", || quorum.replica(1).is_leader()).await;
-        let proposal = Proposal { request: None, actor: Actor::System, command };
+        let proposal = Proposal { request: None, actor: Actor::System, command, basis: Default::default() };
         let proposed = quorum.on(1, |replica| async move { replica.propose(proposal).await });
         proposed.await.unwrap().applied.unwrap()
     };

@@ -275,6 +275,7 @@ fn listen() -> TcpListener {
 /// Returns a proposal that creates the tenant `t-number`, with a request id of its own.
 pub fn tenant(number: u64) -> Proposal {
     Proposal {
+        basis: Default::default(),
         request: Some(Request { id: RequestId(u128::from(number) + 1), body: [7; 16], token: 0 }),
         actor: Actor::User { name: "root".into(), role: Role::Operator },
         command: Command::Tenant(TenantCommand::Create {

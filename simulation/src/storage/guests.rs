@@ -89,7 +89,8 @@ impl Host {
         let arriving = self.storage.entries.iter().filter(|((vm, _), _)| is_arriving(vm)).map(|(_, entry)| entry);
         let coming: BTreeSet<_> = arriving.map(|entry| (entry.desired.volume, entry.desired.file_epoch)).collect();
         let files = self.storage.files.keys().filter(|file| !coming.contains(file)).copied().collect();
-        VolumeStock { open: self.storage.entries.iter().filter_map(held).collect(), files }
+        let arrived = coming.into_iter().filter(|file| self.storage.files.contains_key(file)).collect();
+        VolumeStock { open: self.storage.entries.iter().filter_map(held).collect(), files, arrived }
     }
 
     /// Does a step, or the part of it that concerns volumes. `None` leaves the rest to the host.

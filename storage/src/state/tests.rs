@@ -25,7 +25,13 @@ fn apply(state: &mut State, store: &StateStore, indexes: std::ops::RangeInclusiv
             value: "value".repeat(20),
             expected: None,
         });
-        let entry = Entry { at: Timestamp(1_000 + index), request: None, actor: Actor::System, command };
+        let entry = Entry {
+            at: Timestamp(1_000 + index),
+            request: None,
+            actor: Actor::System,
+            command,
+            basis: Default::default(),
+        };
         // Even a refused entry moves the time, which is a change like any other.
         drop(state.apply(index, &entry));
     }
@@ -172,7 +178,16 @@ fn earlier_states_come_back_until_their_history_is_trimmed() {
     for index in 1..=5 {
         let command = Command::Cloud(model::CloudCommand::SetSetting { name: name.into(), value: index });
         state
-            .apply(index, &Entry { at: Timestamp(index * 1000), request: None, actor: Actor::System, command })
+            .apply(
+                index,
+                &Entry {
+                    at: Timestamp(index * 1000),
+                    request: None,
+                    actor: Actor::System,
+                    command,
+                    basis: Default::default(),
+                },
+            )
             .unwrap();
     }
     store.write(&Batch { rows: state.drain_changes(), history: state.take_history(), ..Batch::default() }).unwrap();

@@ -25,6 +25,7 @@ use super::until;
 
 mod beats;
 mod host;
+mod permit;
 
 /// Heartbeats per second from each host to each controller, as an agent sends them. `CALM_TOGETHER` caps the total of all hosts at
 /// twice the rate of a thousand hosts. The cost of ten thousand hosts is measured separately.
@@ -106,6 +107,23 @@ impl Fleet {
     pub async fn assigned_anew(&self, patience: Duration, since: &[u64]) -> anyhow::Result<()> {
         let all = || self.hosts.iter().zip(since).all(|(host, before)| host.assigned.load(Relaxed) > *before);
         until("every host has its assignment again", patience, LOOK_AGAIN, async || all()).await
+    }
+
+    /// Waits until every host's permit is in force. Returns how many have lapsed since the last call.
+    ///
+    /// # Errors
+    /// When they are not within the patience.
+    pub async fn lapses(&self, patience: Duration) -> anyhow::Result<u64> {
+        self.ears.iter().for_each(|ear| ear.keeps_permits.store(true, Relaxed));
+        let mut lapsed = 0;
+        let all_in_force = async || {
+            let permits: Vec<_> =
+                self.hosts.iter().filter_map(|host| Some(host.permit.lock().ok()?.take_lapses())).collect();
+            lapsed += permits.iter().map(|(lapses, _)| lapses).sum::<u64>();
+            permits.iter().all(|(_, is_in_force)| *is_in_force)
+        };
+        until("every host's permit is in force", patience, LOOK_AGAIN, all_in_force).await?;
+        Ok(lapsed)
     }
 
     /// Returns the incarnation of each host's last session.

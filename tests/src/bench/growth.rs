@@ -74,13 +74,17 @@ pub struct Failover {
     pub assignments_seconds: f64,
     /// Share of the heartbeats until then that were answered with a lease.
     pub leased: f64,
+    /// Permits that ended meanwhile. Each would have paused a host's exclusive guests.
+    pub lapses: u64,
 }
 
 impl fmt::Display for Failover {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned, leased } = self;
+        let Self { write_millis: write, sessions_seconds: session, assignments_seconds: assigned, leased, lapses } =
+            self;
         write!(out, "leader killed: next write {write:.0} ms, last host in session {session:.1} s")?;
-        write!(out, ", with its assignment {assigned:.1} s; {:.0} % of beats got a lease", 100.0 * leased)
+        write!(out, ", with its assignment {assigned:.1} s; {:.0} % of beats got a lease", 100.0 * leased)?;
+        write!(out, ", {lapses} permits lapsed")
     }
 }
 
@@ -242,6 +246,7 @@ async fn applied_by(cluster: &Cluster, controller: usize) -> anyhow::Result<u64>
 }
 
 async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failover> {
+    fleet.lapses(4 * PATIENCE).await?;
     let (before, leases, began) = (fleet.incarnations(), fleet.leases(), Instant::now());
     let write_millis = failover::kill_leader(cluster).await?;
     fleet.in_new_session(4 * PATIENCE, &before).await?;
@@ -258,5 +263,11 @@ async fn fail_over(cluster: &mut Cluster, fleet: &Fleet) -> anyhow::Result<Failo
         let caught_up = async || applied_by(cluster, controller).await.is_ok_and(|index| index >= reached);
         until("all members are where the leader was", 4 * PATIENCE, LOOK_AGAIN, caught_up).await?;
     }
-    Ok(Failover { write_millis, sessions_seconds, assignments_seconds, leased })
+    Ok(Failover {
+        write_millis,
+        sessions_seconds,
+        assignments_seconds,
+        leased,
+        lapses: fleet.lapses(4 * PATIENCE).await?,
+    })
 }

@@ -80,13 +80,13 @@ pub(super) async fn run(cx: &Call) -> Answer {
 }
 
 fn recoded(mut error: Error) -> Error {
-    let (is_invalid, says) = (error.is("invalid-argument"), |words: &str| error.message.contains(words));
-    error.code = match () {
-        () if error.is("quota-exceeded") && says("machines") => "InstanceLimitExceeded",
-        () if error.is("quota-exceeded") && (says("volumes") || says("disk")) => "VolumeLimitExceeded",
-        () if is_invalid && says("free addresses") => "InsufficientFreeAddressesInSubnet",
-        () if is_invalid && says("a free address") => "InvalidIPAddress.InUse",
-        () => error.code,
+    let Some(native) = error.native() else { return error };
+    error.code = match (native.code.as_str(), native.subject_word()) {
+        ("quota-exceeded", "machines") => "InstanceLimitExceeded",
+        ("quota-exceeded", "volumes" | "bytes of disk") => "VolumeLimitExceeded",
+        _ if error.is("too-few-addresses") => "InsufficientFreeAddressesInSubnet",
+        _ if error.is("address-taken") => "InvalidIPAddress.InUse",
+        _ => error.code,
     };
     error
 }

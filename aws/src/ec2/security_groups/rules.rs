@@ -74,8 +74,8 @@ async fn edit(
         error.code = match is_of_rule {
             true if error.is("not-found") => missing,
             true => "InvalidPermission.Duplicate",
-            false if error.message.starts_with("rules is") => "RulesPerSecurityGroupLimitExceeded",
-            false if error.message.starts_with("group is") => SECURITY_GROUP.missing,
+            false if error.invalid_word() == "rules" => "RulesPerSecurityGroupLimitExceeded",
+            false if error.invalid_word() == "group" => SECURITY_GROUP.missing,
             false => error.code,
         };
         error

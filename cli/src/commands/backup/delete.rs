@@ -22,7 +22,7 @@ pub(super) async fn run(names: Vec<String>, with_increments: bool, context: &Con
             Err(error) if error.code == "not-found" && context.may_repeat && names.len() == 1 => {
                 return delete!(context, delete_image, name);
             }
-            Err(error) if error.code == "not-found" && !error.message.starts_with("tenant") => {
+            Err(error) if error.code == "not-found" && error.noun != Some(api::Noun::Tenant) => {
                 return Err(ApiError::not_found(format!(
                     "there is no backup '{name}'; 'backup list' shows their names"
                 )));

@@ -18,6 +18,9 @@ pub(super) fn sentence(vm: &Vm) -> String {
 fn why(vm: &Vm) -> String {
     match &vm.health {
         Some(health) if !health.reason.is_empty() && health.reason != vm.reason => crate::output::health(&vm.health),
+        _ if vm.reason.is_empty() && vm.status == "stopped" && vm.last_end == "forced-off" => {
+            "its power was cut".into()
+        }
         _ => vm.reason.clone(),
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn cd_drives(visit: &Visit, vm: &proto::Vm, it: &str, isos: &[proto::
             td { @if !cd.image.is_empty() { (form::button("Eject", &cd.image, &format!("EjectVmCdrom?{it}&drive={}", cd.drive))) } }
         }
     } };
-    let [insert, order] = ["insert", "boot-order"].map(|id| Form::new(visit, id));
+    let (insert, order) = (Form::new(visit, "insert"), Form::filled(visit, "boot-order", &vm.revision));
     let fields = html! {
         (insert.choice("image", "ISO", "", isos.iter().map(|iso| choices::image(iso, &vm.tenant))))
         (insert.choice("drive", "Drive", "", [("", "The first empty one"), ("1", "Drive 1"), ("2", "Drive 2")]))

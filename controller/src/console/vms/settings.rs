@@ -22,7 +22,7 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
     )?;
     let it = super::it(&vm);
     let is_at_rest = vm.node.is_empty() || ["stopped", "failed"].contains(&vm.status.as_str());
-    let [rename, membership] = ["rename", "groups"].map(|id| Form::new(visit, id));
+    let (rename, membership) = (Form::new(visit, "rename"), Form::filled(visit, "groups", &vm.revision));
     let name = rename.text("name", "New name", "", "Lower-case letters, digits and dashes.");
     let hint = "None ticked: the group 'default', if there is one.";
     let groups = membership.ticks("security_groups", "Security groups", &vm.security_groups, &groups, hint);
@@ -52,13 +52,15 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
 }
 
 fn size(visit: &Visit, vm: &proto::Vm, it: &str, flavors: &[proto::Flavor], defaults: &proto::VmDefaults) -> Markup {
-    let [flavor, free] = ["resize", "free-size"].map(|id| Form::new(visit, id));
+    let has_flavor = flavors.iter().any(|row| row.name == vm.flavor);
+    let flavor = Form::filled_if(has_flavor, visit, "resize", &vm.revision);
+    let free = Form::filled(visit, "free-size", &vm.revision);
     let fields = html! {
         (free.text("vcpus", "vCPUs", &vm.vcpus.to_string(), ""))
         (free.text("memory_bytes", "Memory", &exact_size(vm.memory_bytes), &free_size_prices(defaults)))
     };
     let action = format!("ResizeVm?{it}");
-    let first = if flavors.iter().any(|row| row.name == vm.flavor) { &vm.flavor } else { &defaults.flavor };
+    let first = if has_flavor { &vm.flavor } else { &defaults.flavor };
     html! {
         (flavor.folded("Change flavor", flavor.choice("flavor", "Flavor", first, choices::flavors(flavors)), "Resize", &action))
         @if defaults.free_sizes { (free.folded("Give it a size of its own", fields, "Save size", &action)) }
@@ -66,7 +68,7 @@ fn size(visit: &Visit, vm: &proto::Vm, it: &str, flavors: &[proto::Flavor], defa
 }
 
 fn hardware(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
-    let form = Form::new(visit, "hardware");
+    let form = Form::filled(visit, "hardware", &vm.revision);
     let fields = html! {
         (form.choice("hardware", "Kind of hardware", &vm.hardware, HARDWARE))
         (form.choice("firmware", "Firmware", "", [("", "As it is, if it fits the kind")].into_iter().chain(FIRMWARE)))
@@ -77,7 +79,7 @@ fn hardware(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
 }
 
 fn recovery(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
-    let form = Form::new(visit, "recovery");
+    let form = Form::filled(visit, "recovery", &vm.revision);
     let fields = html! {
         (form.choice("recovery", "Recovery when its node is lost", &vm.recovery, RECOVERIES))
         (form.text("priority", "Priority", &vm.priority.to_string(), PRIORITY_HINT))
@@ -87,7 +89,7 @@ fn recovery(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
 }
 
 fn metadata(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
-    let form = Form::new(visit, "metadata");
+    let form = Form::filled(visit, "metadata", &vm.revision);
     let options = vm.details.as_ref().and_then(|details| details.metadata).unwrap_or_default();
     let tokens = [("false", "need a token"), ("true", "are answered without a token too")];
     let fields = html! {

@@ -121,6 +121,7 @@ fn make(vm: &proto::Vm) -> Markup {
                 format!("load balancer {}, which deletes it with its disks when it leaves", vm.made_by),
             ),
         ),
+        ("Last run", vm.last_end_text(time)),
         ("Created", format!("{} as {} of {}", time(vm.created_at_millis), vm.id, vm.tenant)),
     ])
 }

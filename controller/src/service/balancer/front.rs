@@ -18,7 +18,7 @@ impl Service {
     ) -> Result<proto::Balancer, ApiError> {
         let omitted = call.omitted.clone();
         let command = |state: &State, caller: &Caller, body: &proto::ConfigureBalancerRequest| {
-            let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+            let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
             let names = omitted.given("security_groups", &body.security_groups);
             let groups = names.map(|names| security::groups(state, caller, &body.tenant, names)).transpose()?;
             Ok(Command::Balancer(BalancerCommand::Configure { balancer, protected: body.protected, groups }))
@@ -38,7 +38,7 @@ pub(in crate::service) fn create(
     let subnets: Vec<&Subnet> = subnets.collect::<Result<_, _>>()?;
     let network = match subnets.first().filter(|_| body.network.is_empty()) {
         Some(subnet) => subnet.network,
-        None => resolve::owned::<Network>(state, caller, tenant, &body.network)?.id,
+        None => resolve::id::<Network>(state, caller, tenant, &body.network)?,
     };
     let floating_ip =
         resolve::given(&body.floating_ip, |name| resolve::owned::<FloatingIp>(state, caller, tenant, name))?;
@@ -82,8 +82,8 @@ fn listener(
     number: Option<u32>,
     labels: LabelChange,
 ) -> Result<Command, ApiError> {
-    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
-    let group = |name: &str| resolve::owned::<TargetGroup>(state, caller, &body.tenant, name).map(|row| row.id);
+    let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
+    let group = |name: &str| resolve::id::<TargetGroup>(state, caller, &body.tenant, name);
     let group = body.target_group.as_deref().map(group).transpose()?;
     let port = body.port.map(|port| small("port", port)).transpose()?;
     Ok(Command::Balancer(BalancerCommand::Listen { balancer, number, port, group, labels }))
@@ -94,6 +94,6 @@ pub(in crate::service) fn stop(
     caller: &Caller,
     body: &proto::ListenerRequest,
 ) -> Result<Command, ApiError> {
-    let balancer = resolve::owned::<Balancer>(state, caller, &body.tenant, &body.name)?.id;
+    let balancer = resolve::id::<Balancer>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::Balancer(BalancerCommand::StopListening { balancer, number: body.listener }))
 }

@@ -197,7 +197,7 @@ impl<'a> Reading<'a> {
         let (state, caller, asked) = (self.state, self.caller, self.asked);
         let spec = spec.filter(|_| asked.security_groups.is_empty());
         let group = |name: &String| {
-            let found = resolve::owned::<SecurityGroup>(state, caller, &asked.tenant, name).map(|group| group.id);
+            let found = resolve::id::<SecurityGroup>(state, caller, &asked.tenant, name);
             self.note(
                 found.map_err(|refusal| if spec.is_some() { remembered(refusal, "security_groups") } else { refusal }),
             )

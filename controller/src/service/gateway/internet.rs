@@ -38,17 +38,18 @@ pub(crate) fn detach(state: &State, caller: &Caller, body: &Request) -> Result<C
 }
 
 fn named(state: &State, caller: &Caller, body: &Request) -> Result<(InternetGatewayId, NetworkId), ApiError> {
-    let gateway = resolve::owned::<InternetGateway>(state, caller, &body.tenant, &body.name)?.id;
-    Ok((gateway, resolve::owned::<Network>(state, caller, &body.tenant, &body.network)?.id))
+    let gateway = resolve::id::<InternetGateway>(state, caller, &body.tenant, &body.name)?;
+    Ok((gateway, resolve::id::<Network>(state, caller, &body.tenant, &body.network)?))
 }
 
 pub(crate) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let gateway = resolve::owned::<InternetGateway>(state, caller, &body.tenant, &body.name)?.id;
+    let gateway = resolve::id::<InternetGateway>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::InternetGateway(InternetGatewayCommand::Delete { gateway }))
 }
 
 pub(crate) fn view(state: &State, row: &InternetGateway) -> proto::InternetGateway {
     proto::InternetGateway {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: state.customer(row.tenant).cloned().unwrap_or_default(),
         name: row.name.clone(),

@@ -39,21 +39,22 @@ pub(crate) fn create(
     body: &proto::CreateNatGatewayRequest,
 ) -> Result<Command, ApiError> {
     let subnet = resolve::owned::<Subnet>(state, caller, &body.tenant, &body.subnet)?;
-    let floating_ip = resolve::owned::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?.id;
-    let unfit = |_| ApiError::invalid(format!("ip is '{}', but must be an IPv4 address", body.ip));
+    let floating_ip = resolve::id::<FloatingIp>(state, caller, &body.tenant, &body.floating_ip)?;
+    let unfit = |_| ApiError::must_be("ip", &body.ip, "an IPv4 address");
     let ip = resolve::given(&body.ip, |text| text.parse::<std::net::Ipv4Addr>().map_err(unfit))?;
     let (tenant, name, subnet) = (subnet.tenant, body.name.clone(), subnet.id);
     Ok(Command::NatGateway(NatGatewayCommand::Create { tenant, name, subnet, floating_ip, ip }))
 }
 
 pub(crate) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
-    let gateway = resolve::owned::<NatGateway>(state, caller, &body.tenant, &body.name)?.id;
+    let gateway = resolve::id::<NatGateway>(state, caller, &body.tenant, &body.name)?;
     Ok(Command::NatGateway(NatGatewayCommand::Delete { gateway }))
 }
 
 pub(crate) fn view(state: &State, row: &NatGateway) -> proto::NatGateway {
     let placement = state.gateways().get(&row.network).copied().filter(|_| row.deleted_at.is_none());
     proto::NatGateway {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: state.customer(row.tenant).cloned().unwrap_or_default(),
         name: row.name.clone(),

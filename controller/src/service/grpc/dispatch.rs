@@ -25,7 +25,7 @@ use tonic::{
 
 use super::{TAKE_ONE, TAKE_STREAM};
 use crate::{
-    core::Flow,
+    core::{Flow, caller, history},
     service::{
         Service,
         call::{Call, unfit},
@@ -95,6 +95,33 @@ struct Route {
     run: TakesOne,
     rules: &'static Rules,
     right: CallRight,
+    round: Round,
+    only_reads: bool,
+}
+
+/// When a call learns what the quorum has acknowledged, the end of its own token included.
+#[derive(Clone, Copy)]
+enum Round {
+    /// With its log entry, or with the read-index round of its read.
+    Own,
+    /// Before it begins, because it acts on the quorum or on a host.
+    First,
+    /// Before it begins, if a majority answers. People need these calls most when none does.
+    FirstIfPossible,
+}
+
+const WITHOUT_MAJORITY: [&str; 5] = ["GetCaller", "ListAlerts", "ListCatalogue", "ListSetAside", "QuorumStatus"];
+
+impl Route {
+    fn new(run: TakesOne, rules: &'static Rules) -> Self {
+        let (call, right) = (rules.method.name(), CallRight::of(rules.method.name()));
+        let round = match right {
+            _ if WITHOUT_MAJORITY.contains(&call) => Round::FirstIfPossible,
+            CallRight::Operator => Round::First,
+            _ => Round::Own,
+        };
+        Self { run, rules, right, round, only_reads: history::is_read(call) || call == "Watch" }
+    }
 }
 
 enum Target {
@@ -105,7 +132,7 @@ enum Target {
 static TARGETS: LazyLock<HashMap<String, Target>> = LazyLock::new(|| {
     let ones = TAKE_ONE.iter().map(|&Handler { name, run, .. }| {
         let rules = Rules::of(name).expect("each handler has the name of its call");
-        (path(name), Target::One(Route { run, rules, right: CallRight::of(rules.method.name()) }))
+        (path(name), Target::One(Route::new(run, rules)))
     });
     ones.chain(TAKE_STREAM.iter().map(|handler| (path(handler.name), Target::Stream(handler.run)))).collect()
 });
@@ -125,9 +152,23 @@ impl Service {
 
     async fn run(&self, route: &Route, request: Request<Bytes>) -> Result<Response<BoxStream<Bytes>>, Status> {
         let mut completed = None;
-        let result = (route.run)(self, Incoming { request, route, completed: &mut completed }).await;
+        let answered = async {
+            match route.round {
+                Round::Own => {}
+                Round::First => Box::pin(self.core.linearize()).await?,
+                Round::FirstIfPossible => Box::pin(self.core.linearize_if_possible()).await?,
+            }
+            (route.run)(self, Incoming { request, route, completed: &mut completed }).await
+        };
+        let mut result = answered.await;
+        // An answer or a refusal may tell of a state in which the token is gone. An entry has had its token checked by `apply`.
+        if result.as_ref().map_or_else(|error| !error.is_retryable(), |_| route.only_reads) {
+            result = caller::check_running(&self.core).and(result);
+        }
         self.answer(result.map_err(|error| match &completed {
-            Some(message) => refusal::explain(route.rules, message, error),
+            Some(message) => {
+                refusal::explain(route.rules, message, self.core.replica.read(|state| state.quorum().level), error)
+            }
             None => error,
         }))
     }
@@ -203,6 +244,10 @@ impl tonic::server::StreamingService<Bytes> for BoundStream {
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Answering {
         let (service, run) = (self.0.clone(), self.1);
-        Box::pin(async move { service.answer(run(&service, Call::of(request)?).await) })
+        Box::pin(async move {
+            let call = Call::of(request)?;
+            call.expected.must_be_none()?;
+            service.answer(run(&service, call).await)
+        })
     }
 }

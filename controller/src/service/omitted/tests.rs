@@ -172,16 +172,26 @@ async fn no_other_field_is_needed() {
 
 /// Makes the example's thing anew, sends `fields` without `but`, and returns what has become of the thing.
 async fn trial(world: &World, example: &Example, way: Way, fields: &Json, but: &str) -> String {
+    let send = async |aimed: &dyn Fn(&Json) -> Json| {
+        let call = example.call;
+        assert_eq!(world.send(way, call, &aimed(fields), but).await, Ok(()), "{call} by {way:?} without {but}");
+    };
+    around(world, example, send).await
+}
+
+/// Makes the example's thing anew, and returns what `change` makes of it. `change` gets what adds the thing's name to fields.
+async fn around(world: &World, example: &Example, change: impl AsyncFnOnce(&dyn Fn(&Json) -> Json)) -> String {
     world.trial.set(world.trial.get() + 1);
     let Example { call, setup, target, before, seen, .. } = example;
-    let aimed = |fields| leaves(fields, "").into_iter().fold(target.clone(), |all, (path, it)| with(&all, &path, it));
+    let aimed =
+        |fields: &Json| leaves(fields, "").into_iter().fold(target.clone(), |all, (path, it)| with(&all, &path, it));
     for (call, request) in setup {
         world.must(call, request).await;
     }
     if let Some(before) = before {
         world.must(call, &aimed(before)).await;
     }
-    assert_eq!(world.send(way, call, &aimed(fields), but).await, Ok(()), "{call} by {way:?} without {but}");
+    change(&aimed).await;
     let seen = world.cloud.core.replica.read(seen);
     if *call == "ConfigureBalancer" {
         world.must(call, &json!({ "tenant": "acme", "name": "b#", "protected": false })).await;
@@ -268,11 +278,35 @@ async fn a_released_client_that_sends_zeros_gets_zeros() {
     assert_eq!((quota.vms, quota.networks), (40, 0));
 }
 
+/// The test above shows that the examples have each field that a call keeps.
 #[tokio::test]
-async fn changes_of_different_fields_at_once_all_hold() {
+async fn a_change_of_one_field_loses_no_change_of_another_that_its_replica_has_not_seen() {
+    let world = World::new().await;
+    for example in examples::all().iter().filter(|example| example.before.is_some()) {
+        let Example { call, after, .. } = example;
+        for (path, value) in leaves(after, "").into_iter().filter(|_| leaves(after, "").len() > 1) {
+            let (others, own) = (with(after, &path, Json::Null), with(&json!({}), &path, value));
+            let mut seen = Vec::new();
+            for is_held in [false, true] {
+                let both = async |aimed: &dyn Fn(&Json) -> Json| {
+                    match is_held {
+                        true => world.hold(call, &aimed(&others)),
+                        false => world.must(call, &aimed(&others)).await,
+                    }
+                    world.must(call, &aimed(&own)).await;
+                };
+                seen.push(around(&world, example, both).await);
+            }
+            assert_eq!(seen[0], seen[1], "{call} of {path} alone");
+        }
+    }
+}
+
+#[tokio::test]
+async fn many_changes_of_one_thing_at_once_all_hold() {
     let world = World::new().await;
     let requests = ["vms", "vcpus", "networks"].map(|limit| json!({ "name": "acme", "quota": { limit: 77 } }));
-    futures::future::join_all(requests.iter().map(|request| world.must("SetQuota", request))).await;
+    futures::future::join_all(requests.iter().cycle().take(30).map(|request| world.must("SetQuota", request))).await;
     let quota = world.cloud.core.replica.read(|state| state.tenants().values().next().unwrap().quota);
     assert_eq!((quota.vms, quota.size.vcpus, quota.networks, quota.image_bytes), (77, 77, 77, u64::MAX));
 }

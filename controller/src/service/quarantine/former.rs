@@ -57,7 +57,7 @@ impl Service {
         let (vm, _) =
             self.core.read(false.into(), |state| machine(state, entry).filter(counts).map(|vm| vm.id)).await?;
         if let Some(vm) = vm {
-            self.core.propose(caller.actor(), None, forget(vm, vec![epoch])).await?.applied?;
+            self.core.propose_for(&caller.sender(), forget(vm, vec![epoch])).await?.applied?;
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ fn holder(state: &State, vm: &Vm, disk: &FormerDisk) -> Result<Node, ApiError> {
     if node.state != NodeState::Up {
         let said =
             format!("{} has a former disk of {}, and is {}; ask again when it is up", node.name, vm.name, node.state);
-        return Err(ApiError::new("precondition", said));
+        return Err(ApiError::new("precondition", said).because(model::Cause::HostDown));
     }
     // The node has set the disk aside when it reports on the next one. Until then there is nothing to find.
     if !matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) {

@@ -12,6 +12,7 @@ use crate::service::{label, launch_template::called, view};
 pub(in crate::service) fn shown(state: &State, row: &ScalingGroup) -> proto::ScalingGroup {
     let target_groups = row.target_groups.iter().map(|id| part::<TargetGroup>(state, *id));
     proto::ScalingGroup {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: view::tenant_name(state, row.tenant),
         name: row.name.clone(),

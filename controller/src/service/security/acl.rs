@@ -36,9 +36,10 @@ impl Service {
 fn shown(state: &State, network: &Network) -> Result<proto::NetworkAcl, ApiError> {
     let Some(filter) = state.network_filters().get(&network.id) else {
         let name = &network.name;
-        return Err(ApiError::invalid(format!("network is '{name}', but must be a routed one; no other has an ACL")));
+        return Err(ApiError::must_be("network", name, "a routed one; no other has an ACL"));
     };
     Ok(proto::NetworkAcl {
+        revision: state.revision(network),
         network: network.name.clone(),
         network_id: network.id.to_string(),
         tenant: view::tenant_name(state, network.tenant),
@@ -48,10 +49,10 @@ fn shown(state: &State, network: &Network) -> Result<proto::NetworkAcl, ApiError
 }
 
 fn set(state: &State, caller: &Caller, body: &proto::SetNetworkAclRequest) -> Result<Command, ApiError> {
-    let network = resolve::owned::<Network>(state, caller, &body.tenant, &body.name)?.id;
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
     let entries = |field: &str, texts: &[String]| -> Result<Vec<AclEntry>, ApiError> {
         let allowed = "an entry such as in/100, out/100 or in/101/ipv6";
-        let wrong = |text: &str| ApiError::invalid(format!("{field} is '{text}', but must be {allowed}"));
+        let wrong = |text: &str| ApiError::must_be(field, text, allowed);
         texts.iter().map(|text| entry(text).ok_or_else(|| wrong(text))).collect()
     };
     let remove = entries("remove", &body.remove)?.iter().map(|it| (it.direction, it.number)).collect();

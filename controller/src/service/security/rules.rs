@@ -31,6 +31,7 @@ pub(crate) fn shown(state: &State, group: &SecurityGroup) -> proto::SecurityGrou
         group_id: it.rule.from.group().map(|id| id.to_string()).unwrap_or_default(),
     };
     proto::SecurityGroup {
+        revision: state.revision(group),
         id: group.id.to_string(),
         tenant: view::tenant_name(state, group.tenant),
         name: group.name.clone(),
@@ -60,7 +61,7 @@ pub(super) fn create(state: &State, caller: &Caller, body: &proto::SecurityGroup
 }
 
 pub(super) fn set(state: &State, caller: &Caller, body: &proto::SecurityGroupRequest) -> Result<Command, ApiError> {
-    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::id::<SecurityGroup>(state, caller, &body.tenant, &body.name)?;
     let reader = Reader { state, caller, tenant: &body.tenant, coming: None };
     let (add, remove) = (reader.rules(&body.add)?, reader.rules(&body.remove)?);
     if is_of_first_level(body, &add) && is_of_first_level(body, &remove) {
@@ -80,7 +81,7 @@ pub(crate) fn edit(
     caller: &Caller,
     body: &proto::EditSecurityRulesRequest,
 ) -> Result<Command, ApiError> {
-    let group = resolve::owned::<SecurityGroup>(state, caller, &body.tenant, &body.name)?.id;
+    let group = resolve::id::<SecurityGroup>(state, caller, &body.tenant, &body.name)?;
     let reader = Reader { state, caller, tenant: &body.tenant, coming: None };
     let edits = body.edits.iter().map(|edit| reader.edit(edit)).collect::<Result<_, _>>()?;
     let labels = body.labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect();
@@ -107,8 +108,9 @@ impl Reader<'_> {
             Some(name) if self.coming == Some(name) => Ok(Sender::Group(SecurityGroup::ITSELF)),
             Some(name) => resolve::owned::<SecurityGroup>(self.state, self.caller, self.tenant, name)
                 .map(|row| Sender::Group(row.id)),
-            None => Sender::range(text)
-                .ok_or_else(|| ApiError::invalid(format!("the sender is '{text}', but must be {SENDERS}"))),
+            None => Sender::range(text).ok_or_else(|| {
+                ApiError::invalid(format!("the sender is '{text}', but must be {SENDERS}")).with_subject("sender", text)
+            }),
         };
         Ok(Rule { traffic: traffic(what)?, from: from.map_or(Ok(Sender::Anyone), sender)? })
     }
@@ -137,7 +139,7 @@ impl Reader<'_> {
 
     fn edit(&self, edit: &proto::SecurityRuleEdit) -> Result<RuleEdit, ApiError> {
         let way = || {
-            let wrong = || ApiError::invalid(format!("direction is '{}', but must be in or out", edit.direction));
+            let wrong = || ApiError::must_be("direction", &edit.direction, "in or out");
             direction(&edit.direction).ok_or_else(wrong)
         };
         let number =
@@ -155,9 +157,7 @@ impl Reader<'_> {
             "describe" => RuleEdit::Describe(which()?, description),
             "replace" => RuleEdit::Replace { number: number()?, rule: self.rule(&edit.rule)?, description },
             other => {
-                return Err(ApiError::invalid(format!(
-                    "action is '{other}', but must be add, remove, describe or replace"
-                )));
+                return Err(ApiError::must_be("action", other, "add, remove, describe or replace"));
             }
         })
     }

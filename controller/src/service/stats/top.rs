@@ -79,7 +79,8 @@ impl Service {
 
 fn ranked(sort: &str) -> Result<&'static [Metric], ApiError> {
     let place = SORTS.iter().position(|known| sort.is_empty() || known.eq_ignore_ascii_case(sort));
-    let unknown = || ApiError::invalid(format!("sort is '{sort:.40}', but must be one of {}", SORTS.join(", ")));
+    let unknown =
+        || ApiError::invalid(format!("sort is '{sort:.40}', but must be one of {}", SORTS.join(", "))).about("sort");
     place.map(|place| RANKED[place]).ok_or_else(unknown)
 }
 

@@ -36,6 +36,7 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
     let port = |(own, to): (&u16, &u16)| if own == to { own.to_string() } else { format!("{own}:{to}") };
     let floating_ip = row.directors().find_map(|vm| state.floating_ip_of(vm));
     proto::Balancer {
+        revision: state.revision(row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
         name: row.name.clone(),

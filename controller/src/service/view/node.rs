@@ -23,6 +23,7 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
     let runs = |kind| survey.map_or(kind == HardwareKind::Virtio, |survey| survey.offer.lacks_for(kind).is_none());
     let for_machines = node.capacity.minus(state.kept_back());
     proto::Node {
+        revision: state.revision(node),
         id: node.id.to_string(),
         name: node.name.clone(),
         address: node.address.clone(),

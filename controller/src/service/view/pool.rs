@@ -9,6 +9,7 @@ pub(crate) fn pool(state: &State, telemetry: &Telemetry, pool: &StoragePool, see
     let nano_per_hour = state.prices().range(..=state.now()).next_back().map_or(0, |(_, nano)| *nano);
     let nano = u128::from(nano_per_hour) * u128::from(pool.weight_milli) / 1000;
     let public = proto::StoragePool {
+        revision: state.revision(pool),
         id: pool.id.to_string(),
         name: pool.name.clone(),
         kind: if is_local { "local" } else { "ceph" }.into(),

@@ -51,6 +51,9 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     let storage_pool = state.root_pool(vm);
     let moves_to = state.moves_disk(vm).then(|| vm.backups.moves_to.unwrap_or(storage_pool));
     proto::Vm {
+        revision: state.revision(vm),
+        last_end: vm.last_end.map(|end| end.kind.to_string()).unwrap_or_default(),
+        last_end_at_millis: vm.last_end.map_or(0, |end| end.at.0),
         id: vm.id.to_string(),
         tenant: tenant_name(state, vm.tenant),
         name: vm.name.clone(),
@@ -228,5 +231,6 @@ pub(crate) fn schedule(schedule: &Schedule, of_tenant: bool) -> proto::BackupSch
         keep_monthly: schedule.retention.monthly,
         of_tenant,
         text: schedule.to_string(),
+        revision: String::new(),
     }
 }

@@ -18,6 +18,7 @@ pub(crate) fn volume(state: &State, telemetry: &Telemetry, volume: &Volume, sees
     let shows_ceph = sees_all && !volume.pool.is_local();
     let has_device = vm.is_some() && !volume.is_root();
     proto::Volume {
+        revision: state.revision(volume),
         labels: crate::service::label::view(state, volume),
         id: volume.id.to_string(),
         tenant: tenant_name(state, volume.tenant),
@@ -80,6 +81,7 @@ pub(crate) fn volume_snapshot(state: &State, telemetry: &Telemetry, row: &Volume
     // The volume's one job does the snapshot's work, so the snapshot waits for what the volume waits for.
     let waits = volume.filter(|_| matches!(row.stage, Stage::Creating | Stage::Deleting));
     proto::VolumeSnapshot {
+        revision: state.revision(row),
         labels: crate::service::label::view(state, row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),

@@ -29,6 +29,7 @@ fn report(findings: &[(&str, &str)], verdict: Verdict) -> Report {
         seed: 5,
         seconds: 20.0,
         findings: findings.iter().map(|(name, finding)| ((*name).into(), (*finding).into())).collect(),
+        remarks: Vec::new(),
         gaps: vec!["no cas was ever acknowledged".into()],
         skipped: Vec::new(),
         faults: Vec::new(),

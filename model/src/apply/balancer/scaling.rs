@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::MOST_SERVERS;
 use crate::{
-    Actor, Balancer, BalancerId, Load, NewNic, Noun, Recovery, Rejection, Reply, Role, Scaling, Server, State, Vm,
-    VmExtras, VmId,
+    Actor, Balancer, BalancerId, Cause, Load, NewNic, Noun, Recovery, Rejection, Reply, Role, Scaling, Server, State,
+    Vm, VmExtras, VmId,
     apply::{Applied, EntryContext, check, create, vm},
 };
 
@@ -59,7 +59,13 @@ impl State {
     /// Runs the checks of a server's creation, as a user of the load balancer's tenant.
     fn try_server(&self, row: &Balancer, scaling: &Scaling, needs_room: bool) -> Result<(), Rejection> {
         let actor = Actor::User { name: String::new(), role: Role::Scaler(row.tenant) };
-        let m = EntryContext { index: 0, now: self.now(), actor: &actor, request: Default::default() };
+        let m = EntryContext {
+            credential: crate::Credential::None,
+            index: 0,
+            now: self.now(),
+            actor: &actor,
+            request: Default::default(),
+        };
         let (name, nics, extras) = (self.server_name(row), [row.network.into()], VmExtras::default());
         self.may_name_vm(row.tenant, &name)?;
         let size = self.check_template(m, row.tenant, &scaling.order(&name, &nics, &extras))?.size;
@@ -153,7 +159,7 @@ impl State {
 fn rule_to_grow(row: &Balancer, present: u16, by: u16) -> Result<&Scaling, Rejection> {
     let count = row.staying();
     let Some(scaling) = row.scaling.as_ref().filter(|_| count == usize::from(present)) else {
-        return Err(Rejection::Stale(format!("load balancer '{}' has {count} servers", row.name)));
+        return Err(Cause::Changed.refusal(format!("load balancer '{}' has {count} servers", row.name)));
     };
     check::between("by", by.into(), 1, u64::from(scaling.max).saturating_sub(count as u64))?;
     check::between("servers", row.servers.len() as u64 + u64::from(by), 0, MOST_SERVERS)?;

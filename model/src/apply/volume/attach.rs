@@ -9,8 +9,8 @@
 //! No deadline frees a volume. One that is taken from a guest without its host's word has its clients fenced, or keeps a claim.
 
 use crate::{
-    AttachState, Claim, Client, ClientAddress, NodeId, NodeState, Noun, Placement, Rejection, Reply, Stage, State,
-    Status, TenantId, Vm, VmId, Volume, VolumeAttachment, VolumeId,
+    AttachState, Cause, Claim, Client, ClientAddress, NodeId, NodeState, Noun, Placement, Rejection, Reply, Stage,
+    State, Status, TenantId, Vm, VmId, Volume, VolumeAttachment, VolumeId,
     apply::{Applied, EntryContext, check},
     command::{Plug, VolumeReport},
     setting,
@@ -21,7 +21,7 @@ const MOST_CLIENTS: usize = 8;
 
 pub(super) fn must_stay(vm: &Vm) -> Result<(), Rejection> {
     if vm.is_moving() {
-        return Err(Rejection::Stale(format!("{} is migrating; its volumes can be changed afterwards", vm.name)));
+        return Err(Cause::Busy.refusal(format!("{} is migrating; its volumes can be changed afterwards", vm.name)));
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ impl State {
             return Err(check::in_use(Noun::Volume, &row.name, self.why_claimed(claim)));
         }
         if matches!(row.stage, Stage::Deleting | Stage::Failed) {
-            return Err(Rejection::Stale(format!("volume {} is {}; it cannot be attached", row.name, row.stage)));
+            return Err(Cause::Volume.refusal(format!("volume {} is {}; it cannot be attached", row.name, row.stage)));
         }
         self.rebuilding_is_open()
             .map_or(Ok(row), |why| Err(Rejection::Stale(format!("no volume is attached now: {why}"))))
@@ -118,11 +118,16 @@ impl State {
     fn may_plug(&self, vm: &Vm, host: NodeId, volume: &Volume) -> Result<(), Rejection> {
         if self.nodes.get(&host).is_none_or(|node| node.state != NodeState::Up) {
             let node = self.node_name(host);
-            return Err(Rejection::Stale(format!("{} is on {node}, which is not up; attach when it is back", vm.name)));
+            return Err(
+                Cause::HostDown.refusal(format!("{} is on {node}, which is not up; attach when it is back", vm.name))
+            );
         }
         if matches!(vm.status(), Status::Suspended | Status::Suspending | Status::Interrupted) {
             let (name, status) = (&vm.name, vm.status());
-            return Err(Rejection::Stale(format!("{name} is {status}; attach while it runs or is stopped")));
+            return Err(Rejection::in_status(
+                status,
+                format!("{name} is {status}; attach while it runs or is stopped"),
+            ));
         }
         let is_here = volume.file.into_iter().chain(volume.coming).any(|file| file.node == host);
         if volume.pool.is_local() && !is_here {
@@ -143,7 +148,7 @@ impl State {
                     Ok(Reply::Volume(id))
                 }
                 Some(claim) => Err(check::in_use(Noun::Volume, &row.name, self.why_claimed(claim))),
-                None => Err(Rejection::Stale(format!("volume {} is not attached", row.name))),
+                None => Err(Cause::Volume.refusal(format!("volume {} is not attached", row.name))),
             };
         };
         if row.is_root() {

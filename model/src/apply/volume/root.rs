@@ -2,7 +2,7 @@
 
 use super::{MIB, attach, check_size};
 use crate::{
-    Actor, AttachState, Capacity, Image, ImageId, Noun, Phase, Recovery, Rejection, Reply, Stage, State, Status,
+    Actor, AttachState, Capacity, Cause, Image, ImageId, Noun, Phase, Recovery, Rejection, Reply, Stage, State, Status,
     StoragePoolId, TenantId, Vm, VmExtras, VmId, Volume, VolumeAttachment, VolumeSource,
     apply::{Applied, EntryContext, check, snapshot::must_not_be_copied},
     setting,
@@ -188,7 +188,8 @@ impl State {
         let name = self.known_pool(pool)?.name;
         let stale = |why: String| Err(Rejection::Stale(format!("{} {why}", vm.name)));
         let Some(host) = vm.placement.filter(|_| vm.status() == Status::Stopped && vm.migration.is_none()) else {
-            return stale(format!("is {}; its disk can be moved while it is stopped on a node", vm.status()));
+            let why = format!("{} is {}; its disk can be moved while it is stopped on a node", vm.name, vm.status());
+            return Err(Cause::NotStopped.unless_lost(vm.status(), why));
         };
         if self.root_pool(vm) == pool {
             return stale(format!("has its disk in storage pool {name} already"));

@@ -2,7 +2,7 @@
 
 use super::check_size;
 use crate::{
-    Claim, Client, Held, HeldVolume, JobId, NodeId, Placement, Stage, State, StorageJob, Vm, VmId, Volume,
+    Claim, Client, Held, HeldVolume, JobId, NodeId, Placement, Rebuilding, Stage, State, StorageJob, Vm, VmId, Volume,
     VolumeAttachment, VolumeId, VolumeStock, Work,
     apply::{Applied, EntryContext, check},
 };
@@ -26,12 +26,39 @@ impl State {
         stock: &VolumeStock,
     ) -> Applied {
         let is_awaited = self.awaits(node);
+        let open = self.quorum().rebuilding.clone();
         let reply = self.take_stock(m, node, incarnation, guests)?;
         if is_awaited {
             stock.files.iter().for_each(|(id, epoch)| self.adopt_file(*id, Placement { node, epoch: *epoch }));
             stock.open.iter().for_each(|held| self.adopt_volume(m, node, held));
+            open.into_iter().for_each(|open| self.follow_hand_overs(open, node, stock));
         }
         Ok(reply)
+    }
+
+    /// Takes a file that a live migration has filled, once the source has said that its own is gone: only a hand-over deletes that.
+    /// The two hosts report in any order.
+    fn follow_hand_overs(&mut self, open: Rebuilding, node: NodeId, stock: &VolumeStock) {
+        if !self.knows(crate::level::BASIS) {
+            return;
+        }
+        let Rebuilding { mut arrived, mut missed, .. } = open;
+        for &(id, epoch) in &stock.arrived {
+            if arrived.get(&id).is_none_or(|other| other.epoch < epoch) {
+                arrived.insert(id, Placement { node, epoch });
+            }
+        }
+        let known = self.volumes_by(self.index.storage.by_node.get(&node)).filter_map(|row| Some((row.id, row.file?)));
+        missed.extend(known.filter(|(id, file)| file.node == node && !stock.files.contains(&(*id, file.epoch))));
+        for (id, file) in &arrived {
+            if missed.get(id).is_some_and(|gone| self.volumes.get(id).is_some_and(|row| row.file == Some(*gone))) {
+                self.adopt_file(*id, *file);
+            }
+        }
+        if let Some(open) = self.quorum().rebuilding.clone() {
+            let rebuilding = Some(Rebuilding { arrived, missed, ..open });
+            self.put_quorum(crate::Quorum { rebuilding, ..self.quorum().clone() });
+        }
     }
 
     /// Takes a file that is newer than the known one, unless a guest runs on that. The known one is not deleted.

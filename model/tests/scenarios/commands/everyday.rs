@@ -41,6 +41,7 @@ impl Line<'_> {
             every_millis: self.values.get("every").map_or(Ok(0), |text| super::millis(text))?,
             keep: count("keep")?,
             full_every: 0,
+            last_zone: None,
             at: minute.map(|minute| TimeOfDay { minute, weekdays, zone }),
             retention: Retention { daily: count("daily")?, weekly: count("weekly")?, monthly: count("monthly")? },
         };

@@ -273,6 +273,7 @@ impl Story {
             rebooted,
             reason,
             retry: true,
+            ended: None,
         }));
         Ok(())
     }

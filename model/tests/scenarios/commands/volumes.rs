@@ -210,7 +210,11 @@ impl Story {
         let phase = |on| if on { Phase::Running } else { Phase::Stopped };
         let guests = here().map(|((_, vm), it)| (*vm, Held { epoch: it.epoch, phase: phase(it.on) })).collect();
         let files = self.world.files.iter().filter(|file| file.0 == node).map(|file| (file.1, file.2)).collect();
-        let volumes = VolumeStock { open: here().flat_map(|(_, guest)| guest.open.values().cloned()).collect(), files };
+        let volumes = VolumeStock {
+            open: here().flat_map(|(_, guest)| guest.open.values().cloned()).collect(),
+            files,
+            arrived: vec![],
+        };
         let incarnation = self.state.nodes().get(&node).map_or(0, |node| node.incarnation);
         let command = HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes };
         self.said(Actor::Node(node), None, Command::Host(command))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    HeldVolume,
+    HeldVolume, VolumeId,
     steps::{Plugged, ScannedStorage},
 };
 
@@ -77,4 +77,17 @@ pub fn stock(hypervisor: &dyn Hypervisor, guests: &[Guest]) -> Result<Vec<HeldVo
         }));
     }
     Ok(held)
+}
+
+/// Lists the files of local volumes that a live migration has filled for guests that have not been taken over.
+///
+/// # Errors
+/// When a guest's record cannot be read.
+pub fn arrived(hypervisor: &dyn Hypervisor, guests: &[Guest]) -> Result<Vec<(VolumeId, u64)>> {
+    let mut files = Vec::new();
+    for guest in guests.iter().filter(|guest| guest.power == GuestPower::Arrived) {
+        let entries = hypervisor.dirs().volumes(guest.vm)?.entries;
+        files.extend(entries.iter().filter(|it| it.awaited && it.pool.is_local()).map(|it| (it.volume, it.file_epoch)));
+    }
+    Ok(files)
 }

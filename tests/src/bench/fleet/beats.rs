@@ -15,9 +15,8 @@ use model::{
     Mac,
     telemetry::{CardUse, Metric, NodeStatus, SAMPLE_MILLIS, Sample, Unit, Values},
 };
-use nix::time::{ClockId, clock_gettime};
 
-use super::host::Host;
+use super::{host::Host, permit::boottime_nanos};
 
 /// Beats are sent in bursts this far apart; on a real network they come evenly, which costs more wake-ups.
 const BURST: Duration = Duration::from_millis(2);
@@ -38,6 +37,8 @@ pub struct Ear {
     /// Heartbeats of the inspecting hosts, and their answers that held a lease.
     pub inspected: AtomicU64,
     pub leased: AtomicU64,
+    /// All hosts read their answers.
+    pub keeps_permits: AtomicBool,
     pub sends_samples: AtomicBool,
     pub stop: AtomicBool,
 }
@@ -72,11 +73,14 @@ pub fn beat_at(target: SocketAddr, hosts: &[Arc<Host>], ear: &Ear, leader: &Atom
             // A restarted controller has a new nonce, and believes no heartbeat that lacks it.
             if let Some((_, node)) = beat::decode_header(&answer[..length])
                 && let Ok(place) = hosts.binary_search_by_key(&node, |host| host.node)
-                && (nonce == 0 || inspects(place))
+                && (nonce == 0 || inspects(place) || ear.keeps_permits.load(Relaxed))
                 && let Ok(ack) = beat::decode_ack(&answer[..length], &hosts[place].key)
             {
                 nonce = ack.nonce;
-                ear.leased.fetch_add(ack.grant.is_some().into(), Relaxed);
+                ear.leased.fetch_add((ack.grant.is_some() && inspects(place)).into(), Relaxed);
+                if let (Some(grant), Ok(mut permit)) = (ack.grant, hosts[place].permit.lock()) {
+                    permit.granted(grant, ack.boottime_nanos);
+                }
                 if ack.leader {
                     leader.store(ear.controller, Relaxed);
                 }
@@ -119,13 +123,12 @@ fn next_beat(host: &Host, seq: u64, nonce: u64, waiting: &mut VecDeque<Sample>) 
         parts: 1,
         vms: Vec::new(),
     });
-    let boottime = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from);
     let message = Beat {
         by_guard: false,
         node: host.node,
         incarnation: host.incarnation.load(Relaxed),
         seq,
-        boottime_nanos: u64::try_from(boottime.as_nanos()).unwrap_or(u64::MAX),
+        boottime_nanos: boottime_nanos(),
         nonce,
         unanswered_millis: 0,
         samples: if status.is_none() { beat::take_samples(waiting) } else { Vec::new() },

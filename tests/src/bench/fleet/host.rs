@@ -33,6 +33,8 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 
+use super::permit::Permit;
+
 /// Limits and pauses of a session, as an agent has them.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -52,6 +54,7 @@ pub struct Host {
     /// Incarnation of the last session that brought an assignment.
     pub assigned: AtomicU64,
     pub reported: AtomicUsize,
+    pub permit: Mutex<Permit>,
     /// Every machine that the host was assigned.
     pub vms: Mutex<BTreeSet<VmId>>,
     /// The last network that the host was assigned. It is updated only while there is a receiver.
@@ -116,6 +119,7 @@ impl Host {
             in_session: AtomicBool::new(false),
             assigned: AtomicU64::new(0),
             reported: AtomicUsize::new(0),
+            permit: Mutex::default(),
             vms: Mutex::default(),
             network: watch::Sender::new(None),
         }))
@@ -184,12 +188,15 @@ impl Host {
                 }
             };
             match decode(&frame.body).ok()? {
-                ToAgent::Welcome { incarnation, .. } => {
+                ToAgent::Welcome { incarnation, since, .. } => {
+                    self.permit.lock().ok()?.welcomed(incarnation, since);
                     self.incarnation.store(incarnation, Relaxed);
                     self.in_session.store(true, Relaxed);
                 }
                 ToAgent::Delta(delta) => {
-                    self.assigned.store(delta.incarnation, Relaxed);
+                    if self.assigned.swap(delta.incarnation, Relaxed) != delta.incarnation {
+                        self.permit.lock().ok()?.assigned(&delta);
+                    }
                     machines.hear(&delta.vms.new);
                     self.vms.lock().ok()?.extend(delta.vms.new.iter().map(|desired| desired.vm));
                     delta.networks.new.into_iter().for_each(|desired| drop(self.network.send(Some(desired))));
@@ -230,6 +237,7 @@ impl Machines {
                     rebooted: desired.reboots,
                     reason: String::new(),
                     retry: false,
+                    ended: None,
                 };
                 self.waiting.insert(desired.vm, report);
             }

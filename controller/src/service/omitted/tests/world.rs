@@ -62,15 +62,16 @@ impl World {
     }
 
     /// Adds a host whose agent hangs up at once.
-    async fn add_host(&self) {
+    pub async fn add_host(&self) {
         let agent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (token, role, node) = (Digest([1; 32]), model::JoinRole::Agent, NodeId(1));
+        let number = self.cloud.core.replica.read(|state| state.nodes().len()) as u8 + 1;
+        let (token, role, node) = (Digest([number; 32]), model::JoinRole::Agent, NodeId(number.into()));
         self.cloud.operator(Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: 600_000 })).await;
-        self.cloud.operator(Command::Node(NodeCommand::Join { token, name: "h1".into() })).await;
+        self.cloud.operator(Command::Node(NodeCommand::Join { token, name: format!("h{number}") })).await;
         let attach = HostCommand::Attach {
             node,
             address: agent.local_addr().unwrap().to_string(),
-            underlay: [127, 0, 0, 1].into(),
+            underlay: [127, 0, 0, number].into(),
             hypervisor: model::HypervisorKind::Qemu,
             capacity: Capacity { vcpus: 64, memory_bytes: 1 << 36, disk_bytes: 1 << 40 },
             wiring: Default::default(),
@@ -86,14 +87,24 @@ impl World {
         assert_eq!(self.send(Way::Grpc, call, request, "").await, Ok(()), "{call} {request}");
     }
 
-    /// Sends the request without the field `but`. In texts, `#` is the trial's number and `@` the id of the newest machine.
-    pub async fn send(&self, way: Way, call: &str, request: &Value, but: &str) -> Result<(), Refusal> {
+    /// Makes this call when the next one asks the quorum.
+    pub fn hold(&self, call: &'static str, request: &Value) {
+        let (api, token, request) = (self.api.clone(), self.cloud.token.clone(), self.filled(request));
+        self.cloud.core.delayed.hold(async move { by_grpc(&api, &token, call, &request, "").await.unwrap() });
+    }
+
+    fn filled(&self, request: &Value) -> Value {
         let vm = self.cloud.core.replica.read(|state| state.cluster().last_vm);
         let text = request.to_string().replace("#\"", &format!("{:04}\"", self.trial.get()));
-        let request: Value = serde_json::from_str(&text.replace("\"@\"", &format!("\"vm-{vm}\""))).unwrap();
+        serde_json::from_str(&text.replace("\"@\"", &format!("\"vm-{vm}\""))).unwrap()
+    }
+
+    /// Sends the request without the field `but`. In texts, `#` is the trial's number and `@` the id of the newest machine.
+    pub async fn send(&self, way: Way, call: &str, request: &Value, but: &str) -> Result<(), Refusal> {
+        let request = self.filled(request);
         let sent = async {
             match way {
-                Way::Grpc => self.by_grpc(call, &request, but).await,
+                Way::Grpc => by_grpc(&self.api, &self.cloud.token, call, &request, but).await,
                 Way::Http => self.by_http(call, &with(&request, but, Value::Null)).await,
                 Way::Console => self.by_console(call, &with(&request, but, Value::Null)).await,
             }
@@ -101,17 +112,6 @@ impl World {
         let outcome = timeout(Duration::from_secs(60), Box::pin(sent)).await.expect("the call is answered");
         self.cloud.core.linearize().await.unwrap();
         outcome
-    }
-
-    /// The field stays in the message: the metadata alone must leave it out.
-    async fn by_grpc(&self, call: &str, request: &Value, but: &str) -> Result<(), Refusal> {
-        let shape = Rules::of(call).unwrap().method.input();
-        let mut asked = Asked::read(shape, request.to_string().as_bytes(), Vec::new()).unwrap();
-        asked.given.retain(|path| path != but && !path.starts_with(&format!("{but}.")));
-        let token = format!("Bearer {}", self.cloud.token).parse().unwrap();
-        let id = new_request_id().to_string().parse().unwrap();
-        let answer = self.api.send_request(call, [Some(&token), Some(&id), None], &asked).await;
-        answer.map(drop).map_err(|error| (error.code, error.field))
     }
 
     async fn by_http(&self, call: &str, request: &Value) -> Result<(), Refusal> {
@@ -151,6 +151,17 @@ impl World {
     pub async fn raw(&self, line: &str, body: &str) -> String {
         raw(&self.api, line, &format!("authorization: Bearer {}\r\norigin: https://x", self.cloud.token), body).await
     }
+}
+
+/// The field stays in the message: the metadata alone must leave it out.
+async fn by_grpc(api: &Api, token: &str, call: &str, request: &Value, but: &str) -> Result<(), Refusal> {
+    let shape = Rules::of(call).unwrap().method.input();
+    let mut asked = Asked::read(shape, request.to_string().as_bytes(), Vec::new()).unwrap();
+    asked.given.retain(|path| path != but && !path.starts_with(&format!("{but}.")));
+    let token = format!("Bearer {token}").parse().unwrap();
+    let id = new_request_id().to_string().parse().unwrap();
+    let answer = api.send_request(call, [Some(&token), Some(&id), None, None], &asked).await;
+    answer.map(drop).map_err(|error| (error.code, error.field))
 }
 
 /// Returns the verb and the path of a call.

@@ -287,7 +287,8 @@ impl Cloud {
     }
 
     fn report_phase(&mut self, vm: VmId, Placement { node, epoch }: Placement, phase: Phase) {
-        let report = VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: String::new(), retry: false };
+        let report =
+            VmReport { vm, epoch, attempt: 0, phase, rebooted: 0, reason: String::new(), retry: false, ended: None };
         self.report(node, Report::Vm(report));
     }
 
@@ -306,7 +307,10 @@ impl Cloud {
             _ => Actor::User { name: "root".into(), role: Role::Operator },
         };
         self.index += 1;
-        self.state.apply(self.index, &Entry { at: Timestamp(self.index), request: None, actor, command })
+        self.state.apply(
+            self.index,
+            &Entry { at: Timestamp(self.index), request: None, actor, command, basis: Default::default() },
+        )
     }
 
     fn roll(&mut self, sides: usize) -> usize {

@@ -1,0 +1,43 @@
+//! How and when a machine's last run ended.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Timestamp;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EndKind {
+    ShutDown,
+    /// Its power was cut: it got no time to shut down, or did not use it.
+    Forced,
+    /// Its process ended unasked, alone or with its host.
+    Crashed,
+}
+
+/// An end without a shutdown, as a host reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbruptEnd {
+    pub kind: EndKind,
+    /// The host's clock at that time. It tells a new end from one that is reported again.
+    pub mark: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunEnd {
+    pub kind: EndKind,
+    pub at: Timestamp,
+    /// That of the last abrupt end.
+    pub mark: u64,
+}
+
+/// Prints the word that the API has.
+impl fmt::Display for EndKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::ShutDown => "shut-down",
+            Self::Forced => "forced-off",
+            Self::Crashed => "crashed",
+        })
+    }
+}
