@@ -73,7 +73,7 @@ impl Faults {
             24 => freeze_host(cloud, host),
             25..=26 => crash_guest(cloud, host),
             27 => step_wall_clock(cloud, controller),
-            28 if cloud.around.dice.permille(500) => self.slow_transfers(cloud, controller),
+            28 if !cloud.around.storage.is_used => self.slow_transfers(cloud, controller),
             28 => self.fail_steps(cloud, host),
             _ => replace_host(cloud, host),
         }

@@ -15,7 +15,7 @@ async fn a_lost_hosts_copies_are_made_again_and_a_deleted_machine_leaves_no_disk
     let host = cloud.vm_is("db", "running").await.node;
     cloud.typed("backup create db --wait");
     let holders = |cloud: &TestCloud| {
-        let backups = cloud.typed("backup list db");
+        let backups = cloud.typed("backup list --vm db");
         backups["images"][0]["replicas"].as_array().cloned().ok_or(backups.to_string())
     };
     until("the backup has two copies", async || holders(&cloud).and_then(|all| expect(all.len() == 2, json!(all))))
@@ -27,12 +27,12 @@ async fn a_lost_hosts_copies_are_made_again_and_a_deleted_machine_leaves_no_disk
         holders(&cloud).and_then(|all| expect(elsewhere(&all) == 2, json!(all)))
     })
     .await;
-    cloud.typed("vm recover db --yes --wait");
+    cloud.typed("vm recover db --wait");
     cloud.cluster.restart_agent(agent).unwrap();
     until("the surplus is gone", async || holders(&cloud).and_then(|all| expect(all.len() == 2, json!(all)))).await;
     let set_aside = |cloud: &TestCloud| cloud.typed("quarantine list").to_string();
     until("the old disk is set aside", async || expect(set_aside(&cloud).contains("vm-1"), set_aside(&cloud))).await;
-    cloud.typed("vm delete db --yes --wait");
+    cloud.typed("vm delete db --wait");
     until("the old disk is gone", async || expect(!set_aside(&cloud).contains("vm-1"), set_aside(&cloud))).await;
     cloud.stop().await;
 }
@@ -44,8 +44,8 @@ async fn a_revision_guards_a_change_a_forced_stop_is_told_and_no_token_outlasts_
     let seen = cloud.vm_is("web", "running").await.revision;
     assert_eq!(cloud.typed("vm stop web --grace 0s --wait")["last_end"], "forced-off");
     assert!(cloud.typed("vm history web").to_string().contains("forced-off"));
-    cloud.typed(&format!("vm recovery web --priority 3 --if-revision {seen}"));
-    let late = cloud.trefoil(&["vm", "delete", "web", "--yes", "--if-revision", &seen]);
+    cloud.typed(&format!("vm recovery web restart-in-place --priority 3 --if-revision {seen}"));
+    let late = cloud.trefoil(&["vm", "delete", "web", "--if-revision", &seen]);
     assert_eq!(late.status.code(), Some(4), "{late:?}");
     assert_eq!(cloud.typed("vm list --search WEB")["vms"][0]["priority"], 3);
 

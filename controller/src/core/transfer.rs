@@ -151,7 +151,7 @@ pub(crate) async fn upload(
 ) -> Result<(), ApiError> {
     let (key, offset) = resumed.map(|it| (it.key.to_string(), it.offset)).unwrap_or_default();
     if offset > size_bytes {
-        return Err(ApiError::invalid(format!("offset is '{offset}', but must be 0 to {size_bytes}")));
+        return Err(ApiError::must_be("offset", offset, format!("0 to {size_bytes}")));
     }
     let mut senders = Vec::new();
     let mut puts = JoinSet::new();
@@ -218,7 +218,7 @@ pub(crate) async fn upload(
         )));
     }
     if resumed.is_none() && *seen.finalize().as_bytes() != digest.0 {
-        return Err(ApiError::invalid(format!("digest is '{digest}', but must be that of the bytes that were sent")));
+        return Err(ApiError::must_be("digest", digest, "that of the bytes that were sent"));
     }
     drop(senders);
     while let Some(put) = timeout(SYNC, puts.join_next())

@@ -120,14 +120,14 @@ pub(super) fn choice([cpu_model, machine_type, kind, firmware]: [&str; 4]) -> Re
     Ok(HardwareChoice {
         cpu_model: cpu_model.into(),
         machine_type: machine_type.into(),
-        kind: word(kind)?,
-        firmware: word(firmware)?,
+        kind: word("hardware", kind)?,
+        firmware: word("firmware", firmware)?,
     })
 }
 
 /// Reads a kind of hardware or a firmware, which may be left empty.
-pub(super) fn word<T: std::str::FromStr<Err = String>>(text: &str) -> Result<Option<T>, ApiError> {
-    resolve::given(text, |text| text.parse().map_err(ApiError::invalid))
+pub(super) fn word<T: std::str::FromStr<Err = String>>(field: &str, text: &str) -> Result<Option<T>, ApiError> {
+    resolve::given(text, |text| text.parse().map_err(|why| ApiError::invalid(why).about(field)))
 }
 
 pub(super) fn limit_disks(

@@ -238,7 +238,8 @@ fn import(
 
 pub(super) fn needs_of(given: &proto::ImageNeeds) -> Result<ImageNeeds, ApiError> {
     let proto::ImageNeeds { memory_bytes, disk_bytes, firmware, warm, login, hardware, boots } = given.clone();
-    let (firmware, hardware) = (word(&firmware)?.unwrap_or_default(), word(&hardware)?.unwrap_or_default());
+    let (firmware, hardware) =
+        (word("firmware", &firmware)?.unwrap_or_default(), word("hardware", &hardware)?.unwrap_or_default());
     if warm && firmware != Firmware::Bios {
         return Err(
             ApiError::invalid(format!("firmware is {firmware}, but must be bios for a warm image")).about("firmware")
@@ -281,8 +282,8 @@ pub(super) fn set(state: &State, caller: &Caller, body: &proto::SetImageRequest)
     let change = NeedsChange {
         memory_bytes: body.memory_bytes,
         disk_bytes: body.disk_bytes,
-        firmware: word(body.firmware())?,
-        hardware: word(body.hardware())?,
+        firmware: word("firmware", body.firmware())?,
+        hardware: word("hardware", body.hardware())?,
         login: body.login.clone(),
     };
     Ok(Command::Image(ImageCommand::Set { image, change }))

@@ -150,7 +150,7 @@ pub(super) fn set_recovery(
         vm: vm.id,
         recovery: match body.recovery.as_str() {
             "" => vm.recovery,
-            text => text.parse().map_err(ApiError::invalid)?,
+            text => text.parse().map_err(|why| ApiError::invalid(why).about("recovery"))?,
         },
         disposable: body.disposable.unwrap_or(vm.disposable),
         priority: body.priority.map_or(Ok(vm.priority), priority)?,

@@ -46,7 +46,7 @@ pub fn surface(tree: &Path) -> Vec<String> {
     lines.extend(nouns.iter().filter(is_word).map(|word| format!("noun {word}")));
     let client = read(&["api/src/client.rs", "api/src/client"]).functions;
     lines.extend(client.iter().map(|function| format!("client {function}")));
-    lines.extend(errors(&read(&["api/src/error.rs", "model/src/command.rs"]).arms));
+    lines.extend(errors(&read(&["api/src/error.rs", "model/src/command.rs", "model/src/command/rejection.rs"]).arms));
     let makefile = fs::read_to_string(tree.join("Makefile")).expect("a version has a Makefile");
     let targets = makefile.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
     lines.extend(targets.filter(|target| is_word(&target)).map(|target| format!("make {target}")));

@@ -1,3 +1,5 @@
+//! Tests of how a session proposes its reports.
+
 use std::cell::RefCell;
 
 use super::*;

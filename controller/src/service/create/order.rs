@@ -39,7 +39,7 @@ impl Order {
         count: Option<u32>,
     ) -> Result<Self, ApiError> {
         let (ssh_keys, user_data) = (ssh_key::of_new_vm(state, caller, asked)?, seed::user_data(&asked.user_data)?);
-        let (flavor, hardware) = (api::former::flavor(asked)?, choice(asked)?);
+        let (flavor, hardware) = (api::former::flavor(asked).map_err(|error| error.about("template"))?, choice(asked)?);
         let tenant = resolve::tenant(state, caller, &asked.tenant)?.id;
         let mut reading = Reading { state, caller, tenant, asked, refusals: Vec::new() };
         let image = reading.image();
@@ -86,7 +86,7 @@ impl Order {
             recovery: match asked.recovery.as_str() {
                 "" if asked.disposable => Recovery::Available,
                 "" => spec.map_or_else(|| state.default_recovery(image, &extras), |spec| spec.recovery),
-                text => text.parse().map_err(ApiError::invalid)?,
+                text => text.parse().map_err(|why| ApiError::invalid(why).about("recovery"))?,
             },
             extras,
             disposable: asked.disposable,

@@ -105,8 +105,8 @@ int fdatasync(int fd) { return sync_file(fd, SYS_fdatasync); }
 static int takes_nothing(int fd) {
   char path[4096];
   if (!page || !page->full || !on_disk(fd, path, sizeof path)) return 0;
-  /* The database's diary, its file LOG, is refused too; that nobody stops for it is no matter. */
-  if (strcmp(strrchr(path, '/'), "/LOG")) count(&page->refused);
+  /* RocksDB's file LOG and the series are refused too, but hold nothing that was acknowledged. Nobody need stop for them. */
+  if (strcmp(strrchr(path, '/'), "/LOG") && !strstr(path, "/series/")) count(&page->refused);
   errno = ENOSPC;
   return 1;
 }
