@@ -16,7 +16,7 @@ async fn a_lost_hosts_copies_are_made_again_and_a_deleted_machine_leaves_no_disk
     cloud.typed("backup create db --wait");
     let holders = |cloud: &TestCloud| {
         let backups = cloud.typed("backup list --vm db");
-        backups["images"][0]["replicas"].as_array().cloned().ok_or(backups.to_string())
+        backups[0]["replicas"].as_array().cloned().ok_or(backups.to_string())
     };
     until("the backup has two copies", async || holders(&cloud).and_then(|all| expect(all.len() == 2, json!(all))))
         .await;

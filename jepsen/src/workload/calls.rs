@@ -48,8 +48,8 @@ impl Workload for WholeApi {
         Box::pin(async {
             site.set("recovery-pause-count", 10_000).await?;
             site.cluster.install_pool("stored")?;
-            for (name, format) in [("base", "raw"), ("disc", "iso")] {
-                let mut bytes = vec![name.as_bytes()[0]; 64 << 10];
+            for (name, format) in [("base", "raw"), ("disc", "iso"), ("director", "raw")] {
+                let mut bytes = vec![name.len() as u8; 64 << 10];
                 bytes[0x8000..0x8006].copy_from_slice(if format == "iso" { b"\x01CD001" } else { b"------" });
                 site.once(async |client, id| {
                     machines::import_as(client, id, (name, format), bytes.clone()).await.map(drop)
@@ -62,7 +62,7 @@ impl Workload for WholeApi {
                 ("CreateStoragePool", pool),
                 ("ShareImage", json!({ "name": "base", "all": true })),
                 ("ShareImage", json!({ "name": "disc", "all": true })),
-                ("SetBalancerImage", json!({ "name": "base" })),
+                ("SetBalancerImage", json!({ "name": "director" })),
             ];
             for (name, request) in calls.into_iter().chain(races::preparation()) {
                 let call = Call::new(name, request).of(TENANT);

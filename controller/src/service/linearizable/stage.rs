@@ -47,7 +47,9 @@ impl Stage {
         let fsid = "0f6d3a52-7c1e-4b8a-9d20-5e4c1b7a9f33";
         let pool = json!({ "name": "stored", "fsid": fsid, "ceph_pool": "stored", "size_bytes": 1_u64 << 40 });
         stage.world.must("CreateStoragePool", &pool).await;
-        for (name, format, digest) in [("base", ImageFormat::Raw, 3), ("disc", ImageFormat::Iso, 4)] {
+        for (name, format, digest) in
+            [("base", ImageFormat::Raw, 3), ("disc", ImageFormat::Iso, 4), ("director", ImageFormat::Raw, 5)]
+        {
             let import = ImageCommand::Import {
                 tenant: TenantId(1),
                 name: name.into(),
