@@ -292,7 +292,7 @@ impl Api {
         let at = at.map(|(_, text)| api::parse_at(&text, self.core.replica.now().0));
         let at = at.transpose().map_err(ApiError::invalid)?.and_then(|at| HeaderValue::try_from(at.to_string()).ok());
         let asked = Asked::read(method.input(), body, fields)?;
-        let condition = Condition::of(headers)?;
+        let condition = Condition::of(verb, headers)?;
         let revision = condition.header().filter(|_| verb != Method::GET);
         let headers = [headers.get(TOKEN_KEY), id, at.as_ref().or(headers.get(AT_KEY)), revision.as_ref()];
         let mut replies = self.send_request(method.name(), headers, &asked).await?;

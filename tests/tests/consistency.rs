@@ -64,6 +64,10 @@ async fn a_revision_guards_a_change_a_forced_stop_is_told_and_no_token_outlasts_
         assert_eq!(made["expires_at_millis"], short["expires_at_millis"], "{line}");
     }
     assert!(cloud.typed("token list").to_string().contains(r#""made_by":"short""#));
+    let key = with_short("access-key create aws --scope read --expires 30d");
+    assert!(String::from_utf8_lossy(&key.stderr).contains("as your token does"), "{key:?}");
+    let renewed = with_short("token renew first");
+    assert_eq!(renewed.status.code(), Some(4), "a short token must not shorten a lasting one: {renewed:?}");
     let invited = with_short("quorum join-command");
     assert!(String::from_utf8_lossy(&invited.stderr).contains("token 'short' expires"), "{invited:?}");
     cloud.stop().await;

@@ -69,7 +69,7 @@ fn operation(Route { verb, path, method }: &Route, schemas: &mut Schemas) -> Val
         );
         parameters.push(json!({ "name": "trefoil-request", "in": "header", "description": about, "schema": schema }));
         if crate::service::takes_revision(method.name()) {
-            let about = "The `ETag` of the thing that the call changes. If it has another by now, the answer is 412.";
+            let about = "The `ETag` of the thing that the call changes. The answer is 412 if it has another by now, and 400 if it has none.";
             parameters.push(
                 json!({ "name": "If-Match", "in": "header", "description": about, "schema": { "type": "string" } }),
             );

@@ -6,6 +6,15 @@ use model::{AccessKey, Command, Digest, Reply, Scope, State, User, UserCommand};
 use super::{Service, call::Call, resolve, user, view};
 use crate::core::{Freshness, caller::Caller};
 
+/// Says so if a new key ends earlier than it was asked to.
+fn shortened(state: &State, caller: &Caller, asked: &proto::CreateAccessKeyRequest) -> Option<String> {
+    let key = state.users().get(&caller.name)?.tokens.iter().find(|token| token.name == asked.name)?;
+    let end = key
+        .expires_at
+        .filter(|end| asked.valid_millis.is_none_or(|millis| *end < key.created_at.plus_millis(millis)))?;
+    Some(format!("the key expires at {}, as your token does", model::moment::moment_text(end.0)))
+}
+
 impl Service {
     pub(super) async fn access_key_create(
         &self,
@@ -39,6 +48,8 @@ impl Service {
         let (tenant, region) = self.core.replica.read(look);
         let may_change = scope == Scope::All && caller.role != caller.role.within(Scope::Read);
         let warning = if may_change { self.ensure_default_network(&caller, tenant?).await } else { String::new() };
+        let shortened = self.core.replica.read(|state| shortened(state, &caller, body));
+        let warning = [warning, shortened.unwrap_or_default()].join("\n").trim().to_owned();
         let (endpoint, own_certificate) = self.core.http_url.get().cloned().unwrap_or_default();
         let secret_access_key = aws::signing_secret(&token::user_token(secret, issued));
         let name = body.name.clone();

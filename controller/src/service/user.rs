@@ -44,11 +44,18 @@ impl Service {
         call: Call<proto::RenewTokenRequest>,
     ) -> Result<proto::CreateUserReply, ApiError> {
         let name = &call.body.name;
-        let make = |_: &State, token| match call.caller.token.strip_suffix("~old") {
+        let make = |state: &State, token| match call.caller.token.strip_suffix("~old") {
             // A second renewal would invalidate the caller's own secret at once.
             Some(own) if own == name => Err(ApiError::new(
                 "precondition",
                 format!("token '{name}' was renewed already: use its new secret, or create another token"),
+            )),
+            _ if would_shorten(state, &call.caller, name) => Err(ApiError::new(
+                "precondition",
+                format!(
+                    "token '{}' ends before '{name}', which would then end with it: renew it with itself",
+                    call.caller.token
+                ),
             )),
             _ => Ok(UserCommand::RenewToken { name: name.clone(), token }),
         };
@@ -105,6 +112,14 @@ impl Service {
             self.core.replica.read(|state| state.users().get(&caller.name).map(|user| shown(state, caller, user)));
         Ok(proto::User { role: caller.role.to_string(), ..user.ok_or_else(caller::refused)? })
     }
+}
+
+/// Returns whether the caller's token ends before another that it asks to renew. That might be the last lasting one of the cloud.
+fn would_shorten(state: &State, caller: &Caller, name: &str) -> bool {
+    let Some(user) = state.users().get(&caller.name).filter(|_| state.knows(model::level::BASIS)) else { return false };
+    let limit = user.token_with(caller.fingerprint).filter(|own| own.name != name).and_then(model::Token::horizon);
+    let renewed = user.tokens.iter().find(|token| token.name == name);
+    limit.zip(renewed).is_some_and(|(limit, token)| token.expires_at.is_none_or(|end| end > limit))
 }
 
 pub(super) fn is_visible(caller: &Caller, user: &User) -> bool {
