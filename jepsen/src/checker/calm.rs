@@ -29,8 +29,8 @@ pub fn guests(effects: &[Effect], faults: &[Outcome]) -> Finding {
     let is_excused = |time: u64| {
         faults.iter().any(|it| !spares_hosts(it) && (it.began..it.settled.saturating_add(AFTERMATH)).contains(&time))
     };
-    // At the end of a run the controllers are stopped.
-    let end = faults.last().map_or(0, |fault| fault.settled);
+    // The last fault of a run breaks all controllers, some time before it counts as begun.
+    let end = faults.iter().rfind(|it| it.fault != Fault::AllButMajority).map_or(0, |it| it.settled);
     let paused = effects.iter().find(|it| it.kind == effect::Kind::Pause && it.time < end && !is_excused(it.time));
     paused.map_or(Finding::Holds, |Effect { vm, host, time, .. }| {
         Finding::Broken(format!("{host} has paused {vm} at {:.1} s", *time as f64 / SECOND as f64))
@@ -61,12 +61,13 @@ mod tests {
 
     #[test]
     fn only_a_fault_that_leaves_no_majority_excuses_silence_and_pauses() {
-        let faults = [kill(Whom::All, 10), kill(Whom::Leader, 40)];
+        let last = Outcome { fault: Fault::AllButMajority, ..kill(Whom::All, 60) };
+        let faults = [kill(Whom::All, 10), kill(Whom::Leader, 40), last];
         let wrote =
             |at: u64| writes(&[operation(Function::Write, "k", json!(1), Kind::Ok, at * SECOND, at * SECOND)], &faults);
         assert_eq!([12, 42].map(|at| wrote(at) == Finding::Holds), [false, true]);
         let paused =
             |at: u64| guests(&[Effect { time: at * SECOND, kind: effect::Kind::Pause, ..Effect::default() }], &faults);
-        assert_eq!([5, 15, 45].map(|at| paused(at) == Finding::Holds), [false, true, false]);
+        assert_eq!([5, 15, 45, 55].map(|at| paused(at) == Finding::Holds), [false, true, false, true]);
     }
 }
