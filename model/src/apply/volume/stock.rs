@@ -31,14 +31,14 @@ impl State {
         if is_awaited {
             stock.files.iter().for_each(|(id, epoch)| self.adopt_file(*id, Placement { node, epoch: *epoch }));
             stock.open.iter().for_each(|held| self.adopt_volume(m, node, held));
-            open.into_iter().for_each(|open| self.follow_hand_overs(open, node, stock));
+            open.into_iter().for_each(|open| self.follow_hand_overs(m, open, node, stock));
         }
         Ok(reply)
     }
 
     /// Takes a file that a live migration has filled, once the source has said that its own is gone: only a hand-over deletes that.
     /// The two hosts report in any order.
-    fn follow_hand_overs(&mut self, open: Rebuilding, node: NodeId, stock: &VolumeStock) {
+    fn follow_hand_overs(&mut self, m: EntryContext, open: Rebuilding, node: NodeId, stock: &VolumeStock) {
         if !self.knows(crate::level::BASIS) {
             return;
         }
@@ -52,12 +52,26 @@ impl State {
         missed.extend(known.filter(|(id, file)| file.node == node && !stock.files.contains(&(*id, file.epoch))));
         for (id, file) in &arrived {
             if missed.get(id).is_some_and(|gone| self.volumes.get(id).is_some_and(|row| row.file == Some(*gone))) {
+                self.miss_guest_of(m, *id, *file);
                 self.adopt_file(*id, *file);
             }
         }
         if let Some(open) = self.quorum().rebuilding.clone() {
             let rebuilding = Some(Rebuilding { arrived, missed, ..open });
             self.put_quorum(crate::Quorum { rebuilding, ..self.quorum().clone() });
+        }
+    }
+
+    /// Strands the machine of a volume that has left the machine's host. `miss_guests` spares one whose last move is not cleared away.
+    fn miss_guest_of(&mut self, m: EntryContext, id: VolumeId, arrived: Placement) {
+        let Some(row) = self.volumes.get(&id) else { return };
+        let has_left = |at: Placement| at.epoch < arrived.epoch && row.file.is_some_and(|file| file.node == at.node);
+        let vm = row.vm().and_then(|vm| self.vms.get(&vm)).filter(|vm| !vm.is_moving() && !vm.ghost);
+        if let Some(vm) =
+            vm.filter(|vm| vm.placement.is_some_and(has_left) && vm.wanted != crate::Wanted::Deleted).cloned()
+        {
+            let why = format!("it had just moved to {} when the cloud was rebuilt", self.node_name(arrived.node));
+            self.strand(m, vm, why);
         }
     }
 
