@@ -28,6 +28,7 @@ use api::{
 };
 use model::{
     Assignment, Held, Phase, VolumeStock,
+    assignment::Power,
     format::{decode, encode},
     level,
 };
@@ -323,7 +324,8 @@ impl Session {
 
     async fn stock(&self) -> Option<FromAgent> {
         let Introduction { hypervisor, local, .. } = self.introduction.clone();
-        let looked = tokio::task::spawn_blocking(move || stock(&*hypervisor, &local)).await.ok()?;
+        let obeyed = self.heard.assignment.borrow().clone();
+        let looked = tokio::task::spawn_blocking(move || stock(&*hypervisor, &local, obeyed.as_deref())).await.ok()?;
         looked.inspect_err(|error| tracing::warn!(%error, "the guests of this host cannot be told")).ok()
     }
 
@@ -357,7 +359,11 @@ impl Session {
 }
 
 /// Lists the guests and volumes that this host holds, for a quorum that may know less. Never waits for Ceph.
-pub(crate) fn stock(hypervisor: &dyn Hypervisor, local: &Local) -> anyhow::Result<FromAgent> {
+pub(crate) fn stock(
+    hypervisor: &dyn Hypervisor,
+    local: &Local,
+    obeyed: Option<&Assignment>,
+) -> anyhow::Result<FromAgent> {
     let (guests, scanned) = volumes::scan(hypervisor)?;
     let (open, arrived) = (volumes::stock(hypervisor, &guests)?, volumes::arrived(hypervisor, &guests)?);
     let volumes = VolumeStock { open, files: local.volumes()?, arrived };
@@ -368,8 +374,16 @@ pub(crate) fn stock(hypervisor: &dyn Hypervisor, local: &Local) -> anyhow::Resul
             GuestPower::Running => Phase::Running,
             GuestPower::Suspended | GuestPower::Asleep | GuestPower::Stalled => Phase::Suspended,
             GuestPower::Off(_) => Phase::Stopped,
-            // The guest was not handed over to this host, as far as it knows: the source still holds it.
-            GuestPower::Arriving | GuestPower::Arrived => return None,
+            GuestPower::Arriving => return None,
+            // A guest that was handed over will run here under the last assignment. Any other is still the source's.
+            GuestPower::Arrived => {
+                match obeyed?.vms.iter().find(|it| (it.vm, it.epoch) == (guest.vm, guest.epoch))?.power {
+                    Power::Running => Phase::Running,
+                    Power::Suspended => Phase::Suspended,
+                    Power::Stopped => Phase::Stopped,
+                    Power::Arriving | Power::Absent => return None,
+                }
+            }
         })
     };
     let held = |guest: &Guest| Some((guest.vm, Held { epoch: guest.epoch, phase: phase(guest)? }));

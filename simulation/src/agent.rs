@@ -176,7 +176,10 @@ impl Agent {
                 Down::Refused => return self.end_session(around),
                 Down::Welcome { incarnation, takes_stock, since } => {
                     if takes_stock {
-                        let stock = Up::Stock(crate::rebuild::stock(host), host.volume_stock(around));
+                        let stock = Up::Stock(
+                            crate::rebuild::stock(host, self.ledger.assignment().map(AsRef::as_ref)),
+                            host.volume_stock(around),
+                        );
                         around.wires.say_up(now, &mut around.dice, stream, stock);
                     }
                     self.welcomed = true;

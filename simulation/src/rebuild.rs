@@ -4,7 +4,8 @@
 //! forgotten what the hosts were told.
 
 use model::{
-    CloudCommand, Command, ControllerId, Held, INDICES_PER_SECOND, NodeCommand, Phase, VmId, steps::ObservedPower,
+    CloudCommand, Command, ControllerId, Held, INDICES_PER_SECOND, NodeCommand, Phase, VmId, assignment::Power,
+    steps::ObservedPower,
 };
 
 use crate::{cloud::Cloud, coverage, dice::SECOND, host::Host, people::People};
@@ -52,13 +53,21 @@ pub fn end(cloud: &mut Cloud) {
 }
 
 /// Lists a host's guests for a rebuilt quorum, as `nodeagent/src/session.rs` does.
-pub fn stock(host: &Host) -> Vec<(VmId, Held)> {
-    let phase = |power| match power {
-        ObservedPower::Arriving | ObservedPower::Arrived => None,
+pub fn stock(host: &Host, obeyed: Option<&model::Assignment>) -> Vec<(VmId, Held)> {
+    let phase = |vm: VmId, epoch, power| match power {
+        ObservedPower::Arriving => None,
+        ObservedPower::Arrived => match obeyed?.vms.iter().find(|it| (it.vm, it.epoch) == (vm, epoch))?.power {
+            Power::Running => Some(Phase::Running),
+            Power::Suspended => Some(Phase::Suspended),
+            Power::Stopped => Some(Phase::Stopped),
+            Power::Arriving | Power::Absent => None,
+        },
         ObservedPower::Running => Some(Phase::Running),
         _ if ObservedPower::is_on(power) => Some(Phase::Suspended),
         _ => Some(Phase::Stopped),
     };
     let guests = host.guests.iter();
-    guests.filter_map(|(vm, guest)| Some((*vm, Held { epoch: guest.epoch, phase: phase(guest.power)? }))).collect()
+    guests
+        .filter_map(|(vm, it)| Some((*vm, Held { epoch: it.epoch, phase: phase(*vm, it.epoch, it.power)? })))
+        .collect()
 }

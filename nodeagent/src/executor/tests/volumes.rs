@@ -193,7 +193,7 @@ async fn a_machine_with_a_root_volume_is_backed_up_and_needs_no_folder() {
 async fn a_local_volume_outlives_its_machine_and_is_in_the_stock() {
     let mut site = Site::new();
     let local = Local::simulated(site.dir.path()).unwrap();
-    let stock = |site: &Site| crate::session::stock(&*site.hypervisor, &local).unwrap();
+    let stock = |site: &Site| crate::session::stock(&*site.hypervisor, &local, None).unwrap();
     assert_eq!(stock(&site), FromAgent::Stock(vec![]), "a controller without volumes can read it");
     site.create(LOCAL, 1).await;
     site.create(FAST, 2).await;
