@@ -49,6 +49,8 @@ struct Operation {
     assignment: Assignment,
     fault: Option<FaultKind>,
     process: u64,
+    /// How a job that needs the lease ends, if the host has lacked it since the step began. A later lease revives nothing.
+    lapsed: Option<FaultKind>,
 }
 
 impl Operation {
@@ -215,10 +217,16 @@ impl Host {
         if let Step::RunJob(job) = &step {
             self.begin_job(around, job);
         }
-        self.operations.push(Operation { due, step, assignment: assignment.clone(), fault, process });
+        let lapsed = (!self.lease_in_force(around.now)).then_some(FaultKind::NotNow);
+        self.operations.push(Operation { due, step, assignment: assignment.clone(), fault, process, lapsed });
     }
 
     fn operate(&mut self, around: &mut Surroundings) {
+        if !self.lease_in_force(around.now) {
+            self.operations
+                .iter_mut()
+                .for_each(|operation| operation.lapsed = operation.lapsed.or(Some(FaultKind::Transient)));
+        }
         let hangs = self.agent.is_some() && around.now < self.agent_hung_until;
         let is_due = |operation: &Operation| {
             operation.due <= around.now && !(hangs && operation.needs_agent()) && !operation.awaits_destination(around)
@@ -241,6 +249,9 @@ impl Host {
         if let Some(fault) = fault {
             self.fail_step(around, step, assignment);
             return Err(*fault);
+        }
+        if let Some(fault) = operation.lapsed.filter(|_| matches!(step, Step::RunJob(job) if job.ends_with_lease())) {
+            return Err(fault);
         }
         if let Some(result) = self.perform_on_storage(around, step, assignment) {
             return result;

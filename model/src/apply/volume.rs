@@ -292,6 +292,12 @@ impl State {
     /// The references have refused a volume that is attached. One with snapshots waits for their end.
     fn delete_volume(&mut self, m: EntryContext, id: VolumeId) -> Applied {
         let row = self.visible::<Volume>(m, id)?;
+        // The lost quorum may have attached it.
+        let is_older = |open: &crate::Rebuilding| row.created_at <= open.at && self.knows(crate::level::BASIS);
+        if let Some(why) = self.rebuilding_is_open().filter(|_| self.quorum().rebuilding.as_ref().is_some_and(is_older))
+        {
+            return Err(Rejection::Stale(format!("no volume is deleted now: {why}")));
+        }
         self.put_volume(Volume { stage: Stage::Deleting, reason: String::new(), ..row.clone() });
         Ok(Reply::Done)
     }

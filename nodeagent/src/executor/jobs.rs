@@ -37,14 +37,13 @@ const EXPORTS: &str = "export-";
 /// Time for deleting the snapshot of an export. Ceph frees its space later.
 const TIDY_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs the job. One that was cancelled, or ended with the lease, fails as `NotNow`.
+/// Runs the job. One that was cancelled, or has no lease to begin with, fails as `NotNow`. One that has ended with the lease is not
+/// begun again on this host's own word: the quorum may have given it to another, and deleted its volume since.
 pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, work: Arc<Job>) -> Outcome<JobOutcome> {
-    let in_ceph = !job.pool.is_local();
-    if in_ceph {
+    if !job.pool.is_local() {
         must_have_lease(&host)?;
     }
-    // An export only reads once it has its snapshot, and may take hours.
-    let is_leased = in_ceph && job.task != Task::Export;
+    let is_leased = job.ends_with_lease();
     let renew = || {
         if is_leased {
             work.set_limit(host.leases.left());
@@ -65,7 +64,8 @@ pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, 
         }
     };
     outcome.map_err(|failed| match work.must_end() {
-        Some(_) => fault(FaultKind::NotNow, "it was cancelled, or the lease of this host has ended"),
+        Some(_) if is_leased && !work.is_cancelled() => fault(FaultKind::Transient, "the lease of this host has ended"),
+        Some(why) => fault(FaultKind::NotNow, why),
         None => failed,
     })
 }

@@ -48,6 +48,10 @@ impl Job {
         }
     }
 
+    pub fn is_cancelled(&self) -> bool {
+        self.cancelled.load(Ordering::Relaxed)
+    }
+
     pub fn progress(&self) -> Progress {
         Progress {
             done_bytes: self.done_bytes.load(Ordering::Relaxed),

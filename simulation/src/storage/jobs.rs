@@ -26,9 +26,6 @@ impl Host {
     }
 
     pub(super) fn run_job(&mut self, around: &mut Surroundings, job: &DesiredJob) -> Result<JobOutcome, FaultKind> {
-        if !job.pool.is_local() && job.task != Task::Export && !self.lease_in_force(around.now) {
-            return Err(FaultKind::NotNow);
-        }
         match job.task {
             Task::Fence(_) if around.storage.ceph.answers(self.id, around.now) => {}
             _ => self.needs(around, job.pool)?,
@@ -93,7 +90,7 @@ impl Host {
             return Ok(JobOutcome::Done);
         }
         if !storage.ceph.drafts.remove(&(job.id, job.epoch)) {
-            return Err(FaultKind::NotNow);
+            return Err(FaultKind::Transient);
         }
         let parent = if let Contents::Base(base) = from { Some(*base) } else { None };
         storage.ceph.images.insert(job.id, Image { data, epoch: job.epoch, parent, snapshots: Default::default() });

@@ -148,6 +148,10 @@ impl State {
             former.into_iter().for_each(|it| self.put_volume(Volume { attachment: None, ..it }));
             row.attachment = Some(VolumeAttachment::settled(m, vm.id, held.slot));
             row.reason = "it was found attached when the cloud was rebuilt".into();
+            // It was to end with a machine that did not have it any more.
+            if row.stage == Stage::Deleting && self.knows(crate::level::BASIS) {
+                row.stage = Stage::Ready;
+            }
         }
         if row.stage == Stage::Creating {
             row.stage = Stage::Ready;

@@ -232,7 +232,9 @@ async fn a_ceph_job_ends_with_the_lease_and_with_its_assignment() {
         site.leases.assigned(&assignment);
     };
     let run = |job| act::act(host.clone(), assignment.clone(), Step::RunJob(create.clone()), Some(job));
-    for (hung, end) in [(1, &Job::cancel as &dyn Fn(&Job)), (2, &lose_lease)] {
+    for (hung, end, kind) in
+        [(1, &Job::cancel as &dyn Fn(&Job), FaultKind::NotNow), (2, &lose_lease, FaultKind::Transient)]
+    {
         site.faults.hangs.store(true, Ordering::SeqCst);
         let job = Arc::new(Job::new(JOB_LIMIT));
         let running = tokio::spawn(run(job.clone()));
@@ -240,7 +242,7 @@ async fn a_ceph_job_ends_with_the_lease_and_with_its_assignment() {
         end(&job);
         site.until("it must end", |_| job.must_end().is_some()).await;
         site.faults.hangs.store(false, Ordering::SeqCst);
-        assert_eq!(running.await.unwrap().unwrap_err().kind, FaultKind::NotNow);
+        assert_eq!(running.await.unwrap().unwrap_err().kind, kind);
     }
     let fault = run(Arc::new(Job::new(JOB_LIMIT))).await.unwrap_err();
     assert!(fault.kind == FaultKind::NotNow && fault.reason.ends_with("no lease"), "{fault:?}");
