@@ -330,8 +330,9 @@ fn translate_once(desired: &DesiredNetwork) -> String {
     let inside = gateway::INSIDE;
     let ingress::Rules { prerouting, forward, postrouting } = ingress::rules(&desired.router, INSIDE, inside);
     let (transit, routers, begun_outside) = (transit::chains(desired, INSIDE), transit::DEVICE, ingress::BEGUN_OUTSIDE);
+    let served = ingress::served(&desired.router);
     format!(
-        "table ip trefoil
+        "{served}table ip trefoil
 delete table ip trefoil
 table ip trefoil {{
 {transit}  chain forward {{

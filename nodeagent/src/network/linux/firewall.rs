@@ -48,8 +48,8 @@ use super::{
     Names, egress, failed,
     nft::nft,
 };
-pub use opened::FIRST_CLIENT_PORT;
 use opened::Opened;
+pub use opened::{FIRST_CLIENT_PORT, served_ports};
 
 mod ipv6;
 mod leaves;
@@ -261,6 +261,10 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         rules.extend(others.into_iter().filter_map(|rule| let_in(rule, group)));
         rules.extend(ipv6::let_in(desired, nic));
         rules.extend(ALWAYS.map(String::from));
+        let served = format!("served_{}_{tap}", names.network.0);
+        rules.push(format!("tcp dport @{served} drop"));
+        let text = format!("add set bridge {table} {served} {{ type inet_service; }}\n");
+        pieces.push(Piece { family: "bridge", name: served.clone(), text });
         rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
         if !vips.serves.is_empty() {
@@ -271,6 +275,9 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         let mut admits = chain(names, "bridge", ("admits", &tap), &rules);
         if nic.arriving {
             let _ = writeln!(admits.text, "add element bridge {table} arrived {{ \"{tap}\" }}");
+            for port in served_ports(&nic.lets_in) {
+                let _ = writeln!(admits.text, "add element bridge {table} {served} {{ {port} }}");
+            }
         }
         pieces.push(admits);
     }

@@ -42,6 +42,33 @@ pub struct Rules {
     pub postrouting: String,
 }
 
+/// Returns the table that corrects the marks of connections to a moved VM's services. It outlasts the other rules, so that it still
+/// knows a port when that port's rule is gone.
+pub fn served(router: &DesiredRouter) -> String {
+    if !router.floating.iter().any(|it| it.moved) {
+        return "table ip served\ndelete table ip served\n".into();
+    }
+    let mut text = format!(
+        "table ip served
+flush table ip served
+table ip served {{
+  set ports {{ type ipv4_addr . inet_service; }}
+  chain forward {{
+    type filter hook forward priority filter - 1
+    ct mark {BEGUN_INSIDE} ip daddr . tcp dport @ports ct mark set 0
+    ct state new tcp flags & (syn|ack) == ack ip saddr . tcp sport @ports ct mark set {BEGUN_OUTSIDE}
+  }}
+}}
+"
+    );
+    for DesiredFloatingIp { ip, lets_in, .. } in router.floating.iter().filter(|it| it.moved) {
+        for port in firewall::served_ports(lets_in) {
+            let _ = writeln!(text, "add element ip served ports {{ {ip} . {port} }}");
+        }
+    }
+    text
+}
+
 /// `outside` is the namespace's veth to the host, and `inside` is its veth to the network.
 pub fn rules(router: &DesiredRouter, outside: &str, inside: &str) -> Rules {
     let Rules { mut prerouting, mut forward, mut postrouting } = Rules::default();

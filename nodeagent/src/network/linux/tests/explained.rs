@@ -15,7 +15,7 @@ use model::{
     traffic::{Caller, Explanation},
 };
 
-use crate::network::linux::firewall::FIRST_CLIENT_PORT;
+use crate::network::linux::firewall::{FIRST_CLIENT_PORT, served_ports};
 use cloud::{Cloud, FAR, HOSTS, OFFICE_ROUTER, host_of};
 use probes::{Probe, Prober};
 use site::{Gateway, Site};
@@ -67,6 +67,8 @@ struct Flow {
 struct Trial {
     cloud: Cloud,
     flows: Vec<Flow>,
+    /// The ports that each machine's rules named at its last move.
+    served: BTreeMap<VmId, std::collections::BTreeSet<u16>>,
     prober: Prober,
     site: Site,
     traffic: Vec<Traffic>,
@@ -91,6 +93,7 @@ fn try_seed(seed: u64, machines: usize, traffic: &[&str], migrations: usize) {
     let mut trial = Trial {
         cloud,
         flows: Vec::new(),
+        served: BTreeMap::new(),
         prober: Prober::new(),
         site,
         traffic,
@@ -127,6 +130,7 @@ impl Trial {
 
     fn migrate(&mut self) -> VmId {
         let vm = self.cloud.begin_move();
+        self.served.insert(vm, served_ports(&self.cloud.state.lets_in(self.cloud.vm(vm))));
         let owner = |cloud: &Cloud| Some(cloud.state.owner_of(cloud.state.floating_ip_of(vm)?)?.node);
         let former = owner(&self.cloud).map(Source::Host);
         self.site.assign(&self.cloud);
@@ -147,9 +151,9 @@ impl Trial {
         let mut flows = Vec::new();
         for flow in std::mem::take(&mut self.flows) {
             let told = self.explain(&flow.call);
-            // Its new host cannot tell such a connection from one that the machine began.
-            let may_survive =
-                flow.has_moved && matches!(flow.call.traffic, Traffic::Tcp { first, .. } if first >= FIRST_CLIENT_PORT);
+            // Unless a rule named its port, its new host cannot tell such a connection from one that the machine began.
+            let may_survive = flow.has_moved
+                && matches!(flow.call.traffic, Traffic::Tcp { first, .. } if first >= FIRST_CLIENT_PORT && !self.served[&flow.call.to].contains(&first));
             // Another rule may know the caller under another address than the one that this flow has.
             let is_hairpin =
                 matches!(flow.call.from, Source::Vm(vm) if self.first_network(vm) == self.first_network(flow.call.to));

@@ -101,6 +101,28 @@ fn no_connection_is_cut_by_live_migrations() {
     assert!(neighbour.does("ip route add 10.0.0.11 via 10.0.0.1") && neighbour.is_refused(ip(11), 81));
 }
 
+#[test]
+fn an_idle_connection_to_a_high_port_of_a_migrated_guest_ends_with_its_rule() {
+    let Some([one, outside]) = lab() else { return };
+    let high = Traffic::Tcp { first: 61_000, last: 61_000 };
+    let ensure = |allowed: &[Traffic], has_moved| {
+        let mut desired = on(1, &[11, 12]);
+        float(&mut desired, FLOATING, 12, allowed);
+        desired.nics[1].lets_in.clone_from(&desired.router.floating[0].lets_in);
+        (desired.nics[1].arriving, desired.router.floating[0].moved) = (has_moved, has_moved);
+        one.ensure(&[desired]);
+    };
+    ensure(&[high], false);
+    let [neighbour, guest] = [11, 12].map(|last| boot(&one, last));
+    let service = guest.listen(61_000);
+    let open = [neighbour.call(ip(12), &service), outside.call(FLOATING, &service)];
+    // The floating IP leaves and comes back, so that the host knows these connections as little as a new one would.
+    one.ensure(&[on(1, &[11, 12])]);
+    ensure(&[high], true);
+    ensure(&[], true);
+    assert_eq!(open.each_ref().map(|it| it.is_cut()), [true, true]);
+}
+
 /// After a move, the ports alone say which end began a connection that is under way. They must not count for a new one.
 #[test]
 fn a_new_connection_of_a_migrated_guest_is_not_judged_by_its_ports() {
