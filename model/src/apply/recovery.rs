@@ -119,10 +119,14 @@ impl State {
         vm.wanted != Wanted::Deleted && !vm.ghost && !left && (vm.phase != Some(Phase::Lost) || moves())
     }
 
-    /// Returns whether the VM may go to another host. A stopped VM stays with its disk until its owner wants it to run.
+    /// Returns whether the VM may go to another host. A stopped VM stays with its host's disk until its owner wants it to run.
     fn may_move(&self, vm: &Vm) -> bool {
         let is_free = (!vm.existed || vm.recovery.moves()) && self.tying_volume(vm).is_none();
-        matches!(vm.wanted, Wanted::Running | Wanted::Suspended) && is_free && self.may_part_from_disk(vm)
+        let loses_nothing =
+            vm.wanted == Wanted::Stopped && self.knows(crate::level::BASIS) && self.has_only_volumes(vm);
+        (matches!(vm.wanted, Wanted::Running | Wanted::Suspended) || loses_nothing)
+            && is_free
+            && self.may_part_from_disk(vm)
     }
 
     /// Returns whether the VM's disk may be discarded automatically, without a user's request.
