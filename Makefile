@@ -4,8 +4,8 @@
 # is installed or measured is optimised.
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)
 export CARGO_TARGET_DIR ?= $(CACHE)/trefoil/target
-# RocksDB is compiled by itself, once for all builds: scripts/rocksdb.
-export ROCKSDB_LIB_DIR := $(CACHE)/trefoil/rocksdb-$(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p;}' Cargo.lock)
+# RocksDB is compiled by itself, once for all builds with its version and flags: scripts/rocksdb.
+export ROCKSDB_LIB_DIR := $(CACHE)/trefoil/rocksdb-$(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p;}' Cargo.lock)-$(shell sed -n '/^flags=(/,/)$$/p' scripts/rocksdb | cksum | cut -d' ' -f1)
 export ROCKSDB_STATIC := 1
 CARGO_FLAGS := --release --locked --workspace
 PREFIX ?= /usr/local
@@ -26,7 +26,7 @@ help:
 	@echo 'make check    format, clippy and tests of the crates that need neither RocksDB nor libvirt: a minute'
 	@echo 'make test     every check, and all but the long tests; ends with a line of counts (ONLY=part of a name: only those tests)'
 	@echo 'make test-long  what takes longer: guests that boot, drills, more faults, and three machines with systemd, installed by the manual (root)'
-	@echo '              (PART=seeds|properties|jepsen|bucket|growths|drills|hypervisor|guests|everyday|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
+	@echo '              (PART=seeds|properties|jepsen|distance|bucket|growths|drills|hypervisor|guests|everyday|volumes|debian12|debian13|tutorial|demo|installation|format0|packets|upgrade)'
 	@echo 'make qualify  all long suites in pieces, on a copy of the last commit; writes docs/measured/verdicts.md, and goes on where it ended (root)'
 	@echo "              (MINUTES=60 ONLY='part of a command|another' COMMIT=an earlier one)"
 	@echo 'make fuzz     a coverage-guided fuzzer on each of our parsers (TIME=seconds ONLY=name)'

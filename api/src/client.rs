@@ -98,7 +98,7 @@ impl Client {
     /// Makes a client that has not connected yet. Endpoints are `host:port` or `unix:/path`; `token` is a user's.
     ///
     /// # Errors
-    /// When there is no endpoint, one is malformed, or the certificate or the token is.
+    /// When there is no endpoint, all are malformed, or the certificate or the token is.
     pub fn new(endpoints: &[String], ca_pem: &str, token: &str) -> Result<Self, ApiError> {
         let mut authorization = MetadataValue::try_from(format!("Bearer {}", token.trim()))
             .map_err(|_| ApiError::invalid("the token has characters that no token has"))?;
@@ -327,7 +327,13 @@ fn open(endpoints: &[String], tls: &tls::ClientTls) -> Result<Vec<Endpoint>, Api
         let channel = tls::connect(name, tls).map_err(|e| ApiError::invalid(e.to_string()))?;
         Ok(Endpoint { name: name.clone(), channel })
     };
-    endpoints.iter().map(open).collect()
+    // One malformed entry must not hide the controllers that can be called.
+    let (usable, malformed): (Vec<Result<_, ApiError>>, Vec<_>) = endpoints.iter().map(open).partition(Result::is_ok);
+    if usable.is_empty() {
+        return malformed.into_iter().collect();
+    }
+    malformed.into_iter().filter_map(Result::err).for_each(|error| tracing::warn!(%error, "an endpoint is left out"));
+    usable.into_iter().collect()
 }
 
 fn stub(channel: Channel) -> TrefoilClient<Channel> {

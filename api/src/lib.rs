@@ -27,6 +27,28 @@ pub mod proto {
         };
     }
 
+    /// Sizes for lists. One that a resize has not reached reads `1→2`.
+    impl Vm {
+        pub fn shown_vcpus(&self) -> String {
+            reached(self.present_vcpus, self.vcpus, |count| count.to_string())
+        }
+
+        pub fn shown_memory(&self, text: fn(u64) -> String) -> String {
+            reached(self.present_memory_bytes, self.memory_bytes, text)
+        }
+    }
+
+    fn reached(present: u64, wanted: u64, text: fn(u64) -> String) -> String {
+        if [0, wanted].contains(&present) { text(wanted) } else { format!("{}→{}", text(present), text(wanted)) }
+    }
+
+    #[test]
+    fn a_list_shows_what_a_resize_has_not_reached() {
+        let vm = Vm { vcpus: 2, present_vcpus: 1, memory_bytes: 8, present_memory_bytes: 8, ..Vm::default() };
+        assert_eq!([vm.shown_vcpus(), vm.shown_memory(|it| it.to_string())], ["1→2", "8"]);
+        assert_eq!(Vm { present_vcpus: 0, ..vm }.shown_vcpus(), "2");
+    }
+
     /// Prints `flavor: tiny → normal`, `rules: + tcp/80` or `rules: − icmp`.
     impl std::fmt::Display for AuditChange {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -50,6 +72,7 @@ pub const MAX_CONSOLE_INPUT_BYTES: usize = 1024;
 /// Ends a machine's reason while its host tries a failed start again.
 pub const TRIED_AGAIN: &str = model::command::FailedStart::TRIED_AGAIN;
 
+pub mod address;
 pub mod autoscale;
 pub mod aws;
 pub mod beat;
@@ -66,6 +89,7 @@ pub mod listen;
 pub mod probe;
 pub mod qcow2;
 pub mod quorum_backup;
+pub mod resolver;
 pub mod revision;
 pub mod seed;
 pub mod session;

@@ -3,7 +3,9 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::{Instant, timeout};
+
+use crate::resolver;
 
 /// Timeout of the probe. It allows for one retransmission of a lost SYN, which happens after a second.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -13,7 +15,7 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 /// # Errors
 /// Why it was not reached, in a few words.
 pub async fn reach(address: &str) -> Result<(), String> {
-    match timeout(PATIENCE, TcpStream::connect(address)).await {
+    match timeout(PATIENCE, resolver::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(match error.kind() {
             // The machine is there: its kernel refuses the connection.
@@ -23,6 +25,23 @@ pub async fn reach(address: &str) -> Result<(), String> {
         }),
         Err(_) => Err("no answer".into()),
     }
+}
+
+/// Measures the round trip to `address`: the shortest of three TCP handshakes, which the other kernel answers by itself.
+///
+/// # Errors
+/// As [`reach`].
+pub async fn round_trip(address: &str) -> Result<Duration, String> {
+    resolver::resolve(address).await.map_err(|error| error.to_string())?;
+    let connected = timeout(PATIENCE, resolver::connect(address)).await.map_err(|_| "no answer")?;
+    let answering = connected.and_then(|it| it.peer_addr()).map_err(|error| error.to_string())?.to_string();
+    let mut shortest = Duration::MAX;
+    for _ in 0..3 {
+        let began = Instant::now();
+        reach(&answering).await?;
+        shortest = shortest.min(began.elapsed());
+    }
+    Ok(shortest)
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub enum FromAgent {
         mtu: u32,
         wiring: model::Wiring,
         survey: Survey,
+        /// Empty from an agent of release 0.1.0.
+        caller: Caller,
     },
     /// Answered by `Reported` with the same number.
     Reports {
@@ -64,6 +66,35 @@ pub enum FromAgent {
     FailedStarts(Vec<FailedStart>),
     /// Takes the place of `Stock` on a host that holds volumes.
     StockWithVolumes(Vec<(VmId, Held)>, VolumeStock),
+}
+
+/// What tells an agent from a copy of it, and its quorum from an older copy of that (ADR 0118).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// Random, and never 0. The agent's own server answers `Identify` with it.
+    pub nonce: u64,
+    /// The incarnation of this process's last session; 0 before its first.
+    pub incarnation: u64,
+    pub receipt: Option<Receipt>,
+}
+
+/// A committed log entry. A quorum that has no entry at that index, or another one, has gone back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    pub index: u64,
+    /// `None` if the entry was known only from a snapshot.
+    pub digest: Option<u64>,
+}
+
+/// How far the quorum had come when it last told a host. The host keeps it on disk, and shows it in each hello.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    pub mark: Mark,
+    /// The cloud's time at that entry.
+    pub at: model::Timestamp,
+    pub incarnation: u64,
+    /// Only controllers have its key, so that no host can halt the cloud by a lie.
+    pub mac: [u8; 32],
 }
 
 /// Controllers and removed nodes, which every host has to know.
@@ -95,6 +126,8 @@ pub enum ToAgent {
     Delta(Box<AssignmentDelta>),
     /// The cloud's feature level, at the start of a session and when it rises. Not sent at level 1, whose agents cannot read it.
     Level(u32),
+    /// Sent before the first delta, and then now and again, to an agent whose hello has a nonce.
+    Receipt(Receipt),
 }
 
 #[cfg(test)]

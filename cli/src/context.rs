@@ -46,6 +46,12 @@ impl Context {
     /// When the configuration is not usable.
     pub fn new(global: &Global, format: Format) -> Result<Self, ApiError> {
         let config = Config::load(global)?;
+        let home = || std::env::home_dir().map(|home| home.join(".cache"));
+        if let Some(cache) =
+            std::env::var_os("XDG_CACHE_HOME").filter(|it| !it.is_empty()).map(Into::into).or_else(home)
+        {
+            api::resolver::keep_in(&cache.join("trefoil"));
+        }
         let client = Client::new(&config.endpoints, &config.ca_pem, &config.token)?.with_deadline(global.timeout);
         let request = global.request_id.unwrap_or_else(new_request_id);
         tracing::debug!(%request, endpoints = ?config.endpoints, "client");

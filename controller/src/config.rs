@@ -19,6 +19,23 @@ pub enum Timing {
 }
 
 impl Timing {
+    /// Returns the timing of the controller with this data directory, if it is one.
+    pub fn of(data: &Path) -> Option<Self> {
+        Config::load(data).ok().map(|config| config.timing)
+    }
+
+    /// Returns what is wrong with a round trip between two controllers, and the remedy.
+    pub fn too_far(self, round_trip: std::time::Duration) -> Option<(String, &'static str)> {
+        let (longest, noisy) = (self.raft().longest_round_trip(), Self::Noisy.raft().longest_round_trip());
+        let remedy = match round_trip <= noisy {
+            true => "set timing = \"noisy\" in controller.toml on all controllers",
+            false => "put the controllers closer together",
+        };
+        let what =
+            format!("a round trip takes {round_trip:.0?}, and above {longest:?} the controllers may keep electing");
+        (round_trip > longest).then_some((what, remedy))
+    }
+
     pub(crate) fn raft(self) -> raft::Timing {
         match self {
             Self::Lan => raft::Timing::LAN,
@@ -44,6 +61,9 @@ pub(crate) struct Config {
     /// Log entries between snapshots.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
+    /// A trial restore: it calls no host, plans nothing and admits nobody.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trial: bool,
 }
 
 pub(crate) fn snapshot_every() -> u64 {
@@ -81,7 +101,7 @@ pub(crate) fn fresh(data: &Path) -> Result<()> {
     for part in ["raft-log", "CURRENT", "snapshots"] {
         let left = data.join(part);
         if left.exists() {
-            bail!("{} is left from another controller; give an empty directory", left.display());
+            bail!("{} is left from another controller; keep it, and give an empty directory", left.display());
         }
     }
     std::fs::create_dir_all(data).with_context(|| format!("cannot make {}", data.display()))

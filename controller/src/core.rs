@@ -25,6 +25,7 @@ mod change;
 #[cfg(test)]
 pub(crate) mod delayed;
 mod durations;
+pub(crate) mod former;
 pub(crate) mod history;
 pub(crate) mod imports;
 pub(crate) mod origin;
@@ -43,6 +44,10 @@ pub(crate) struct Core {
     pub replica: Replica,
     pub authorities: Authorities,
     pub credentials: Credentials,
+    /// See [`crate::config::Config::trial`].
+    pub is_trial: bool,
+    /// Addresses at which controllers from before a rebuilding answer.
+    pub former: tokio::sync::watch::Sender<Vec<String>>,
     pub telemetry: Mutex<Telemetry>,
     pub probes: Probes,
     pub series: series::Store,
@@ -143,6 +148,8 @@ impl Core {
             replica,
             authorities,
             credentials,
+            is_trial: false,
+            former: Default::default(),
             telemetry: Mutex::default(),
             probes: Probes::default(),
             autoscaler: Default::default(),
@@ -218,6 +225,13 @@ impl Core {
             Ok(Err(error)) if !error.is_retryable() => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses what would connect a trial restore to a host or another controller.
+    pub fn must_be_real(&self) -> Result<(), ApiError> {
+        let trial =
+            || ApiError::new("precondition", "this is a trial restore: it reaches no host, and nobody joins it");
+        if self.is_trial { Err(trial()) } else { Ok(()) }
     }
 
     /// Waits, in the order of arrival, until the log has room for so many reports. A longer list waits for all the room.
@@ -327,6 +341,10 @@ pub(crate) fn propose_error(error: ProposeError) -> ApiError {
         ProposeError::Level { needs, at } => ApiError::new(
             "level-too-low",
             format!("it needs feature level {needs}, and the cloud is at {at}: 'trefoil quorum upgrade' raises it"),
+        ),
+        ProposeError::WentBack(_) => ApiError::new(
+            "precondition",
+            "the quorum has gone back to an older state, and changes nothing until an operator has rebuilt it: see 'trefoil alert list'",
         ),
         ProposeError::Stopped => ApiError::new("unavailable", "this controller is stopping; nothing was changed"),
     }

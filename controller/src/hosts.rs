@@ -2,4 +2,6 @@
 
 pub(crate) mod admit;
 pub(crate) mod heartbeats;
+mod identity;
+mod receipt;
 pub(crate) mod session;

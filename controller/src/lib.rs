@@ -26,6 +26,7 @@ pub use config::Timing;
 pub use run::{RunArgs, run};
 pub use setup::{
     dump::{DumpArgs, dump},
+    epoch::{Overrides, Purpose},
     init::{InitArgs, InitOutcome, init},
     join::{JoinArgs, join},
     rebuild::{RecoverArgs, Recovered, Survivor, recover, restore, survivor},

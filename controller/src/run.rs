@@ -18,7 +18,7 @@ use api::{
     session::MAX_FRAME_BYTES,
     tls::{self, CertificateAuthority, Credentials, Identity},
 };
-use raft::Replica;
+use raft::{Fenced, Replica};
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tonic::transport::{Server, server::Router};
 
@@ -29,7 +29,7 @@ use crate::{
     core::{
         Core,
         authority::{self, Authorities, certified_by},
-        history, probe, series, wakeups,
+        former, history, probe, series, wakeups,
     },
     hosts::{
         admit::{Admission, MAX_JOIN_BYTES},
@@ -56,6 +56,8 @@ pub struct RunArgs {
     pub oidc: Option<PathBuf>,
 }
 
+/// Time for an answer at this controller's own address. Its own machine refuses at once.
+const OWN_ADDRESS: Duration = Duration::from_secs(1);
 /// Time for open calls to end when the controller stops.
 const DRAIN: Duration = Duration::from_secs(2);
 /// Flow-control window per stream. An image upload at 10 Gbit/s and 1 ms has about 1.25 MB in flight.
@@ -98,6 +100,8 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let identity = certified_by(&authority, identity, &args.data)?;
     let authorities = Authorities::new(args.data.clone(), authority)?;
     let credentials = Credentials::new(identity)?;
+    api::resolver::keep_in(&args.data);
+    must_be_original(&config, &credentials).await?;
     let listen = everywhere(config.listen);
     let tcp = TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen} (TCP)"))?;
     let beats = Threads::start("heartbeats", 1)?;
@@ -108,7 +112,9 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let quorum = Threads::start("quorum", QUORUM_THREADS)?;
     let opening = Replica::open(replica_config(&config, args.data.clone(), &credentials));
     let replica = quorum.handle().spawn(opening).await??;
-    let core = Arc::new(Core::new(replica, authorities, credentials));
+    let mut core = Core::new(replica, authorities, credentials);
+    core.is_trial = config.trial;
+    let core = Arc::new(core);
 
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let until = |mut stopped: tokio::sync::watch::Receiver<bool>| async move {
@@ -128,22 +134,29 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let nonce = u64::from_le_bytes(random()?[..8].try_into().context("eight of 32 bytes")?) | 1;
     beats.handle().spawn(heartbeats::listen(core.clone(), udp, nonce));
     beats.handle().spawn(heartbeats::confirm(core.clone()));
-    tokio::spawn(plan_loop::lead(core.clone()));
-    autoscaler::start(&core, &args.data.join("api.sock"))?;
+    if !config.trial {
+        tokio::spawn(plan_loop::lead(core.clone()));
+        autoscaler::start(&core, &args.data.join("api.sock"))?;
+        tokio::spawn(probe::look(core.clone()));
+        tokio::spawn(former::watch(core.clone()));
+    }
     tokio::spawn(wakeups::run(core.clone()));
     tokio::spawn(history::trim(core.clone()));
     tokio::spawn(series::keep(core.clone()));
-    tokio::spawn(probe::look(core.clone()));
     tokio::spawn(authority::follow(core.clone()));
     tracing::info!(controller = config.id, name = config.name, cluster = config.cluster, %listen, "running");
 
     let mut fenced = core.replica.watch_fenced();
-    let fenced = async move { fenced.wait_for(Option::is_some).await.ok().and_then(|fenced| *fenced) };
+    let fenced = async move { fenced.wait_for(Option::is_some).await.ok().and_then(|fenced| fenced.clone()) };
     let fenced = tokio::select! {
         () = shutdown => None,
         fenced = fenced => fenced,
     };
     match &fenced {
+        // The directory may be wanted once the other process has ended.
+        Some(copy @ Fenced::Copy { .. }) => {
+            tracing::error!(why = %copy, "alert: this controller runs twice, and stops here")
+        }
         Some(fenced) => remember_fence(&args.data, &fenced.to_string())?,
         None => tracing::info!("stopping: leadership is handed over first"),
     }
@@ -155,7 +168,22 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     beats.stop().await;
     quorum.stop().await;
     tracing::info!("stopped");
-    fenced.map_or(Ok(()), |fenced| bail!("{fenced}"))
+    match fenced {
+        // A removal is no failure, so systemd starts nothing again.
+        None | Some(Fenced::Removed { .. }) => Ok(()),
+        Some(fenced) => bail!("{fenced}"),
+    }
+}
+
+/// Refuses to start while this controller answers at its address. The replica goes on checking that.
+async fn must_be_original(config: &Config, credentials: &Credentials) -> Result<()> {
+    let answer = tokio::time::timeout(OWN_ADDRESS, tls::reach(&config.advertise, &tls::client_tls(credentials))).await;
+    match answer {
+        Ok(Ok(holder)) if holder.key == credentials.identity().holder()?.key => {
+            bail!("{}", Fenced::Copy { address: config.advertise.clone() })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Serves HTTP/JSON and the web console in the background.

@@ -89,6 +89,7 @@ fn from_agents() -> Vec<FromAgent> {
                     mtu,
                     wiring,
                     survey,
+                    caller: Default::default(),
                 }
             }
             HostCommand::Report { reports, .. } => FromAgent::Reports { number: 1, reports },

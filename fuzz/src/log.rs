@@ -3,7 +3,7 @@
 //! The first byte of an input says what the rest is: a file, or a plan for one. A plan has a place in the file (3 bytes), the bits
 //! to flip there (1), and the length of each record (2). So a short input makes a file of several blocks, with right checksums.
 
-use crate::storage::records::{BLOCK_BYTES, HEADER_BYTES, checksum, damage};
+use crate::storage::records::{BLOCK_BYTES, HEADER_BYTES, checksum, damage, unwritten};
 
 const FILE: u8 = 0;
 const PLAN: u8 = 1;
@@ -14,7 +14,7 @@ const FULL: u8 = 1;
 
 pub fn run(input: &[u8]) -> bool {
     match input {
-        [FILE, file @ ..] => damage(file).inspect(|at| assert!(*at < file.len())).is_none(),
+        [FILE, file @ ..] => damage(file).or(unwritten(file)).inspect(|at| assert!(*at < file.len())).is_none(),
         [PLAN, a, b, c, bits, lengths @ ..] => {
             let lengths = lengths.chunks_exact(2).map(|pair| usize::from(u16::from_le_bytes([pair[0], pair[1]])));
             tells_a_cut_from_damage(lengths, u32::from_le_bytes([*a, *b, *c, 0]) as usize, *bits)
@@ -28,6 +28,7 @@ fn tells_a_cut_from_damage(lengths: impl Iterator<Item = usize>, place: usize, b
     let Some(place) = place.checked_rem(file.len()) else { return false };
     assert_eq!(damage(&file), None, "the file is whole");
     assert_eq!(damage(&file[..place]), None, "the file is only cut");
+    assert_eq!(unwritten(&file[..place]), None, "a file that is being written is not cut");
     file[place] ^= bits;
     let changed = records[..records.len() - 1].iter().find(|record| bits != 0 && record.contains(&place));
     assert_eq!(damage(&file), changed.map(|record| record.start), "byte {place} is changed");

@@ -11,7 +11,7 @@ const MIX_SEEDS: u64 = 12;
 pub fn runs(seconds: u64) -> Vec<String> {
     let name = |family: &Family| family.to_possible_value().expect("no family is hidden").get_name().to_owned();
     let run = |rest: String| format!("jepsen\t{rest}\tTIME={seconds}\tSEED=random");
-    let alone = Family::value_variants().iter().filter(|family| **family != Family::Mix);
+    let alone = Family::value_variants().iter().filter(|family| ![Family::Mix, Family::Operator].contains(family));
     let mut runs: Vec<_> = alone.map(|family| run(format!("NEMESIS={}", name(family)))).collect();
     runs.extend((1..=MIX_SEEDS).map(|seed| format!("jepsen\tNEMESIS=mix\tTIME={seconds}\tSEED={seed}")));
     let of_five = [Family::Kill, Family::Partition, Family::Link, Family::Mix];
@@ -19,6 +19,9 @@ pub fn runs(seconds: u64) -> Vec<String> {
     runs.push(run("WORKLOAD=lb\tNEMESIS=kill,pause,partition,host".into()));
     runs.push(run("WORKLOAD=volumes\tNEMESIS=kill,pause,partition,host,beats".into()));
     runs.push(format!("jepsen\tWORKLOAD=api\tNEMESIS=kill,pause,partition\tTIME={}\tSEED=random", 2 * seconds));
+    runs.extend(
+        [3, 5].map(|size| format!("jepsen\tNEMESIS=operator\tCONTROLLERS={size}\tTIME={}\tSEED=random", 2 * seconds)),
+    );
     runs.extend([3, 5].map(|controllers| format!("liveness\tCONTROLLERS={controllers}\tSEED=random")));
     runs
 }

@@ -1,7 +1,7 @@
 //! Injects faults into the cluster, and collects evidence that they really happened.
 //!
 //! Each family of faults has a file: [`processes`], [`links`], [`disk`], [`clock`], [`membership`], [`upgrade`], [`hosts`],
-//! [`beats`] and [`theft`]. Each starts a fault and returns a value that ends it. [`round`] holds one or several faults for a time.
+//! [`beats`], [`theft`] and [`operator`]. Each starts a fault and returns a value that ends it. [`round`] holds one or several faults for a time.
 //! [`core`] is the end of a run, where a connected majority is healed while the rest stays broken.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
@@ -15,6 +15,7 @@ use disk::Damage;
 use hosts::Harm;
 use links::Shape;
 use membership::Change;
+use operator::Accident;
 use processes::Whom;
 use testkit::{
     chance::Chance,
@@ -30,6 +31,7 @@ pub mod disk;
 pub mod hosts;
 pub mod links;
 pub mod membership;
+pub mod operator;
 pub mod processes;
 pub mod round;
 pub mod theft;
@@ -53,6 +55,7 @@ pub enum Fault {
     Host(Harm),
     Beats(Twist),
     Theft(Theft),
+    Operator(Accident),
     /// The fault at the end of a run; see [`core`].
     AllButMajority,
 }
@@ -82,6 +85,8 @@ pub enum Family {
     Beats,
     /// Attacks with the stolen directories of removed controllers and hosts, and with the identities of active hosts.
     Theft,
+    /// An operator's accidents: copies, old directories, wrong addresses, restores, silent name servers and far clocks.
+    Operator,
     /// Several random faults of any family at once.
     Mix,
 }
@@ -104,6 +109,7 @@ impl Family {
             Self::Host => Harm::ALL.map(Fault::Host).to_vec(),
             Self::Beats => Twist::ALL.map(Fault::Beats).to_vec(),
             Self::Theft => Theft::ALL.map(Fault::Theft).to_vec(),
+            Self::Operator => Accident::ALL.map(Fault::Operator).to_vec(),
             Self::Mix => Vec::new(),
         }
     }
@@ -114,14 +120,19 @@ impl Family {
             Self::Partition | Self::Link | Self::Host => Switch::obstacle(),
             Self::Beats => Switch::turn_obstacle(),
             Self::Disk | Self::Clock => Shim::obstacle(),
-            Self::Mix => Switch::obstacle().or_else(Shim::obstacle),
+            Self::Operator | Self::Mix => Cluster::names_obstacle().or_else(Shim::obstacle),
             Self::Kill | Self::Pause | Self::Membership | Self::Upgrade | Self::Theft => None,
         }
     }
 
     /// Returns true if the family needs controllers on hosts of their own.
     pub fn isolates(self) -> bool {
-        matches!(self, Self::Partition | Self::Link | Self::Host | Self::Beats | Self::Mix)
+        matches!(self, Self::Partition | Self::Link | Self::Host | Self::Beats) || self.names()
+    }
+
+    /// Returns true if the family needs controllers that are known by names.
+    pub fn names(self) -> bool {
+        matches!(self, Self::Operator | Self::Mix)
     }
 
     /// Returns true if the family needs a relay of heartbeats.
@@ -136,17 +147,7 @@ impl Family {
 
     /// Returns true if the family needs a shim between a controller and its disk or clocks.
     pub fn preloads(self) -> bool {
-        matches!(self, Self::Disk | Self::Clock | Self::Mix)
-    }
-}
-
-impl Fault {
-    /// Returns why this machine cannot inject this particular fault, even if it can inject others of the family.
-    pub fn obstacle(self) -> Option<String> {
-        match self {
-            Self::Links(Shape::Late) => Switch::delay_obstacle(),
-            _ => None,
-        }
+        matches!(self, Self::Disk | Self::Clock | Self::Operator | Self::Mix)
     }
 }
 
@@ -163,6 +164,7 @@ impl fmt::Display for Fault {
             Self::Host(harm) => harm.fmt(f),
             Self::Beats(twist) => twist.fmt(f),
             Self::Theft(theft) => theft.fmt(f),
+            Self::Operator(accident) => f.pad(accident.name()),
             Self::AllButMajority => f.pad("all but a majority"),
         }
     }
@@ -236,6 +238,13 @@ pub struct Proof {
 }
 
 impl Proof {
+    /// Notes a broken promise, unless it `holds`. The first one counts.
+    pub fn demand(&mut self, holds: bool, otherwise: impl Into<String>) {
+        if !holds && self.broken.is_empty() {
+            self.broken = otherwise.into();
+        }
+    }
+
     pub fn doubt(&mut self, why: impl Into<String>) {
         if self.doubt.is_empty() {
             self.doubt = why.into();
@@ -289,6 +298,7 @@ enum Held {
     Host(hosts::Held),
     Beats(beats::Held),
     Theft(theft::Held),
+    Operator(operator::Held),
 }
 
 /// A fault that is in force.
@@ -326,6 +336,9 @@ pub async fn begin(
         Fault::Host(harm) => Some(Held::Host(hosts::begin(cluster, harm, &scene, &mut proof, chance).await?)),
         Fault::Beats(twist) => Some(Held::Beats(beats::begin(cluster, twist, &scene, &mut proof, chance).await?)),
         Fault::Theft(theft) => theft::begin(cluster, theft, &scene, &mut proof, chance).await?.map(Held::Theft),
+        Fault::Operator(accident) => {
+            operator::begin(cluster, accident, &scene, &mut proof, chance).await?.map(Held::Operator)
+        }
         // This fault is not held: it is the end of a run.
         Fault::AllButMajority => None,
     };
@@ -355,6 +368,7 @@ impl InForce {
             Held::Clock(held) => held.end(cluster, proof)?,
             Held::Membership(held) => held.end(cluster).await?,
             Held::Theft(held) => held.end(cluster, proof).await?,
+            Held::Operator(held) => held.end(cluster, proof).await?,
             Held::Host(held) => {
                 hit.push(held.hit(cluster));
                 held.end(cluster, proof).await?;

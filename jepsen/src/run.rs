@@ -18,7 +18,7 @@ use crate::{
     checker::{Finding, calm, log},
     effect::{self, Effect},
     history::{self, Event, Recorder},
-    nemesis::{self, Family, Fault, Outcome, Unsettled, core, round, upgrade},
+    nemesis::{self, Family, Fault, Outcome, Unsettled, core, operator, round, upgrade},
     report::{self, About, Report, Seen},
     workload::{Evidence, SETTLE, Shared, Site, TENANT, Workload},
 };
@@ -55,7 +55,10 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let isolated = plan.families.iter().filter(possible).any(|family| family.isolates());
     let options =
         Options { controllers: plan.controllers, agents: HOSTS, offer: Some(OFFER), isolated, snapshot_every: OFTEN };
-    let mut cluster = Cluster::start(&plan.folder.join("cluster"), options).await?;
+    let mut cluster = match plan.families.iter().filter(possible).any(|family| family.names()) {
+        true => Cluster::start_named(&plan.folder.join("cluster"), options).await?,
+        false => Cluster::start(&plan.folder.join("cluster"), options).await?,
+    };
     if plan.families.iter().filter(possible).any(|family| family.steals()) {
         cluster.lose_two().await?;
     }
@@ -174,6 +177,7 @@ fn write_report(plan: &Plan, about: About, ended: Ended) -> anyhow::Result<Repor
     named.extend(own("disk: damage is refused", |fault| matches!(fault, Fault::Disk(_))));
     named.extend(own("beats: enough keep a host, old ones do not", |fault| matches!(fault, Fault::Beats(_))));
     named.extend(own("theft: nothing opens to it, nobody obeys it", |fault| matches!(fault, Fault::Theft(_))));
+    named.extend(operator::findings(&outcomes));
     if !dumps.is_empty() {
         named.push(("disks: one entry at an index, applied by a majority", log::matches(&dumps)));
         named.push(("disks: equal index, equal state", log::states(&dumps)));
@@ -246,13 +250,7 @@ fn turns(plan: &Plan) -> (Vec<Turn>, Vec<String>) {
             skipped.push(format!("{family:?}: {why}"));
             continue;
         }
-        let mut list = Vec::new();
-        for fault in family.faults(plan.controllers) {
-            match fault.obstacle() {
-                Some(why) => skipped.push(format!("{fault}: {why}")),
-                None => list.push(Turn::One(fault)),
-            }
-        }
+        let list = family.faults(plan.controllers).into_iter().map(Turn::One).collect();
         lists.push(if *family == Family::Mix { vec![Turn::Mix] } else { list });
     }
     // Take one fault of each family in turn, so that a short run has some of all.

@@ -3,18 +3,28 @@
 
 use crate::{AutoRecovery, State};
 
-/// Every kind of alert. The controller adds the first four, which are about the quorum.
-pub const KINDS: [&str; 33] = [
+/// Every kind of alert.
+pub const KINDS: [&str; 43] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
     "two-controllers",
+    "quorum-went-back",
+    "second-quorum",
+    "time-differs",
+    "trial",
+    "controller-not-voting",
+    "controller-went-back",
+    "controller-stalled",
+    "controller-damaged",
+    "controller-clock",
     "recovery-paused",
     "recovery-off",
     "rebuilding",
     "node-lost",
     "node-silent",
     "agent-away",
+    "node-without-session",
     "uplink-down",
     "clock-drifts",
     "node-saturated",

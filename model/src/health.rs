@@ -10,7 +10,7 @@ use crate::alert::Alert;
 
 pub use balancer::of_balancer;
 pub use capacity::of_loaded_node;
-pub use controller::of_controller;
+pub use controller::{ControllerFindings, QuorumSurvey, SAME_MILLIS, SurveyedMember};
 pub use image::{copies, of_image};
 pub use network::{answering, of_floating_ip, of_gateway, of_nat_gateway, of_network};
 pub use node::of_node;

@@ -240,6 +240,8 @@ pub struct NodeStatus {
     pub pool: Option<PoolSpace>,
     /// The progress in percent of up to [`NodeStatus::MOST_JOBS`] jobs that copy a volume.
     pub jobs: Vec<(crate::VolumeId, u8)>,
+    /// The agent has had no session for longer than an election takes, so no change reaches the host.
+    pub lacks_session: bool,
 }
 
 impl NodeStatus {

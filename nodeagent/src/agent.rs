@@ -130,8 +130,10 @@ pub async fn join(
     data: &std::path::Path,
     prepare: impl FnOnce() -> Result<()>,
 ) -> Result<NodeId> {
+    api::address::check(address)?;
     let dir = DataDir::open(data)?;
     dir.must_be_free()?;
+    api::resolver::keep_in(data);
     prepare()?;
     let request = make_key_and_csr()?;
     let joined = client::join(token, JoinRole::Agent, name, address, request.csr_der, JOIN_DEADLINE).await?;
@@ -167,7 +169,8 @@ pub async fn rejoin(token: &str, data: &std::path::Path) -> Result<NodeId> {
         return Ok(member.node);
     }
     bail!(
-        "the cloud that issued the token does not know this host by any of its keys: it can only join with an empty directory"
+        "the cloud that issued the token does not know this host by any of its keys. If that is the right cloud, move this \
+         directory away, which has the guests' disks, and join with an empty one"
     )
 }
 
@@ -193,6 +196,7 @@ fn admitted(dir: &DataDir, joined: Joined, key_pem: String, name: String, addres
 pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Result<()> {
     let dir = DataDir::open(&config.data)?;
     let member = dir.membership()?;
+    api::resolver::keep_in(&config.data);
     let hypervisor = open_hypervisor(&config, &member).await?;
     let network: Arc<dyn Network> = match config.hypervisor {
         HypervisorChoice::Libvirt { .. } => {
@@ -280,6 +284,8 @@ pub async fn run_in(
     };
     let (leads, leader) = watch::channel(None);
     let session = Session {
+        data: config.data.clone(),
+        attachment: view.attachment.clone(),
         trust,
         controllers: [config.controllers, known].concat(),
         introduction: Introduction { address, underlay: config.underlay, hypervisor, network, local },

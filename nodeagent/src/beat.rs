@@ -12,15 +12,18 @@ use std::{
     time::Duration,
 };
 
-use api::beat::{Ack, Beat, BeatKey, MAX_DATAGRAM_BYTES, decode_ack, encode};
+use api::{
+    beat::{Ack, Beat, BeatKey, MAX_DATAGRAM_BYTES, decode_ack, encode},
+    resolver,
+};
 use model::{
     NodeId,
     lease::{Answer, BEAT_NANOS, BeatTracker, Sent},
 };
 use tokio::{
-    net::{UdpSocket, lookup_host},
+    net::UdpSocket,
     sync::watch,
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval},
 };
 
 use crate::clock;
@@ -31,8 +34,6 @@ mod sender;
 
 const PERIOD: Duration = Duration::from_nanos(BEAT_NANOS);
 const NANOS_PER_MILLI: u64 = 1_000_000;
-/// Timeout for a DNS lookup, so that a hung name server does not delay heartbeats. Most addresses are numeric and need no lookup.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Quorums have at most seven members; more targets than this are a mistake, and would be a flood.
 const MOST_TARGETS: usize = 16;
 
@@ -43,11 +44,14 @@ pub struct Beats {
     pub targets: watch::Receiver<Vec<String>>,
 }
 
+#[derive(Default)]
 struct Target {
     /// Name or address as the quorum lists it.
     name: String,
-    /// Last address that the name resolved to.
-    address: SocketAddr,
+    /// The name's addresses. Heartbeats go to the first.
+    addresses: Vec<SocketAddr>,
+    /// It has answered since the last tick.
+    has_answered: bool,
     tracker: BeatTracker,
 }
 
@@ -64,7 +68,7 @@ impl Beats {
     /// When no socket can be had.
     pub async fn run(mut self) -> io::Result<()> {
         let sockets = Sockets::open().await?;
-        let (mut targets, mut names) = (Vec::new(), Vec::new());
+        let mut targets = Vec::new();
         let mut tick = interval(PERIOD);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         // A guard may restart within an incarnation. Starting from the clock keeps its sequence numbers increasing.
@@ -76,12 +80,7 @@ impl Beats {
                 // A lease of the new incarnation begins with the first beat that carries it.
                 Ok(()) = attached.changed() => tick.reset_immediately(),
                 _ = tick.tick() => {
-                    // Cloned so that no lock is held while names are looked up.
-                    let wanted = self.targets.borrow_and_update().clone();
-                    if wanted != names || targets.len() < names.len() {
-                        targets = resolve(&wanted, targets).await;
-                        names = wanted;
-                    }
+                    targets = resolve(&self.targets.borrow_and_update(), targets, resolver::known);
                     for content in self.sender.contents(!targets.is_empty()) {
                         seq += 1;
                         self.send(&sockets, &mut targets, seq, &content).await;
@@ -95,6 +94,7 @@ impl Beats {
     async fn send(&mut self, sockets: &Sockets, targets: &mut [Target], seq: u64, content: &Content) {
         let key = self.key.borrow().clone();
         for target in targets {
+            let Some(&address) = target.addresses.first() else { continue };
             let sent = Sent { seq, at: clock::boottime_nanos(), incarnation: self.sender.incarnation() };
             let (nonce, unanswered) = target.tracker.send(sent);
             let beat = Beat {
@@ -109,18 +109,19 @@ impl Beats {
                 samples: content.samples.clone(),
             };
             let sent = match encode(&beat, &key) {
-                Ok(datagram) => sockets.send(&datagram, target.address).await.map_err(|error| error.to_string()),
+                Ok(datagram) => sockets.send(&datagram, address).await.map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
             if let Err(error) = sent {
-                tracing::debug!(controller = %target.address, error, "a heartbeat was not sent");
+                tracing::debug!(controller = %address, error, "a heartbeat was not sent");
             }
         }
     }
 
     fn hear(&mut self, datagram: &[u8], from: SocketAddr, targets: &mut [Target]) {
         let Ok(ack) = decode_ack(datagram, &self.key.borrow()) else { return };
-        let Some(target) = targets.iter_mut().find(|target| same_host(target.address, from)) else { return };
+        let position = |target: &Target| target.addresses.iter().position(|it| same_host(*it, from));
+        let Some((at, target)) = targets.iter_mut().find_map(|it| Some((position(it)?, it))) else { return };
         if ack.node != self.node {
             return;
         }
@@ -131,7 +132,9 @@ impl Beats {
             self.sender.granted(incarnation, until);
         }
         if target.tracker.heard(&answer) {
-            self.sender.heard(leader.then_some(target.address));
+            target.has_answered = true;
+            target.addresses.rotate_left(at);
+            self.sender.heard(leader.then_some(target.addresses[0]));
         }
     }
 }
@@ -170,28 +173,21 @@ impl Sockets {
     }
 }
 
-/// Resolves names to addresses. A controller that is still listed keeps its heartbeat state (`BeatTracker`). A name that cannot be
-/// resolved now keeps its last address, because a DNS outage must not end the lease.
-async fn resolve(names: &[String], mut known: Vec<Target>) -> Vec<Target> {
+/// Returns the targets of this tick. A controller that is still listed keeps its heartbeat state. One that is silent has its name
+/// looked up again, and is tried at its next address.
+fn resolve(names: &[String], mut known: Vec<Target>, look: impl Fn(&str, Duration) -> Vec<SocketAddr>) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     for name in names.iter().filter(|name| !name.starts_with("unix:")).take(MOST_TARGETS) {
-        let address = match name.parse() {
-            Ok(address) => Some(address),
-            Err(_) => match timeout(LOOKUP_TIMEOUT, lookup_host(name.as_str())).await {
-                Ok(Ok(mut found)) => found.next(),
-                _ => None,
-            },
-        };
-        let last_known = || known.iter().find(|target| target.name == *name).map(|target| target.address);
-        let Some(address) = address.or_else(last_known) else {
-            tracing::debug!(controller = name, "the controller's name is not known just now");
-            continue;
-        };
-        if targets.iter().all(|target| target.address != address) {
-            let old = known.iter().position(|target| target.address == address);
-            let tracker = old.map(|old| known.swap_remove(old).tracker).unwrap_or_default();
-            targets.push(Target { name: name.clone(), address, tracker });
+        let old = known.iter().position(|target| target.name == *name).map(|old| known.swap_remove(old));
+        let mut target = old.unwrap_or_else(|| Target { name: name.clone(), ..Target::default() });
+        let is_silent = !std::mem::take(&mut target.has_answered);
+        let mut addresses = look(name, if is_silent { resolver::IN_DOUBT } else { resolver::AT_REST });
+        addresses.retain(|address| targets.iter().all(|other| !other.addresses.contains(address)));
+        addresses.sort_unstable();
+        if let Some(at) = addresses.iter().position(|address| Some(address) == target.addresses.first()) {
+            addresses.rotate_left(at + usize::from(is_silent));
         }
+        targets.push(Target { addresses, ..target });
     }
     targets
 }
@@ -204,21 +200,19 @@ fn same_host(a: SocketAddr, b: SocketAddr) -> bool {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_controller_whose_name_is_not_known_just_now_is_beaten_to_where_it_was() {
-        let address = SocketAddr::from(([192, 0, 2, 1], 7470));
-        // RFC 6761 reserves `.invalid`: the name never resolves.
-        let name = "controller.invalid:7470".to_owned();
-        let mut tracker = BeatTracker::default();
-        tracker.send(Sent { seq: 1, at: 1, incarnation: 1 });
-        assert!(tracker.heard(&Answer { seq: 1, sent_at: 1, nonce: 9, grant: None }));
-        let other = "192.0.2.2:7470".to_owned();
-        let mut targets = resolve(&[other, name.clone()], vec![Target { name: name.clone(), address, tracker }]).await;
-        let mut known = |target: usize| {
-            let (nonce, _) = targets[target].tracker.send(Sent { seq: 2, at: 2, incarnation: 1 });
-            (targets[target].address.ip().to_string(), nonce)
-        };
-        assert_eq!([known(0), known(1)], [("192.0.2.2".into(), 0), ("192.0.2.1".into(), 9)]);
-        assert!(resolve(&[name], vec![]).await.is_empty(), "one that was never known");
+    #[test]
+    fn a_silent_controller_is_looked_up_again_and_tried_at_each_address() {
+        let (names, mut targets) = (["rack1:7470".to_owned()], Vec::new());
+        let at = |last: &u8| SocketAddr::from(([192, 0, 2, *last], 7470));
+        let ticks: [(bool, &[u8], u8); 5] =
+            [(false, &[1, 2], 1), (false, &[2, 1], 2), (true, &[1, 2], 2), (false, &[1, 2], 1), (false, &[3], 3)];
+        for (has_answered, records, chosen) in ticks {
+            targets.iter_mut().for_each(|target: &mut Target| target.has_answered = has_answered);
+            targets = resolve(&names, targets, |_, age| {
+                assert_eq!(age == resolver::AT_REST, has_answered);
+                records.iter().map(at).collect()
+            });
+            assert_eq!(targets[0].addresses[0], at(&chosen));
+        }
     }
 }

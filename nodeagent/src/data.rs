@@ -17,9 +17,9 @@ use api::{
     probe,
     proto::{
         Chunk, ConsoleLogReply, DescribeArrivalReply, DescribeArrivalRequest, DescribeGuestRequest, Done,
-        GetImageBytesRequest, Guest, GuestConsoleLogRequest, JoinPipelineReply, JoinPipelineRequest,
-        ListPoolImagesReply, ListPoolImagesRequest, ListQuarantineReply, ListQuarantineRequest, ProbeReply,
-        ProbeRequest, PutImageRequest, QuarantineRef, ReadBackupReply, ReadBackupRequest, ReadConsoleReply,
+        GetImageBytesRequest, Guest, GuestConsoleLogRequest, IdentifyReply, IdentifyRequest, JoinPipelineReply,
+        JoinPipelineRequest, ListPoolImagesReply, ListPoolImagesRequest, ListQuarantineReply, ListQuarantineRequest,
+        ProbeReply, ProbeRequest, PutImageRequest, QuarantineRef, ReadBackupReply, ReadBackupRequest, ReadConsoleReply,
         ReadConsoleRequest, RebootHostRequest, RelayRequest, SaveReply, SendDiskRequest, SetGuestPasswordRequest,
         UploadKey, UploadOffset, WriteConsoleRequest, node_data_server::NodeData, put_image_request::Part,
     },
@@ -312,6 +312,12 @@ impl NodeData for DataService {
     ) -> Result<Response<ListPoolImagesReply>, Status> {
         self.host.trust.controller(&request)?;
         Ok(Response::new(self.pool_images.list(request.into_inner()).await?))
+    }
+
+    async fn identify(&self, request: Request<IdentifyRequest>) -> Result<Response<IdentifyReply>, Status> {
+        self.host.trust.controller(&request)?;
+        let IdentifyRequest { nonce, from } = request.into_inner();
+        Ok(Response::new(IdentifyReply { is_caller: self.host.view.attachment.identify(nonce, from) }))
     }
 
     async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeReply>, Status> {

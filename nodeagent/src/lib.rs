@@ -9,6 +9,7 @@
 //! `network` and `pool` act on the host; each has a real and a simulated implementation behind one trait.
 
 pub mod agent;
+mod attachment;
 pub mod beat;
 pub mod clock;
 pub mod data;

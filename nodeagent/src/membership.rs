@@ -5,6 +5,8 @@
 //! DATA/identity.pem       private key and certificates; the membership is valid only with this file
 //! DATA/former/            earlier identities, see `trust::former`
 //! DATA/controllers.json   the controllers as the quorum last named them
+//! DATA/addresses.json     the last addresses of names, see `api::resolver`
+//! DATA/receipt.json       how far the quorum has been
 //! DATA/authority.json     see `trust`
 //! DATA/format-0           from `agent rejoin` of a host of format 0 until its networks are converted
 //! DATA/journal.json       see `journal`
@@ -23,6 +25,7 @@ use std::{
 
 use api::{
     beat::BeatKey,
+    session::Receipt,
     tls::{Identity, TlsError},
 };
 use model::NodeId;
@@ -101,6 +104,19 @@ pub fn beats_of(data: &Path) -> Result<(NodeId, BeatKey), MembershipError> {
 /// When the file cannot be read.
 pub fn controllers_of(data: &Path) -> Result<Vec<String>, MembershipError> {
     Ok(read(data, "controllers.json")?.unwrap_or_default())
+}
+
+/// Returns the last receipt of the quorum, if there is one that can be read.
+pub fn receipt_of(data: &Path) -> Option<Receipt> {
+    read(data, "receipt.json").ok().flatten().flatten()
+}
+
+/// Replaces the receipt.
+///
+/// # Errors
+/// When the disk fails.
+pub fn save_receipt(data: &Path, receipt: Option<Receipt>) -> io::Result<()> {
+    durable::replace(&data.join("receipt.json"), &serde_json::to_vec(&receipt)?)
 }
 
 /// The data directory, held by this process until it ends.

@@ -15,6 +15,7 @@
 use std::{
     fmt, future,
     net::{IpAddr, SocketAddr},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -23,7 +24,8 @@ use api::{
     beat::BeatKey,
     client::LEADER_KEY,
     proto::{Frame, node_session_client::NodeSessionClient},
-    session::{FromAgent, MAX_ASSIGNMENT_FRAME_BYTES, Roster, ToAgent},
+    resolver,
+    session::{Caller, FromAgent, MAX_ASSIGNMENT_FRAME_BYTES, Receipt, Roster, ToAgent},
     tls::{KeyAndRequest, connect_session, make_key_and_csr},
 };
 use model::{
@@ -33,7 +35,6 @@ use model::{
     level,
 };
 use tokio::{
-    net::lookup_host,
     sync::{mpsc, watch},
     time::{sleep, timeout},
 };
@@ -41,9 +42,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::{
+    attachment::Attachment,
     clock,
     hypervisor::{Guest, GuestPower, Hypervisor, volumes},
     lease::Leases,
+    membership,
     network::Network,
     outbox::Outbox,
     pool::local::Local,
@@ -93,6 +96,8 @@ pub struct Introduction {
 }
 
 pub struct Session {
+    pub data: PathBuf,
+    pub attachment: Arc<Attachment>,
     pub trust: Arc<Trust>,
     /// Controllers to try besides those that the quorum has named since.
     pub controllers: Vec<String>,
@@ -133,7 +138,8 @@ impl Session {
         let (mut lost_at, mut alert_at) = (clock::boottime_millis(), 0);
         loop {
             let begun = clock::boottime_millis();
-            let led = self.round().await;
+            let refusals = self.round().await.err();
+            let led = refusals.is_none();
             let now = clock::boottime_millis();
             if led {
                 (lost_at, alert_at) = (now, 0);
@@ -146,7 +152,12 @@ impl Session {
             } else if !led && pause == LONGEST_PAUSE && now >= alert_at {
                 alert_at = now + ALERT_AGAIN_MILLIS;
                 let seconds = (now - lost_at) / 1000;
-                tracing::error!(seconds, "no controller accepts a session; guests run on, and nothing can be changed");
+                let why = refusals.unwrap_or_default().join("; ");
+                tracing::error!(
+                    seconds,
+                    why,
+                    "no controller accepts a session; guests run on, and nothing can be changed"
+                );
             }
             // The clock's low digits are random enough for jitter, which only keeps hosts from retrying in step.
             let jitter = Duration::from_nanos(clock::boottime_nanos() % (pause.as_nanos() as u64 / 2));
@@ -155,9 +166,10 @@ impl Session {
         }
     }
 
-    /// Tries each controller once, starting with the known leader. Returns true if one of them was the leader.
-    async fn round(&self) -> bool {
-        let Some(hello) = self.hello().await else { return false };
+    /// Tries each controller once, starting with the known leader. Unless one gave a session, returns what each has said.
+    async fn round(&self) -> Result<(), Vec<String>> {
+        let hello = self.hello().await.ok_or_else(|| vec!["this host cannot describe itself".into()])?;
+        let mut said = Vec::new();
         let mut candidates: Vec<String> = self.heard.beat_targets.borrow().clone();
         candidates.extend(self.controllers.iter().cloned());
         let mut tried: Vec<String> = Vec::new();
@@ -168,10 +180,12 @@ impl Session {
                 continue;
             }
             tried.push(endpoint.clone());
-            match self.attach(&endpoint, &hello).await {
+            let end = self.attach(&endpoint, &hello).await;
+            said.push(format!("{endpoint}: {end}"));
+            match end {
                 End::Lost(why) => {
                     tracing::warn!(controller = endpoint, why, "the session with the leader was lost");
-                    return true;
+                    return Ok(());
                 }
                 End::Refused { leader, why } => {
                     tracing::debug!(controller = endpoint, why, ?leader, "a controller refused the session");
@@ -189,7 +203,7 @@ impl Session {
         if unknown {
             self.trust.show_another();
         }
-        false
+        Err(said)
     }
 
     /// Runs one session from its beginning to its end.
@@ -238,7 +252,7 @@ impl Session {
         let mut named = false;
         let targets = self.heard.beat_targets.borrow().clone();
         for target in targets {
-            named |= addresses(&target).await.iter().any(|address| here.contains(address));
+            named |= resolver::known(&target, resolver::AT_REST).iter().any(|address| here.contains(address));
         }
         if !named {
             // No heartbeat goes to this session's address, so this controller answers heartbeats from another address and cannot
@@ -259,7 +273,7 @@ impl Session {
     }
 
     async fn talk(&self, tell: &mpsc::Sender<Frame>, answers: &mut Streaming<Frame>) -> End {
-        let (mut assigned, mut asked) = (None, None);
+        let (mut assigned, mut asked, mut has_receipt) = (None, None, false);
         loop {
             let deliver = async {
                 let room = tell.reserve().await.ok()?;
@@ -284,7 +298,17 @@ impl Session {
                             Err(error) => tracing::error!(%error, "alert: this host's new certificate cannot be used"),
                         }
                     }
-                    Ok(message) => self.hear(message, &mut assigned),
+                    Ok(ToAgent::Receipt(receipt)) => {
+                        has_receipt = true;
+                        self.keep_receipt(Some(receipt)).await;
+                    }
+                    Ok(message) => {
+                        // A leader of release 0.1.0 gives none, and an old one would understate what this host has seen.
+                        if matches!(message, ToAgent::Delta(_)) && !std::mem::replace(&mut has_receipt, true) {
+                            self.keep_receipt(None).await;
+                        }
+                        self.hear(message, &mut assigned);
+                    }
                     Err(End::Refused { why, .. } | End::Unknown(why) | End::Unreachable(why) | End::Lost(why)) => {
                         return End::Lost(why);
                     }
@@ -307,13 +331,21 @@ impl Session {
             }
             ToAgent::Roster(roster) => self.take(roster),
             // `talk` handles these messages when they arrive.
-            ToAgent::Renew | ToAgent::Certificate(_) => {}
+            ToAgent::Renew | ToAgent::Certificate(_) | ToAgent::Receipt(_) => {}
             ToAgent::Reported { number } => self.outbox.reported(number),
             ToAgent::Level(level) => self.outbox.set_level(level),
             ToAgent::Delta(delta) => {
+                self.attachment.assigned();
                 *assigned = Some(delta.onto(assigned.as_deref()).into());
                 self.heard.assignment.send_replace(assigned.clone());
             }
+        }
+    }
+
+    async fn keep_receipt(&self, receipt: Option<Receipt>) {
+        let data = self.data.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || membership::save_receipt(&data, receipt)).await {
+            tracing::warn!(%error, "how far the quorum has come cannot be noted");
         }
     }
 
@@ -331,6 +363,9 @@ impl Session {
 
     async fn hello(&self) -> Option<FromAgent> {
         let Introduction { address, underlay, hypervisor, network, .. } = self.introduction.clone();
+        let (nonce, incarnation, data) =
+            (self.attachment.seek(&address), *self.heard.incarnation.borrow(), self.data.clone());
+        let receipt = tokio::task::spawn_blocking(move || membership::receipt_of(&data)).await.ok()?;
         let bridges = network.bridges().await;
         let bridges = bridges.inspect_err(|error| tracing::warn!(%error, "the host's bridges cannot be told")).ok()?;
         let wiring = network.wiring().await;
@@ -354,6 +389,7 @@ impl Session {
             level: level::LATEST,
             mtu: network.tunnel_mtu(),
             survey,
+            caller: Caller { nonce, incarnation, receipt },
         })
     }
 }
@@ -395,7 +431,7 @@ pub(crate) fn stock(
 }
 
 async fn addresses(endpoint: &str) -> Vec<SocketAddr> {
-    lookup_host(endpoint).await.map(Vec::from_iter).unwrap_or_default()
+    resolver::resolve(endpoint).await.unwrap_or_default()
 }
 
 fn frame(message: &FromAgent) -> Frame {

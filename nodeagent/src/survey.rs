@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use model::{HostProblem, HypervisorKind, Survey};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{task::spawn_blocking, time::timeout};
 
 use crate::{guard, host::Host, host_check, hypervisor::Hypervisor, outbox::Outbox};
 
@@ -23,13 +23,16 @@ pub async fn keep(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
             if let Ok(count) = spawn_blocking(move || hypervisor.unconfined()).await? {
                 host.view.set_unconfined(count);
             }
-            sleep(COUNT_PERIOD).await;
+            if timeout(COUNT_PERIOD, host.view.attachment.copied.notified()).await.is_ok() {
+                break;
+            }
         }
     }
 }
 
 fn take(host: &Host, last: Survey) -> Survey {
     let mut problems = host.hypervisor.problems();
+    problems.extend(host.view.attachment.problem());
     problems.extend(host.bucket.iter().flat_map(|bucket| bucket.problems()));
     // A simulated host does not use the machine's firewall or watchdog.
     if host.hypervisor.kind() != HypervisorKind::Simulated {

@@ -2,7 +2,8 @@
 //!
 //! Certificate authorities are numbered, and the host refuses any below the highest that it has seen. A lower one belongs to a
 //! quorum that was abandoned, or that has removed a controller since. Only the recovery key can create a higher one, so nobody
-//! else can take the host away from its quorum. Only controllers may command this host. Other hosts may only transfer data.
+//! else can take the host away from its quorum. A rebuilt quorum counts only once the host has called it, at an address that the host
+//! knows: a restore beside the cloud takes no host by calling it. Only controllers may command this host. Other hosts may only transfer data.
 
 use std::{
     fs, io,
@@ -49,17 +50,22 @@ impl Trust {
 
     /// Returns the TLS settings for a connection to a controller.
     pub fn to_controllers(self: &Arc<Self>) -> ClientTls {
-        self.judged(client_tls(&self.credentials))
+        let trust = self.clone();
+        client_tls(&self.credentials).judged(Arc::new(move |holder| trust.admit(holder)))
     }
 
     /// Returns the TLS settings for a connection to `host`, or to any other host when it is `None`.
     pub fn to_host(self: &Arc<Self>, host: Option<NodeId>) -> ClientTls {
-        self.judged(host_tls(&self.credentials, host))
+        let trust = self.clone();
+        host_tls(&self.credentials, host).judged(Arc::new(move |holder| trust.admit_of_own_quorum(holder)))
     }
 
-    fn judged(self: &Arc<Self>, tls: ClientTls) -> ClientTls {
-        let trust = self.clone();
-        tls.judged(Arc::new(move |holder| trust.admit(holder)))
+    fn admit_of_own_quorum(&self, holder: &Holder) -> Result<(), String> {
+        let own = self.highest.lock().unwrap_or_else(PoisonError::into_inner).epoch;
+        if holder.authority.epoch > own {
+            return Err(format!("it is of cluster epoch {}, and this host's quorum of {own}", holder.authority.epoch));
+        }
+        self.admit(holder)
     }
 
     pub fn credentials(&self) -> &Credentials {
@@ -97,7 +103,7 @@ impl Trust {
     /// `unauthenticated`, `forbidden`.
     pub fn caller<T>(&self, request: &Request<T>) -> Result<String, ApiError> {
         let holder = peer(request).ok_or_else(|| ApiError::unauthenticated("a certificate of this cloud is needed"))?;
-        self.admit(&holder).map_err(|why| ApiError::forbidden(format!("{}: {why}", holder.name)))?;
+        self.admit_of_own_quorum(&holder).map_err(|why| ApiError::forbidden(format!("{}: {why}", holder.name)))?;
         Ok(holder.name)
     }
 

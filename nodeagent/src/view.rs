@@ -21,6 +21,7 @@ use crate::{
 pub struct View {
     seen: Mutex<Seen>,
     pub samples: crate::stats::Queue,
+    pub attachment: Arc<crate::attachment::Attachment>,
 }
 
 #[derive(Default)]
@@ -172,7 +173,9 @@ impl View {
         let vms = machines.iter().map(|machine| seen.vm_status(machine)).collect();
         let creating = machines.iter().any(|machine| machine.stage.is_some());
         let Seen { swept, uplink_works, unconfined, .. } = *seen;
-        let node = NodeStatus { swept, uplink_works, unconfined, jobs: seen.copies(), ..seen.node.clone()? };
+        let lacks_session = self.attachment.lacks_session();
+        let node =
+            NodeStatus { swept, uplink_works, unconfined, lacks_session, jobs: seen.copies(), ..seen.node.clone()? };
         Some(Status { node, vms, creating })
     }
 

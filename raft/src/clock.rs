@@ -3,7 +3,7 @@
 //! A wrong wall clock must not make the cloud's time jump, because bills, schedules and expiries depend on it. A starting
 //! controller continues from the log's time. It adopts its own wall clock when a majority of the voters has the same time. From
 //! then on the time runs at the rate of `CLOCK_BOOTTIME`, slewed by up to one part in [`FOLLOWS`] until it equals the wall clock
-//! again. It is never behind the log's time.
+//! again. It is never behind the log's time. A lone voter is no majority for a far jump: that waits for an operator, or a second clock.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -11,10 +11,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use model::{ControllerId, Timestamp};
+use model::{ControllerId, Timestamp, health::SAME_MILLIS};
 use nix::time::{ClockId, clock_gettime};
 
-use crate::core::SharedCore;
+use crate::{
+    core::{Core, SharedCore},
+    error::MembershipError,
+};
 
 /// Limits the clock correction to one part in this many. A hundredth is twenty times the slew rate of a time service (500 ppm), so
 /// a wall clock that is not stepped is followed exactly. The error is too small to matter on a bill.
@@ -23,8 +26,8 @@ const FOLLOWS: u64 = 100;
 /// reading the two clocks a moment apart on a busy machine.
 const STEPPED_NANOS: u64 = 1_000_000_000;
 const NANOS_PER_MILLI: u64 = 1_000_000;
-/// Wall clocks that differ by no more than this count as the same time. A larger difference would show on a bill.
-const SAME_MILLIS: u64 = 60_000;
+/// The longest gap to the cloud's time that a lone voter takes for its own downtime: a week.
+const FAR_MILLIS: u64 = 7 * 86_400_000;
 /// Pause before a controller with an unconfirmed clock asks the others again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Number of polls without agreement before an alert is raised. Voters that start together need some time to reach each other.
@@ -105,14 +108,10 @@ pub async fn confirm_loop(core: SharedCore) {
     let mut said = false;
     for question in 0_u32.. {
         let voters = core.voters();
-        if voters.len() == 1 && voters.contains(&core.id) {
-            return core.clock.confirm();
-        }
-        let others = voters.iter().filter(|id| **id != core.id).map(|id| core.fetch_report(ControllerId(*id)));
-        let others = join_all(others).await.into_iter().flatten().map(|report| report.wall_millis);
+        let (clocks, agreed) = core.voters_time().await;
         let own = wall_millis();
-        let clocks: Vec<u64> = others.chain([own]).collect();
-        let agreed = if voters.is_empty() { None } else { agreed(&clocks, voters.len() / 2 + 1) };
+        let is_alone = voters.len() == 1 && voters.contains(&core.id);
+        let agreed = agreed.filter(|_| !is_alone || own.abs_diff(core.now().0) <= FAR_MILLIS);
         match agreed {
             Some(time) if time.abs_diff(own) <= SAME_MILLIS => {
                 if said {
@@ -141,6 +140,36 @@ pub async fn confirm_loop(core: SharedCore) {
             None => {}
         }
         tokio::time::sleep(ASK_AGAIN).await;
+    }
+}
+
+impl Core {
+    /// Returns the wall clocks of the voters that answer, and the time that a majority of them has.
+    async fn voters_time(&self) -> (Vec<u64>, Option<u64>) {
+        let mut asked = self.voters();
+        // A learner takes the time of a lone voter only if its own clock agrees.
+        if asked.len() == 1 {
+            asked.insert(self.id);
+        }
+        let reports = join_all(asked.iter().map(|id| self.fetch_report(ControllerId(*id)))).await;
+        let clocks: Vec<u64> = reports.into_iter().flatten().map(|report| report.wall_millis).collect();
+        let agreed = agreed(&clocks, asked.len() / 2 + 1);
+        (clocks, agreed)
+    }
+
+    /// Jumps to the time that a majority of the voters has, on an operator's word.
+    pub async fn accept_clock(&self) -> Result<(), MembershipError> {
+        let refused = |why: &str| Err(MembershipError::Refused(why.into()));
+        match self.voters_time().await.1 {
+            None => refused("no majority of the controllers has the same time: set their clocks"),
+            Some(time) if time + SAME_MILLIS < self.now().0 => {
+                refused("the controllers' clocks are behind the cloud's time, which never goes back")
+            }
+            Some(time) => {
+                self.clock.reach(time);
+                Ok(())
+            }
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
     peer::{CallError, Peers},
     propose::{InFlight, append::Append, forward::Forward},
     replica::Timing,
+    rollback::Rollback,
     status::{Fenced, Leadership},
     trust::Trust,
     wire::{Answer, Call},
@@ -52,6 +53,11 @@ pub struct Core {
     pub contact: Mutex<Option<Instant>>,
     pub stopping: watch::Sender<bool>,
     pub began: Instant,
+    /// See [`crate::status::Report`], also for the next two.
+    pub process: u64,
+    pub began_with: u64,
+    pub first_mark: api::session::Mark,
+    pub rollback: Rollback,
 }
 
 /// Pause before a caller looks again for a leader that it could not reach: a fraction of an election.

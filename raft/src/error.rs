@@ -43,6 +43,9 @@ pub enum ProposeError {
     Level { needs: u32, at: u32 },
     #[error("this controller is stopping")]
     Stopped,
+    /// Nothing was proposed, and nothing will be until the quorum is rebuilt.
+    #[error("the quorum has gone back to an older state: {0}")]
+    WentBack(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

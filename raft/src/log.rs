@@ -4,9 +4,13 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
+use api::session::Mark;
 use openraft::{
     OptionalSend,
     storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage},
@@ -32,11 +36,33 @@ pub struct LogAdapter {
     log: Log,
     tail: Arc<Mutex<Tail>>,
     tables: StateStore,
+    /// Index of the last entry that this process has synced.
+    synced: Arc<AtomicU64>,
 }
 
 impl LogAdapter {
     pub fn new(log: Log, tables: StateStore) -> Self {
-        Self { log, tail: Arc::default(), tables }
+        Self { log, tail: Arc::default(), tables, synced: Arc::default() }
+    }
+
+    pub fn synced(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
+    pub fn last_vote(&self) -> Option<Vote> {
+        self.log.vote().ok().flatten().map(dialect::from_stored_vote)
+    }
+
+    /// Returns the mark of an applied entry. Hosts store marks, so what the digest covers must never change.
+    pub fn mark(&self, index: u64) -> Mark {
+        let entry = self.entries(index..index + 1, usize::MAX).ok().and_then(|mut entries| entries.pop());
+        let digest = entry.and_then(|entry| {
+            let at = dialect::position(&entry.log_id);
+            let body = if let openraft::EntryPayload::Normal(body) = &entry.payload { &body.0[..] } else { &[] };
+            let digest = model::Digest::of(&[&at.term.to_le_bytes(), &at.leader.to_le_bytes(), body].concat());
+            digest.0.first_chunk().copied().map(u64::from_le_bytes)
+        });
+        Mark { index, digest }
     }
 
     /// Waits until everything that was written so far is durable.
@@ -134,7 +160,11 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let done = Box::new(move |result: Result<(), _>| callback.io_completed(result.map_err(io::Error::other)));
+        let (synced, last) = (self.synced.clone(), entries.last().map_or(0, |entry| entry.log_id.index));
+        let done = Box::new(move |result: Result<(), _>| {
+            synced.fetch_max(if result.is_ok() { last } else { 0 }, Ordering::Release);
+            callback.io_completed(result.map_err(io::Error::other));
+        });
         self.log.append(entries.iter().map(dialect::encode), done).map_err(io::Error::other)?;
         self.tail().append(entries);
         Ok(())
@@ -143,7 +173,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
         self.tail().truncate_from(from);
-        self.durable(|log, done| log.truncate_from(from, done)).await
+        self.durable(|log, done| log.truncate_from(from, done)).await?;
+        self.synced.fetch_min(from.saturating_sub(1), Ordering::Release);
+        Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {

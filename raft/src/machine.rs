@@ -58,6 +58,7 @@ struct Shared {
     feed: Feed,
     woken: Mutex<BTreeSet<NodeId>>,
     applied: watch::Sender<u64>,
+    last_applied: Mutex<Option<Position>>,
     /// The state's time in milliseconds. Like the feature level, it is readable without the lock, because the few threads that run
     /// consensus must not wait for the lock.
     now_millis: AtomicU64,
@@ -98,6 +99,7 @@ impl Machine {
         let hashes = Hashes { latest: index.map(|index| HashAt { index, hash }), ..Hashes::default() };
         let feed = Feed::new(&view.state, index.unwrap_or(0));
         let shared = Shared {
+            last_applied: Mutex::new(view.applied),
             view: RwLock::new(view),
             feed,
             woken: Mutex::default(),
@@ -134,6 +136,11 @@ impl Machine {
     /// Returns the applied index, without waiting for entries that are being applied.
     pub fn applied(&self) -> u64 {
         *self.shared.applied.borrow()
+    }
+
+    /// Returns the last entry that this process has applied or began with, without waiting for others.
+    pub fn last_applied(&self) -> Option<dialect::LogId> {
+        self.shared.last_applied.lock().unwrap_or_else(PoisonError::into_inner).map(dialect::log_id)
     }
 
     pub fn read<T>(&self, f: impl FnOnce(&State, u64) -> T) -> T {
@@ -228,6 +235,7 @@ impl Machine {
         self.shared.tables.write(&batch).map_err(io::Error::other)?;
         self.remember(hashes, HashAt { index: applied.index, hash: batch.hash });
         self.shared.feed.extend(applied.index, changes);
+        *self.shared.last_applied.lock().unwrap_or_else(PoisonError::into_inner) = Some(applied);
         self.shared.applied.send_replace(applied.index);
         for (responder, outcome) in answers {
             responder.send(outcome);

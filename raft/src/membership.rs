@@ -38,13 +38,14 @@ const CAUGHT_UP_ENTRIES: u64 = 100;
 /// Interval at which the progress is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A requested change of the members or of the leader.
+/// A requested change of the members, of the leader or of its clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     AddLearner { id: ControllerId, address: String },
     Promote { id: ControllerId },
     Remove { id: ControllerId },
     Transfer { to: ControllerId },
+    AcceptClock,
 }
 
 impl Change {
@@ -52,7 +53,7 @@ impl Change {
         match self {
             Self::AddLearner { .. } => CHANGE_DEADLINE + CATCH_UP_DEADLINE,
             Self::Promote { .. } | Self::Remove { .. } => CHANGE_DEADLINE,
-            Self::Transfer { .. } => TRANSFER_DEADLINE,
+            Self::Transfer { .. } | Self::AcceptClock => TRANSFER_DEADLINE,
         }
     }
 }
@@ -100,7 +101,11 @@ impl Core {
     /// # Errors
     /// See [`MembershipError`].
     pub async fn change_as_leader(&self, change: Change) -> Result<(), MembershipError> {
+        if let Some(proof) = self.rollback.proof() {
+            return Err(MembershipError::Refused(crate::ProposeError::WentBack(proof.into()).to_string()));
+        }
         match change {
+            Change::AcceptClock => self.accept_clock().await,
             Change::AddLearner { id, address } => self.add_learner(id, address).await,
             Change::Promote { id } => self.promote(id).await,
             Change::Remove { id } if id.0 == self.id => {

@@ -31,6 +31,7 @@ use tonic::{
 
 use crate::{
     dialect::{Snapshot, TypeConfig, Vote},
+    observed::Observed,
     proto::{Frame, peer_client::PeerClient},
     wire::{self, Answer, AppendAnswer, AppendRequest, Call, MAX_FRAME_BYTES, SnapshotAnswer, SnapshotHead},
 };
@@ -70,12 +71,16 @@ pub enum Lane {
 /// All connections of this controller. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
-    tls: ClientTls,
+    tls: Arc<TlsFor>,
+    pub observed: Arc<Observed>,
     runtime: Handle,
     heartbeat_timeout: Duration,
     append_timeout: Duration,
     channels: Arc<Mutex<Channels>>,
 }
+
+/// Returns the TLS settings for a connection to the peer with an id.
+pub type TlsFor = dyn Fn(u64) -> ClientTls + Send + Sync;
 
 /// Address and channel of each connection, by peer and lane.
 type Channels = BTreeMap<(u64, Lane), (String, Channel)>;
@@ -91,9 +96,9 @@ pub enum CallError {
 
 impl Peers {
     /// Creates the connection pool. Call it on the runtime that should run the connections.
-    pub fn new(tls: ClientTls, heartbeat_timeout: Duration) -> Self {
+    pub fn new(tls: Arc<TlsFor>, heartbeat_timeout: Duration) -> Self {
         let (runtime, append_timeout) = (Handle::current(), APPEND_TIMEOUT);
-        Self { tls, runtime, heartbeat_timeout, append_timeout, channels: Arc::default() }
+        Self { tls, observed: Arc::default(), runtime, heartbeat_timeout, append_timeout, channels: Arc::default() }
     }
 
     /// Makes later calls use new connections, which present this member's current certificate. Open streams continue.
@@ -126,7 +131,7 @@ impl Peers {
             _ => {
                 // Keep the connection on the replica's runtime, whichever task calls first.
                 let _here = self.runtime.enter();
-                let channel = connect_with(address, &self.tls, tuned);
+                let channel = connect_with(address, &(self.tls)(id), tuned);
                 let channel =
                     channel.map_err(|error| Status::invalid_argument(format!("address '{address}': {error}")))?;
                 channels.insert((id, lane), (address.to_owned(), channel.clone()));
@@ -197,7 +202,9 @@ impl Connection {
     }
 
     async fn call(&self, call: Call, option: &RPCOption) -> Result<Answer, RPCError<TypeConfig>> {
-        let answer = self.peers.call(self.id, &self.address, &call, option.soft_ttl()).await;
+        // openraft takes a late answer, and a new connection needs three round trips.
+        let deadline = option.soft_ttl().max(self.peers.heartbeat_timeout);
+        let answer = self.peers.call(self.id, &self.address, &call, deadline).await;
         answer.map_err(|error| match error {
             CallError::NotSent(status) => unreachable(&status),
             CallError::Unclear(status) => network(&status),
@@ -237,10 +244,12 @@ impl Connection {
             return self.keep(answer, kept);
         }
         let (requests, frames) = mpsc::channel(1);
-        let answers = self.open(ReceiverStream::new(frames)).await?;
         let ended = || network(&Status::unavailable("the peer ended the stream of heartbeats"));
-        let (answer, kept) = Heartbeats { requests, answers }.exchange(request).await.ok_or_else(ended)?;
-        self.keep(answer, kept)
+        // The request goes out with the stream's headers, which saves a round trip.
+        requests.try_send(request).map_err(|_| ended())?;
+        let mut answers = self.open(ReceiverStream::new(frames)).await?;
+        let answer = answers.next().await.ok_or_else(ended)?;
+        self.keep(answer, Heartbeats { requests, answers })
     }
 
     /// Keeps the stream for reuse after a successful response. After any other response the peer closes the stream.
@@ -250,6 +259,10 @@ impl Connection {
         heartbeats: Heartbeats,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let answer = appended(answer);
+        // A heartbeat names the last entry that the peer has acknowledged.
+        if matches!(answer, Ok(Err(openraft::raft::AppendError::Conflict { .. }))) {
+            self.peers.observed.has_lost_entries(self.id);
+        }
         self.heartbeats = matches!(answer, Ok(Ok(_))).then_some(heartbeats);
         answer
     }
@@ -344,7 +357,11 @@ impl NetSnapshot<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client(Lane::Bulk)?;
-        let send = timeout(SNAPSHOT_DEADLINE, client.snapshot(snapshot_frames(vote, snapshot.snapshot)));
+        if self.peers.observed.is_damaged(&snapshot.snapshot) {
+            return Err(unreachable(&Status::data_loss("this controller's snapshot is damaged")).into());
+        }
+        let frames = snapshot_frames(vote, snapshot.snapshot, self.peers.observed.clone());
+        let send = timeout(SNAPSHOT_DEADLINE, client.snapshot(frames));
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = send => reply.map_err(|elapsed| StreamingError::Network(NetworkError::new(&elapsed)))?,
@@ -366,7 +383,11 @@ impl NetBackoff<TypeConfig> for Connection {
 }
 
 /// Sends the head, then the files' bytes as they are read. A disk error ends the stream early, which the receiver refuses.
-fn snapshot_frames(vote: Vote, snapshot: storage::snapshot::Snapshot) -> ReceiverStream<Frame> {
+fn snapshot_frames(
+    vote: Vote,
+    snapshot: storage::snapshot::Snapshot,
+    observed: Arc<Observed>,
+) -> ReceiverStream<Frame> {
     let (sender, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         let head = SnapshotHead { vote: vote.into(), manifest: snapshot.manifest().clone() };
@@ -376,7 +397,7 @@ fn snapshot_frames(vote: Vote, snapshot: storage::snapshot::Snapshot) -> Receive
         for chunk in snapshot.chunks() {
             let bytes = match chunk {
                 Ok(bytes) => bytes,
-                Err(error) => return tracing::error!(%error, "a snapshot cannot be read for sending"),
+                Err(error) => return observed.note_damage(&snapshot, &error),
             };
             if sender.blocking_send(Frame { body: bytes.into() }).is_err() {
                 return;

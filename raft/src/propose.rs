@@ -176,6 +176,9 @@ impl Core {
     /// Refuses commands that some member might not understand. Refuses every command when this leader has lost
     /// contact with a majority, because no entry that is appended now can be answered.
     pub(super) fn may_lead(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+        if let Some(proof) = self.rollback.forbids(&proposal.command) {
+            return Err(ProposeError::WentBack(proof.into()));
+        }
         let at = self.machine.level();
         match &proposal.command {
             _ if at < level::BASIS && !proposal.basis.is_empty() => {
@@ -212,6 +215,7 @@ impl Attempt {
             Err(
                 error @ (ProposeError::NoQuorum
                 | ProposeError::Overloaded
+                | ProposeError::WentBack(_)
                 | ProposeError::TooLarge { .. }
                 | ProposeError::Level { .. }),
             ) => Self::Refused(error),

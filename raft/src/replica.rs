@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::tls::{Credentials, Holder, Judge, PEER_NAME, client_tls};
+use api::{
+    session::Mark,
+    tls::{Credentials, Holder, Judge, PEER_NAME, client_tls},
+};
 use model::{Command, ControllerId, NodeId, State, Timestamp};
 use openraft::{BasicNode, Instant as _, async_runtime::WatchReceiver, errors::RaftError};
 use storage::{
@@ -38,6 +41,7 @@ use crate::{
         append::{self, APPEND_QUEUE},
         forward::{self, FORWARD_QUEUE},
     },
+    rollback::Rollback,
     serve::{self, PeerService},
     status::{Fenced, Leadership, QuorumStatus},
     succession::{self, BROKEN_STREAMS},
@@ -47,6 +51,7 @@ use crate::{
 
 mod settings;
 
+pub use settings::Timing;
 use settings::settings;
 
 /// Timeout for a quorum's first member to be elected. `HAND_OVER_DEADLINE` is the timeout for a stopping leader to hand over.
@@ -69,28 +74,6 @@ pub struct ReplicaConfig {
 impl ReplicaConfig {
     /// A restart replays at most about this many entries: well below a second of work.
     pub const SNAPSHOT_EVERY: u64 = 10_000;
-}
-
-/// Timers for heartbeats and elections. After a leader's death writes stop for about `election_max` plus a random
-/// time between `election_min` and `election_max`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    pub heartbeat_millis: u64,
-    pub election_min_millis: u64,
-    pub election_max_millis: u64,
-}
-
-impl Timing {
-    /// Suits dedicated machines, whose disks complete 99.9% of syncs within 15 ms.
-    pub const LAN: Self = Self { heartbeat_millis: 50, election_min_millis: 150, election_max_millis: 300 };
-    /// Suits shared machines and slow disks.
-    pub const NOISY: Self = Self { heartbeat_millis: 150, election_min_millis: 500, election_max_millis: 1000 };
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self::NOISY
-    }
 }
 
 /// One member of the quorum. Cheap to clone; stops when [`Self::shutdown`] is called or the last clone is dropped.
@@ -140,9 +123,11 @@ impl Replica {
         }
         let fenced = watch::Sender::default();
         let trust = Trust::new(machine.clone(), config.credentials.clone(), own, fenced.clone());
-        let tls = client_tls(&config.credentials).to(PEER_NAME).judged(trust.judge());
+        let (tls, judging) = (client_tls(&config.credentials).to(PEER_NAME), trust.clone());
+        let tls = Arc::new(move |id| tls.clone().judged(judging.judge(ControllerId(id))));
         // A later answer to a heartbeat prevents no election.
         let peers = Peers::new(tls, Duration::from_millis(config.timing.election_max_millis));
+        let began_with = log.last()?.map_or(0, |last| last.index).max(machine.applied());
         let log = LogAdapter::new(log, tables);
         let id = config.id.0;
         let raft = Raft::new(id, Arc::new(settings), peers.clone(), log.clone(), machine.clone()).await;
@@ -152,6 +137,11 @@ impl Replica {
         let (forwards, to_forward) = mpsc::channel(FORWARD_QUEUE);
         let (broken, to_look_at) = mpsc::channel(BROKEN_STREAMS);
         let core = Arc::new(Core {
+            // The low bits of a UUID are random.
+            process: api::client::new_request_id().0 as u64 | 1,
+            began_with,
+            first_mark: log.mark(machine.applied()),
+            rollback: machine.read(|state, _| Rollback::open(&config.data, state)),
             id,
             timing: config.timing,
             trust,
@@ -200,9 +190,40 @@ impl Replica {
         self.core.peers.reconnect();
     }
 
-    /// Returns the certificate check for outgoing connections, which accepts only members of the quorum.
-    pub fn judge(&self) -> Judge {
-        self.core.trust.judge()
+    /// Returns the certificate check for a connection to the member `id`, which accepts only that one.
+    pub fn judge(&self, id: ControllerId) -> Judge {
+        self.core.trust.judge(id)
+    }
+
+    /// Ends this controller's part: see [`Self::watch_fenced`].
+    pub fn fence(&self, why: Fenced) {
+        self.core.trust.fence(why);
+    }
+
+    /// Returns the mark of an entry that this replica has applied.
+    pub fn mark(&self, index: u64) -> Mark {
+        self.core.log.mark(index)
+    }
+
+    /// Returns whether the quorum surely lacks an entry that was committed before this call.
+    ///
+    /// # Errors
+    /// When that takes a majority, and none answers.
+    pub async fn lacks(&self, mark: Mark) -> Result<bool, ReadError> {
+        self.core.lacks(mark).await
+    }
+
+    /// Returns what this replica knows of the quorum's having gone back.
+    pub fn rollback(&self) -> &Rollback {
+        &self.core.rollback
+    }
+
+    /// Has the leader take its wall clock as the cloud's time, however far ahead that is.
+    ///
+    /// # Errors
+    /// When no majority of the voters has that time, or it is before the cloud's.
+    pub async fn accept_clock(&self) -> Result<(), MembershipError> {
+        self.core.change(Change::AcceptClock).await
     }
 
     /// Returns the id of the member that holds this verified certificate.
@@ -303,7 +324,7 @@ impl Replica {
         self.core.last_contact().map(|at| at.elapsed())
     }
 
-    /// Watches for fencing. A replica that meets a member of a later cluster epoch is fenced for good, and takes no more part.
+    /// Watches for fencing. The process of a fenced replica must end.
     pub fn watch_fenced(&self) -> watch::Receiver<Option<Fenced>> {
         self.core.fenced.subscribe()
     }

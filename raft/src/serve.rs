@@ -72,7 +72,7 @@ impl Peer for Serve {
                 member(&asking, &holder).ok()?;
                 believed = Some(request.vote);
             }
-            (request.vote.leader_id().node_id == peer.0).then_some(request)
+            (request.vote.leader_id().node_id == peer.0 && asking.may_follow(&request)).then_some(request)
         };
         let frames = Watched::new(request.into_inner(), peer, &self.core);
         let requests = frames.map(decode).take_while(|request| future::ready(request.is_some()));
@@ -104,6 +104,9 @@ impl Peer for Serve {
         let vote = Vote::from(head.vote);
         if vote.leader_id().node_id != peer.0 {
             return Err(Status::permission_denied("the snapshot is not of the leader that sends it"));
+        }
+        if self.core.rollback.proof().is_some() {
+            return Err(Status::failed_precondition("the quorum has gone back, and this state may be the better one"));
         }
         let snapshot = self.receive(head.manifest, frames).await?;
         let snapshot = machine::with_meta(snapshot).map_err(|e| Status::invalid_argument(e.to_string()))?;
@@ -199,7 +202,11 @@ fn caller<T>(core: &Core, request: &Request<T>) -> Result<(ControllerId, Holder)
 fn member(core: &Core, holder: &Holder) -> Result<ControllerId, Status> {
     core.trust.member(holder).map_err(|why| {
         tracing::warn!(holder = holder.name, why, "who is no member of this quorum was refused");
-        Status::permission_denied(why)
+        let mut refusal = Status::permission_denied(why);
+        if core.trust.has_removed(holder) {
+            refusal.metadata_mut().insert(wire::REMOVED_KEY, 1.into());
+        }
+        refusal
     })
 }
 

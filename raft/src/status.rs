@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use model::ControllerId;
+use api::session::Mark;
+use model::{ControllerId, Timestamp, health::ControllerFindings};
 use serde::{Deserialize, Serialize};
 
 /// The leader, as far as this replica knows.
@@ -14,24 +15,37 @@ pub struct Leadership {
     pub leading: bool,
 }
 
-/// A member of a later cluster epoch exists: the quorum was rebuilt without this controller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fenced {
-    /// The member of the later epoch.
-    pub by: ControllerId,
-    pub epoch: u64,
-    pub own: u64,
+/// Why a controller may take no more part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fenced {
+    /// The controller `by` is of a later cluster epoch: the quorum was rebuilt without this one.
+    Rebuilt { by: ControllerId, epoch: u64, own: u64 },
+    /// The member `by` has applied this controller's removal.
+    Removed { by: ControllerId },
+    /// Another process answers as this controller, at the address that the quorum has for it.
+    Copy { address: String },
 }
 
 impl std::fmt::Display for Fenced {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { by, epoch, own } = self;
-        write!(
-            f,
-            "{by} is of cluster epoch {epoch} and this controller of {own}: the quorum was rebuilt without it, and it \
-             may not take part any more. Keep its directory until the new quorum works, then join with an empty one. Was the \
-             rebuilding a mistake? 'trefoil quorum recover' makes this controller's state the cloud's again"
-        )
+        match self {
+            Self::Rebuilt { by, epoch, own } => write!(
+                f,
+                "{by} is of cluster epoch {epoch} and this controller of {own}: the quorum was rebuilt without it, and it \
+                 may not take part any more. Keep its directory until the new quorum works, then join with an empty one. Was \
+                 the rebuilding a mistake? 'trefoil quorum recover' makes this controller's state the cloud's again"
+            ),
+            Self::Removed { by } => write!(
+                f,
+                "it was removed from the quorum, as {by} says, and the others go on without it. To use this machine again, \
+                 move its directory away and join with a new token"
+            ),
+            Self::Copy { address } => write!(
+                f,
+                "this controller runs already, at {address}: this directory is a copy, and would vote a second time. A further \
+                 controller joins with an empty directory and a token of its own"
+            ),
+        }
     }
 }
 
@@ -68,6 +82,9 @@ pub struct MemberStatus {
     pub knows: Option<u32>,
     /// Uptime of the member's process. Known in a survey only.
     pub up: Option<Duration>,
+    /// Its wall clock, as of [`QuorumStatus::time`]. Known in a survey only, like the findings.
+    pub clock: Option<Timestamp>,
+    pub findings: ControllerFindings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +101,8 @@ pub struct QuorumStatus {
     pub members: Vec<MemberStatus>,
     /// True if no two members have different hashes at the same index. Always true in `Replica::status`, which asks nobody.
     pub hashes_agree: bool,
+    /// The cloud's time.
+    pub time: Timestamp,
 }
 
 /// Status that a member reports to another one.
@@ -100,6 +119,20 @@ pub struct Report {
     pub wall_millis: u64,
     /// Uptime of the member's process.
     pub up_millis: u64,
+    /// Tells this process from every other. 0 from release 0.1.0, which sends none of the fields below.
+    pub process: u64,
+    /// Index of the last entry that the process found on its disk.
+    pub began_with: u64,
+    /// Index up to which its log is both committed and synced, and so can never be lost.
+    pub durable: u64,
+    /// Its last applied entry, at its start and now.
+    pub marks: Vec<Mark>,
+    /// The proof that the quorum has gone back.
+    pub went_back: Option<String>,
+    /// Processes of members that began with less than those had synced before.
+    pub reverted: Vec<u64>,
+    /// What was wrong with a snapshot that it read for sending.
+    pub damage: Option<String>,
 }
 
 impl QuorumStatus {

@@ -20,7 +20,6 @@ use futures::Stream;
 use model::ControllerId;
 use openraft::{ServerState, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::{
-    net::TcpStream,
     sync::mpsc,
     time::{sleep, timeout},
 };
@@ -112,7 +111,7 @@ impl Core {
 async fn process_ended(core: &Core, peer: ControllerId) -> bool {
     let Some(address) = core.members().remove(&peer.0) else { return false };
     for _ in 0..ATTEMPTS {
-        match timeout(PROBE, TcpStream::connect(&address)).await {
+        match timeout(PROBE, api::resolver::connect(&address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
             // The process has not ended yet, or will not end.
             Ok(Ok(_)) => sleep(BETWEEN_ATTEMPTS).await,

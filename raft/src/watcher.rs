@@ -1,15 +1,21 @@
 //! Monitors a replica: who leads, whether consensus still runs, and whether all replicas have the same state.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use model::ControllerId;
+use api::session::Mark;
+use model::{ControllerId, Timestamp, health::ControllerFindings};
 use openraft::{ServerState, async_runtime::WatchReceiver, errors::Fatal};
+use storage::failure::StorageError;
 
 use crate::{
     clock,
     core::{Core, SharedCore},
-    status::{HashAt, Leadership, MemberStatus, QuorumStatus, Report, Role, comparable, differences},
-    wire::{Answer, Call},
+    peer::CallError,
+    status::{Fenced, HashAt, Leadership, MemberStatus, QuorumStatus, Report, Role, comparable, differences},
+    wire::{Answer, Call, REMOVED_KEY},
 };
 
 /// Interval between two comparisons of hashes. A difference means a bug or disk corruption, and should be found quickly.
@@ -37,7 +43,7 @@ pub async fn leadership_loop(core: SharedCore) {
     }
 }
 
-/// Reports a storage failure when consensus has failed: the replica's disk cannot be trusted then.
+/// Ends the process when consensus has failed. An error of the disk has done that before, with its own words.
 pub async fn failure_loop(core: SharedCore) {
     let mut metrics = core.raft.metrics();
     loop {
@@ -45,9 +51,7 @@ pub async fn failure_loop(core: SharedCore) {
         if let Err(fatal) = state {
             let stopped = core.stopping() && matches!(fatal, Fatal::Stopped);
             if !stopped {
-                tracing::error!(%fatal, "consensus has failed on this controller");
-                let what = format!("consensus ({fatal}): what it has on disk");
-                (core.on_failure)(&storage::failure::StorageError::Damaged { what });
+                (core.on_failure)(&StorageError::Consensus(fatal.to_string()));
             }
             return;
         }
@@ -56,34 +60,40 @@ pub async fn failure_loop(core: SharedCore) {
             // nothing would restart it. If the whole runtime is shutting down instead, this task ends during the sleep.
             tokio::time::sleep(LAST_WORDS).await;
             if !core.stopping() {
-                tracing::error!("consensus has ended on this controller");
-                let what = "consensus (it ended without a word): what it has on disk".to_owned();
-                (core.on_failure)(&storage::failure::StorageError::Damaged { what });
+                (core.on_failure)(&StorageError::Consensus("it has panicked".into()));
             }
             return;
         }
     }
 }
 
-/// Compares the hashes of all members at intervals, on the leader. Logs once when a member stops answering.
+/// Surveys all members at intervals. That also keeps the connections open that an election needs. The leader logs once when a member
+/// stops answering.
 pub async fn compare_loop(core: SharedCore) {
-    let mut interval = tokio::time::interval(COMPARE_INTERVAL);
-    let mut silent = BTreeSet::new();
+    let (mut silent, mut has_yielded) = (BTreeSet::new(), false);
+    // The members are known once consensus has started.
+    core.within_elections(|| !core.members().is_empty()).await;
     loop {
-        interval.tick().await;
-        if !core.leadership().leading {
-            silent.clear();
-            continue;
-        }
-        if core.members().len() > 1 {
-            for member in core.survey().await.members {
+        let (status, ()) = tokio::join!(core.survey(), core.must_be_original());
+        if core.leadership().leading {
+            for member in status.members {
                 if !member.reachable && silent.insert(member.id) {
                     tracing::warn!(controller = %member.id, address = member.address, "alert: a controller does not answer");
                 } else if member.reachable && silent.remove(&member.id) {
                     tracing::info!(controller = %member.id, "a controller answers again");
                 }
+                let index = member.applied.unwrap_or(0);
+                if core.lacks(Mark { index, digest: None }).await == Ok(true) {
+                    core.rollback
+                        .halt(&format!("{} has committed log entry {index}, which {} lacks", member.id, status.id));
+                }
             }
+            // Another leader has a snapshot of its own to send.
+            has_yielded = has_yielded || (core.peers.observed.damage().is_some() && core.hand_over().await.is_ok());
+        } else {
+            silent.clear();
         }
+        tokio::time::sleep(COMPARE_INTERVAL).await;
     }
 }
 
@@ -128,8 +138,16 @@ fn lead(core: &Core, term: u64) {
 
 impl Core {
     pub fn report(&self) -> Report {
+        let applied = self.machine.applied();
         Report {
-            applied: self.machine.applied(),
+            applied,
+            process: self.process,
+            began_with: self.began_with,
+            durable: self.log.synced().min(applied),
+            marks: vec![self.first_mark, self.log.mark(applied)],
+            went_back: self.rollback.proof().map(Into::into),
+            reverted: self.peers.observed.reverted(),
+            damage: self.peers.observed.damage(),
             hashes: self.machine.hashes(),
             matched: self.matched().into_iter().collect(),
             version: env!("CARGO_PKG_VERSION").into(),
@@ -165,6 +183,8 @@ impl Core {
                 version: me.then(|| own.version.clone()),
                 knows: me.then_some(own.knows),
                 up: None,
+                clock: None,
+                findings: ControllerFindings::default(),
             }
         };
         QuorumStatus {
@@ -177,6 +197,7 @@ impl Core {
             snapshot: metrics.snapshot.as_ref().map_or(0, |id| id.index),
             members: self.members().into_iter().map(member).collect(),
             hashes_agree: true,
+            time: self.now(),
         }
     }
 
@@ -187,7 +208,18 @@ impl Core {
         let reports: Vec<Option<Report>> = futures::future::join_all(ask).await;
         let ours = self.machine.hashes();
         let matched = reports.iter().flatten().map(|r| &r.matched).max_by_key(|m| m.len()).cloned().unwrap_or_default();
+        let (observed, all) = (&self.peers.observed, || reports.iter().flatten());
+        let reverted: Vec<u64> = all().flat_map(|r| r.reverted.clone()).chain(observed.reverted()).collect();
+        let newest = all().map(|r| r.applied).max().unwrap_or(0);
         for (member, report) in status.members.iter_mut().zip(&reports) {
+            let behind_at = report.as_ref().map(|r| r.applied).filter(|applied| *applied < newest);
+            member.findings = ControllerFindings {
+                has_lost_entries: report.as_ref().is_some_and(|r| reverted.contains(&r.process)),
+                stalled_seconds: observed.stalled(member.id.0, behind_at, Instant::now()).map(|it| it.as_secs()),
+                damage: report.as_ref().and_then(|r| r.damage.clone()),
+                answers_instead: self.trust.answers_instead(member.id).filter(|_| report.is_none()),
+            };
+            member.clock = report.as_ref().map(|r| Timestamp(r.wall_millis));
             member.reachable = report.is_some();
             member.applied = report.as_ref().map(|r| r.applied);
             member.version = report.as_ref().map(|r| r.version.clone());
@@ -218,8 +250,24 @@ impl Core {
             return Some(self.report());
         }
         match self.call(id, &Call::Report, REPORT_DEADLINE).await {
-            Ok(Answer::Report(report)) => Some(report),
+            Ok(Answer::Report(report)) => {
+                self.peers.observed.note(id.0, &report);
+                self.compare_history(id, &report);
+                Some(report)
+            }
+            Err(CallError::Unclear(refusal)) if refusal.metadata().contains_key(REMOVED_KEY) => {
+                self.trust.fence(Fenced::Removed { by: id });
+                None
+            }
             Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Calls this member's own address. Of two processes with one identity, the member is the one that the others reach.
+    async fn must_be_original(&self) {
+        let answer = self.call(ControllerId(self.id), &Call::Report, REPORT_DEADLINE).await;
+        if matches!(answer, Ok(Answer::Report(report)) if report.process != self.process) {
+            self.trust.fence(Fenced::Copy { address: self.members().remove(&self.id).unwrap_or_default() });
         }
     }
 }

@@ -19,6 +19,8 @@ mod consensus;
 
 /// The largest message: a replicated batch is about 2 MiB, a forwarded one is bounded by the proposals in it.
 pub const MAX_FRAME_BYTES: usize = 32 << 20;
+/// Metadata of a refusal, which tells the caller that it was removed from the quorum.
+pub const REMOVED_KEY: &str = "trefoil-removed";
 
 #[derive(Serialize, Deserialize)]
 pub enum Call {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rocksdb::{BlockBasedOptions, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Options};
 
-use crate::failure::StorageError;
+use crate::{failure::StorageError, wal};
 
 /// Memtable of the log. Entries are small and short-lived; a flushed memtable holds a few hundred thousand of them.
 const LOG_MEMTABLE_BYTES: usize = 64 << 20;
@@ -51,7 +51,11 @@ pub fn open_state(path: &Path) -> Result<DB, StorageError> {
 pub fn open_log_read_only(path: &Path) -> Result<DB, StorageError> {
     let mut options = Options::default();
     options.set_paranoid_checks(true);
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    // A reader cannot cut an unwritten record off, so it stops there.
+    options.set_wal_recovery_mode(match wal::check(path)?.is_empty() {
+        true => DBRecoveryMode::TolerateCorruptedTailRecords,
+        false => DBRecoveryMode::PointInTime,
+    });
     DB::open_cf_for_read_only(&options, path, [LOG_ENTRIES, LOG_META], false).map_err(StorageError::database(path))
 }
 
@@ -68,6 +72,9 @@ fn open(
     files_to_compact: i32,
     compression: DBCompressionType,
 ) -> Result<DB, StorageError> {
+    if path.exists() {
+        wal::repair(path)?;
+    }
     let families = families.map(|name| {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_format_version(5);

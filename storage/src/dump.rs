@@ -14,7 +14,6 @@ use crate::{
     log::Table,
     record::{Membership, Payload, Position, Record, Vote, Voters},
     state::{self, Tables},
-    wal,
 };
 
 const LOG: &str = "raft-log";
@@ -58,7 +57,6 @@ impl LogDump {
     pub fn open(data: &Path) -> Result<Self, StorageError> {
         let path = data.join(LOG);
         let stopped = Stopped::hold(&path)?;
-        wal::check(&path)?;
         let table = Table::open_read_only(&path)?;
         table.verify()?;
         Ok(Self { table, _stopped: stopped })

@@ -15,12 +15,20 @@ pub type OnFailure = Arc<dyn Fn(&StorageError) + Send + Sync>;
 /// Returns a handler that ends the process, so that it cannot acknowledge anything that is not on disk.
 pub fn abort() -> OnFailure {
     Arc::new(|error| {
-        tracing::error!(%error, "the disk failed; this controller stops so that it cannot acknowledge what is not stored");
+        let (part, subject) = match error {
+            StorageError::Consensus(_) => ("consensus", "consensus"),
+            _ => ("storage", "the disk"),
+        };
+        tracing::error!(%error, "{subject} failed; this controller stops so that it cannot acknowledge what is not stored");
         // Do not use `eprintln!`: if the log is on the failed disk it would panic, and this process would go on.
-        let _ = writeln!(std::io::stderr(), "storage failed: {error}; stopping");
+        let _ = writeln!(std::io::stderr(), "{part} failed: {error}; stopping");
         std::process::abort();
     })
 }
+
+/// The cure for proved damage. What is left may still be the cloud's newest copy.
+const REPLACE: &str = "keep this directory. If the other controllers have a leader, this one must come back under a new id \
+                       with an empty directory; if not, see docs/operating/quorum-loss.md";
 
 /// Errors of the disk, and of the data on it.
 #[derive(Debug, thiserror::Error)]
@@ -29,14 +37,14 @@ pub enum StorageError {
     Database { path: PathBuf, message: String },
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
-    #[error(
-        "log entry {index} is damaged: {reason}; this controller must come back under a new id with an empty directory"
-    )]
+    #[error("log entry {index} is damaged: {reason}; {REPLACE}")]
     BadRecord { index: u64, reason: BadRecord },
     #[error("the log has no entry {0}, although it has later ones")]
     Hole(u64),
-    #[error("{what} is damaged; this controller must come back under a new id with an empty directory")]
+    #[error("{what} is damaged; {REPLACE}")]
     Damaged { what: String },
+    #[error("{0}; this proves nothing against its disk: keep the directory, and start the controller again")]
+    Consensus(String),
     #[error("the state tables: {0}")]
     Rows(String),
     #[error("the state tables have flushed up to {flushed}, so the log may not be purged up to {wanted}")]

@@ -26,7 +26,6 @@ use crate::{
     failure::{OnFailure, StorageError},
     record::{self, Position, Record, Vote},
     state::Flushed,
-    wal,
 };
 
 const VOTE: &[u8] = b"vote";
@@ -65,7 +64,6 @@ impl Log {
     /// When the disk fails, or when anything but a torn tail is damaged or missing.
     pub fn open(path: &Path, on_failure: OnFailure) -> Result<Self, StorageError> {
         directory::create_directory(path)?;
-        wal::check(path)?;
         let table = Table { db: Arc::new(database::open_log(path)?), path: path.into() };
         table.verify()?;
         let (queue, jobs) = mpsc::channel::<Done>();

@@ -43,6 +43,7 @@ impl Remains {
     pub fn read(data: &Path) -> Result<Self, StorageError> {
         // Opening takes the lock, and reads and checks every entry.
         let log = Log::open(&data.join("raft-log"), failure::abort())?;
+        crate::wal::repair(&current_path(data)?)?;
         let (mut state, applied, Membership { voters: mut members, .. }) = dump::state(data)?;
         let mut last = applied;
         let mut next = applied.map_or(0, |position| position.index + 1);

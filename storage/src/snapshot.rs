@@ -221,7 +221,7 @@ impl Snapshot {
 
     /// Returns the files' bytes, in the order of the manifest, in chunks of at most [`CHUNK_BYTES`].
     pub fn chunks(&self) -> Chunks {
-        Chunks { snapshot: self.clone(), at: 0, file: None }
+        Chunks { snapshot: self.clone(), at: 0, file: None, hasher: blake3::Hasher::new() }
     }
 
     /// Makes `path` a copy of the snapshot that RocksDB may open and change. Table files are hard-linked, because they never
@@ -254,11 +254,12 @@ impl Drop for Held {
     }
 }
 
-/// Reads a snapshot for sending.
+/// Reads a snapshot for sending. A checkpoint links files without reading them, so each is verified here, before its last chunk.
 pub struct Chunks {
     snapshot: Snapshot,
     at: usize,
     file: Option<File>,
+    hasher: blake3::Hasher,
 }
 
 impl Iterator for Chunks {
@@ -277,13 +278,20 @@ impl Iterator for Chunks {
                 file.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
                 Ok(chunk)
             };
-            match read() {
-                Ok(chunk) if chunk.is_empty() => {
-                    self.file = None;
-                    self.at += 1;
-                }
-                Ok(chunk) => return Some(Ok(chunk)),
+            let chunk = match read() {
+                Ok(chunk) => chunk,
                 Err(error) => return Some(Err(StorageError::file(path)(error))),
+            };
+            if self.hasher.update(&chunk).count() >= entry.size || chunk.is_empty() {
+                (self.file, self.at) = (None, self.at + 1);
+                if std::mem::take(&mut self.hasher).finalize().as_bytes() != &entry.digest {
+                    return Some(Err(StorageError::file(path)(io::Error::other(
+                        "it has changed since it was written",
+                    ))));
+                }
+            }
+            if !chunk.is_empty() {
+                return Some(Ok(chunk));
             }
         }
     }

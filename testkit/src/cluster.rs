@@ -27,10 +27,13 @@ use self::{
     switch::{Link, Switch},
 };
 
+mod delay;
 pub mod disks;
 mod host;
 mod launch;
 mod member;
+mod names;
+mod operator;
 mod ports;
 pub mod process;
 mod program;
@@ -40,6 +43,8 @@ mod slots;
 pub mod switch;
 mod theft;
 
+pub use delay::Delay;
+pub use operator::Spare;
 pub use ports::{free_port, free_ports};
 pub use program::binary;
 pub use slots::{Share, turn};
@@ -81,6 +86,8 @@ struct Member {
     id: u64,
     name: String,
     address: String,
+    /// The address that it tells the others: `address`, or a name for it.
+    advertise: String,
     data: PathBuf,
     process: Option<Process>,
     /// Shim between the process and its disk and clocks, if there is one.
@@ -96,6 +103,9 @@ pub struct Cluster {
     guards: BTreeMap<usize, Process>,
     access: Access,
     switch: Option<Switch>,
+    names: Option<names::NameServer>,
+    /// The host on which an operator tries things, once it is needed.
+    spare_host: Option<usize>,
     /// Relay that heartbeats pass through, if there is one.
     relay: Option<Arc<Relay>>,
     /// Binary of another release, which can be swapped for the present one.
@@ -116,14 +126,23 @@ impl Cluster {
     /// # Errors
     /// When it does not come up; the sentence names the log to read.
     pub async fn start(root: &Path, options: Options) -> anyhow::Result<Self> {
-        Self::start_with(Share::All, root, options).await
+        Self::start_with(Share::All, root, options, false).await
+    }
+
+    /// Works like `start`, on hosts of their own, with controllers that are known by names.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_named(root: &Path, options: Options) -> anyhow::Result<Self> {
+        Self::start_with(Share::All, root, Options { isolated: true, ..options }, true).await
     }
 
     /// Works like `start`, with this share of the machine.
-    pub(crate) async fn start_with(share: Share, root: &Path, options: Options) -> anyhow::Result<Self> {
+    pub(crate) async fn start_with(share: Share, root: &Path, options: Options, named: bool) -> anyhow::Result<Self> {
         let slots = tokio::task::spawn_blocking(move || slots::Slots::take(share)).await??;
         std::fs::create_dir_all(root)?;
         let switch = if options.isolated { Some(Switch::new(options.controllers + options.agents)?) } else { None };
+        let names = switch.as_ref().filter(|_| named).map(|it| names::NameServer::start(it, root)).transpose()?;
         let mut cluster = Self {
             binary: binary()?,
             other_binary: std::env::var_os("TREFOIL_OTHER_BIN").map(PathBuf::from),
@@ -133,6 +152,8 @@ impl Cluster {
             guards: BTreeMap::new(),
             access: Access { ca_pem: String::new(), token: String::new() },
             switch,
+            names,
+            spare_host: None,
             relay: None,
             snapshot_every: options.snapshot_every,
             offer: options.offer,
@@ -287,13 +308,13 @@ impl Cluster {
         Ok(self.switch.as_ref().context("links can be cut only between hosts")?.link(hosts.0, hosts.1))
     }
 
-    /// Turns the delay of a controller's outgoing packets on or off.
+    /// Delays all that a controller sends, until the result is dropped.
     ///
     /// # Errors
     /// When the cluster is not on hosts of its own, or the kernel cannot.
-    pub fn delay(&self, controller: usize, on: bool) -> anyhow::Result<()> {
+    pub fn delay(&self, controller: usize, by: Duration) -> anyhow::Result<Delay> {
         let host = self.controllers[controller].host;
-        self.switch.as_ref().context("packets can be delayed only between hosts")?.delay(host, on)
+        self.switch.as_ref().context("packets can be delayed only between hosts")?.delay(host, by)
     }
 
     /// Returns how many packets all cuts together have dropped.

@@ -87,7 +87,7 @@ impl TestCloud {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("tft-{}-{number}", std::process::id()));
         let folder = Folder(path);
-        let cluster = Cluster::start_with(share, &folder.0, options).await.expect("the cluster comes up");
+        let cluster = Cluster::start_with(share, &folder.0, options, false).await.expect("the cluster comes up");
         cluster.create_tenant(TENANT).await.expect("a tenant is created");
         let client = cluster.client().expect("a client");
         let mut cloud = Self { cluster, client, folder };

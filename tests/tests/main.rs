@@ -1,5 +1,6 @@
 //! The tests of the whole product, as one program.
 
+mod accidents;
 mod architecture;
 mod aws;
 mod backup_files;
@@ -12,6 +13,7 @@ mod debian12_libvirt;
 mod debian13_libvirt;
 mod demo;
 mod disk;
+mod distance;
 mod drill;
 mod dump;
 mod everyday;

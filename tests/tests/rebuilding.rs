@@ -235,7 +235,7 @@ async fn a_lost_recovery_key_is_replaced_and_hosts_keep_their_machines() {
     let restore = ["controller", "init", "--data", &place, "--advertise", address, "--from-backup", &file];
     let without = cloud.trefoil(&restore);
     assert!(String::from_utf8_lossy(&without.stderr).contains("--new-recovery-key"), "{without:?}");
-    let restored = cloud.trefoil_ok(&[&restore[..], &["--new-recovery-key"]].concat());
+    let restored = cloud.trefoil_ok(&[&restore[..], &["--new-recovery-key", "--ignore-running"]].concat());
     assert!(restored["recovery_key"].is_string() && restored["ca_pem"] != recovered["ca_pem"], "{restored}");
     cloud.stop().await;
 }

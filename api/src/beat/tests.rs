@@ -75,6 +75,7 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         disk_total_bytes: full,
         watchdog: true,
         swept: full,
+        lacks_session: true,
         uplink_works: Some(true),
         unconfined: u32::MAX,
         pool: Some(PoolSpace { pool: StoragePoolId(full), used_bytes: full, total_bytes: full }),

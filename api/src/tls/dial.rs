@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use model::NodeId;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
+    net::UnixStream,
 };
 use tokio_rustls::{
     TlsConnector,
@@ -175,14 +175,17 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Checks that a server with an accepted certificate answers: connects, completes the TLS handshake and disconnects.
+/// Checks that a server with an accepted certificate answers: connects, completes the TLS handshake and disconnects. Returns
+/// who answered.
 ///
 /// # Errors
 /// The reason why none does.
-pub async fn reach(endpoint: &str, tls: &ClientTls) -> io::Result<()> {
+pub async fn reach(endpoint: &str, tls: &ClientTls) -> io::Result<Holder> {
     let mut dialer = Dialer::new(endpoint, tls).map_err(io::Error::other)?;
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, dialer.call(Uri::default())).await;
-    connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map(drop)
+    let stream = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    let leaf = stream.inner().get_ref().1.peer_certificates().and_then(<[_]>::first);
+    leaf.and_then(|leaf| Holder::of(leaf)).ok_or_else(|| io::Error::other("its certificate names nobody"))
 }
 
 /// Returns a channel to `host:port` or `unix:/path`. It connects at its first call and again after each loss.
@@ -277,7 +280,7 @@ impl Service<Uri> for Dialer {
             let stream: Box<dyn Stream> = match target {
                 Target::Unix(path) => Box::new(UnixStream::connect(path).await?),
                 Target::Tcp(address) => {
-                    let stream = TcpStream::connect(&*address).await?;
+                    let stream = crate::resolver::connect(&address).await?;
                     stream.set_nodelay(true)?;
                     Box::new(stream)
                 }

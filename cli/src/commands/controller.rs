@@ -4,7 +4,7 @@ use std::{fs::File, net::SocketAddr, path::PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand, ValueEnum};
-use controller::{DumpArgs, InitArgs, JoinArgs, RunArgs, Timing};
+use controller::{DumpArgs, InitArgs, JoinArgs, Overrides, Purpose, RunArgs, Timing};
 use serde_json::{Value, json};
 
 use super::{
@@ -24,6 +24,7 @@ pub enum ControllerCommand {
     #[command(
         after_help = "Example:\n  trefoil controller init --data /var/lib/trefoil/controller --advertise 192.0.2.1:7470\n  trefoil controller init --data /var/lib/trefoil/controller --advertise 192.0.2.1:7470 --from-backup cloud.quorum \\\n    --recovery-key @recovery.key"
     )]
+    #[command(group = clap::ArgGroup::new("purpose").multiple(true))]
     Init {
         #[command(flatten)]
         location: LocationArgs,
@@ -31,15 +32,20 @@ pub enum ControllerCommand {
         #[arg(long, default_value = "admin")]
         operator: String,
         /// Restores the cloud from this backup, with this machine as its only controller; the operator gets a new token
-        #[arg(long, value_name = "FILE", requires = "root")]
+        #[arg(long, value_name = "FILE", requires = "purpose")]
         from_backup: Option<PathBuf>,
         /// With --from-backup: recovery key that 'controller init' printed when the cloud was created, or @FILE
-        #[arg(long, value_name = "KEY", requires = "from_backup", group = "root")]
+        #[arg(long, value_name = "KEY", requires = "from_backup", groups = ["root", "purpose"])]
         recovery_key: Option<String>,
         /// With --from-backup: create a new recovery key, because the old one is lost or the backup is of format 0; each
         /// host must then run 'trefoil agent rejoin'
-        #[arg(long, requires = "from_backup", group = "root")]
+        #[arg(long, requires = "from_backup", groups = ["root", "purpose"])]
         new_recovery_key: bool,
+        /// With --from-backup: only try the restore; this controller reaches no host, and --recovery-key is only checked
+        #[arg(long, requires = "from_backup", group = "purpose", conflicts_with_all = ["new_recovery_key", "ignore_running"])]
+        trial: bool,
+        #[command(flatten)]
+        overrides: OverrideArgs,
     },
     /// Makes this machine a controller of an existing cloud
     #[command(
@@ -98,6 +104,22 @@ pub enum ControllerCommand {
     },
 }
 
+#[derive(Clone, Copy, Debug, Args)]
+pub struct OverrideArgs {
+    /// Rebuild the quorum although one of its controllers still answers; hosts that call the new quorum leave the old one
+    #[arg(long)]
+    ignore_running: bool,
+    /// Rebuild the quorum although this machine's clock is behind the cloud's time
+    #[arg(long)]
+    clock_is_right: bool,
+}
+
+impl From<OverrideArgs> for Overrides {
+    fn from(OverrideArgs { ignore_running, clock_is_right }: OverrideArgs) -> Self {
+        Self { ignore_running, clock_is_right }
+    }
+}
+
 #[derive(Debug, Args)]
 pub struct LocationArgs {
     /// Directory for the controller's log, state and keys; must be empty or missing
@@ -153,9 +175,18 @@ impl ControllerCommand {
 /// As the controller tells them.
 pub async fn run(command: ControllerCommand, format: Format) -> Result<()> {
     match command {
-        ControllerCommand::Init { location, operator, from_backup, recovery_key, new_recovery_key } => {
-            let root = Root::given(recovery_key, new_recovery_key)?;
-            init(location, operator, from_backup.zip(root), format).await
+        ControllerCommand::Init {
+            location,
+            operator,
+            from_backup,
+            recovery_key,
+            new_recovery_key,
+            trial,
+            overrides,
+        } => {
+            let root = Root::given(recovery_key, new_recovery_key)?.or(trial.then_some(Root::New));
+            let purpose = if trial { Purpose::Trial } else { Purpose::Real(overrides.into()) };
+            init(location, operator, from_backup.zip(root), purpose, format).await
         }
         ControllerCommand::Join { location, token } => join(location, &token, format).await,
         ControllerCommand::Run { data, http, http_certificate, http_key, http_url, oidc, .. } => {
@@ -220,7 +251,13 @@ fn line_text(line: &Value) -> String {
     }
 }
 
-async fn init(location: LocationArgs, operator: String, backup: Option<(PathBuf, Root)>, format: Format) -> Result<()> {
+async fn init(
+    location: LocationArgs,
+    operator: String,
+    backup: Option<(PathBuf, Root)>,
+    purpose: Purpose,
+    format: Format,
+) -> Result<()> {
     // Open the backup before changing the user: the controller's user can rarely read it.
     let open = |(file, root): (PathBuf, Root)| {
         let opened = File::open(&file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -236,7 +273,7 @@ async fn init(location: LocationArgs, operator: String, backup: Option<(PathBuf,
     let replaces = backup.is_some();
     let made = match backup {
         None => controller::init(args).await?,
-        Some((backup, root)) => controller::restore(args, backup, root.key()).await?,
+        Some((backup, root)) => controller::restore(args, backup, root.key(), purpose).await?,
     };
     let data = std::path::absolute(&location.data)?;
     let file = data.join("client.toml");
@@ -256,10 +293,12 @@ async fn init(location: LocationArgs, operator: String, backup: Option<(PathBuf,
         "ca_pem": made.ca_pem,
         "config": file,
         "recovery_key": made.recovery_key,
+        "trial": matches!(purpose, Purpose::Trial),
     });
     output::print(format, &told, || {
         let head = format!("cloud {} made; its operator '{operator}' uses --config {file}", made.cluster);
         match &made.recovery_key {
+            None if matches!(purpose, Purpose::Trial) => format!("{head}\nit is a trial, and reaches no host"),
             None => head,
             Some(key) if replaces => format!("{head}\n{}", new_key(key, file.as_ref())),
             Some(key) => format!("{head}\nrecovery key: {key}\n{KEEP}"),
@@ -271,6 +310,7 @@ async fn init(location: LocationArgs, operator: String, backup: Option<(PathBuf,
 async fn join(location: LocationArgs, token: &str, format: Format) -> Result<()> {
     let token = super::text_or_file(token)?;
     become_owner(&location.data)?;
+    let others = api::token::JoinToken::decode(token.trim()).map(|token| token.controllers).unwrap_or_default();
     let id = controller::join(JoinArgs {
         data: location.data,
         name: super::name_or_host(location.name)?,
@@ -281,6 +321,15 @@ async fn join(location: LocationArgs, token: &str, format: Format) -> Result<()>
         snapshot_every: location.snapshot_every,
     })
     .await?;
-    output::print(format, &json!({ "id": id }), || format!("joined as controller-{id}; it votes once it runs"))?;
+    let mut warnings = Vec::new();
+    for other in others {
+        let round_trip = api::probe::round_trip(&other).await.ok();
+        let far = round_trip.and_then(|it| Timing::from(location.timing).too_far(it));
+        warnings.extend(far.map(|(what, remedy)| format!("to {other} {what}: {remedy}")));
+    }
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    output::print(format, &json!({ "id": id, "warnings": warnings }), || {
+        format!("joined as controller-{id}; it votes once it runs")
+    })?;
     Ok(())
 }

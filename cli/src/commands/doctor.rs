@@ -5,7 +5,6 @@
 
 use std::{
     io::{self, Write},
-    net::{TcpStream, ToSocketAddrs},
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -57,7 +56,7 @@ pub struct DoctorArgs {
     /// Data directory; if it does not exist yet, its nearest existing parent is checked
     #[arg(long, value_name = "DIR", default_value = "/var/lib/trefoil")]
     data: PathBuf,
-    /// A controller or a host that this machine must reach by TCP; may be given several times
+    /// A controller or a host that this machine must reach by TCP, and whose round trip is measured; may be given several times
     #[arg(long, value_name = "HOST:PORT")]
     peer: Vec<String>,
     #[cfg(feature = "agent")]
@@ -136,7 +135,9 @@ pub async fn run(
         return conclude(&guest::run(&args.trial, &agent::directory(&args.data), context).await?, format);
     }
     let mut checks = of_machine(!args.agent, !args.controller, &args.data);
-    checks.extend(args.peer.iter().map(|address| Check::new("peer", peer(address))));
+    for address in &args.peer {
+        checks.push(Check::new("peer", peer(address, (!args.agent).then_some(&args.data)).await));
+    }
     conclude(&checks, format)
 }
 
@@ -144,6 +145,10 @@ pub async fn run(
 pub fn of_machine(controller: bool, host: bool, data: &Path) -> Vec<Check> {
     let near = data.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
     let mut findings = vec![("clock", clock()), ("free-disk", free_disk(near))];
+    // It prints its whole configuration, with the files that it includes.
+    if let Some(chrony) = Command::new("/usr/sbin/chronyd").arg("-p").output().ok().filter(|it| it.status.success()) {
+        findings.push(("clock-slew", slew(&String::from_utf8_lossy(&chrony.stdout))));
+    }
     if controller {
         findings.push(("disk-sync", disk_sync(near)));
         findings.push(("controller-ports", ports(&CONTROLLER_PORTS)));
@@ -225,12 +230,20 @@ fn ports(ports: &[(&str, u16)]) -> Finding {
     good(format!("no other program listens on {}", all.join(", ")))
 }
 
-fn peer(address: &str) -> Finding {
-    let reach = |tried: io::Result<TcpStream>, next| {
-        tried.or_else(|_| TcpStream::connect_timeout(&next, api::tls::CONNECT_TIMEOUT))
-    };
-    match address.to_socket_addrs().and_then(|all| all.fold(Err(io::ErrorKind::NotFound.into()), reach)) {
-        Ok(_) => good(format!("{address} takes connections")),
+/// `controller` is the data directory, if this machine is checked as a controller.
+#[cfg_attr(not(feature = "controller"), expect(unused_variables))]
+async fn peer(address: &str, controller: Option<&Path>) -> Finding {
+    match api::probe::round_trip(address).await {
+        Ok(round_trip) => {
+            #[cfg(feature = "controller")]
+            if let Some(data) = controller {
+                let timing = [data, &data.join("controller")].into_iter().find_map(controller::Timing::of);
+                if let Some((what, remedy)) = timing.unwrap_or(controller::Timing::Lan).too_far(round_trip) {
+                    return advice(format!("{address}: {what}"), format!("if that is a controller, {remedy}"));
+                }
+            }
+            good(format!("{address} takes connections, with a round trip of {round_trip:.1?}"))
+        }
         Err(error) => {
             bad(format!("{address}: {error}"), "check the address, the service there, and the firewalls between")
         }
@@ -243,6 +256,18 @@ fn clock() -> Finding {
         Ok(b"yes") => good("it follows a time server"),
         Ok(b"no") => bad("it follows no time server", "apt-get install chrony"),
         _ => Err(io::Error::other("timedatectl does not answer")),
+    }
+}
+
+/// Checks chrony's configuration. Leases run on a clock that follows its slewing, by default of up to 8.3 %.
+fn slew(configuration: &str) -> Finding {
+    let rate = |line: &str| line.to_lowercase().trim().strip_prefix("maxslewrate")?.trim().parse::<f64>().ok();
+    match configuration.lines().rev().find_map(rate).unwrap_or(83_333.0) {
+        ppm if ppm <= 500.0 => good(format!("chrony slews by at most {ppm} ppm")),
+        ppm => advice(
+            format!("chrony may slew by {ppm} ppm, so a lease could outlast its host's loss"),
+            "echo 'maxslewrate 400' >/etc/chrony/conf.d/trefoil.conf && systemctl restart chrony",
+        ),
     }
 }
 
@@ -279,14 +304,22 @@ fn disk_sync(data: &Path) -> Finding {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_port_that_is_taken_and_a_peer_that_is_away_are_found() {
+    #[tokio::test]
+    async fn a_port_that_is_taken_and_a_peer_that_is_away_are_found() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         assert!(ports(&[("tcp", address.port())]).unwrap().result == BAD);
-        assert!(peer(&address.to_string()).unwrap().result == GOOD);
+        assert!(peer(&address.to_string(), None).await.unwrap().result == GOOD);
         assert!(ports(&[("tcp", 1)]).unwrap().result == GOOD);
-        assert!(peer("127.0.0.1:1").unwrap().result == BAD);
+        assert!(peer("127.0.0.1:1", None).await.unwrap().result == BAD);
+    }
+
+    #[test]
+    fn the_last_slew_rate_of_chrony_counts() {
+        let shipped = include_str!("../../../packaging/chrony.conf");
+        let results =
+            ["makestep 1 3", shipped, &format!("{shipped}MaxSlewRate 1e4")].map(|it| slew(it).unwrap().result);
+        assert_eq!(results, [ADVICE, GOOD, ADVICE]);
     }
 
     #[test]

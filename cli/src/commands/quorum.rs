@@ -5,8 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use api::{
     error::ApiError,
     proto::{
-        ControllerRef, ControllerStatus, IssueJoinTokenRequest, QuorumCheckReply, QuorumCheckRequest,
-        QuorumStatusReply, QuorumStatusRequest, UpgradeQuorumRequest,
+        AcceptClockRequest, ControllerRef, ControllerStatus, IssueJoinTokenRequest, QuorumCheckReply,
+        QuorumCheckRequest, QuorumStatusReply, QuorumStatusRequest, UpgradeQuorumRequest,
     },
 };
 use clap::{Subcommand, ValueEnum};
@@ -18,6 +18,7 @@ use super::authority::Root;
 use crate::{
     arguments::Global,
     context::{Context, change, read},
+    moment::moment_text,
     output::{Format, Rows, details},
     quantity::duration,
 };
@@ -64,12 +65,22 @@ pub enum QuorumCommand {
         #[arg(long, value_name = "IDS", value_parser = controller, value_delimiter = ',')]
         i_have_fenced: Option<Vec<u64>>,
         /// Recovery key that 'controller init' printed once, or @FILE; hosts trust the new quorum because of it
-        #[arg(long, value_name = "KEY", requires = "i_have_fenced", conflicts_with = "new_recovery_key")]
+        #[arg(long, value_name = "KEY", conflicts_with = "new_recovery_key")]
         recovery_key: Option<String>,
         /// Create a new recovery key, because the old one is lost; each host must then run 'trefoil agent rejoin'
         #[arg(long)]
         new_recovery_key: bool,
+        /// Ranks that this command has printed on the other survivors; it names the best, and recovers from no other
+        #[arg(long, value_name = "RANKS", value_delimiter = ',')]
+        compare: Vec<recover::Rank>,
+        #[command(flatten)]
+        overrides: super::controller::OverrideArgs,
     },
+    /// Moves the cloud's time forward to the controllers' clocks, however far that is (operators)
+    ///
+    /// The gap is billed, and tokens expire in it. It cannot be undone, so look at 'quorum status' first.
+    #[command(after_help = "Example:\n  trefoil quorum accept-clock")]
+    AcceptClock,
     /// Enables the features that the versions of all controllers support (operators)
     #[command(after_help = "Example:\n  trefoil quorum upgrade")]
     Upgrade,
@@ -136,9 +147,9 @@ pub async fn run(command: QuorumCommand, global: &Global, format: Format) -> Res
         QuorumCommand::SaveEndpoints { follow } => endpoints::run(follow, global, format).await,
         QuorumCommand::Backup { file, verify: true, .. } => backup::verify(&file, format),
         #[cfg(feature = "controller")]
-        QuorumCommand::Recover { from, i_have_fenced, recovery_key, new_recovery_key } => {
+        QuorumCommand::Recover { from, i_have_fenced, recovery_key, new_recovery_key, compare, overrides } => {
             let root = Root::given(recovery_key, new_recovery_key)?;
-            recover::recover(from, i_have_fenced, root, format).await.map_err(super::local)
+            recover::recover(from, i_have_fenced, root, &compare, overrides.into(), format).await.map_err(super::local)
         }
         other => run_on_controller(other, &Context::new(global, format)?).await,
     }
@@ -163,6 +174,11 @@ async fn run_on_controller(command: QuorumCommand, context: &Context) -> Result<
                 true => format!("the cloud is at level {}, the highest that every controller knows", reply.to),
                 false => format!("the cloud rose from level {} to {}", reply.from, reply.to),
             })
+        }
+        QuorumCommand::AcceptClock => {
+            let reply = change!(context, accept_clock, AcceptClockRequest {})?;
+            let [from, to] = [reply.from_millis, reply.to_millis].map(moment_text);
+            context.print(&reply, || format!("the cloud's time was {from}, and is {to}"))
         }
         QuorumCommand::Status => {
             let status = read!(context, quorum_status, QuorumStatusRequest {})?;
@@ -236,6 +252,8 @@ fn describe(status: &QuorumStatusReply) -> String {
             ),
             ("snapshot", status.snapshot_index.to_string()),
             ("states", if status.hashes_agree { "agree".into() } else { "DIFFER".into() }),
+            ("time", time(status)),
+            ("WENT BACK", status.went_back.clone()),
         ],
         None,
     );
@@ -256,7 +274,16 @@ fn describe(status: &QuorumStatusReply) -> String {
     };
     let header =
         &["ID", "NAME", "ADDRESS", "ROLE", ">MATCHED", ">APPLIED", "STATE HASH", "VERSION", ">LEVEL", "HEALTH"];
-    format!("{head}\n\n{}", Rows::new(header, status.controllers.iter().map(row)).render(None))
+    format!("{head}\n\n{}", Rows::new(header, status.controllers.iter().chain(&status.joined).map(row)).render(None))
+}
+
+/// Tells the cloud's time, and each clock that differs from it. Controllers of release 0.1.0 tell neither.
+fn time(status: &QuorumStatusReply) -> String {
+    let differs = |it: &&ControllerStatus| it.clock_millis > 0 && it.clock_millis.abs_diff(status.time_millis) > 60_000;
+    let clock =
+        |it: &ControllerStatus| format!("; the clock of controller-{} says {}", it.id, moment_text(it.clock_millis));
+    let own = (status.time_millis > 0).then(|| moment_text(status.time_millis));
+    own.into_iter().chain(status.controllers.iter().filter(differs).map(clock)).collect()
 }
 
 fn controller(text: &str) -> Result<u64, String> {

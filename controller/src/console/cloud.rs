@@ -13,7 +13,7 @@ use super::{
 
 pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
     let quorum: proto::QuorumStatusReply = visit.read("QuorumStatus", proto::QuorumStatusRequest {}).await?;
-    let rows = html! { @for row in &quorum.controllers {
+    let rows = html! { @for row in quorum.controllers.iter().chain(&quorum.joined) {
         tr {
             td { (row.name) small { "controller-" (row.id) } }
             td { (status_with(&row.role, row.health.as_ref())) }
@@ -22,7 +22,20 @@ pub(super) async fn quorum(visit: &Visit<'_>) -> Result<Page, ApiError> {
             td { (row.version) }
         }
     } };
+    let is_ahead = |row: &&proto::ControllerStatus| row.clock_millis > quorum.time_millis + model::health::SAME_MILLIS;
+    let ahead: Vec<_> = quorum.controllers.iter().filter(is_ahead).collect();
     let body = html! {
+        @if !quorum.went_back.is_empty() {
+            p.notice.bad { "The quorum has gone back to an older state, and changes nothing: " (quorum.went_back) "." }
+        }
+        @if 2 * ahead.len() > quorum.controllers.len() {
+            .row.aside {
+                span { "The cloud's time is " (time(quorum.time_millis)) ", and the clocks say " (time(ahead[0].clock_millis)) "." }
+                @if visit.is_operator() {
+                    (Form::new(visit, "clock").confirmed("Accept the clocks", &quorum.cluster, "The gap is billed, and tokens expire in it. This cannot be undone.", "Accept", "AcceptClock"))
+                }
+            }
+        }
         (table("controllers", &["Name", "Role", "Address", ">Applied", "Version"], rows))
         (facts(&[
             ("Cloud", quorum.cluster.clone()),

@@ -64,7 +64,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Page, ApiError> {
             }
             td { (state(vm)) }
             td { @for nic in &vm.nics { (nic.ip) " " } small { (vm.floating_ip) } }
-            td { (vm.flavor) small { (vm.vcpus) " vCPU, " (size_text(vm.memory_bytes)) } }
+            td { (vm.flavor) small { (vm.shown_vcpus()) " vCPU, " (vm.shown_memory(size_text)) } }
             td { (vm.node) }
             td { (time(vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis))) }
             @if visit.may_change() {

@@ -160,7 +160,7 @@ impl Core {
     /// Exchanges authorities with another controller; both keep the newer one.
     async fn share_with(&self, other: &Controller) {
         let asked = async {
-            let tls = tls::client_tls(&self.credentials).judged(self.replica.judge());
+            let tls = tls::client_tls(&self.credentials).judged(self.replica.judge(other.id));
             let channel = tls::connect(&other.address, &tls).map_err(|e| ApiError::internal(e.to_string()))?;
             let theirs = JoinClient::new(channel).share_authority(to_wire(&self.authorities.now())).await?;
             self.adopt(&from_wire(theirs.into_inner())?)

@@ -103,7 +103,8 @@ pub(crate) fn no_answer(core: &Core, node: NodeId) -> String {
 }
 
 /// Makes a client whatever the node's state. The client refuses any other peer at that address.
-fn client(core: &Core, target: &Target) -> Result<NodeDataClient<Channel>, ApiError> {
+pub(crate) fn client(core: &Core, target: &Target) -> Result<NodeDataClient<Channel>, ApiError> {
+    core.must_be_real()?;
     let (node, address) = (target.node, &target.address);
     let keys = core.replica.read(|state| state.nodes().get(&node).map(|row| row.keys)).unwrap_or_default();
     let judge = move |holder: &tls::Holder| match keys.contain(&holder.key) {

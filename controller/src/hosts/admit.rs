@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::{
     error::ApiError,
     proto::{self, join_server::Join},
-    tls,
+    resolver, tls,
     token::JoinToken,
 };
 use model::{
@@ -69,6 +69,12 @@ impl Join for Admission {
 impl Admission {
     async fn controller(&self, body: proto::JoinRequest) -> Result<proto::JoinControllerReply, ApiError> {
         let token = token_of(&body, JoinRole::Controller)?;
+        api::address::check(&body.address)?;
+        self.core.linearize().await?;
+        // Only the holder of a token may make this controller look a name up. A repeated join has passed before.
+        if self.core.replica.read(|state| is_usable(state, &token)) {
+            self.must_be_own_address(&body.address).await?;
+        }
         let command = Command::Cloud(CloudCommand::JoinController {
             token: token.digest(),
             name: body.name.clone(),
@@ -96,6 +102,25 @@ impl Admission {
         })
     }
 
+    /// Refuses an address that leads nowhere, or to a member.
+    async fn must_be_own_address(&self, address: &str) -> Result<(), ApiError> {
+        let refused =
+            |why: String| ApiError::invalid(format!("the address '{address}' {why}; the token is still valid"));
+        let found = resolver::resolve(address).await;
+        let found = found.map_err(|error| refused(format!("is unknown to {} ({error})", self.core.replica.id())))?;
+        // `apply` refuses the same text.
+        for (id, other) in self.core.replica.members().into_iter().filter(|(_, other)| other != address) {
+            let theirs = resolver::known(&other, resolver::AT_REST);
+            if theirs.iter().any(|it| found.contains(it)) {
+                return Err(refused(format!("leads to {id}, not to the machine that joins")));
+            }
+            if found.iter().all(|it| it.ip().is_loopback()) && theirs.iter().any(|it| !it.ip().is_loopback()) {
+                return Err(refused("is a loopback address, which other machines cannot call".into()));
+            }
+        }
+        Ok(())
+    }
+
     async fn agent(&self, body: proto::JoinRequest) -> Result<proto::JoinAgentReply, ApiError> {
         let token = token_of(&body, JoinRole::Agent)?;
         let id =
@@ -115,6 +140,10 @@ impl Admission {
     }
 
     async fn new_host(&self, token: &JoinToken, body: &proto::JoinRequest) -> Result<NodeId, ApiError> {
+        // A host tells its address again in each session, so a client may leave it out here.
+        if !body.address.is_empty() {
+            api::address::check(&body.address)?;
+        }
         let command = Command::Node(NodeCommand::Join { token: token.digest(), name: body.name.clone() });
         match self.admit(token, body, command).await? {
             Reply::Node(id) => Ok(id),
@@ -248,7 +277,10 @@ mod tests {
         let refused = admission.agent(asked(&token(1), "beta")).await.unwrap_err();
         assert_eq!(refused.code, "bad-join-token", "it is used");
         let other = JoinToken { role: JoinRole::Controller, ..token(1) };
-        let refused = admission.controller(asked(&other, "gamma")).await.unwrap_err();
+        let refused = admission
+            .controller(proto::JoinRequest { address: "192.0.2.9:7470".into(), ..asked(&other, "gamma") })
+            .await
+            .unwrap_err();
         assert_eq!(refused.code, "bad-join-token");
         let requests = cloud.core.replica.read(|state| state.requests().len());
         assert_eq!(requests, 1, "nothing but the join is remembered");

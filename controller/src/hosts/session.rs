@@ -8,6 +8,7 @@
 //!         ── Strays: guests that the assignment does not list
 //!         ◄── Level, from feature level 2 on ── Survey, FailedStarts ──► the log
 //!         ◄── Renew, when its key is old ── CertificateRequest ──► Certificate; the next session uses it
+//!         ◄── Receipt: how far the quorum has come; the next Hello shows it
 //!         ◄── Delta whenever the node's generation rises, its tunnels change, or a stray has left
 //! ```
 //!
@@ -26,7 +27,7 @@ use api::{
     client::LEADER_KEY,
     error::ApiError,
     proto::{Frame, node_session_server::NodeSession},
-    session::{FromAgent, Roster, ToAgent},
+    session::{Caller, FromAgent, Roster, ToAgent},
     tls::{self, Holder, TlsError},
 };
 use model::{
@@ -43,6 +44,7 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::{identity, receipt};
 use crate::core::{Core, caller, wakeups::Wakeup};
 
 pub(crate) struct Sessions {
@@ -78,6 +80,7 @@ impl NodeSession for Sessions {
                 caller::node_of(&self.core, &request)?
             }
         };
+        let source = request.remote_addr();
         let mut up = request.into_inner();
         let hello = timeout(HELLO, next(&mut up)).await.map_err(|_| ApiError::invalid("no hello came in time"))??;
         let Some(FromAgent::Hello {
@@ -91,10 +94,13 @@ impl NodeSession for Sessions {
             level,
             mtu,
             survey,
+            caller,
         }) = hello
         else {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
         };
+        receipt::check(&self.core, node, caller.receipt).await?;
+        identity::must_be_original(&self.core, node, &caller, (&address, source)).await?;
         self.core.with_telemetry(|telemetry| telemetry.greet(node));
         let key = holder.key;
         if self.core.replica.read(|state| state.nodes().get(&node).is_some_and(|row| row.keys.next == Some(key))) {
@@ -111,7 +117,7 @@ impl NodeSession for Sessions {
         self.core.applied(committed.index).await?;
         tracing::info!(%node, incarnation, version, level, "session opened");
         let (down, frames) = mpsc::channel(FRAMES_AHEAD);
-        let session = Session { core: self.core.clone(), node, holder, incarnation, strays: Mutex::default() };
+        let session = Session { core: self.core.clone(), node, holder, caller, incarnation, strays: Mutex::default() };
         tokio::spawn(async move {
             let why = session.run(up, down).await;
             if session.may_be_away() {
@@ -142,6 +148,7 @@ struct Session {
     node: NodeId,
     /// Name, key and authority in the host's certificate.
     holder: Holder,
+    caller: Caller,
     incarnation: u64,
     /// Guests that the host has asked about since the last assignment update, each with its epoch.
     strays: Mutex<Option<BTreeMap<VmId, u64>>>,
@@ -192,8 +199,8 @@ impl Session {
                 reports.iter_mut().for_each(|report| report.lower_to(level));
                 (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
-            FromAgent::Stock(guests) => (self.take_stock(guests, None), None),
-            FromAgent::StockWithVolumes(guests, volumes) => (self.take_stock(guests, Some(volumes)), None),
+            FromAgent::Stock(guests) => (self.take_stock(guests, None)?, None),
+            FromAgent::StockWithVolumes(guests, volumes) => (self.take_stock(guests, Some(volumes))?, None),
             FromAgent::ShutsDown { number } => {
                 tracing::warn!(%node, "a node is being shut down as planned; its machines wait for it");
                 (HostCommand::ShutDown { node, incarnation }, Some(number))
@@ -216,14 +223,15 @@ impl Session {
         }
     }
 
-    fn take_stock(&self, guests: Vec<(VmId, Held)>, volumes: Option<VolumeStock>) -> HostCommand {
+    fn take_stock(&self, guests: Vec<(VmId, Held)>, volumes: Option<VolumeStock>) -> Result<HostCommand, ApiError> {
+        self.core.replica.read(|state| receipt::check_stock(state, self.caller.receipt, &guests))?;
         let (node, incarnation) = (self.node, self.incarnation);
         tracing::info!(%node, guests = guests.len(), "a node said what it holds");
         self.alert_of_claims(&guests);
         match volumes {
             Some(mut volumes) if self.level() >= level::VOLUMES => {
                 volumes.arrived.retain(|_| self.level() >= level::BASIS);
-                return HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes };
+                return Ok(HostCommand::TakeStockWithVolumes { node, incarnation, guests, volumes });
             }
             // The backup is older than the feature level that has volumes.
             Some(_) => {
@@ -231,7 +239,7 @@ impl Session {
             }
             None => {}
         }
-        HostCommand::TakeStock { node, incarnation, guests }
+        Ok(HostCommand::TakeStock { node, incarnation, guests })
     }
 
     /// Notes guests that are not in the assignment. The next update says which of them have left the host. The others stay as they
@@ -325,13 +333,20 @@ impl Session {
         }
         let (mut sent, mut known, mut asked_to_renew) = (None, Known::sharing(self.core.network_cache()), false);
         let mut told_level = 1;
+        let mut receipt_at = None;
+        let mut next_receipt = || {
+            let receipt =
+                (self.caller.nonce != 0).then(|| receipt::issue(&self.core, self.node, incarnation, receipt_at))??;
+            receipt_at = Some(receipt.at);
+            Some(ToAgent::Receipt(receipt))
+        };
         loop {
             let level = self.level();
             if mem::replace(&mut told_level, level) < level && !tell(&down, &ToAgent::Level(level)).await {
                 return "the agent hung up".into();
             }
             // Wait for room in the channel before taking a turn, so that a slow reader does not hold up others.
-            let Ok(room) = down.reserve().await else { return "the agent hung up".into() };
+            let Ok(room) = down.reserve_many(2).await else { return "the agent hung up".into() };
             let turn = self.core.turns.acquire().await;
             // Thousands of sessions may wait for their turn, and their hosts must look for the next leader at once.
             if !leadership.borrow().leading {
@@ -355,7 +370,9 @@ impl Session {
                 None => return "the node was removed from the cloud".into(),
                 Some((0, _)) => return "the node was declared lost".into(),
                 Some((incarnation, _)) if incarnation != self.incarnation => return "a newer session took over".into(),
-                Some((_, Some(told))) => room.send(frame(&told)),
+                Some((_, Some(told))) => {
+                    room.zip(next_receipt().into_iter().chain([told])).for_each(|(room, it)| room.send(frame(&it)))
+                }
                 Some((_, None)) => drop(room),
             }
             drop(turn);
@@ -379,7 +396,11 @@ impl Session {
                         true => return "this controller no longer leads".into(),
                         false => break,
                     },
-                    () = sleep(KEY_GLANCE) => {}
+                    () = sleep(KEY_GLANCE.min(receipt::period(&self.core))) => {
+                        if let Some(receipt) = next_receipt() && !tell(&down, &receipt).await {
+                            return "the agent hung up".into();
+                        }
+                    }
                 }
             }
         }

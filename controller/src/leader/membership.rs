@@ -54,7 +54,7 @@ async fn removed_again(core: &Core, id: ControllerId) {
 }
 
 async fn take_in(core: &Core, id: ControllerId, address: &str, learner: bool) {
-    if !answers(core, address).await {
+    if !answers(core, id, address).await {
         return;
     }
     if !learner && let Err(error) = core.replica.add_learner(id, address).await {
@@ -68,6 +68,6 @@ async fn take_in(core: &Core, id: ControllerId, address: &str, learner: bool) {
 }
 
 /// Returns whether the controller is running. A learner that is down would only block this loop.
-async fn answers(core: &Core, address: &str) -> bool {
-    tls::reach(address, &tls::client_tls(&core.credentials).judged(core.replica.judge())).await.is_ok()
+async fn answers(core: &Core, id: ControllerId, address: &str) -> bool {
+    tls::reach(address, &tls::client_tls(&core.credentials).judged(core.replica.judge(id))).await.is_ok()
 }

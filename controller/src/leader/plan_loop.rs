@@ -150,6 +150,9 @@ async fn plan_on(
 
 /// Returns false when the quorum did not commit the command; the next round plans anew.
 async fn propose(core: &Core, term: u64, command: Command) -> bool {
+    if core.replica.rollback().proof().is_some() {
+        return false;
+    }
     let lost = match command {
         Command::Node(NodeCommand::DeclareLost { node, incarnation }) => Some((node, incarnation)),
         _ => None,

@@ -73,6 +73,7 @@ async fn greet(address: SocketAddr, host: &Credentials) -> (u64, BeatKey) {
         level: model::level::LATEST,
         mtu: 1450,
         survey: Default::default(),
+        caller: Default::default(),
     };
     let mut sessions = NodeSessionClient::new(tls::connect(&address.to_string(), &tls::client_tls(host)).unwrap());
     let frames =

@@ -1,14 +1,16 @@
 //! Gathers the health of the quorum and of all that the state holds, for alerts and metrics.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
-use api::{error::ApiError, proto};
+use api::{error::ApiError, proto, tls};
+use futures::future::join_all;
 use model::{
-    Owned, State, TenantId,
+    Controller, Owned, State, TenantId,
     alert::{self, Alert},
-    health::{self, Health, NOUNS, Walk},
+    health::{Health, NOUNS, QuorumSurvey, SurveyedMember, Walk},
 };
-use raft::{MemberStatus, Role};
+use raft::{MemberStatus, QuorumStatus, Role};
+use tokio::time::timeout;
 
 use super::{Service, call::Call, resolve};
 use crate::core::Core;
@@ -17,6 +19,8 @@ use crate::core::Core;
 const MOST_OF_A_KIND: u64 = 50;
 /// Rows visited in one step, during which no entry is applied and no heartbeat is noted.
 const AT_ONCE: usize = 1024;
+/// Time for a handshake with a controller that has joined: two of the longest round trips, twice over.
+const JOINED_ANSWERS: Duration = Duration::from_millis(500);
 
 impl Service {
     pub(super) async fn alert_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListAlertsReply, ApiError> {
@@ -47,37 +51,55 @@ impl Service {
 
 /// Returns the alerts about the quorum and the cloud as a whole, and the health of each controller. Queries the other controllers.
 pub(crate) async fn of_cloud(core: &Core) -> (Vec<Alert>, Vec<Health>) {
-    let (survey, mut alerts) = (core.replica.survey().await, Vec::new());
-    let has_majority = has_majority(&survey.members);
-    if !has_majority {
-        let what = "No majority of the controllers answers. Nothing can be changed, and what is shown may be old.";
-        alerts.push(Alert::new(
-            "no-quorum",
-            what,
-            "Start the others. If they are gone for good, see 'trefoil quorum recover --help'.",
-        ));
+    let Surveyed { survey, joined, .. } = survey(core).await;
+    let members = survey.members.iter().map(|member| survey.of_member(member));
+    let controllers: Vec<_> = members.chain(joined.into_iter().map(|(_, health)| health)).collect();
+    let mut alerts = survey.alerts();
+    if core.is_trial {
+        let what = "This is a trial restore. It reaches no host, and shows the cloud as it was at the backup.";
+        alerts.push(Alert::new("trial", what, "Stop it and delete its directory when you have seen enough."));
     }
-    let controllers: Vec<_> = survey.members.iter().map(|member| of_member(member, has_majority)).collect();
     alerts.extend(controllers.iter().flat_map(|health| health.alerts.clone()));
-    if !survey.hashes_agree {
-        let what = "Two controllers have different states at the same log index.";
-        alerts.push(Alert::new("states-differ", what, "'trefoil quorum status' shows the odd one: replace it."));
-    }
-    if survey.members.iter().filter(|member| member.role != Role::Learner).count() == 2 {
-        let what = "The cloud has two controllers, and can change nothing while either is down.";
-        alerts.push(Alert::new("two-controllers", what, "Join a third one: see 'trefoil setup --help'."));
-    }
     alerts.extend(core.replica.read(alert::of_cloud));
     (alerts, controllers)
 }
 
-pub(super) fn has_majority(members: &[MemberStatus]) -> bool {
-    let voters = || members.iter().filter(|member| member.role != Role::Learner);
-    2 * voters().filter(|voter| voter.reachable).count() > voters().count()
+pub(super) struct Surveyed {
+    pub status: QuorumStatus,
+    /// Its members are those of `status`, in the same order.
+    pub survey: QuorumSurvey,
+    /// The controllers that have joined and are no members.
+    pub joined: Vec<(Controller, Health)>,
 }
 
-pub(super) fn of_member(member: &MemberStatus, has_majority: bool) -> Health {
-    health::of_controller(member.id, &member.address, member.reachable, has_majority)
+/// Asks all controllers, for about a second at most.
+pub(super) async fn survey(core: &Core) -> Surveyed {
+    let members = core.replica.members();
+    let waits = |row: &&Controller| !row.removed && !members.contains_key(&row.id);
+    let rows: Vec<_> = core.replica.read(|state| state.controllers().values().filter(waits).cloned().collect());
+    let any = tls::client_tls(&core.credentials);
+    let answers = join_all(rows.iter().map(|row| timeout(JOINED_ANSWERS, tls::reach(&row.address, &any))));
+    let (status, answers) = tokio::join!(core.replica.survey(), answers);
+    let member = |it: &MemberStatus| SurveyedMember {
+        id: it.id,
+        address: it.address.clone(),
+        votes: it.role != Role::Learner,
+        clock: it.clock,
+        findings: it.findings.clone(),
+    };
+    let survey = QuorumSurvey {
+        members: status.members.iter().map(member).collect(),
+        time: status.time,
+        states_differ: !status.hashes_agree,
+        went_back: core.replica.rollback().proof().map(Into::into),
+        former: core.former.borrow().clone(),
+    };
+    let judged = rows.into_iter().zip(answers).map(|(row, answer)| {
+        let answer = answer.unwrap_or_else(|late| Err(late.into()));
+        let health = survey.of_joined(&row, answer.map(|holder| holder.name).map_err(|error| error.to_string()));
+        (row, health)
+    });
+    Surveyed { joined: judged.collect(), status, survey }
 }
 
 /// Visits the health of every thing, with its noun, in steps, so that entries are applied in between. `whose` may limit a noun to

@@ -398,6 +398,7 @@ calls! { |it, call|
     upgrade_quorum(UpgradeQuorumRequest) -> UpgradeQuorumReply = it.quorum_upgrade(call).await;
     add_voter(ControllerRef) -> Done = it.quorum_add(call).await;
     remove_controller(ControllerRef) -> Done = it.quorum_remove(call).await;
+    accept_clock(AcceptClockRequest) -> AcceptClockReply = it.clock_accept(call).await;
     transfer_leader(ControllerRef) -> Done = it.quorum_transfer(call).await;
     get_authority(GetAuthorityRequest) -> AuthorityReply = it.authority_get(call).await;
     exchange_authority(Authority) -> AuthorityReply = it.authority_exchange(call).await;

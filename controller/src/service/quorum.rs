@@ -7,13 +7,13 @@ use api::{
     tls::AuthorityNumber,
     token::JoinToken,
 };
-use model::{Actor, CloudCommand, Command, ControllerId, JoinRole, Operation, State, invariant};
+use model::{Actor, CloudCommand, Command, ControllerId, Credential, JoinRole, Operation, State, invariant};
 use raft::{MembershipError, Role};
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Flow, Service, call::Call};
-use crate::core::{authority, caller::Caller, half_done};
+use crate::core::{Sender, authority, caller::Caller, half_done};
 
 /// Pieces of a backup that are buffered for the network.
 const PIECES_AHEAD: usize = 4;
@@ -32,6 +32,7 @@ impl Service {
             "agent" => JoinRole::Agent,
             other => return Err(ApiError::must_be("role", other, "controller or agent")),
         };
+        self.core.must_be_real()?;
         let secret = call.secret("trefoil join token of one request, version 2")?;
         let controllers = self.core.addresses();
         let token = JoinToken { role, secret, controllers, ca_pem: self.core.credentials.identity().ca_pem };
@@ -49,16 +50,24 @@ impl Service {
         &self,
         _: Call<proto::QuorumStatusRequest>,
     ) -> Result<proto::QuorumStatusReply, ApiError> {
-        let status = self.core.replica.survey().await;
+        let super::alert::Surveyed { status, survey, joined } = super::alert::survey(&self.core).await;
         let (cluster, names, epoch, level) = self.core.replica.read(|state| {
             let names: std::collections::BTreeMap<_, _> =
                 state.controllers().values().map(|controller| (controller.id, controller.name.clone())).collect();
             let quorum = state.quorum();
             (state.cluster().id.clone(), names, quorum.epoch, quorum.level)
         });
-        let has_majority = super::alert::has_majority(&status.members);
-        let controller = |member: &raft::MemberStatus| proto::ControllerStatus {
-            health: super::view::health(super::alert::of_member(member, has_majority)),
+        let joined = joined.into_iter().map(|(row, health)| proto::ControllerStatus {
+            id: row.id.0,
+            name: row.name,
+            address: row.address,
+            role: "joined".into(),
+            health: super::view::health(health),
+            ..Default::default()
+        });
+        let controller = |(member, surveyed): (&raft::MemberStatus, _)| proto::ControllerStatus {
+            health: super::view::health(survey.of_member(surveyed)),
+            clock_millis: member.clock.unwrap_or_default().0,
             id: member.id.0,
             name: names.get(&member.id).cloned().unwrap_or_default(),
             address: member.address.clone(),
@@ -88,7 +97,10 @@ impl Service {
             last_index: status.last,
             committed_index: status.committed,
             applied_index: status.applied,
-            controllers: status.members.iter().map(controller).collect(),
+            controllers: status.members.iter().zip(&survey.members).map(controller).collect(),
+            joined: joined.collect(),
+            time_millis: status.time.0,
+            went_back: survey.went_back.clone().unwrap_or_default(),
             snapshot_index: status.snapshot,
             hashes_agree: status.hashes_agree,
             epoch,
@@ -196,6 +208,7 @@ impl Service {
             row.map(|controller| controller.address.clone())
         });
         let address = address.ok_or_else(|| ApiError::not_found(format!("{id} has not joined, or was removed")))?;
+        api::address::check(&address)?;
         self.core.note(&call.caller.sender(), Operation::AddVoter(id)).await?;
         if !self.core.replica.members().contains_key(&id) {
             self.core.replica.add_learner(id, &address).await.map_err(membership_error)?;
@@ -257,6 +270,20 @@ impl Service {
     fn authority_reply(&self, number: AuthorityNumber) -> proto::AuthorityReply {
         let ca_pem = self.core.credentials.identity().ca_pem;
         proto::AuthorityReply { ca_pem, epoch: number.epoch, number: number.number }
+    }
+
+    pub(super) async fn clock_accept(
+        &self,
+        call: Call<proto::AcceptClockRequest>,
+    ) -> Result<proto::AcceptClockReply, ApiError> {
+        self.core.linearize().await?;
+        let from_millis = self.core.replica.now().0;
+        self.core.replica.accept_clock().await.map_err(membership_error)?;
+        // This entry makes the time last. It carries no token, because the jump may have ended that.
+        let sender = Sender { credential: Credential::None, ..call.caller.sender() };
+        let noted = self.core.note(&sender, Operation::AcceptClock).await;
+        noted.map_err(|error| half_done("the leader has taken the time", error))?;
+        Ok(proto::AcceptClockReply { from_millis, to_millis: self.core.replica.now().0 })
     }
 
     pub(super) async fn quorum_transfer(&self, call: Call<proto::ControllerRef>) -> Result<proto::Done, ApiError> {

@@ -159,7 +159,8 @@ fn refusal(data: &Path, error: StorageError) -> ApiError {
         | StorageError::NotFormat0 { .. }
         | StorageError::PurgeTooFar { .. }
         | StorageError::BadSnapshot(_)
-        | StorageError::Stopped => "failed",
+        | StorageError::Stopped
+        | StorageError::Consensus(_) => "failed",
     };
     ApiError::new(code, format!("{}: {error}", data.display()))
 }

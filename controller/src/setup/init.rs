@@ -40,6 +40,7 @@ pub struct InitOutcome {
 /// # Errors
 /// When the directory is in use, the disk fails, or a name is not allowed.
 pub async fn init(args: InitArgs) -> Result<InitOutcome> {
+    api::address::check(&args.advertise)?;
     fresh(&args.data)?;
     let seed = random()?;
     let cluster = format!("c{}", &Digest::of(&seed).to_string()[..8]);
@@ -61,6 +62,7 @@ pub async fn init(args: InitArgs) -> Result<InitOutcome> {
         advertise: args.advertise.clone(),
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        trial: false,
     };
     let credentials = Credentials::new(identity)?;
     let replica = Replica::open(replica_config(&config, args.data.clone(), &credentials)).await?;

@@ -35,7 +35,9 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// # Errors
 /// When the directory is in use, the token is refused, or no controller answers.
 pub async fn join(args: JoinArgs) -> Result<u64> {
+    api::address::check(&args.advertise)?;
     fresh(&args.data)?;
+    api::resolver::keep_in(&args.data);
     let request = make_key_and_csr()?;
     let joined =
         client::join(&args.token, JoinRole::Controller, &args.name, &args.advertise, request.csr_der, DEADLINE).await?;
@@ -55,6 +57,7 @@ pub async fn join(args: JoinArgs) -> Result<u64> {
         advertise: args.advertise,
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        trial: false,
     };
     config.save(&args.data)?;
     Ok(reply.id)

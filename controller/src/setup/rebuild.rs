@@ -15,7 +15,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -25,38 +25,49 @@ use api::{
     token,
 };
 use model::{Actor, CloudCommand, Command, ControllerId, Digest, INDICES_PER_SECOND, State};
-use raft::{Proposal, Replica};
+use raft::{Proposal, Replica, WENT_BACK};
 use storage::{
     plant::{self, Remains},
     record::Position,
 };
 
-use super::init::{InitArgs, InitOutcome, bind_key, replica_config};
+use super::{
+    epoch::{self, Overrides, Purpose},
+    init::{InitArgs, InitOutcome, bind_key, replica_config},
+};
 use crate::config::{Config, FENCED, fresh, random, snapshot_every};
 
 /// A single voter elects itself after one election timeout.
 const ELECTION: Duration = Duration::from_secs(30);
-/// Tolerated difference between clocks. A clock that is further behind the cloud's own time is wrong.
-const CLOCK_TOLERANCE_SECONDS: u64 = 60;
 const READY: &str = "rebuilt";
 const BUILDING: &str = "rebuilding";
 const NO_KEY_IN_FORMAT_0: &str = "a cloud of format 0 has no recovery key: give --new-recovery-key instead";
 
 /// Makes this machine the only controller of the cloud in the backup, and gives the operator a new token. Hosts trust the
 /// controller because `recovery` has signed its authority. Without `recovery`, a new key is made, and each host must be told to
-/// trust it.
+/// trust it. A trial only checks `recovery`, and signs with a key that nobody keeps.
 ///
 /// # Errors
-/// When the directory is in use, the backup is not whole, the recovery key is another cloud's, the clock is behind the backup, or the
-/// disk fails.
-pub async fn restore(args: InitArgs, backup: fs::File, recovery: Option<RecoveryKey>) -> Result<InitOutcome> {
+/// When the directory is in use, the backup is not whole, the recovery key is another cloud's, a check fails that is not
+/// overridden, or the disk fails.
+pub async fn restore(
+    args: InitArgs,
+    backup: fs::File,
+    recovery: Option<RecoveryKey>,
+    purpose: Purpose,
+) -> Result<InitOutcome> {
+    api::address::check(&args.advertise)?;
     fresh(&args.data)?;
     let read = tokio::task::spawn_blocking(move || quorum_backup::read(std::io::BufReader::new(backup), |_| {}));
     let backup = read.await?.context("the backup cannot be restored")?;
     ensure!(backup.format > 0 || recovery.is_none(), NO_KEY_IN_FORMAT_0);
     let (header, state) = (backup.header, backup.state);
-    let epoch = next_epoch(&state, header.index)?;
-    let (authority, recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery)?;
+    let is_trial = matches!(purpose, Purpose::Trial);
+    let epoch = epoch::next(&state, header.index, &header.ca_pem, purpose).await?;
+    let (mut authority, mut recovery_key) = first_authority(epoch, &header.cluster, &header.ca_pem, recovery)?;
+    if is_trial {
+        (authority, recovery_key) = (first_authority(epoch, &header.cluster, "", None)?.0, None);
+    }
     let id = state.next_founder();
     let identity = authority.issue(&id.to_string())?;
     authority.save(&args.data)?;
@@ -72,6 +83,7 @@ pub async fn restore(args: InitArgs, backup: fs::File, recovery: Option<Recovery
         advertise: args.advertise,
         timing: args.timing,
         snapshot_every: args.snapshot_every.unwrap_or_else(snapshot_every),
+        trial: is_trial,
     };
     begin(&args.data, (state, backup.archive), header.term, &config, identity, Some((args.operator, digest))).await?;
     Ok(InitOutcome { cluster: header.cluster, operator_token, ca_pem: authority.ca_pem, recovery_key })
@@ -84,6 +96,7 @@ pub struct RecoverArgs {
     pub fenced: BTreeSet<u64>,
     /// The recovery key; `None` when it is lost, and a new one is made.
     pub recovery: Option<RecoveryKey>,
+    pub overrides: Overrides,
 }
 
 pub struct Recovered {
@@ -124,6 +137,8 @@ pub struct Survivor {
     pub epoch: u64,
     /// The format that the directory had when it was read, 0 or 1.
     pub format: u32,
+    /// The proof that its quorum has gone back.
+    pub went_back: Option<String>,
 }
 
 /// Reads a stopped controller's data directory and summarizes it for a quorum recovery.
@@ -157,6 +172,7 @@ fn seen(data: &Path, config: &Config, remains: &Remains) -> Survivor {
         others,
         epoch: config.epoch,
         format: u32::from(!is_format_0(data)),
+        went_back: api::text::read(&data.join(WENT_BACK)).ok().map(|proof| proof.trim().into()),
     }
 }
 
@@ -166,6 +182,7 @@ fn seen(data: &Path, config: &Config, remains: &Remains) -> Survivor {
 /// When it runs, is damaged, the others are not all named, or the disk fails.
 pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     let old = Config::load(&args.data)?;
+    ensure!(!old.trial, "this is a trial restore: restore the backup again, without --trial");
     let ready = args.data.join(READY);
     if ready.exists() {
         exchange(&args.data)?;
@@ -177,8 +194,8 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     ensure!(survivor.format > 0 || args.recovery.is_none(), NO_KEY_IN_FORMAT_0);
     ensure!(
         args.fenced.is_empty() || !survivor.others.is_empty(),
-        "controller-{} is alone in its quorum already, so there is nothing to recover or convert: run it. Only to replace its \
-         recovery key by another, leave --i-have-fenced out",
+        "controller-{} is alone in its quorum already, so there is nothing to recover or convert: run it. If it has gone back to an \
+         older state, or to replace its recovery key, leave --i-have-fenced out",
         survivor.id
     );
     if args.fenced != survivor.others {
@@ -188,8 +205,6 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     if survivor.format == 0 {
         must_be_stopped(&remains, &survivor.others).await?;
     }
-    let epoch = next_epoch(&remains.state, remains.last.index)?;
-    survivor.epoch = epoch;
     // Keep the controller's key: the quorum identifies the controller by it.
     let (key_pem, ca_pem) = match Identity::key_of_format_0(&args.data) {
         Some(key_pem) => (key_pem, String::new()),
@@ -199,6 +214,9 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
             (identity.key_pem, identity.ca_pem)
         }
     };
+    api::resolver::load(&args.data);
+    let epoch = epoch::next(&remains.state, remains.last.index, &ca_pem, Purpose::Real(args.overrides)).await?;
+    survivor.epoch = epoch;
     let (authority, recovery_key) = first_authority(epoch, &old.cluster, &ca_pem, args.recovery)?;
     let identity = authority.certify(&key_pem, &ControllerId(old.id).to_string())?;
     let building = args.data.join(BUILDING);
@@ -249,17 +267,6 @@ pub(crate) fn must_be_current(data: &Path) -> Result<()> {
         data = data.display()
     );
     Ok(())
-}
-
-/// Returns the new cluster epoch: the current Unix second, which is above every earlier epoch. Log indices derived from it are also
-/// above all earlier indices.
-fn next_epoch(state: &State, last: u64) -> Result<u64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let known = (state.now().0 / 1000).max(last / INDICES_PER_SECOND).max(state.quorum().epoch);
-    if known > now + CLOCK_TOLERANCE_SECONDS {
-        bail!("this machine's clock is {} s behind what the cloud has seen: set it, then try again", known - now);
-    }
-    Ok(now.max(known + 1))
 }
 
 /// Writes the state as a new single-member quorum, starts that quorum, and makes `Rebuild` its first entry.
@@ -317,9 +324,9 @@ fn exchange(data: &Path) -> Result<()> {
         }
         fs::rename(ready.join(&name), data.join(&name))?;
     }
-    // The fence no longer applies, because the quorum that set it has been replaced.
-    if data.join(FENCED).exists() {
-        fs::rename(data.join(FENCED), before.join(FENCED))?;
+    // These were about the quorum that has been replaced.
+    for name in [FENCED, WENT_BACK].into_iter().filter(|name| data.join(name).exists()) {
+        fs::rename(data.join(name), before.join(name))?;
     }
     fs::remove_dir(&ready)?;
     sync(data)

@@ -24,7 +24,11 @@ pub fn writes(operations: &[Operation], faults: &[Outcome]) -> Finding {
 /// Checks that a guard pauses a guest only because of a fault that may have kept its host from a leader.
 pub fn guests(effects: &[Effect], faults: &[Outcome]) -> Finding {
     let spares_hosts = |it: &Outcome| {
-        it.must_write && matches!(it.fault, Fault::Kill(_) | Fault::Pause(_) | Fault::Membership(_) | Fault::Theft(_))
+        it.must_write
+            && matches!(
+                it.fault,
+                Fault::Kill(_) | Fault::Pause(_) | Fault::Membership(_) | Fault::Theft(_) | Fault::Operator(_)
+            )
     };
     let is_excused = |time: u64| {
         faults.iter().any(|it| !spares_hosts(it) && (it.began..it.settled.saturating_add(AFTERMATH)).contains(&time))

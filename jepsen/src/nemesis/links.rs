@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use testkit::{chance::Chance, cluster::Cluster};
+use testkit::{
+    chance::Chance,
+    cluster::{Cluster, Delay},
+};
 
 use super::{Proof, Scene, background::Background};
 
@@ -120,12 +123,15 @@ pub fn connected_majority(size: usize, cuts: &Cuts) -> Option<Vec<usize>> {
     sets.map(members).filter(|among| whole(among)).max_by_key(Vec::len)
 }
 
+/// The longest round trip that the manual allows.
+const DELAY: Duration = Duration::from_micros(37_500);
+
 /// A fault in force, with what is needed to undo it.
 pub enum Held {
     Cut { cuts: Cuts, dropped_before: u64 },
     Weak { leader: usize, others: Vec<usize>, dropped_before: u64 },
     Flapping { background: Background, between: (usize, usize), dropped_before: u64 },
-    Late { leader: usize },
+    Late(Delay),
 }
 
 /// Injects the network fault `shape` between controllers.
@@ -158,11 +164,9 @@ pub fn begin(
             Ok(Held::Flapping { background: flap(cluster, between, chance.split())?, between, dropped_before })
         }
         Shape::Late => {
-            cluster.delay(leader, true)?;
             proof.targets.insert(leader);
             proof.must_write = true;
-            "what it sends is delayed by the kernel".clone_into(&mut proof.evidence);
-            Ok(Held::Late { leader })
+            Ok(Held::Late(cluster.delay(leader, DELAY)?))
         }
         _ => {
             let cuts = shape.cut(&[&[leader], &others[..]].concat());
@@ -202,13 +206,19 @@ pub fn flap(cluster: &Cluster, (a, b): (usize, usize), mut chance: Chance) -> an
 }
 
 impl Held {
-    /// Restores the links and, unless they were only delayed, records how many packets were dropped.
+    /// Restores the links and records how many packets were dropped or delayed.
     ///
     /// # Errors
     /// When the harness itself fails.
     pub async fn end(self, cluster: &Cluster, proof: &mut Proof) -> anyhow::Result<()> {
         let (mended, before, turns) = match self {
-            Self::Late { leader } => return cluster.delay(leader, false),
+            Self::Late(delay) => {
+                proof.evidence = format!("{} frames delayed", delay.frames());
+                if delay.frames() == 0 {
+                    proof.doubt("no frame met the delay");
+                }
+                return Ok(());
+            }
             Self::Flapping { background, between, dropped_before } => {
                 (apart(&[between.0], &[between.1]), dropped_before, Some(background.stop().await?))
             }

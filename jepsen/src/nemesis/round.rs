@@ -6,7 +6,7 @@ use testkit::{chance::Chance, cluster::Cluster};
 
 use super::{
     Fault, HOLD, InForce, Outcome, begin, clock::Wrong, disk::Damage, links::Shape, membership::Change,
-    processes::Whom, settled, theft::Theft,
+    operator::Accident, processes::Whom, settled, theft::Theft,
 };
 
 /// Largest number of faults in force together.
@@ -21,21 +21,27 @@ fn mixable(controllers: usize) -> Vec<Fault> {
     faults.extend(processes.map(Fault::Pause));
     faults.extend(processes.map(Fault::Slow));
     faults.extend(Shape::cuts(controllers).into_iter().map(Fault::Links));
-    faults.extend(Shape::WEAK.into_iter().filter(|shape| *shape != Shape::Late).map(Fault::Links));
+    faults.extend(Shape::WEAK.map(Fault::Links));
     let disks = [Damage::Full, Damage::FailingSync, Damage::SlowSync, Damage::PowerCutLeader];
     faults.extend(disks.map(Fault::Disk));
     faults.extend(Wrong::ALL.map(Fault::Clock));
     faults.push(Fault::Membership(Change::Transfer));
     faults.extend(Theft::ALL.map(Fault::Theft));
+    faults.extend(Accident::MIXABLE.map(Fault::Operator));
     faults
 }
 
-/// Chooses some faults at random, with at most one link fault and one theft. Two faults on the same link could not be healed
-/// separately. A second thief would call the first one's impostor, and take its answer for the cloud's.
+/// Chooses some faults at random, with at most one link fault and one theft or accident. Two faults on the same link could not be healed
+/// separately. A second thief would call the first one's impostor, and take its answer for the cloud's. A thief also restarts
+/// agents, and a copy rightly takes the place of a host that is away.
 pub fn mix(controllers: usize, chance: &mut Chance) -> Vec<Fault> {
     let mut chosen: Vec<Fault> = Vec::new();
     let clash = |a: &Fault, b: &Fault| {
-        matches!((a, b), (Fault::Links(_), Fault::Links(_)) | (Fault::Theft(_), Fault::Theft(_)))
+        matches!(
+            (a, b),
+            (Fault::Links(_), Fault::Links(_))
+                | (Fault::Theft(_) | Fault::Operator(_), Fault::Theft(_) | Fault::Operator(_))
+        )
     };
     for fault in chance.shuffle(mixable(controllers)) {
         if chosen.len() < 2 + chance.below(TOGETHER - 1) && !chosen.iter().any(|other| clash(&fault, other)) {

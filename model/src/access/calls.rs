@@ -100,7 +100,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",
-        "RemoveController", "TransferLeader", "ExchangeAuthority", "CreateInvitation",
+        "RemoveController", "TransferLeader", "AcceptClock", "ExchangeAuthority", "CreateInvitation",
     ]),
 ];
 

@@ -283,6 +283,7 @@ impl Sight<'_> {
             Operation::AddVoter(id) => ("quorum add (requested)", controller(id)),
             Operation::RemoveController(id) => ("quorum remove (requested)", controller(id)),
             Operation::TransferLeader(id) => ("quorum transfer (requested)", controller(id)),
+            Operation::AcceptClock => ("quorum accept-clock", named("", None)),
             Operation::ExchangeAuthority => ("authority change (requested)", named("", None)),
             Operation::BackUpQuorum => ("quorum backup (requested)", named("", None)),
         }

@@ -105,4 +105,5 @@ pub enum Operation {
     TransferLeader(ControllerId),
     ExchangeAuthority,
     BackUpQuorum,
+    AcceptClock,
 }

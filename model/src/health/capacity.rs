@@ -20,5 +20,11 @@ pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Heal
             Health::new(Grade::Degraded, format!("it {what}")).remedy(remedy).alert("node-saturated", node.id, sentence)
         })
     });
-    findings.fold(health, Health::and)
+    let apart = heard.status.lacks_session.then(|| {
+        let what = "sends heartbeats, but has no session with the leader, so no change reaches it";
+        Health::new(Grade::Degraded, format!("it {what}"))
+            .remedy("'journalctl -u trefoil-agent' on it says why.")
+            .alert("node-without-session", node.id, format!("Node {} {what}.", node.name))
+    });
+    findings.chain(apart).fold(health, Health::and)
 }

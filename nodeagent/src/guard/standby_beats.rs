@@ -90,6 +90,7 @@ async fn speak_as(member: &Membership, data: &Path, tell: &Teller) -> Result<(),
 async fn look(data: &Path) -> Option<Membership> {
     let data = data.to_owned();
     let read = move || -> Result<Membership, MembershipError> {
+        api::resolver::load(&data);
         let (node, key) = membership::beats_of(&data)?;
         Ok(Membership { node, key, controllers: membership::controllers_of(&data)? })
     };

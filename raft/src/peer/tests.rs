@@ -39,7 +39,7 @@ async fn connect(peer: Hanging, lane: Lane) -> Connection {
     let address = listener.local_addr().unwrap().to_string();
     let connections = incoming(listener, acceptor(&credentials).unwrap());
     tokio::spawn(Server::builder().add_service(PeerServer::new(peer)).serve_with_incoming(connections));
-    let peers = Peers::new(client_tls(&credentials).to(PEER_NAME), LIMIT);
+    let peers = Peers::new(Arc::new(move |_| client_tls(&credentials).to(PEER_NAME)), LIMIT);
     // Connect first, so that no handshake counts towards a timeout.
     let mut client = peers.client(1, &address, lane).unwrap();
     while client.append(stream::empty()).await.is_err() {}

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt;
+use model::{Actor, Command};
 use openraft::raft::WriteOption;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -35,6 +36,10 @@ pub struct Append {
 impl Core {
     /// Appends to this replica's own log, if it leads.
     pub(super) async fn append(&self, proposal: Proposal, deadline: Instant) -> Attempt {
+        // Parameters have no ids, and hosts know nothing of them.
+        if matches!(proposal.actor, Actor::User { .. }) && !matches!(proposal.command, Command::Parameter(_)) {
+            self.until_vouched().await;
+        }
         if let Err(refusal) = self.may_lead(&proposal) {
             return Attempt::Refused(refusal);
         }

@@ -2,13 +2,40 @@
 
 use openraft::{Config, SnapshotPolicy};
 
-use super::{ReplicaConfig, Timing};
+use super::ReplicaConfig;
 use crate::error::OpenError;
 
 /// Time for the receiver of a snapshot to verify and load it, after the last byte.
 const INSTALL_MILLIS: u64 = 600_000;
 /// Entries in one replicated batch; its bytes are bounded where the log is read.
 const MAX_BATCH_ENTRIES: u64 = 1024;
+
+/// Timers for heartbeats and elections. After a leader's death writes stop for about `election_max` plus a random
+/// time between `election_min` and `election_max`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    pub heartbeat_millis: u64,
+    pub election_min_millis: u64,
+    pub election_max_millis: u64,
+}
+
+impl Timing {
+    /// Suits dedicated machines, whose disks complete 99.9% of syncs within 15 ms.
+    pub const LAN: Self = Self { heartbeat_millis: 50, election_min_millis: 150, election_max_millis: 300 };
+    /// Suits shared machines and slow disks.
+    pub const NOISY: Self = Self { heartbeat_millis: 150, election_min_millis: 500, election_max_millis: 1000 };
+
+    /// Returns the longest round trip between two controllers that causes no elections.
+    pub fn longest_round_trip(self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.election_min_millis) / 4
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self::NOISY
+    }
+}
 
 /// Builds openraft's configuration. The settings that safety and liveness need are fixed; `docs/adr/0002` has the reasons.
 pub(super) fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
@@ -27,6 +54,8 @@ pub(super) fn settings(config: &ReplicaConfig) -> Result<Config, OpenError> {
         // Every read is confirmed by a quorum.
         enable_local_lease_read: Some(false),
         enable_relaxed_read: Some(false),
+        // A follower that has lost entries gets them again, and raises an alert (`observed`).
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: INSTALL_MILLIS,
         max_payload_entries: MAX_BATCH_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),

@@ -25,7 +25,7 @@ async fn members_of_another_epoch_are_refused_and_the_earlier_one_ends() {
     for id in [1, 2, 3] {
         quorum.start(id).await;
     }
-    let has_heard = |quorum: &Quorum, id: &u64| *quorum.replica(*id).watch_fenced().borrow();
+    let has_heard = |quorum: &Quorum, id: &u64| quorum.replica(*id).watch_fenced().borrow().clone();
     let mut old = vec![2, 3];
     while !old.is_empty() {
         eventually("an old member hears that it is one", || old.iter().any(|id| has_heard(&quorum, id).is_some()))
@@ -33,7 +33,7 @@ async fn members_of_another_epoch_are_refused_and_the_earlier_one_ends() {
         let found = old.iter().position(|id| has_heard(&quorum, id).is_some()).expect("one has heard");
         let id = old.remove(found);
         let fenced = has_heard(&quorum, &id).expect("it has heard");
-        assert_eq!((fenced.by, fenced.epoch, fenced.own), (ControllerId(1), 7, 0));
+        assert_eq!(fenced, raft::Fenced::Rebuilt { by: ControllerId(1), epoch: 7, own: 0 });
         // A real controller exits when it is fenced. The other old member, which may have followed it, then looks for a leader.
         quorum.kill(id).await;
     }

@@ -90,6 +90,76 @@ fn a_torn_tail_is_accepted_and_loses_only_what_was_torn() {
     assert_eq!(last_index(&left), Some(48));
 }
 
+/// Copies a log's files, as a power cut would leave them.
+fn cut(from: &Path, change: impl Fn(&str, &mut Vec<u8>)) -> tempfile::TempDir {
+    // Each opening syncs several times, which only takes time here.
+    let copy = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    for (name, path) in directory::entries(from).unwrap() {
+        let mut bytes = fs::read(path).unwrap();
+        change(&name, &mut bytes);
+        fs::write(copy.path().join(name), bytes).unwrap();
+    }
+    copy
+}
+
+#[test]
+fn a_thousand_power_cuts_that_leave_zeros_lose_nothing_that_was_synced() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, mut seed) = (directory.path(), 1_usize);
+    let mut below = |bound: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) % bound
+    };
+    let log = Log::open(path, returning()).unwrap();
+    // The last index and the file's length after each sync. Some batches span RocksDB's blocks.
+    let mut syncs = Vec::new();
+    for batch in 0..30 {
+        let first = syncs.last().map_or(0, |(last, _)| last + 1);
+        let last = first + if batch == 20 { 500 } else { below(40) as u64 };
+        append(&log, first..last + 1);
+        syncs.push((last, fs::metadata(wal(path)).unwrap().len() as usize));
+    }
+    for round in 0..1000 {
+        let batch = below(syncs.len() - 3);
+        let ((acknowledged, synced), (_, size)) = (syncs[batch], syncs[batch + 1 + below(3)]);
+        let unit = [512, 4096][below(2)];
+        let written = ((synced + below(size - synced)) / unit * unit).max(synced);
+        let left = cut(path, |name, bytes| {
+            if name.ends_with(".log") {
+                bytes.truncate(written);
+                bytes.resize(size, 0);
+            }
+        });
+        let whole = syncs.iter().rfind(|(_, length)| *length <= written).unwrap().0;
+        if round % 20 == 0 {
+            assert_eq!(Table::open_read_only(left.path()).unwrap().last().unwrap(), Some(at(whole)), "a dump");
+        }
+        assert!(last_index(left.path()) == Some(whole) && whole >= acknowledged, "zeros from {written} to {size}");
+    }
+    for _ in 0..50 {
+        let sector = below(syncs[25].1 / 512) * 512;
+        let left = cut(path, |name, bytes| {
+            if name.ends_with(".log") {
+                bytes[sector..sector + 512].fill(0);
+            }
+        });
+        assert!(matches!(Log::open(left.path(), returning()), Err(StorageError::Damaged { .. })), "zeros at {sector}");
+    }
+}
+
+#[test]
+fn zeros_in_the_last_record_of_the_manifest_lose_nothing() {
+    let left = cut(&killed_with(5).path().join("left"), |name, bytes| {
+        if name.starts_with("MANIFEST-") {
+            let end = bytes.len() + 7 + 1024;
+            bytes.extend([9, 9, 9, 9, 0, 4, 1]);
+            bytes.resize(bytes.len().next_multiple_of(512), 7);
+            bytes.resize(end, 0);
+        }
+    });
+    assert_eq!(last_index(left.path()), Some(4));
+}
+
 #[test]
 fn a_flipped_byte_before_the_tail_is_refused() {
     let directory = killed_with(50);

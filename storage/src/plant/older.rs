@@ -15,7 +15,6 @@ use crate::{
     log::{self, Table},
     record::{self, Payload, Position, Voters},
     state::{self, Tables, current_path},
-    wal,
 };
 
 /// Term, leader and index.
@@ -31,7 +30,6 @@ impl Remains {
     pub fn read_format_0(data: &Path) -> Result<Self, StorageError> {
         let path = data.join("raft-log");
         let _stopped = Stopped::hold(&path)?;
-        wal::check(&path)?;
         let log = Table::open_read_only(&path)?;
         let (mut cloud, applied, mut members) = tables(data)?;
         let mut last = applied;

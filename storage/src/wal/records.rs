@@ -8,10 +8,11 @@ use crc32c::crc32c;
 
 pub const BLOCK_BYTES: usize = 32 << 10;
 pub const HEADER_BYTES: usize = 7;
+pub const SECTOR_BYTES: usize = 512;
 const CRC_MASK: u32 = 0xa282_ead8;
 
-/// Returns the position of the first broken record, if an intact one follows it.
-pub fn damage(bytes: &[u8]) -> Option<usize> {
+/// Returns the position at which the intact records end.
+pub fn end(bytes: &[u8]) -> usize {
     let mut at = 0;
     loop {
         let left = BLOCK_BYTES - at % BLOCK_BYTES;
@@ -20,9 +21,27 @@ pub fn damage(bytes: &[u8]) -> Option<usize> {
         }
         match intact(bytes, at) {
             Some(next) => at = next,
-            None => break,
+            None => return at,
         }
     }
+}
+
+/// Returns the position of the last record, if a part of it was never written. A file system may commit a file's new size before
+/// its data. The unwritten part is zeros: from a sector's start or the record's, to that sector's end or the file's.
+pub fn unwritten(bytes: &[u8]) -> Option<usize> {
+    let at = end(bytes);
+    let header = bytes.get(at..at + HEADER_BYTES)?;
+    let record_end = at + HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]]));
+    let sector_end = |from: usize| (from + 1).next_multiple_of(SECTOR_BYTES);
+    let is_zeros = |from: usize| bytes[from..sector_end(from).min(bytes.len())].iter().all(|byte| *byte == 0);
+    let mut parts = [at].into_iter().chain((sector_end(at)..record_end).step_by(SECTOR_BYTES));
+    // A record that ends beyond the file may be one that a running controller is writing. RocksDB accepts it as it is.
+    (record_end <= bytes.len() && parts.any(is_zeros) && damage(bytes).is_none()).then_some(at)
+}
+
+/// Returns the position of the first broken record, if an intact one follows it.
+pub fn damage(bytes: &[u8]) -> Option<usize> {
+    let at = end(bytes);
     // A record ends with its block, so the next one begins in this block or at the start of a later one.
     let block_end = (at / BLOCK_BYTES + 1) * BLOCK_BYTES;
     let in_block = at + 1..block_end.min(bytes.len());

@@ -160,7 +160,20 @@ impl Cluster {
             None => format!("127.0.0.1:{}", free_port()?),
         };
         let name = format!("controller-{number}");
-        Ok(Member { host, id, data: self.root.join(format!("c{number}")), name, address, process: None, shim: None })
+        let advertise = match self.names.is_some() {
+            true => self.point_name(&format!("rack{number}"), &address)?,
+            false => address.clone(),
+        };
+        Ok(Member {
+            host,
+            id,
+            data: self.root.join(format!("c{number}")),
+            name,
+            address,
+            advertise,
+            process: None,
+            shim: None,
+        })
     }
 
     fn next_host(&mut self) -> anyhow::Result<usize> {
@@ -173,11 +186,12 @@ impl Cluster {
 
     fn place(&self, member: &Member, verb: &str) -> Vec<String> {
         let data = member.data.display().to_string();
+        let everywhere = format!("0.0.0.0:{CONTROLLER_PORT}");
         let pairs = [
             ("--data", data.as_str()),
             ("--name", &member.name),
-            ("--listen", &member.address),
-            ("--advertise", &member.address),
+            ("--listen", if self.names.is_some() { &everywhere } else { &member.address }),
+            ("--advertise", &member.advertise),
         ];
         let mut arguments = vec!["controller".to_owned(), verb.to_owned()];
         arguments.extend(pairs.iter().flat_map(|(flag, value)| [(*flag).to_owned(), (*value).to_owned()]));
@@ -202,6 +216,7 @@ impl Cluster {
             id: 0,
             data: self.root.join(format!("a{}", number + 1)),
             address: format!("{ip}:{port}"),
+            advertise: format!("{ip}:{port}"),
             name: name.clone(),
             process: None,
             shim: None,
@@ -272,9 +287,10 @@ impl Cluster {
 
     /// Returns a command that runs the binary on one of the hosts.
     pub(super) fn command(&self, host: usize) -> Command {
-        match &self.switch {
-            Some(switch) => switch.command(host, &self.binary),
-            None => Command::new(&self.binary),
+        match (&self.switch, &self.names) {
+            (Some(switch), Some(names)) => names.command(switch, host, &self.binary),
+            (Some(switch), None) => switch.command(host, &self.binary),
+            (None, _) => Command::new(&self.binary),
         }
     }
 

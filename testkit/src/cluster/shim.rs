@@ -1,7 +1,8 @@
 //! A small preloaded library between a controller and its disk and clocks, controlled through a page of shared memory. It gives a
 //! single process a full disk, a failing sync, a power cut or a wrong clock.
 //!
-//! A power cut sends SIGKILL, then truncates every file of the controller to what its last successful sync covered. Two effects
+//! A power cut sends SIGKILL, then takes from every file what its last successful sync did not cover. Every second file keeps its
+//! size, with zeros from the next sector on, as ext4 may leave it. Two effects
 //! are not simulated: the loss of new names in an unsynced directory, and a torn sector, which the tests of `storage` cover.
 
 use std::{
@@ -208,7 +209,7 @@ impl Shim {
         (SYNC_MODE..=REFUSED).try_for_each(|place| self.set(place, 0))
     }
 
-    /// Truncates every file to the length that its last sync covered. The controller must have ended.
+    /// Takes from every file what its last sync did not cover. The controller must have ended.
     ///
     /// # Errors
     /// When a file cannot be read or cut.
@@ -219,7 +220,13 @@ impl Shim {
             let about = path.metadata()?;
             let kept = synced.get(&identity(&about)).copied().unwrap_or(0).min(about.len());
             if kept < about.len() {
-                File::options().write(true).open(&path)?.set_len(kept)?;
+                let file = File::options().write(true).open(&path)?;
+                if about.len().is_multiple_of(2) {
+                    file.set_len(kept)?;
+                } else {
+                    file.set_len(kept.next_multiple_of(512).min(about.len()))?;
+                    file.set_len(about.len())?;
+                }
                 lost.bytes += about.len() - kept;
                 lost.files += 1;
             }

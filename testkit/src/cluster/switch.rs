@@ -22,9 +22,6 @@ use tokio::{
 const PREFIX: &str = "10.78.0.";
 /// Packet loss of a weakened link. Connections survive it, but become slow and uneven.
 const LOSS_PERCENT: u32 = 30;
-/// Delay of packets. It is less than the heartbeat interval, so it should cause no failures.
-const DELAY: &str = "40ms";
-const DELAY_VARIATION: &str = "10ms";
 /// Names of the address sets in each host's nft table.
 const SETS: [&str; 3] = ["deaf", "lossy", "streamless"];
 
@@ -68,12 +65,12 @@ impl Switch {
         Ok(switch)
     }
 
-    /// Creates the host with this number if it is missing. All hosts with lower numbers must exist.
+    /// Creates the host with this number, and those before it, if they are missing.
     ///
     /// # Errors
     /// When the kernel refuses.
     pub fn ensure(&mut self, number: usize) -> anyhow::Result<()> {
-        if number < self.hosts.len() { Ok(()) } else { self.attach(number) }
+        (self.hosts.len()..=number).try_for_each(|number| self.attach(number))
     }
 
     fn attach(&mut self, number: usize) -> anyhow::Result<()> {
@@ -183,11 +180,6 @@ impl Switch {
         self.hosts[host].name.clone()
     }
 
-    /// Returns why packets cannot be delayed on this machine, if they cannot.
-    pub fn delay_obstacle() -> Option<String> {
-        tried(|name| delay(name, "lo", true))
-    }
-
     /// Limits a host's outgoing and incoming traffic to `mbit` Mbit/s each.
     ///
     /// # Errors
@@ -201,12 +193,32 @@ impl Switch {
         )
     }
 
-    /// Turns the delay of a host's outgoing packets on or off.
+    /// Delays all that a host sends, until the result is dropped.
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn delay(&self, host: usize, on: bool) -> anyhow::Result<()> {
-        delay(&self.hosts[host].name, "eth0", on)
+    pub fn delay(&self, host: usize, by: std::time::Duration) -> anyhow::Result<super::Delay> {
+        super::Delay::begin(&self.name, &format!("h{host}"), by)
+    }
+
+    /// Gives a host its second address in place of its first, or the first again, and returns the new one.
+    pub(super) fn readdress(&mut self, host: usize) -> anyhow::Result<&str> {
+        let Host { name, ip: own } = &mut self.hosts[host];
+        let [first, second] = [11, 111].map(|base| format!("{PREFIX}{}", base + host));
+        ip(name, &format!("addr del {own}/24 dev eth0"))?;
+        *own = if *own == first { second } else { first };
+        ip(name, &format!("addr add {own}/24 dev eth0"))?;
+        Ok(own)
+    }
+
+    /// Gives the switch itself an address. Returns that, and a command that runs there.
+    pub(super) fn serve(&self, program: &str) -> anyhow::Result<(String, Command)> {
+        ip(&self.name, &format!("addr add {PREFIX}1/24 dev br0"))?;
+        // A bridge without an address of its own takes that of a port, and ports come and go.
+        ip(&self.name, "link set br0 address 02:00:00:00:00:01")?;
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.name, program]);
+        Ok((format!("{PREFIX}1"), command))
     }
 }
 
@@ -309,11 +321,9 @@ fn table() -> String {
     )
 }
 
-fn delay(namespace: &str, device: &str, on: bool) -> anyhow::Result<()> {
-    let verb = if on { "add" } else { "del" };
-    let netem = ["-n", namespace, "qdisc", verb, "dev", device, "root", "netem"];
-    let amount = ["delay", DELAY, DELAY_VARIATION];
-    run("tc", &[&netem[..], if on { &amount[..] } else { &[] }].concat())
+/// Runs `ip` in a namespace, with the arguments separated by spaces.
+pub(super) fn ip(namespace: &str, line: &str) -> anyhow::Result<()> {
+    run("ip", &["-n", namespace].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
 }
 
 /// Runs an nft script atomically.

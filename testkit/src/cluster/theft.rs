@@ -1,6 +1,6 @@
 //! Plays a thief who has the disks of removed members: tries their contents against the cloud, and runs processes on them.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use api::{client::new_request_id, proto::RemoveNodeRequest};
@@ -72,11 +72,7 @@ impl Cluster {
         let Stolen { controller, agent } = self.stolen()?;
         let member = if role == "controller" { controller } else { agent };
         let copy = self.root.join("thief");
-        if copy.exists() {
-            std::fs::remove_dir_all(&copy)?;
-        }
-        let copied = Command::new("cp").arg("-a").args([&member.data, &copy]).status()?;
-        ensure!(copied.success(), "{} cannot be copied", member.data.display());
+        Self::copy(&member.data, &copy)?;
         let mut command = self.command(member.host);
         command.args([role, "run", "--data"]).arg(&copy);
         Ok(Process::start(command, &self.root.join("thief.log"))?)

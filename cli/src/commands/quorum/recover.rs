@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use controller::{RecoverArgs, Recovered, Survivor};
+use controller::{Overrides, RecoverArgs, Recovered, Survivor};
 use serde_json::json;
 
 use crate::{
@@ -20,23 +20,77 @@ use crate::{
     output::{self, Format, details},
 };
 
-pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>, format: Format) -> Result<()> {
+/// How far a survivor's log goes, as `ID:EPOCH:TERM:LAST`. A deposed leader's log may be longer and still lack committed entries,
+/// so the term counts before the length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rank {
+    id: u64,
+    order: [u64; 3],
+}
+
+impl Rank {
+    fn of(survivor: &Survivor) -> Self {
+        Self { id: survivor.id, order: [survivor.epoch, survivor.term, survivor.last] }
+    }
+
+    /// Returns the best of the others, if it is better than this one.
+    fn beaten_by(self, others: &[Self]) -> Option<Self> {
+        others.iter().copied().filter(|other| other.order > self.order).max_by_key(|other| other.order)
+    }
+}
+
+impl std::fmt::Display for Rank {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}:{}:{}", self.id, self.order[0], self.order[1], self.order[2])
+    }
+}
+
+impl std::str::FromStr for Rank {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().split(':').map(str::parse).collect::<Result<Vec<u64>, _>>().as_deref() {
+            Ok(&[id, epoch, term, last]) => Ok(Self { id, order: [epoch, term, last] }),
+            _ => Err("write a rank as 'quorum recover' prints it, such as 2:0:3:445"),
+        }
+    }
+}
+
+pub async fn recover(
+    data: PathBuf,
+    fenced: Option<Vec<u64>>,
+    root: Option<Root>,
+    ranks: &[Rank],
+    overrides: Overrides,
+    format: Format,
+) -> Result<()> {
     become_owner(&data)?;
+    if !ranks.is_empty() {
+        must_be_best(&controller::survivor(&data)?, ranks)?;
+    }
     let Some(fenced) = fenced.or_else(|| alone(&data, root.as_ref())) else {
         let survivor = controller::survivor(&data)?;
         output::print(format, &told(&survivor), || describe(&survivor))?;
         let is_current = survivor.format > 0;
         if survivor.others.is_empty() {
             ensure!(is_current, "nothing was converted yet; add --new-recovery-key");
-            bail!("it is alone in its quorum: there is nothing to recover, run it");
+            ensure!(survivor.went_back.is_none(), "nothing was recovered yet; add --recovery-key KEY");
+            bail!(
+                "it is alone in its quorum: there is nothing to recover, run it; if it is an old copy, add --recovery-key KEY"
+            );
         }
+        let choice = match (ranks, &survivor.went_back) {
+            (_, Some(_)) => "docs/operating/accidents.md says which controller to choose",
+            ([], None) => "if others have survived, give their ranks with --compare",
+            _ => "no survivor has a newer log than this one",
+        };
         let key = match root {
             Some(Root::New) => "",
             _ if is_current => " --recovery-key KEY",
             _ => " --new-recovery-key",
         };
         bail!(
-            "nothing was recovered yet; when none of the others runs or can ever run again, add --i-have-fenced {}{key}",
+            "nothing was recovered yet; {choice}; when none of the others runs or can ever run again, add --i-have-fenced {}{key}",
             list(&survivor.others)
         );
     };
@@ -44,7 +98,8 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
         "--recovery-key is missing: hosts obey the new quorum only because of it; if it is lost, or the cloud is of format 0 and \
          has none, give --new-recovery-key",
     )?;
-    let args = RecoverArgs { data: data.clone(), fenced: fenced.into_iter().collect(), recovery: root.key() };
+    let args =
+        RecoverArgs { data: data.clone(), fenced: fenced.into_iter().collect(), recovery: root.key(), overrides };
     let Recovered { survivor, ca_pem, recovery_key } = controller::recover(args).await?;
     let ca_file = data.join("ca.pem");
     if recovery_key.is_some() {
@@ -66,11 +121,24 @@ pub async fn recover(data: PathBuf, fenced: Option<Vec<u64>>, root: Option<Root>
     Ok(())
 }
 
+fn must_be_best(survivor: &Survivor, ranks: &[Rank]) -> Result<()> {
+    if let Some(proof) = &survivor.went_back {
+        bail!("ranks say nothing here, because the quorum has gone back ({proof}): see docs/operating/accidents.md");
+    }
+    let own = Rank::of(survivor);
+    own.beaten_by(ranks).map_or(Ok(()), |best| {
+        bail!(
+            "controller-{} has a newer log ({best}) than this one ({own}): recover there; nothing was changed",
+            best.id
+        )
+    })
+}
+
 /// Returns an empty list of controllers to fence if this controller is the only member of its quorum. Such a controller is
-/// recovered only to get a new recovery key.
+/// recovered when it has gone back, or to get a new recovery key.
 fn alone(data: &Path, root: Option<&Root>) -> Option<Vec<u64>> {
     let survivor = controller::survivor(data).ok()?;
-    (matches!(root, Some(Root::New)) && survivor.others.is_empty()).then(Vec::new)
+    (root.is_some() && survivor.others.is_empty()).then(Vec::new)
 }
 
 /// Makes the operator's configuration file trust the new recovery key, when it is still where `init` wrote it.
@@ -88,6 +156,8 @@ fn describe(survivor: &Survivor) -> String {
             ("controller", format!("controller-{}", survivor.id)),
             ("others", list(&survivor.others)),
             ("log", format!("last {}, term {}, known as agreed {}", survivor.last, survivor.term, survivor.applied)),
+            ("rank", Rank::of(survivor).to_string()),
+            ("went back", survivor.went_back.clone().unwrap_or_default()),
             ("last change", moment_text(survivor.at_millis)),
             ("cluster epoch", survivor.epoch.to_string()),
             ("format found", survivor.format.to_string()),
@@ -107,9 +177,23 @@ fn told(survivor: &Survivor) -> serde_json::Value {
         "others": survivor.others,
         "epoch": survivor.epoch,
         "format": survivor.format,
+        "rank": Rank::of(survivor).to_string(),
+        "went_back": survivor.went_back,
     })
 }
 
 fn list(ids: &BTreeSet<u64>) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_term_beats_a_longer_log() {
+        let ranks = ["1:0:2:448", "2:0:3:445", "3:0:3:444", " 4:0:3:445"].map(|it| it.parse::<Rank>().unwrap());
+        assert_eq!(ranks.map(|rank| rank.beaten_by(&ranks[..3]).map(|best| best.id)), [Some(2), None, Some(2), None]);
+        assert!("445".parse::<Rank>().is_err() && ranks[0].to_string() == "1:0:2:448");
+    }
 }

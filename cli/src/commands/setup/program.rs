@@ -34,10 +34,11 @@ pub fn trefoil(arguments: &[&str], secret: &str, output: impl Into<Stdio>) -> Re
     feed.write_all(secret.as_bytes())?;
     drop(feed);
     let ended = command.args(["--output", "json"]).args(arguments).stdin(input).stdout(output).output()?;
+    let said = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {
+        said.lines().filter(|line| line.starts_with("warning: ")).for_each(|line| eprintln!("{line}"));
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&ended.stderr);
     let error = match said.lines().find_map(|line| serde_json::from_str::<Failure>(line).ok()) {
         Some(failure) => ApiError::new(&failure.code, failure.error),
         None => ApiError::new("failed", format!("{}: {}", ended.status, said.trim())),

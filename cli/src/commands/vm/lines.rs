@@ -35,8 +35,8 @@ pub(super) fn table(vms: &[Vm]) -> Rows {
             format!("{}{progress}", vm.status),
             vm.node.clone(),
             addresses.join(" "),
-            vm.vcpus.to_string(),
-            size_text(vm.memory_bytes),
+            vm.shown_vcpus(),
+            vm.shown_memory(size_text),
             size_text(vm.disk_bytes),
             why(vm),
         ]

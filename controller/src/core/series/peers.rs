@@ -93,7 +93,8 @@ impl Core {
 
     async fn ask(self: Arc<Self>, id: ControllerId, address: String, request: ReadSeriesRequest) -> Answer {
         let kept = self.series.peers.lock().get(&id).and_then(|link| link.channel.clone());
-        let connect = || tls::connect(&address, &tls::client_tls(&self.credentials).judged(self.replica.judge())).ok();
+        let connect =
+            || tls::connect(&address, &tls::client_tls(&self.credentials).judged(self.replica.judge(id))).ok();
         let channel = kept.or_else(connect)?;
         let answer = timeout(PATIENCE, SeriesPeerClient::new(channel.clone()).read_series(request)).await;
         // After a failure the next call connects anew, with this controller's present certificate.

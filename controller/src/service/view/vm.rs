@@ -69,6 +69,8 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         epoch: vm.placement.map(|placement| placement.epoch).unwrap_or_default(),
         vcpus: vm.size.vcpus,
         memory_bytes: vm.size.memory_bytes,
+        present_vcpus: vm.growing.map_or(0, |it| it.has.vcpus),
+        present_memory_bytes: vm.growing.map_or(0, |it| it.has.memory_bytes),
         disk_bytes: state.root_bytes(vm),
         storage_pool: state.pool_name(storage_pool),
         volumes: state.volumes_of(vm.id).map(|row| volume::of_vm(state, row)).collect(),

@@ -44,6 +44,7 @@ pub fn status(dir: &Path, earlier: CpuTicks, now: CpuTicks) -> Result<NodeStatus
     let (disk_total_bytes, disk_used_bytes) = disk(dir)?;
     let cpu_permille = permille(earlier, now);
     Ok(NodeStatus {
+        lacks_session: false,
         cpu_permille,
         memory_used_bytes,
         memory_total_bytes,

@@ -108,6 +108,7 @@ impl Host {
             level: level::LATEST,
             mtu: 1450,
             survey: Default::default(),
+            caller: Default::default(),
         };
         Ok(Arc::new(Self {
             number,
@@ -166,7 +167,11 @@ impl Host {
         let channel = connect_session(endpoint, &client_tls(&self.credentials)).ok()?;
         let mut client = NodeSessionClient::new(channel).max_decoding_message_size(2 * MAX_FRAME_BYTES);
         let (tell, told) = mpsc::channel(FRAMES_UNDER_WAY);
-        tell.send(Frame { body: encode(&self.hello).into() }).await.ok()?;
+        let mut hello = self.hello.clone();
+        if let FromAgent::Hello { caller, .. } = &mut hello {
+            (caller.nonce, caller.incarnation) = (1, self.incarnation.load(Relaxed));
+        }
+        tell.send(Frame { body: encode(&hello).into() }).await.ok()?;
         let call = Request::new(ReceiverStream::new(told));
         let attached = timeout(ATTACH_TIMEOUT, client.attach(call)).await.ok()?;
         let mut answers = match attached {
@@ -206,7 +211,11 @@ impl Host {
                         machines.under_way.extract_if(..=number, |_, _| true).map(|(_, vms)| vms.len()).sum();
                     self.reported.fetch_add(done, Relaxed);
                 }
-                ToAgent::Roster(_) | ToAgent::Renew | ToAgent::Certificate(_) | ToAgent::Level(_) => {}
+                ToAgent::Roster(_)
+                | ToAgent::Renew
+                | ToAgent::Certificate(_)
+                | ToAgent::Level(_)
+                | ToAgent::Receipt(_) => {}
             }
         }
     }

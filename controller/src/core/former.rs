@@ -1,0 +1,52 @@
+//! Looks for a second quorum of this cloud at the addresses of its former controllers, for as long as a rebuilding is not complete.
+//!
+//! It only completes handshakes, and shows no certificate. So the other side is not fenced: it may be the one that is wanted.
+
+use std::{sync::Arc, time::Duration};
+
+use api::tls::{self, ClientTls, Holder};
+use futures::future::join_all;
+use model::{ControllerId, State};
+use raft::Fenced;
+use tokio::time::sleep;
+
+use super::Core;
+
+/// Pause between two looks. An operator needs longer to start the next machine.
+const PERIOD: Duration = Duration::from_secs(2);
+
+/// Returns who of this cloud answers at each address.
+pub(crate) async fn answering(addresses: Vec<String>, tls: &ClientTls) -> Vec<(String, Holder)> {
+    let ask = |address: String| async { tls::reach(&address, tls).await.ok().map(|holder| (address, holder)) };
+    join_all(addresses.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Runs until the process ends.
+pub(crate) async fn watch(core: Arc<Core>) {
+    let identity = core.credentials.identity();
+    let Ok(own) = identity.holder() else { return };
+    let tls = tls::client_tls_ca(&identity.ca_pem);
+    loop {
+        let mut older = Vec::new();
+        for (address, other) in answering(core.replica.read(addresses), &tls).await {
+            let epoch = other.authority.epoch;
+            // One backup that is restored twice in a second gives two founders with one id. Both compare the same two keys.
+            let wins_tie = epoch == own.authority.epoch && other.name == own.name && other.key > own.key;
+            if epoch > own.authority.epoch || wins_tie {
+                let by: ControllerId = other.name.parse().unwrap_or_default();
+                core.replica.fence(Fenced::Rebuilt { by, epoch, own: own.authority.epoch });
+            } else if epoch < own.authority.epoch {
+                older.push(address);
+            }
+        }
+        core.former.send_replace(older);
+        sleep(PERIOD).await;
+    }
+}
+
+fn addresses(state: &State) -> Vec<String> {
+    let (former, present): (Vec<_>, Vec<_>) = state.controllers().values().partition(|row| row.removed);
+    let is_open = state.quorum().epoch > 0 && (present.len() == 1 || state.quorum().rebuilding.is_some());
+    let unused = former.iter().filter(|row| is_open && present.iter().all(|it| it.address != row.address));
+    unused.map(|row| row.address.clone()).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+}
