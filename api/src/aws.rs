@@ -44,6 +44,8 @@ pub struct Request {
     /// The key that the request names. Nothing has checked the signature yet.
     pub key: Result<Key, ApiError>,
     pub now_millis: u64,
+    /// This machine's wall clock. A signature may be near either, because the cloud's time can be the one that is off.
+    pub clock_millis: u64,
 }
 
 pub struct Response {

@@ -24,7 +24,7 @@ pub enum TlsError {
     KeyMismatch,
     #[error("cannot {verb} {path}")]
     File { verb: &'static str, path: PathBuf, source: io::Error },
-    #[error("{0} does not hold the expected PEM blocks")]
+    #[error("{0} does not hold the expected PEM blocks: put back a copy of this file, or replace this member")]
     BadFile(PathBuf),
     #[error("{0} is of format 0, which an older version of trefoil wrote")]
     Format0(PathBuf),

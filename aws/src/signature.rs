@@ -61,7 +61,7 @@ impl<'a> Authorization<'a> {
                 "The signature does not match. Check the secret access key, and that no proxy changes the header Host.";
             Error::new("SignatureDoesNotMatch", why)
         })?;
-        if at.abs_diff(request.now_millis) > SKEW_MILLIS {
+        if at.abs_diff(request.now_millis).min(at.abs_diff(request.clock_millis)) > SKEW_MILLIS {
             let (at, now) = (clock::text(at), clock::text(request.now_millis));
             let why = format!("The request was signed at {at}, but must be signed within 15 minutes of {now}.");
             return Err(Error::new("RequestExpired", why));
@@ -107,6 +107,7 @@ mod tests {
             body: Ok(bytes::Bytes::new()),
             key: Err(ApiError::internal("not used")),
             now_millis: 1_767_225_600_000 + minutes_later * 60_000,
+            clock_millis: 0,
         };
         let verified = Authorization::parse(SIGNED).unwrap().verify(&request, body.as_bytes(), secret);
         verified.err().map_or("accepted", |error| error.code)

@@ -96,7 +96,7 @@ impl Config {
 /// Creates the data directory. Refuses one that a controller has used.
 pub(crate) fn fresh(data: &Path) -> Result<()> {
     if data.join(FILE).exists() {
-        bail!("{} belongs to a controller already", data.display());
+        bail!("{} belongs to a controller already; to begin anew, move it away", data.display());
     }
     for part in ["raft-log", "CURRENT", "snapshots"] {
         let left = data.join(part);

@@ -48,6 +48,10 @@ pub(crate) struct Core {
     pub is_trial: bool,
     /// Addresses at which controllers from before a rebuilding answer.
     pub former: tokio::sync::watch::Sender<Vec<String>>,
+    /// The alert about a host that obeys a later authority.
+    pub outranked: tokio::sync::watch::Sender<Option<model::alert::Alert>>,
+    /// The address in `controller.toml`. The quorum keeps the one of the join.
+    pub advertise: Option<String>,
     pub telemetry: Mutex<Telemetry>,
     pub probes: Probes,
     pub series: series::Store,
@@ -150,6 +154,8 @@ impl Core {
             credentials,
             is_trial: false,
             former: Default::default(),
+            outranked: Default::default(),
+            advertise: None,
             telemetry: Mutex::default(),
             probes: Probes::default(),
             autoscaler: Default::default(),
@@ -225,6 +231,11 @@ impl Core {
             Ok(Err(error)) if !error.is_retryable() => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses while the quorum is known to have gone back.
+    pub fn must_not_be_halted(&self) -> Result<(), ApiError> {
+        self.replica.rollback().proof().map_or(Ok(()), |proof| Err(propose_error(ProposeError::WentBack(proof.into()))))
     }
 
     /// Refuses what would connect a trial restore to a host or another controller.

@@ -113,7 +113,7 @@ async fn serve(args: RunArgs, shutdown: Pin<Box<dyn Future<Output = ()> + Send>>
     let opening = Replica::open(replica_config(&config, args.data.clone(), &credentials));
     let replica = quorum.handle().spawn(opening).await??;
     let mut core = Core::new(replica, authorities, credentials);
-    core.is_trial = config.trial;
+    (core.is_trial, core.advertise) = (config.trial, Some(config.advertise.clone()));
     let core = Arc::new(core);
 
     let (stop, stopped) = tokio::sync::watch::channel(false);

@@ -37,6 +37,7 @@ mod trust;
 mod watcher;
 mod wire;
 
+pub use clock::wall_millis;
 pub use error::{MembershipError, OpenError, ProposeError, ReadError};
 pub use feed::{Changes, Compacted};
 pub use propose::{Committed, PROPOSE_DEADLINE, Proposal};

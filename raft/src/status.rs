@@ -29,6 +29,9 @@ pub enum Fenced {
 impl std::fmt::Display for Fenced {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Self::Rebuilt { epoch, own, .. } if epoch == own => f.write_str(
+                "the same backup was restored on another machine, which goes on. Move this directory away, and join that one",
+            ),
             Self::Rebuilt { by, epoch, own } => write!(
                 f,
                 "{by} is of cluster epoch {epoch} and this controller of {own}: the quorum was rebuilt without it, and it \

@@ -15,11 +15,13 @@ pub type OnFailure = Arc<dyn Fn(&StorageError) + Send + Sync>;
 /// Returns a handler that ends the process, so that it cannot acknowledge anything that is not on disk.
 pub fn abort() -> OnFailure {
     Arc::new(|error| {
-        let (part, subject) = match error {
-            StorageError::Consensus(_) => ("consensus", "consensus"),
-            _ => ("storage", "the disk"),
+        let part = if matches!(error, StorageError::Consensus(_)) {
+            tracing::error!(%error, "consensus has failed on this controller");
+            "consensus"
+        } else {
+            tracing::error!(%error, "the disk failed; this controller stops so that it cannot acknowledge what is not stored");
+            "storage"
         };
-        tracing::error!(%error, "{subject} failed; this controller stops so that it cannot acknowledge what is not stored");
         // Do not use `eprintln!`: if the log is on the failed disk it would panic, and this process would go on.
         let _ = writeln!(std::io::stderr(), "{part} failed: {error}; stopping");
         std::process::abort();
@@ -74,7 +76,10 @@ impl StorageError {
     }
     pub(crate) fn database(path: impl Into<PathBuf>) -> impl FnOnce(rocksdb::Error) -> Self {
         let path = path.into();
-        move |error| Self::Database { path, message: error.to_string() }
+        move |error| match error.kind() {
+            rocksdb::ErrorKind::Corruption => Self::Database { path, message: format!("{error}; {REPLACE}") },
+            _ => Self::Database { path, message: error.to_string() },
+        }
     }
     /// Makes the error for a log entry whose checksum holds and that does not decode, which a later version has written.
     pub fn unknown_entry(index: u64, reason: impl ToString) -> Self {

@@ -139,7 +139,9 @@ async fn a_follower_that_has_lost_entries_is_named_and_catches_up_and_a_removed_
     assert!(alert(&cloud, 0, "controller-went-back").await.what.starts_with("controller-3 "));
     cloud.settled().await;
 
-    cloud.cluster.remove_controller(1).await.unwrap();
+    // The client knows only the controller that it removes.
+    let (key, endpoint) = (cloud.cluster.recovery_file(), cloud.cluster.endpoint(1));
+    cloud.typed(&format!("quorum remove 2 --recovery-key @{} --endpoint {endpoint}", key.display()));
     cloud.set_parameter("with", "the one that went back").await.unwrap();
     assert!(until("it ends", async || cloud.cluster.ended(1).ok_or("it runs".to_owned())).await.success());
     assert!(cloud.cluster.printed(1).unwrap().contains("it was removed from the quorum"));
@@ -234,4 +236,31 @@ async fn a_leader_whose_snapshot_is_damaged_says_so_and_serves_on() {
     assert!(told.what.starts_with("controller-1 ") && told.remedy.contains("Keep its directory"), "{told:?}");
     cloud.cluster.settled_among(&[0], PATIENCE).await.unwrap();
     cloud.set_parameter("served", "meanwhile").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_obeys_a_later_authority_and_an_edited_address_are_named() {
+    let mut cloud = TestCloud::single(1).await;
+    recover(&mut cloud, "");
+    cloud.cluster.kill(0).unwrap();
+    let old = cloud.cluster.copy_controller(0).unwrap();
+    cloud.cluster.restart(0).unwrap();
+    recover(&mut cloud, "");
+    let epoch = cloud.typed("quorum status")["epoch"].as_u64();
+    until("the host has a new certificate", async || {
+        let identity = api::tls::Identity::load(cloud.cluster.agent_data(0)).unwrap().unwrap();
+        (Some(identity.authority().unwrap().epoch) == epoch).then_some(()).ok_or("the old one".to_owned())
+    })
+    .await;
+    put_back(&mut cloud, 0, &old);
+    assert!(alert(&cloud, 0, "second-quorum").await.what.contains(cloud.cluster.agent_address(0)));
+    recover(&mut cloud, "");
+    cloud.settled().await;
+
+    let file = cloud.cluster.data(0).join("controller.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("advertise = \"127.0.0.1", "advertise = \"127.0.0.2"))
+        .unwrap();
+    drop(copy(&mut cloud, 0));
+    assert!(alert(&cloud, 0, "controller-unreachable").await.what.contains("controller.toml says 127.0.0.2"));
+    cloud.stop().await;
 }

@@ -14,7 +14,7 @@ use model::RequestId;
 use super::{Asked, Client, new_request_id};
 use crate::{
     error::ApiError,
-    proto::{Authority, AuthorityReply, BackUpQuorumRequest, ControllerRef, GetAuthorityRequest},
+    proto::{Authority, AuthorityReply, BackUpQuorumRequest, ControllerRef, GetAuthorityRequest, QuorumStatusRequest},
     quorum_backup::{self, Backup},
     tls::{AuthorityNumber, CertificateAuthority, RecoveryKey},
 };
@@ -78,10 +78,26 @@ impl Client {
         controller: u64,
         recovery: &RecoveryKey,
     ) -> Result<AuthorityReply, ApiError> {
-        self.next_authority(recovery).await?;
+        let client = self.outlasting(controller, &self.next_authority(recovery).await?.ca_pem).await?;
         let body = ControllerRef { id: controller };
-        self.mutate(id, body, async |mut stub, request| stub.remove_controller(request).await).await?;
-        self.exchange_authority(new_request_id(), recovery).await
+        client.mutate(id, body, async |mut stub, request| stub.remove_controller(request).await).await?;
+        client.exchange_authority(new_request_id(), recovery).await.map_err(|error| {
+            let half = format!("controller-{controller} is removed, but its key is still valid: repeat the command");
+            ApiError { message: format!("{half} ({})", error.message), ..error }
+        })
+    }
+
+    /// Returns a client that also knows the other members, if this one may know only `controller`: by its socket and its address.
+    async fn outlasting(&self, controller: u64, ca_pem: &str) -> Result<Self, ApiError> {
+        let status =
+            self.read(QuorumStatusRequest {}, async |mut stub, request| stub.quorum_status(request).await).await?;
+        if status.answered_by != controller || self.shared.endpoints.len() > 2 {
+            return Ok(self.clone());
+        }
+        let others = status.controllers.into_iter().filter(|it| it.id != controller).map(|it| it.address);
+        let all: Vec<_> = others.chain(self.shared.endpoints.iter().map(|it| it.name.clone())).collect();
+        let token = self.shared.authorization.to_str().unwrap_or_default().trim_start_matches("Bearer ");
+        Ok(Self::new(&all, ca_pem, token)?.with_deadline(self.deadline))
     }
 
     async fn next_authority(&self, recovery: &RecoveryKey) -> Result<CertificateAuthority, ApiError> {

@@ -178,7 +178,10 @@ async fn run_on_controller(command: QuorumCommand, context: &Context) -> Result<
         QuorumCommand::AcceptClock => {
             let reply = change!(context, accept_clock, AcceptClockRequest {})?;
             let [from, to] = [reply.from_millis, reply.to_millis].map(moment_text);
-            context.print(&reply, || format!("the cloud's time was {from}, and is {to}"))
+            context.print(&reply, || match from == to {
+                true => format!("the cloud's time is {to} already, as on a majority of the controllers' clocks"),
+                false => format!("the cloud's time was {from}, and is {to}"),
+            })
         }
         QuorumCommand::Status => {
             let status = read!(context, quorum_status, QuorumStatusRequest {})?;

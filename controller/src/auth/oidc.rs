@@ -147,7 +147,15 @@ impl SignOn {
         }
         let _turn = self.turns.take(from).ok_or_else(|| busy(()))?;
         let (config, found) = self.discover().await?;
-        let claims = config.claims(&found.0, &found.1, secret, code, self.core.replica.now().0 / 1000).await;
+        let claims = config
+            .claims(
+                &found.0,
+                &found.1,
+                secret,
+                code,
+                [self.core.replica.now().0, raft::wall_millis()].map(|it| it / 1000),
+            )
+            .await;
         let claims = claims
             .map_err(|error| self.logged(ApiError::unauthenticated(format!("single sign-on failed: {error:#}"))))?;
         if claims[config.claim()].is_null() {
@@ -250,14 +258,15 @@ impl Config {
         self.scopes.clone().unwrap_or_else(|| format!("openid profile{email}{groups}"))
     }
 
-    /// Exchanges the authorization code for the person's claims. `now` is in seconds since the Unix epoch.
+    /// Exchanges the authorization code for the person's claims. `now` is the cloud's time and this machine's, in Unix seconds:
+    /// either can be the one that is off.
     async fn claims(
         &self,
         client: &https::Client,
         provider: &Provider,
         secret: &str,
         code: &str,
-        now: u64,
+        now: [u64; 2],
     ) -> Result<Value> {
         let login =
             format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", encoded(&self.client), encoded(&self.secret))));

@@ -1,4 +1,5 @@
 //! Looks for a second quorum of this cloud at the addresses of its former controllers, for as long as a rebuilding is not complete.
+//! Also looks for hosts that are missed because they obey a later authority.
 //!
 //! It only completes handshakes, and shows no certificate. So the other side is not fenced: it may be the one that is wanted.
 
@@ -6,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::tls::{self, ClientTls, Holder};
 use futures::future::join_all;
-use model::{ControllerId, State};
+use model::{ControllerId, NodeState, State, alert::Alert};
 use raft::Fenced;
 use tokio::time::sleep;
 
@@ -14,6 +15,9 @@ use super::Core;
 
 /// Pause between two looks. An operator needs longer to start the next machine.
 const PERIOD: Duration = Duration::from_secs(2);
+
+/// Limits the missed hosts that are asked. They all have the same reason, if it is this one.
+const MOST_HOSTS: usize = 4;
 
 /// Returns who of this cloud answers at each address.
 pub(crate) async fn answering(addresses: Vec<String>, tls: &ClientTls) -> Vec<(String, Holder)> {
@@ -40,8 +44,25 @@ pub(crate) async fn watch(core: Arc<Core>) {
             }
         }
         core.former.send_replace(older);
+        core.outranked.send_replace(outranked(&core, &tls).await);
         sleep(PERIOD).await;
     }
+}
+
+async fn outranked(core: &Core, tls: &ClientTls) -> Option<Alert> {
+    let missed = core.replica.read(|state| {
+        let missed = state.nodes().values().filter(|node| matches!(node.state, NodeState::Silent | NodeState::Lost));
+        missed.map(|node| node.address.clone()).take(MOST_HOSTS).collect()
+    });
+    let answers = answering(missed, &tls.clone().to(tls::HOST_NAME)).await;
+    let own = core.authorities.number();
+    let (address, host) = answers.into_iter().find(|(_, host)| host.authority > own)?;
+    let what = format!(
+        "The host at {address} obeys authority {}, and refuses this controller, which has {own}.",
+        host.authority
+    );
+    let remedy = "If the later quorum still runs, stop this one. If it is gone, run 'trefoil quorum recover' here while the hosts run.";
+    Some(Alert::new("second-quorum", what, remedy))
 }
 
 fn addresses(state: &State) -> Vec<String> {

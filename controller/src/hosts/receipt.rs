@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use api::{error::ApiError, session::Receipt};
 use model::{Held, NodeId, State, Timestamp, VmId, format::encode};
-use raft::ProposeError;
 
-use crate::core::{Core, propose_error, read_error};
+use crate::core::{Core, read_error};
 
 /// A host syncs each receipt, so it gets one for this much of the cloud's time at most. No delta is newer than its receipt by more.
 const APART_MILLIS: u64 = 1_000;
@@ -55,7 +54,7 @@ pub(super) async fn check(core: &Core, node: NodeId, receipt: Option<Receipt>) -
         }
     }
     rollback.vouch();
-    rollback.proof().map_or(Ok(()), |proof| Err(propose_error(ProposeError::WentBack(proof.into()))))
+    core.must_not_be_halted()
 }
 
 /// Refuses the stock of a host with a guest whose id was given out again, before anybody knew that the quorum had gone back. The

@@ -55,6 +55,7 @@ pub(super) async fn answer(
         body,
         key: found.clone().map(|(key, ..)| key),
         now_millis: api.core.replica.now().0,
+        clock_millis: raft::wall_millis(),
     };
     let answer = endpoint(api.clone(), request).await;
     if let (true, Ok((_, token, caller))) = (answer.was_signed, &found) {

@@ -55,8 +55,15 @@ pub(crate) async fn of_cloud(core: &Core) -> (Vec<Alert>, Vec<Health>) {
     let members = survey.members.iter().map(|member| survey.of_member(member));
     let controllers: Vec<_> = members.chain(joined.into_iter().map(|(_, health)| health)).collect();
     let mut alerts = survey.alerts();
+    alerts.extend(core.outranked.borrow().clone());
+    let own = survey.members.iter().find(|it| it.id == core.replica.id());
+    if let Some((own, edited)) = own.zip(core.advertise.as_ref()).filter(|(own, edited)| own.address != **edited) {
+        let what = format!("{} is called at {}, but its controller.toml says {edited}.", own.id, own.address);
+        let remedy = "Undo that edit. To move a controller, see docs/operating/accidents.md.";
+        alerts.push(Alert::new("controller-unreachable", what, remedy));
+    }
     if core.is_trial {
-        let what = "This is a trial restore. It reaches no host, and shows the cloud as it was at the backup.";
+        let what = "This is a trial restore. It reaches no host, so all are silent, and shows the cloud as it was at the backup.";
         alerts.push(Alert::new("trial", what, "Stop it and delete its directory when you have seen enough."));
     }
     alerts.extend(controllers.iter().flat_map(|health| health.alerts.clone()));

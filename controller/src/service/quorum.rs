@@ -209,6 +209,7 @@ impl Service {
         });
         let address = address.ok_or_else(|| ApiError::not_found(format!("{id} has not joined, or was removed")))?;
         api::address::check(&address)?;
+        self.core.must_not_be_halted()?;
         self.core.note(&call.caller.sender(), Operation::AddVoter(id)).await?;
         if !self.core.replica.members().contains_key(&id) {
             self.core.replica.add_learner(id, &address).await.map_err(membership_error)?;
@@ -229,6 +230,7 @@ impl Service {
         if member && self.core.replica.members().len() == 1 {
             return Err(ApiError::new("in-use", format!("{id} is the only controller")));
         }
+        self.core.must_not_be_halted()?;
         self.core.note(&call.caller.sender(), Operation::RemoveController(id)).await?;
         // Removes the voter first, so that a refusal changes nothing. If the leader adds the controller again before the state
         // marks it as removed, the leader removes it again afterwards.
@@ -260,6 +262,7 @@ impl Service {
         call: Call<proto::Authority>,
     ) -> Result<proto::AuthorityReply, ApiError> {
         let caller = call.caller.clone();
+        self.core.must_not_be_halted()?;
         let offered = authority::from_wire(call.body)?;
         self.core.note(&caller.sender(), Operation::ExchangeAuthority).await?;
         let number = self.core.exchange_authority(offered).await?;
@@ -278,6 +281,7 @@ impl Service {
     ) -> Result<proto::AcceptClockReply, ApiError> {
         self.core.linearize().await?;
         let from_millis = self.core.replica.now().0;
+        self.core.must_not_be_halted()?;
         self.core.replica.accept_clock().await.map_err(membership_error)?;
         // This entry makes the time last. It carries no token, because the jump may have ended that.
         let sender = Sender { credential: Credential::None, ..call.caller.sender() };
@@ -288,6 +292,7 @@ impl Service {
 
     pub(super) async fn quorum_transfer(&self, call: Call<proto::ControllerRef>) -> Result<proto::Done, ApiError> {
         let id = ControllerId(call.body.id);
+        self.core.must_not_be_halted()?;
         if self.core.replica.members().contains_key(&id) {
             self.core.note(&call.caller.sender(), Operation::TransferLeader(id)).await?;
         }

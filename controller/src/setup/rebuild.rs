@@ -139,6 +139,8 @@ pub struct Survivor {
     pub format: u32,
     /// The proof that its quorum has gone back.
     pub went_back: Option<String>,
+    /// Why it may not run, such as its removal. Another controller then has a newer state.
+    pub fenced: Option<String>,
 }
 
 /// Reads a stopped controller's data directory and summarizes it for a quorum recovery.
@@ -172,6 +174,7 @@ fn seen(data: &Path, config: &Config, remains: &Remains) -> Survivor {
         others,
         epoch: config.epoch,
         format: u32::from(!is_format_0(data)),
+        fenced: api::text::read(&data.join(FENCED)).ok().map(|why| why.trim().into()),
         went_back: api::text::read(&data.join(WENT_BACK)).ok().map(|proof| proof.trim().into()),
     }
 }
@@ -200,7 +203,7 @@ pub async fn recover(args: RecoverArgs) -> Result<Recovered> {
     );
     if args.fenced != survivor.others {
         let list = |ids: &BTreeSet<u64>| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
-        bail!("the other members are {}, but {} were named as fenced", list(&survivor.others), list(&args.fenced));
+        bail!("the other members are {}, but --i-have-fenced is '{}'", list(&survivor.others), list(&args.fenced));
     }
     if survivor.format == 0 {
         must_be_stopped(&remains, &survivor.others).await?;

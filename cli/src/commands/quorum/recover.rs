@@ -81,8 +81,11 @@ pub async fn recover(
         }
         let choice = match (ranks, &survivor.went_back) {
             (_, Some(_)) => "docs/operating/accidents.md says which controller to choose",
+            _ if survivor.fenced.is_some() => {
+                "the quorum went on without this controller, so choose it only as a last resort"
+            }
             ([], None) => "if others have survived, give their ranks with --compare",
-            _ => "no survivor has a newer log than this one",
+            _ => "none of those ranks is better than this one",
         };
         let key = match root {
             Some(Root::New) => "",
@@ -126,6 +129,14 @@ fn must_be_best(survivor: &Survivor, ranks: &[Rank]) -> Result<()> {
         bail!("ranks say nothing here, because the quorum has gone back ({proof}): see docs/operating/accidents.md");
     }
     let own = Rank::of(survivor);
+    ensure!(
+        ranks.iter().any(|rank| rank.id != own.id),
+        "--compare has only this controller's own rank: give those of the others"
+    );
+    if let Some(twice) = ranks.iter().find(|rank| ranks.iter().chain([&own]).any(|it| it.id == rank.id && it != *rank))
+    {
+        bail!("controller-{} has two different ranks: read them again while all survivors are stopped", twice.id);
+    }
     own.beaten_by(ranks).map_or(Ok(()), |best| {
         bail!(
             "controller-{} has a newer log ({best}) than this one ({own}): recover there; nothing was changed",
@@ -158,6 +169,7 @@ fn describe(survivor: &Survivor) -> String {
             ("log", format!("last {}, term {}, known as agreed {}", survivor.last, survivor.term, survivor.applied)),
             ("rank", Rank::of(survivor).to_string()),
             ("went back", survivor.went_back.clone().unwrap_or_default()),
+            ("fenced", survivor.fenced.clone().unwrap_or_default()),
             ("last change", moment_text(survivor.at_millis)),
             ("cluster epoch", survivor.epoch.to_string()),
             ("format found", survivor.format.to_string()),
@@ -179,6 +191,7 @@ fn told(survivor: &Survivor) -> serde_json::Value {
         "format": survivor.format,
         "rank": Rank::of(survivor).to_string(),
         "went_back": survivor.went_back,
+        "fenced": survivor.fenced,
     })
 }
 

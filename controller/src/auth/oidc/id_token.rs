@@ -13,7 +13,7 @@ pub(super) struct Expected<'a> {
     pub client: &'a str,
     pub nonce: &'a str,
     /// Seconds since the Unix epoch.
-    pub now: u64,
+    pub now: [u64; 2],
 }
 
 /// Returns the token's claims. `keys` is the provider's key set (RFC 7517).
@@ -35,7 +35,7 @@ pub(super) fn verify(token: &str, keys: &Value, expected: &Expected) -> Result<V
     ensure!(claims["nonce"] == expected.nonce, "the ID token has the nonce of another sign-in");
     ensure!(claims["sub"].as_str().is_some_and(|subject| !subject.is_empty()), "the ID token has no subject");
     let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap_or_default() as u64);
-    let is_fresh = issued.abs_diff(expected.now) <= SKEW && expected.now <= expires.saturating_add(SKEW);
+    let is_fresh = expected.now.iter().any(|now| issued.abs_diff(*now) <= SKEW && *now <= expires.saturating_add(SKEW));
     ensure!(is_fresh, "the ID token has expired, or the provider's clock differs from the cloud's");
     Ok(claims)
 }
@@ -99,7 +99,7 @@ mod tests {
             both[field] = value;
             let signed = format!("{0}.{0}", text(both.to_string().as_bytes()));
             let token = format!("{signed}.{}", text(signer.sign(&random, signed.as_bytes()).unwrap().as_ref()));
-            let said = verify(&token, &keys, &Expected { issuer: "i", client: "c", nonce: "n", now: 9000 });
+            let said = verify(&token, &keys, &Expected { issuer: "i", client: "c", nonce: "n", now: [9000; 2] });
             assert!(said.map_or_else(|error| error.to_string(), |_| "good".into()).contains(verdict), "{both}");
         }
     }
