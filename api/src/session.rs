@@ -24,6 +24,7 @@ pub const MAX_FRAME_BYTES: usize = 16 << 20;
 pub const MAX_ASSIGNMENT_FRAME_BYTES: usize = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "a frame is encoded at once, and never stored")]
 pub enum FromAgent {
     Hello {
         version: String,

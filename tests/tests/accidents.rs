@@ -115,6 +115,8 @@ async fn the_only_controller_with_a_write_keeps_it_and_tells_the_others() {
     put_back(&mut cloud, 2, &old);
     cloud.cluster.restart(1).unwrap();
     assert_eq!(cloud.parameter("kept").await.unwrap_err().code, "not-found", "nobody is there who knows");
+    // Without a write of theirs, the first controller may win an election, and then nothing is lost.
+    cloud.set_parameter("later", "write").await.unwrap();
     cloud.cluster.restart(0).unwrap();
     for controller in 0..3 {
         assert!(!alert(&cloud, controller, "quorum-went-back").await.remedy.contains("empty"));

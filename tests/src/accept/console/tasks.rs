@@ -358,7 +358,7 @@ impl Desk {
         self.task(steps, 12, || {
             browser.sees("Needs attention");
             assert!(up.run(&["lab", "kill", "c1"]).status.success());
-            browser.sees("nothing is lost");
+            browser.sees("does not answer");
             browser.sees("trefoil quorum remove controller-1");
         });
         assert!(up.run(&["lab", "kill", "c2"]).status.success());
