@@ -61,7 +61,7 @@ pub fn focus(invoice: &Invoice) -> String {
             Some(_) => ("Image", "Storage", "Other (Storage)", "Image storage"),
             None => ("", "Other", "Other (Other)", "Billing"),
         };
-        let sku = |line: &BillLine| format!("{}-w{}", line.status, line.weight_milli);
+        let sku = |line: &BillLine| format!("{}-w{}", line.status, weight_milli(line));
         let same: [(&[&str], String); _] = [
             (&["BilledCost", "ContractedCost", "EffectiveCost", "ListCost"], number(charge.cost)),
             (&["BillingAccountId"], invoice.tenant_id.clone()),
@@ -91,13 +91,24 @@ pub fn focus(invoice: &Invoice) -> String {
             (&["SkuId"], charge.of_use(sku)),
             (&["SkuMeter"], charge.of_use(|line| format!("{kind} {}", line.status))),
             (&["SkuPriceId"], charge.of_use(|line| format!("{}-p{}", sku(line), price(line)))),
-            (&["SkuPriceDetails"], charge.of_use(|line| format!("{{\"x_WeightMilli\":{}}}", line.weight_milli))),
+            (&["SkuPriceDetails"], charge.of_use(|line| format!("{{\"x_WeightMilli\":{}}}", weight_milli(line)))),
             (&["ChargeClass", "SubAccountId", "SubAccountName", "SubAccountType"], String::new()),
             (&["Tags"], "{}".into()),
             (&["x_Exact"], charge.of_use(|line| line.exact.clone())),
         ];
         same.iter().flat_map(|(names, value)| names.iter().map(|name| (*name, value.clone()))).collect()
     })
+}
+
+impl BillLine {
+    /// Returns the weight in billionths, also if a controller of release 0.1.0 has sent the line.
+    pub fn weight(&self) -> u64 {
+        self.weight_nano.max(self.weight_milli.saturating_mul(1_000_000))
+    }
+}
+
+fn weight_milli(line: &BillLine) -> String {
+    decimal(line.weight().into(), 6, 0)
 }
 
 /// A row of a file.

@@ -96,6 +96,8 @@ pub struct Receipt {
     pub incarnation: u64,
     /// Only controllers have its key, so that no host can halt the cloud by a lie.
     pub mac: [u8; 32],
+    /// The cloud's time when the receipt was sent, by which the host dates outages. `None` below feature level 3.
+    pub now: Option<model::Timestamp>,
 }
 
 /// Controllers and removed nodes, which every host has to know.

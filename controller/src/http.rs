@@ -320,6 +320,8 @@ impl Api {
         });
         let mut response = Response::new(StreamBody::new(events).boxed_unsync());
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+        // nginx would otherwise wait for a full buffer.
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         Ok(response)
     }
 

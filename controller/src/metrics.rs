@@ -109,9 +109,12 @@ async fn hourly_costs(core: &Core) -> Vec<(String, f64)> {
         (state.prices().range(..=now).next_back().map_or(0, |(_, nano)| *nano), tenants)
     });
     for (id, name) in tenants {
-        let milli: f64 =
-            core.replica.read(|state| state.meters_of_tenant(id).fold(0.0, |sum, it| sum + it.weight_milli as f64));
-        costs.push((name, milli * nano as f64 / 1e12));
+        let weight: f64 = core.replica.read(|state| {
+            state
+                .meters_of_tenant(id)
+                .fold(0.0, |sum, it| sum + model::bill::weight_nano(it.weight_milli, it.weight_rest) as f64)
+        });
+        costs.push((name, weight * nano as f64 / 1e18));
         tokio::task::yield_now().await;
     }
     costs
@@ -174,6 +177,8 @@ impl Gauges {
             "node",
             heard().map(|(name, of)| (name, of.memory_used_bytes)),
         );
+        let help = "Packets that a host has dropped at the setting connection-limit, since its rules were last set";
+        self.counts("node_over_limit_packets", help, "node", heard().map(|(name, of)| (name, of.over_limit.into())));
         self.counts(
             "node_used_disk_bytes",
             "Disk in use",

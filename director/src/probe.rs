@@ -24,11 +24,21 @@ pub fn probe(server: Ipv4Addr, check: &Check) -> Result<(), String> {
     })
 }
 
+/// `path` is what follows `http:`, so it may begin with `//shop.example`. A first part without a dot belongs to the path.
+fn request(server: SocketAddr, path: &str) -> String {
+    let named = path.strip_prefix("//").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
+    let (host, path) = match named.filter(|(host, _)| host.contains('.')) {
+        Some((host, rest)) => (host.to_owned(), format!("/{rest}")),
+        None => (server.to_string(), path.to_owned()),
+    };
+    format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: trefoil-check\r\nConnection: close\r\n\r\n")
+}
+
 fn check_server(server: SocketAddr, check: &Check) -> io::Result<()> {
     let deadline = Instant::now() + check.timeout;
     let mut stream = TcpStream::connect_timeout(&server, check.timeout)?;
     let Some(path) = &check.path else { return Ok(()) };
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
+    stream.write_all(request(server, path).as_bytes())?;
     let (mut head, mut length) = ([0; 1024], 0);
     while length < "HTTP/1.0 200".len() {
         let left = deadline.checked_duration_since(Instant::now()).ok_or(ErrorKind::TimedOut)?;
@@ -48,9 +58,41 @@ fn check_server(server: SocketAddr, check: &Check) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::TcpListener, thread, time::Duration};
+    use std::{env, fs, net::TcpListener, process, thread, time::Duration};
 
     use super::*;
+
+    #[test]
+    fn nginx_passes_when_it_gets_its_name_by_http_1_1() {
+        let folder = env::temp_dir().join(format!("trefoil-nginx-{}", process::id()));
+        let ip = Ipv4Addr::from(0x7f40_0000 | process::id());
+        let port = TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap().port();
+        let folders =
+            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};")).concat();
+        let sites = format!(
+            "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; merge_slashes off; {folders}
+               server {{ listen {ip}:{port}; return 421; }}
+               server {{ listen {ip}:{port}; server_name shop.example;
+                 if ($server_protocol != HTTP/1.1) {{ return 426; }}
+                 location = /health {{ return 204; }} location / {{ return 404; }} }} }}"
+        );
+        fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join("sites"), sites)).unwrap();
+        let mut nginx = process::Command::new("/usr/sbin/nginx")
+            .args(["-e", "stderr", "-c", "sites", "-p"])
+            .arg(&folder)
+            .spawn()
+            .unwrap();
+        while TcpStream::connect((ip, port)).is_err() && nginx.try_wait().unwrap().is_none() {
+            thread::sleep(Duration::from_millis(20));
+        }
+        let timeout = Duration::from_secs(60);
+        let check =
+            |path: &str| probe(ip, &Check { ports: vec![port], path: Some(path.into()), timeout, ..Check::default() });
+        let verdicts = ["//shop.example/health", "//shop.example", "/health"].map(check);
+        drop((nginx.kill(), nginx.wait(), fs::remove_dir_all(folder)));
+        let fails = |status| Err(format!("port {port}: HTTP status {status}"));
+        assert_eq!(verdicts, [Ok(()), fails(404), fails(421)]);
+    }
 
     #[test]
     fn each_failure_has_its_reason() {

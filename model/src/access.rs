@@ -178,9 +178,10 @@ impl Command {
                 U::CreateAccessKey { .. } => Right::User,
             },
             Self::Invoice(command) => match command {
-                InvoiceCommand::SetSeller { .. } | InvoiceCommand::Close { .. } | InvoiceCommand::Credit { .. } => {
-                    Right::Operator
-                }
+                InvoiceCommand::SetSeller { .. }
+                | InvoiceCommand::Close { .. }
+                | InvoiceCommand::Credit { .. }
+                | InvoiceCommand::DeleteCredit { .. } => Right::Operator,
             },
             Self::Volume(command) => match command {
                 O::Create { .. }
@@ -219,6 +220,7 @@ impl Command {
                 | N::SetState { .. }
                 | N::DeclareLost { .. }
                 | N::SetClock { .. }
+                | N::ReleaseAddresses { .. }
                 | N::FreeVnis { .. } => Right::Controller,
             },
             Self::Cloud(command) => match command {

@@ -4,7 +4,7 @@
 use crate::{AutoRecovery, State};
 
 /// Every kind of alert.
-pub const KINDS: [&str; 43] = [
+pub const KINDS: [&str; 49] = [
     "no-quorum",
     "controller-unreachable",
     "states-differ",
@@ -25,6 +25,12 @@ pub const KINDS: [&str; 43] = [
     "node-silent",
     "agent-away",
     "node-without-session",
+    "node-behind",
+    "tunnel-blocked",
+    "network-repaired",
+    "connection-limit",
+    "node-overcommitted",
+    "drain-blocked",
     "uplink-down",
     "clock-drifts",
     "node-saturated",

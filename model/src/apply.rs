@@ -35,6 +35,7 @@ mod network;
 mod nic;
 mod node;
 mod operator;
+mod outage;
 mod owned;
 mod parameter;
 mod pending_image;
@@ -362,6 +363,10 @@ impl State {
             C::SetState { node, incarnation, state } => self.set_node_state(m, *node, *incarnation, *state),
             C::DeclareLost { node, incarnation } => self.declare_lost(m, *node, *incarnation),
             C::SetClock { node, drifts } => self.set_node_clock(*node, *drifts),
+            C::ReleaseAddresses { node, generation } => {
+                self.release_addresses(*node, *generation);
+                Ok(Reply::Done)
+            }
             C::FreeVnis { node, generation } => self.free_vnis(*node, *generation),
         }
     }

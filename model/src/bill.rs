@@ -11,6 +11,8 @@ use crate::{Line, Resource, State, TenantId, Timestamp};
 
 /// Divisor that turns an exact amount into nano-units: 1000 for the weight's thousandths, times the milliseconds in an hour.
 pub const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
+/// Billionths of a weight in one of its thousandths.
+pub const NANO_PER_MILLI: u128 = 1_000_000;
 
 /// A line of a bill: a resource in one state over one span of time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +29,27 @@ pub struct BillLine {
     pub exact: u128,
     /// Time in use between `from` and `to`: less than the whole span when the line holds several uses.
     pub millis: u64,
+    /// What the weight has beyond `weight_milli`, in billionths.
+    pub weight_rest: u64,
+}
+
+/// Returns a weight in billionths.
+pub fn weight_nano(weight_milli: u64, weight_rest: u64) -> u128 {
+    u128::from(weight_milli) * NANO_PER_MILLI + u128::from(weight_rest)
+}
+
+/// Returns the exact amount of one millisecond. That is the price of an hour to twelve decimals.
+pub fn rate(nano_per_hour: u64, weight_nano: u128) -> u128 {
+    let price = u128::from(nano_per_hour);
+    price
+        .saturating_mul(weight_nano / NANO_PER_MILLI)
+        .saturating_add(price * (weight_nano % NANO_PER_MILLI) / NANO_PER_MILLI)
 }
 
 impl From<&Line> for BillLine {
     fn from(line: &Line) -> Self {
-        let Line { resource, name, status, weight_milli, from, to, millis, exact, .. } = line.clone();
-        Self { resource, name, status, weight_milli, from, to, open: false, exact, millis }
+        let Line { resource, name, status, weight_milli, from, to, millis, exact, weight_rest, .. } = line.clone();
+        Self { resource, name, status, weight_milli, from, to, open: false, exact, millis, weight_rest }
     }
 }
 
@@ -81,6 +98,7 @@ impl Account {
                 name,
                 status,
                 weight_milli: meter.weight_milli,
+                weight_rest: meter.weight_rest,
                 from: meter.since,
                 to: now,
                 open: true,
@@ -122,7 +140,7 @@ impl Account {
     pub fn close(self) -> Bill {
         let Self { from, to, prices, mut lines, .. } = self;
         for line in lines.iter_mut().filter(|line| line.millis == 0) {
-            line.exact = exact(&prices, line.weight_milli, line.from, line.to);
+            line.exact = exact(&prices, weight_nano(line.weight_milli, line.weight_rest), line.from, line.to);
             line.millis = line.to.millis_since(line.from);
         }
         if lines.len() > MOST_LINES {
@@ -136,9 +154,9 @@ impl Account {
 
 /// Sums up the lines that share resource, state and weight.
 fn gathered(lines: Vec<BillLine>) -> Vec<BillLine> {
-    let mut all: BTreeMap<(Resource, String, u64), BillLine> = BTreeMap::new();
+    let mut all: BTreeMap<(Resource, String, u64, u64), BillLine> = BTreeMap::new();
     for line in lines {
-        match all.entry((line.resource, line.status.clone(), line.weight_milli)) {
+        match all.entry((line.resource, line.status.clone(), line.weight_milli, line.weight_rest)) {
             Entry::Vacant(place) => drop(place.insert(line)),
             Entry::Occupied(mut place) => {
                 let sum = place.get_mut();
@@ -175,25 +193,25 @@ pub(crate) fn cut(mut line: BillLine, from: Timestamp, to: Timestamp) -> Option<
 }
 
 /// Computes the unrounded amount of a usage: price in nano-units an hour × weight in thousandths × milliseconds.
-pub(crate) fn amount(state: &State, weight_milli: u64, from: Timestamp, to: Timestamp) -> u128 {
+pub(crate) fn amount(state: &State, weight_nano: u128, from: Timestamp, to: Timestamp) -> u128 {
     let prices = state.prices().iter().map(|(since, price)| (*since, *price)).collect();
-    exact(&prices, weight_milli, from, to)
+    exact(&prices, weight_nano, from, to)
 }
 
 /// Returns what a running VM of this weight costs an hour at `now`, in nano-units.
 pub fn running_price(state: &State, weight_milli: u64, now: Timestamp) -> u64 {
-    let weight_milli = weight_milli * state.setting(crate::setting::BILL_RUNNING) / 1000;
-    u64::try_from(amount(state, weight_milli, now, now.plus_millis(1)) / 1000).unwrap_or(u64::MAX)
+    let weight = state.vm_weight(weight_milli, 1000, state.setting(crate::setting::BILL_RUNNING));
+    u64::try_from(amount(state, weight, now, now.plus_millis(1)) / 1000).unwrap_or(u64::MAX)
 }
 
 /// Charges each moment at the price in force then, so that a use that spans a price change is charged by both.
-fn exact(prices: &BTreeMap<Timestamp, u64>, weight_milli: u64, from: Timestamp, to: Timestamp) -> u128 {
+fn exact(prices: &BTreeMap<Timestamp, u64>, weight_nano: u128, from: Timestamp, to: Timestamp) -> u128 {
     let mut sum = 0u128;
     let mut end = to;
     for (since, nano_per_hour) in prices.range(..to).rev() {
         let start = from.max(*since);
         // The largest price times the largest weight overflows after centuries. The amount then saturates.
-        let rate = u128::from(*nano_per_hour) * u128::from(weight_milli);
+        let rate = rate(*nano_per_hour, weight_nano);
         sum = rate.saturating_mul(u128::from(end.millis_since(start))).saturating_add(sum);
         end = start;
         if start == from {
@@ -215,6 +233,7 @@ mod tests {
             name: "web".into(),
             status: "running".into(),
             weight_milli: 1000,
+            weight_rest: 0,
             from: Timestamp(100),
             to: Timestamp(107),
             open: false,
@@ -234,6 +253,7 @@ mod tests {
             name: "web".into(),
             status: status.into(),
             weight_milli: 1000,
+            weight_rest: 0,
             from: Timestamp(from),
             to: Timestamp(to),
             open: false,

@@ -18,8 +18,8 @@ pub use node::{HostCommand, NodeCommand};
 pub use noun::Noun;
 pub use rejection::Rejection;
 pub use report::{
-    BackupMade, BackupReport, DevicesReport, FailedStart, ImageReport, MoveOutcome, MoveReport, RehearsalReport,
-    Report, SizeReport, Topic, Unchanged, VmReport,
+    BackupMade, BackupReport, DevicesReport, FailedStart, ImageReport, MoveOutcome, MoveReport, Outage,
+    RehearsalReport, Report, SizeReport, Topic, Unchanged, VmReport,
 };
 pub use tenant::{FlavorCommand, InvoiceCommand, ParameterCommand, TenantCommand, UserCommand};
 pub use vm::VmCommand;
@@ -189,7 +189,11 @@ impl Command {
             | Self::Tenant(TenantCommand::SetSchedule { schedule, .. }) => {
                 schedule.as_ref().is_some_and(|schedule| schedule.last_zone.is_some())
             }
-            Self::Image(ImageCommand::DropReplica { .. }) | Self::Cloud(CloudCommand::Note { .. }) => true,
+            Self::Host(HostCommand::Describe { survey, .. }) => !survey.unapplied.is_empty(),
+            Self::Node(NodeCommand::ReleaseAddresses { .. })
+            | Self::Invoice(InvoiceCommand::DeleteCredit { .. })
+            | Self::Image(ImageCommand::DropReplica { .. })
+            | Self::Cloud(CloudCommand::Note { .. }) => true,
             _ => false,
         }
     }

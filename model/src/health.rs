@@ -8,6 +8,7 @@ use std::fmt;
 
 use crate::alert::Alert;
 
+pub use applied::doubt_about_traffic;
 pub use balancer::of_balancer;
 pub use capacity::of_loaded_node;
 pub use controller::{ControllerFindings, QuorumSurvey, SAME_MILLIS, SurveyedMember};
@@ -19,6 +20,7 @@ pub use tenant::of_tenant;
 pub use vm::{lost_host, next_try, of_vm, reason_of};
 pub use volume::{of_pool, of_volume, volume_reason};
 
+mod applied;
 mod balancer;
 mod capacity;
 mod controller;

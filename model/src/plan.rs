@@ -61,6 +61,7 @@ pub fn watch(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     let mut commands = silence(state, telemetry);
     commands.extend(clocks(state, telemetry));
     commands.extend(sweep(state, telemetry));
+    commands.extend(release_addresses(state, telemetry));
     commands.extend(invoice::due(state));
     commands.extend(gateways::uplinks(state, telemetry));
     commands.extend(gateways::place(state, telemetry));
@@ -93,6 +94,10 @@ pub fn mend(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command
 pub fn work(state: &State, telemetry: &Telemetry, now: Timestamp) -> Vec<Command> {
     let mut ranking = LoadRanking::new(state, telemetry);
     let mut commands = jobs::place(state, now);
+    // No room is given away until all VMs of the lost hosts are in the queue, which has the priorities.
+    if recoverable(state).next().is_some() {
+        return commands;
+    }
     commands.extend(place(state, &mut ranking));
     commands.extend(moves::due(state, now, &mut ranking));
     // VMs take precedence over rehearsals. Place no rehearsal if this plan reserves capacity for VMs, because the state does not
@@ -158,13 +163,26 @@ fn sweep(state: &State, telemetry: &Telemetry) -> Vec<Command> {
     state.index.left_vnis.iter().filter_map(judge).take(BATCH).collect()
 }
 
-/// Finds the VMs on lost nodes that have to be recovered.
-fn recover(state: &State) -> Vec<Command> {
+/// Finds nodes that have let go of floating IPs.
+fn release_addresses(state: &State, telemetry: &Telemetry) -> Vec<Command> {
+    let judge =
+        |(_, node, _, since)| Some((node, telemetry.nodes.get(&node)?.status.routed)).filter(|it| it.1 >= since);
+    let done: BTreeMap<NodeId, u64> = state.held().filter_map(judge).take(BATCH).collect();
+    done.into_iter()
+        .map(|(node, generation)| Command::Node(NodeCommand::ReleaseAddresses { node, generation }))
+        .collect()
+}
+
+/// Iterates over the VMs on lost nodes that have to be recovered.
+fn recoverable(state: &State) -> impl Iterator<Item = &Vm> {
     let lost = state.index.lost_nodes.iter().filter_map(|id| state.nodes().get(id));
     let judged = lost.filter(|node| state.cannot_be_judged(node).is_none());
-    let taken = judged.flat_map(|node| state.vms_on_node(node.id).filter(|vm| state.is_recoverable(node, vm)));
+    judged.flat_map(|node| state.vms_on_node(node.id).filter(|vm| state.is_recoverable(node, vm)))
+}
+
+fn recover(state: &State) -> Vec<Command> {
     let take = |vm: &Vm| Some(Command::Vm(VmCommand::Recover { vm: vm.id, epoch: vm.placement?.epoch }));
-    taken.filter_map(take).take(BATCH).collect()
+    recoverable(state).filter_map(take).take(BATCH).collect()
 }
 
 /// Finds servers of load balancers whose drain time is over.

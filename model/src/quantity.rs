@@ -148,6 +148,11 @@ pub fn milli_text(milli: u64) -> String {
     decimal_text(milli, 3, 0)
 }
 
+/// Formats a weight in billionths.
+pub fn weight_text(nano: u64) -> String {
+    decimal_text(nano, 9, 0)
+}
+
 /// Formats nano-units with two decimals, or as many as it takes to be exact: `0.05`, `1.000000001`.
 pub fn nano_text(nano: u64) -> String {
     decimal_text(nano, 9, 2)

@@ -45,6 +45,8 @@ pub struct DesiredRouter {
     pub is_routed: bool,
     /// The subnets that go out by a NAT gateway, each with its address. Only the host that claims the address translates.
     pub translated: Vec<(Cidr, Ipv4Addr)>,
+    /// The setting of that name, if an operator has set it.
+    pub connection_limit: Option<u64>,
 }
 
 impl DesiredRouter {
@@ -133,7 +135,8 @@ impl State {
     /// Computes the desired state of the network's router on this host. `nics` are the host's cards in that network.
     pub(crate) fn desired_router(&self, node: NodeId, network: NetworkId, nics: &[DesiredNic]) -> DesiredRouter {
         let gateway = self.exit_of(network, node).filter(|exit| *exit != node);
-        let mut desired = DesiredRouter { node, gateway, ..DesiredRouter::default() };
+        let connection_limit = self.settings.get(crate::setting::CONNECTION_LIMIT).copied();
+        let mut desired = DesiredRouter { node, gateway, connection_limit, ..DesiredRouter::default() };
         let claim = |row: &FloatingIp| Some((row.ip, self.owner_of(row).filter(|owner| owner.node == node)?.epoch));
         if let Some((address, epoch)) = self.egress_of(network).and_then(claim) {
             desired.egress = Some(address);

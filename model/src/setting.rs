@@ -80,6 +80,8 @@ pub const FREE_SIZES: &str = "free-sizes";
 pub const BILL_VCPU: &str = "bill-vcpu-milli";
 pub const BILL_MEMORY: &str = "bill-memory-milli-per-gib";
 pub const COPY_REPAIR: &str = "copy-repair-millis";
+pub const CONNECTION_LIMIT: &str = "connection-limit";
+pub const USUAL_CONNECTION_LIMIT: u64 = 20_000;
 pub const IMPORT_PRIVATE_URLS: &str = "import-private-urls";
 
 /// The two settings whose values are names. They are in [`crate::Cluster::hardware`].
@@ -313,6 +315,13 @@ pub const SETTINGS: &[Setting] = &[
         365 * DAY,
         "how long a node is lost before its copies of images and backups are made again elsewhere",
     ),
+    setting(
+        CONNECTION_LIMIT,
+        USUAL_CONNECTION_LIMIT,
+        10,
+        1_000_000,
+        "connections from a network on one host to the outside, and to each floating IP; one caller gets half of those",
+    ),
 ];
 
 /// The first and the last UDP port that a cloud's tunnels may use. IANA assigned the first to VXLAN. The range is small because
@@ -346,6 +355,7 @@ pub fn level(name: &str) -> u32 {
         BILL_VOLUME_SNAPSHOT | TENANT_VOLUMES => level::VOLUMES,
         FREE_SIZES | BILL_VCPU | BILL_MEMORY | IMPORT_PRIVATE_URLS => level::EVERYDAY,
         COPY_REPAIR => level::BASIS,
+        CONNECTION_LIMIT => level::APPLIED,
         _ => 1,
     }
 }

@@ -23,6 +23,7 @@ mod change;
 mod deleted;
 mod former_hosts;
 mod generation;
+mod held_addresses;
 mod images;
 mod index;
 mod labels;
@@ -110,6 +111,8 @@ tables! {
     50 former_hosts: (VmId, NodeId), ();
     /// Deleted VMs, by the former hosts that have yet to delete their disks.
     51 leftovers: (NodeId, VmId), ();
+    /// Hosts that may still lead a floating IP to a tenant, each with the first generation of its assignment that does not.
+    52 held_addresses: (NodeId, u32), (TenantId, u64);
 }
 
 /// Read access to the state.
@@ -340,6 +343,7 @@ impl State {
     }
     pub(crate) fn remove_node(&mut self, id: NodeId) {
         self.put_survey(id, None);
+        self.release_addresses(id, u64::MAX);
         if let Some(row) = self.nodes.remove(&id, &mut self.hash) {
             self.index.node_by_name.remove(&row.name);
             self.index.lost_nodes.remove(&id);
@@ -365,6 +369,10 @@ impl State {
         let old = self.vms.get(&vm.id);
         let unchanged = old.is_some_and(|old| desired(old) == desired(&vm));
         let concerns_neighbours = old.and_then(as_neighbours_know_it) != as_neighbours_know_it(&vm);
+        let has_moved = !unchanged && old.is_some_and(|old| old.hosts().any(|host| vm.hosts().all(|it| it != host)));
+        let is_server = || self.balancers_of(vm.id).next().is_some() || self.target_groups_of(vm.id).next().is_some();
+        let concerns_directors =
+            old.is_some_and(|old| old.is_out_of_service() != vm.is_out_of_service()) && is_server();
         let own: Vec<NodeId> =
             if unchanged { Vec::new() } else { old.into_iter().flat_map(Vm::hosts).chain(vm.hosts()).collect() };
         let shared: Vec<NetworkId> = vm.nics.iter().map(|nic| nic.network).collect();
@@ -381,12 +389,15 @@ impl State {
         if !unchanged {
             self.renumber(&own, &shared, &tunnels);
         }
-        if concerns_neighbours {
+        if concerns_neighbours || concerns_directors {
             self.wake_members(&shared);
         }
         if let Some(old) = old {
             if !unchanged {
                 self.note_former_hosts(&old);
+            }
+            if has_moved {
+                self.hold_address_of(&old);
             }
             self.release_images_and_clone_of(&old);
         }
@@ -403,6 +414,7 @@ impl State {
         if let Some(old) = self.vms.remove(&id, &mut self.hash) {
             self.index.remove_vm(&old);
             self.tell_former_hosts(&old);
+            self.hold_address_of(&old);
             self.release_images_and_clone_of(&old);
         }
         let floating_ip = self.index.floating_by_vm.get(&id).and_then(|id| self.floating_ips.get(id)).cloned();
@@ -461,6 +473,7 @@ impl State {
     }
     fn unindex_floating_ip(&mut self, id: FloatingIpId) -> Option<VmId> {
         let row = self.floating_ips.get(&id)?.clone();
+        self.hold_address(&row);
         self.index.remove_floating_ip(&row);
         self.renumber_routers_of(&row);
         row.vm

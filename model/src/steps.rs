@@ -46,6 +46,7 @@ pub use power::failed_starts;
 pub use step::{Step, Subject};
 pub use storage::{Plugged, ScannedStorage, StorageRecords};
 pub use unconfirmed::Unconfirmed;
+pub use uptime::Uptime;
 
 mod backup;
 mod caps;
@@ -63,6 +64,7 @@ mod rehearsal;
 mod step;
 mod storage;
 mod unconfirmed;
+mod uptime;
 mod volumes;
 
 /// Time for which an unwanted blob is kept. An upload is stored before the quorum knows the image, and a base that was just

@@ -84,6 +84,12 @@ impl State {
         self.volumes_by(self.index.storage.by_node.get(&node)).filter(is_here)
     }
 
+    /// Iterates over the local volumes that are on their way to a host.
+    pub(crate) fn volumes_coming_to(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        let comes = move |row: &&Volume| row.coming.is_some_and(|file| file.node == node);
+        self.volumes_by(self.index.storage.by_node.get(&node)).filter(comes)
+    }
+
     pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &VolumeSnapshot> {
         self.index.storage.snapshots.get(&volume).into_iter().flatten().filter_map(|id| self.volume_snapshots.get(id))
     }

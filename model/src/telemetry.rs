@@ -242,6 +242,10 @@ pub struct NodeStatus {
     pub jobs: Vec<(crate::VolumeId, u8)>,
     /// The agent has had no session for longer than an election takes, so no change reaches the host.
     pub lacks_session: bool,
+    /// Generation of the newest assignment under which the host answered for no other floating IPs; 0 if not seen yet.
+    pub routed: u64,
+    /// Packets that the limit of connections has dropped.
+    pub over_limit: u32,
 }
 
 impl NodeStatus {

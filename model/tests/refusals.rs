@@ -8,6 +8,7 @@ use model::{
 };
 
 mod apart;
+mod applied;
 mod balancers;
 mod billing;
 mod bridges;
@@ -27,6 +28,7 @@ mod limits;
 mod machines;
 mod moves;
 mod nics;
+mod outages;
 mod references;
 mod room;
 mod routed;

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use model::HostProblem;
+use model::{Capacity, HostProblem, Timestamp};
 use tokio::sync::Notify;
 
 use crate::clock;
@@ -27,7 +27,13 @@ struct Known {
     apart_since: Option<u64>,
     /// Where a copy has last called from, and when.
     copy: Option<(String, u64)>,
+    time: Option<CloudTime>,
+    /// As in the last hello.
+    capacity: Option<Capacity>,
 }
+
+/// The cloud's time at a time of this host's boot clock, in milliseconds.
+pub type CloudTime = (Timestamp, u64);
 
 impl Attachment {
     /// Notes that the agent at `address` looks for a session, and returns the nonce for its hello. Each hello has its own, because a
@@ -43,6 +49,22 @@ impl Attachment {
 
     pub fn assigned(&self) {
         self.known().apart_since = None;
+    }
+
+    pub fn set_capacity(&self, capacity: Capacity) {
+        self.known().capacity = Some(capacity);
+    }
+
+    pub fn capacity(&self) -> Option<Capacity> {
+        self.known().capacity
+    }
+
+    pub fn set_time(&self, now: Option<Timestamp>) {
+        self.known().time = now.map(|now| (now, clock::boottime_millis()));
+    }
+
+    pub fn time(&self) -> Option<CloudTime> {
+        self.known().time
     }
 
     pub fn lacks_session(&self) -> bool {

@@ -14,14 +14,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io, mem,
+    io,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use model::{
     Assignment, Mac,
-    steps::{Done, Fault, FaultKind, Ledger, Step, Subject, Turn, failed_starts, is_swept, strays},
+    steps::{Done, Fault, FaultKind, Ledger, Scan, Step, Subject, Turn, failed_starts, strays},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -39,15 +39,17 @@ use crate::{
 };
 use act::act;
 use heard::Heard;
-use observe::Scanned;
+use outages::Outages;
 
 mod act;
+mod applied;
 mod devices;
 mod heard;
 mod images;
 mod jobs;
 mod moving;
 mod observe;
+mod outages;
 mod silence;
 mod volumes;
 
@@ -75,7 +77,9 @@ pub struct Executor {
     done_sender: mpsc::UnboundedSender<Ended>,
     /// Holds at most one message for each busy subject.
     done: mpsc::UnboundedReceiver<Ended>,
-    blind: bool,
+    /// Since when the guests cannot be seen, and why.
+    blind: Option<(Instant, String)>,
+    outages: Outages,
     /// MAC addresses of machines that may not run here now: the host does not answer for their floating IPs.
     silent: BTreeSet<Mac>,
 }
@@ -89,6 +93,7 @@ impl Executor {
     pub fn new(host: Arc<Host>, outbox: Arc<Outbox>, journal: Journal) -> Self {
         let (done_sender, done) = mpsc::unbounded_channel();
         Self {
+            outages: Outages::open(&host.data),
             host,
             outbox,
             ledger: Ledger::resume(journal.seen(), journal.records()),
@@ -97,7 +102,7 @@ impl Executor {
             probes: Probes::default(),
             done_sender,
             done,
-            blind: false,
+            blind: None,
             silent: BTreeSet::new(),
         }
     }
@@ -130,6 +135,7 @@ impl Executor {
                 },
                 Some(done) = self.done.recv() => self.finish(done)?,
                 () = self.host.pools.changed() => {}
+                Ok(()) = self.host.network.flushed() => {}
                 () = sleep(pause) => {}
             }
             while let Ok(done) = self.done.try_recv() {
@@ -171,34 +177,30 @@ impl Executor {
     }
 
     /// Starts the steps that the result of the scan requires. Returns true when nothing is left to do or to wait for.
-    fn reconcile(&mut self, scan: Result<Scanned, HypervisorError>) -> io::Result<bool> {
-        let Scanned { scan, under, all_networks } = match scan {
+    fn reconcile(&mut self, scan: Result<Scan, HypervisorError>) -> io::Result<bool> {
+        let scan = match scan {
             Ok(scan) => scan,
             Err(error) => {
-                if !mem::replace(&mut self.blind, true) {
-                    tracing::error!(%error, "the guests of this host cannot be seen; nothing is done or said about them");
-                }
-                self.host.view.set_machines(None);
+                self.lose_sight(Instant::now(), error.to_string());
+                self.reconcile_networks();
                 return Ok(false);
             }
         };
-        if mem::take(&mut self.blind) {
+        if self.blind.take().is_some() {
             tracing::info!("the guests of this host can be seen again");
         }
         if let Some(bucket) = &self.host.bucket {
             self.ledger.see_bucket(bucket.obey(self.ledger.assignment().cloned()));
         }
-        let settled = self.ledger.see(scan, under.as_deref(), clock::boottime_millis());
+        let settled = self.ledger.see(scan, None, clock::boottime_millis());
+        self.note_uptime();
+        self.tell_unapplied();
         let (assignment, observed) = (self.ledger.assignment().cloned(), self.ledger.observed());
         self.host.view.set_machines(Some(observe::machines(assignment.as_deref(), observed)));
         let Some(assignment) = assignment else { return Ok(true) };
         self.host.view.expect_directors(&assignment);
         self.host.images.settle_uploads(assignment.generation, &images::kept(&assignment), &assignment.awaited);
         settled.iter().for_each(|backup| images::settle_backup(&self.host.images, &assignment, backup));
-        // No network was being created during the scan. Networks created later belong to this assignment or a newer one.
-        if all_networks && is_swept(&assignment, observed) {
-            self.host.view.set_swept(assignment.generation);
-        }
         self.host.arrivals.retain(&moving::arriving(&assignment));
         self.outbox.strays(strays(&assignment, observed));
         self.outbox.failed_starts(failed_starts(&assignment, observed));

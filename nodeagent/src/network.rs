@@ -36,6 +36,15 @@ pub struct ObservedNetwork {
     pub complete: bool,
 }
 
+/// What the networks of a host have to tell beside their own state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    pub unapplied: Vec<model::Unapplied>,
+    pub problems: Vec<model::HostProblem>,
+    /// Packets that the limit of connections has dropped.
+    pub over_limit: u64,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
     #[error("{what}: {reason}")]
@@ -62,6 +71,14 @@ pub trait Network: Send + Sync {
     fn observed<'a>(&'a self, wanted: &'a [DesiredNetwork]) -> Pending<'a, Vec<ObservedNetwork>>;
     /// Reconciles the network with the desired state: creates missing parts, repairs wrong parts, and leaves correct parts alone.
     fn ensure<'a>(&'a self, desired: &'a DesiredNetwork, local: IpAddr) -> Pending<'a, ()>;
+    /// Waits until the host's firewall was flushed, which must not wait for the next scan.
+    fn flushed(&self) -> Pending<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+    /// Probes tunnels and name servers, and answers the probes of other hosts. Call it every five seconds.
+    fn try_paths<'a>(&'a self, _wanted: &'a [DesiredNetwork]) -> Pending<'a, Findings> {
+        Box::pin(async { Ok(Findings::default()) })
+    }
     /// Opens the network's metadata listener, and returns it with the id of its namespace. Returns `None` if the network does not
     /// exist, or is still in the namespace `known`.
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>>;

@@ -9,7 +9,9 @@ use std::{
 };
 
 use api::session::FromAgent;
-use model::{NodeSummary, Report, Survey, VmId, command::FailedStart, level, steps::Unconfirmed};
+use model::{
+    HostProblem, NodeSummary, Report, Survey, Unapplied, VmId, command::FailedStart, level, steps::Unconfirmed,
+};
 use tokio::sync::Notify;
 
 /// Limits the summaries that wait for a session to one hour's worth. Older summaries are of no use.
@@ -29,10 +31,22 @@ struct Waiting {
     strays: Strays,
     /// The host's last survey. The flag is true until it has been sent.
     survey: (Survey, bool),
+    /// Parts of the survey that never wait for the hypervisor: the executor's, and the networks'.
+    unapplied: Vec<Unapplied>,
+    of_networks: (Vec<Unapplied>, Vec<HostProblem>),
     /// Starts that have failed, each with a flag that is true until it has been sent.
     failed_starts: Vec<(FailedStart, bool)>,
     /// The cloud's feature level as this session has told it; 0 before that. Older controllers cannot read the two above.
     level: u32,
+}
+
+impl Waiting {
+    fn completed(&self, mut survey: Survey) -> Survey {
+        survey.unapplied = [&self.unapplied[..], &self.of_networks.0].concat();
+        survey.unapplied.sort_by_key(|it| it.item);
+        survey.problems.extend(self.of_networks.1.iter().cloned());
+        survey
+    }
 }
 
 /// Guests that are not in the assignment.
@@ -94,6 +108,30 @@ impl Outbox {
     pub fn survey(&self, survey: Survey) {
         self.waiting().survey = (survey, true);
         self.wake.notify_one();
+    }
+
+    /// Tells what the executor has not applied. Another reason for the same items is not worth a log entry.
+    pub fn unapplied(&self, mut all: Vec<Unapplied>) {
+        all.sort_by_key(|it| it.item);
+        all.dedup_by_key(|it| it.item);
+        let mut waiting = self.waiting();
+        if !waiting.unapplied.iter().map(|it| it.item).eq(all.iter().map(|it| it.item)) {
+            (waiting.unapplied, waiting.survey.1) = (all, true);
+            self.wake.notify_one();
+        }
+    }
+
+    pub fn of_networks(&self, found: (Vec<Unapplied>, Vec<HostProblem>)) {
+        let mut waiting = self.waiting();
+        if waiting.of_networks != found {
+            (waiting.of_networks, waiting.survey.1) = (found, true);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Adds what the executor and the networks have told to a survey.
+    pub fn completed(&self, survey: Survey) -> Survey {
+        self.waiting().completed(survey)
     }
 
     pub fn last_survey(&self) -> Survey {
@@ -178,7 +216,7 @@ impl Outbox {
                 return Some(FromAgent::FailedStarts(starts));
             }
             if mem::take(&mut waiting.survey.1) {
-                return Some(FromAgent::Survey(waiting.survey.0.clone()));
+                return Some(FromAgent::Survey(waiting.completed(waiting.survey.0.clone())));
             }
         }
         waiting.summaries.pop_front().map(FromAgent::Summary)

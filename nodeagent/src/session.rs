@@ -95,6 +95,8 @@ pub struct Introduction {
     pub local: Arc<Local>,
 }
 
+const HYPERVISOR_PATIENCE: Duration = Duration::from_secs(1);
+
 pub struct Session {
     pub data: PathBuf,
     pub attachment: Arc<Attachment>,
@@ -281,42 +283,43 @@ impl Session {
                 Some(())
             };
             tokio::select! {
-                heard = next(answers) => match heard {
-                    Ok(ToAgent::Renew) => match make_key_and_csr() {
-                        Ok(KeyAndRequest { key_pem, csr_der }) => {
-                            if tell.send(frame(&FromAgent::CertificateRequest(csr_der.clone()))).await.is_err() {
+                            heard = next(answers) => match heard {
+                                Ok(ToAgent::Renew) => match make_key_and_csr() {
+                                    Ok(KeyAndRequest { key_pem, csr_der }) => {
+                                        if tell.send(frame(&FromAgent::CertificateRequest(csr_der.clone()))).await.is_err() {
+                                            return End::Lost("the stream was closed".into());
+                                        }
+                                        asked = Some(KeyAndRequest { key_pem, csr_der });
+                                    }
+                                    Err(error) => tracing::warn!(%error, "this host's key cannot be renewed"),
+                                },
+                                Ok(ToAgent::Certificate(pem)) => {
+                                    let Some(asked) = asked.take() else { return End::Lost("an unasked certificate came".into()) };
+                                    match self.trust.renew(asked, pem) {
+                                        Ok(()) => return End::Lost("it goes on under a new key".into()),
+                                        Err(error) => tracing::error!(%error, "alert: this host's new certificate cannot be used"),
+                                    }
+                                }
+                                Ok(ToAgent::Receipt(receipt)) => {
+                                    has_receipt = true;
+            self.attachment.set_time(receipt.now);
+                                    self.keep_receipt(Some(receipt)).await;
+                                }
+                                Ok(message) => {
+                                    // A leader of release 0.1.0 gives none, and an old one would understate what this host has seen.
+                                    if matches!(message, ToAgent::Delta(_)) && !std::mem::replace(&mut has_receipt, true) {
+                                        self.keep_receipt(None).await;
+                                    }
+                                    self.hear(message, &mut assigned);
+                                }
+                                Err(End::Refused { why, .. } | End::Unknown(why) | End::Unreachable(why) | End::Lost(why)) => {
+                                    return End::Lost(why);
+                                }
+                            },
+                            delivered = deliver => if delivered.is_none() {
                                 return End::Lost("the stream was closed".into());
-                            }
-                            asked = Some(KeyAndRequest { key_pem, csr_der });
+                            },
                         }
-                        Err(error) => tracing::warn!(%error, "this host's key cannot be renewed"),
-                    },
-                    Ok(ToAgent::Certificate(pem)) => {
-                        let Some(asked) = asked.take() else { return End::Lost("an unasked certificate came".into()) };
-                        match self.trust.renew(asked, pem) {
-                            Ok(()) => return End::Lost("it goes on under a new key".into()),
-                            Err(error) => tracing::error!(%error, "alert: this host's new certificate cannot be used"),
-                        }
-                    }
-                    Ok(ToAgent::Receipt(receipt)) => {
-                        has_receipt = true;
-                        self.keep_receipt(Some(receipt)).await;
-                    }
-                    Ok(message) => {
-                        // A leader of release 0.1.0 gives none, and an old one would understate what this host has seen.
-                        if matches!(message, ToAgent::Delta(_)) && !std::mem::replace(&mut has_receipt, true) {
-                            self.keep_receipt(None).await;
-                        }
-                        self.hear(message, &mut assigned);
-                    }
-                    Err(End::Refused { why, .. } | End::Unknown(why) | End::Unreachable(why) | End::Lost(why)) => {
-                        return End::Lost(why);
-                    }
-                },
-                delivered = deliver => if delivered.is_none() {
-                    return End::Lost("the stream was closed".into());
-                },
-            }
         }
     }
 
@@ -370,19 +373,24 @@ impl Session {
         let bridges = bridges.inspect_err(|error| tracing::warn!(%error, "the host's bridges cannot be told")).ok()?;
         let wiring = network.wiring().await;
         let wiring = wiring.inspect_err(|error| tracing::warn!(%error, "the host's kernel cannot be tried")).ok()?;
-        let last = self.outbox.last_survey();
-        let look = move || {
+        let last = self.outbox.completed(self.outbox.last_survey());
+        let (kind, before) = (hypervisor.kind(), self.attachment.capacity().map(|capacity| (capacity, last.clone())));
+        let look = tokio::task::spawn_blocking(move || {
             let capacity =
                 hypervisor.capacity().inspect_err(|error| tracing::warn!(%error, "the host's capacity cannot be told"));
-            capacity.map(|capacity| (hypervisor.kind(), capacity, crate::survey::with_offer(&*hypervisor, last)))
-        };
-        let (hypervisor, capacity, survey) = tokio::task::spawn_blocking(look).await.ok()?.ok()?;
+            capacity.ok().map(|capacity| (capacity, crate::survey::with_offer(&*hypervisor, last)))
+        });
+        // Networks need a session also while the hypervisor is away. The last hello's answers serve then.
+        let patience = if before.is_some() { HYPERVISOR_PATIENCE } else { Duration::MAX };
+        let (capacity, survey) =
+            tokio::time::timeout(patience, look).await.ok().and_then(Result::ok).flatten().or(before)?;
+        self.attachment.set_capacity(capacity);
         let version = env!("CARGO_PKG_VERSION").into();
         Some(FromAgent::Hello {
             version,
             address,
             underlay,
-            hypervisor,
+            hypervisor: kind,
             capacity,
             bridges,
             wiring,

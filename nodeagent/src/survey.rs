@@ -3,8 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
-use model::{HostProblem, HypervisorKind, Survey};
-use tokio::{task::spawn_blocking, time::timeout};
+use model::{Assignment, HostProblem, HypervisorKind, Survey};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
 use crate::{guard, host::Host, host_check, hypervisor::Hypervisor, outbox::Outbox};
 
@@ -12,6 +16,7 @@ use crate::{guard, host::Host, host_check, hypervisor::Hypervisor, outbox::Outbo
 const PERIOD: Duration = Duration::from_secs(30);
 /// Pause between two counts of the unconfined guests, which change with each start and migration.
 const COUNT_PERIOD: Duration = Duration::from_secs(5);
+const PATHS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Surveys the host for as long as it is polled.
 pub async fn keep(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
@@ -26,6 +31,25 @@ pub async fn keep(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
             if timeout(COUNT_PERIOD, host.view.attachment.copied.notified()).await.is_ok() {
                 break;
             }
+        }
+    }
+}
+
+/// Tries the paths of the host's networks for as long as it is polled.
+pub async fn try_paths(
+    host: Arc<Host>,
+    outbox: Arc<Outbox>,
+    assigned: watch::Receiver<Option<Arc<Assignment>>>,
+) -> Result<()> {
+    loop {
+        sleep(PATHS_PERIOD).await;
+        let Some(assignment) = assigned.borrow().clone() else { continue };
+        match host.network.try_paths(&assignment.networks).await {
+            Ok(found) => {
+                host.view.set_over_limit(found.over_limit);
+                outbox.of_networks((found.unapplied, found.problems));
+            }
+            Err(error) => tracing::warn!(%error, "the paths of the networks cannot be tried"),
         }
     }
 }

@@ -29,10 +29,12 @@ struct Seen {
     node: Option<NodeStatus>,
     /// See [`NodeStatus`].
     swept: u64,
+    routed: u64,
+    over_limit: u32,
     uplink_works: Option<bool>,
     unconfined: u32,
     usage: BTreeMap<VmId, GuestUsage>,
-    /// The machines on this host. `None` while the hypervisor does not answer; heartbeats then report no guests.
+    /// The machines on this host. `None` before the first scan, and empty while the hypervisor does not answer.
     machines: Option<Vec<Machine>>,
     /// Download progress of each image being fetched, in per mille.
     fetched_permille: BTreeMap<Digest, u64>,
@@ -108,6 +110,15 @@ impl View {
         self.seen().swept = generation;
     }
 
+    pub fn set_routed(&self, generation: u64) {
+        self.seen().routed = generation;
+    }
+
+    pub fn set_over_limit(&self, packets: u64) {
+        // It wraps, as counters do.
+        self.seen().over_limit = packets as u32;
+    }
+
     pub fn set_uplink(&self, works: Option<bool>) {
         self.seen().uplink_works = works;
     }
@@ -172,10 +183,18 @@ impl View {
         let machines = seen.machines.as_ref()?;
         let vms = machines.iter().map(|machine| seen.vm_status(machine)).collect();
         let creating = machines.iter().any(|machine| machine.stage.is_some());
-        let Seen { swept, uplink_works, unconfined, .. } = *seen;
+        let Seen { swept, routed, over_limit, uplink_works, unconfined, .. } = *seen;
         let lacks_session = self.attachment.lacks_session();
-        let node =
-            NodeStatus { swept, uplink_works, unconfined, lacks_session, jobs: seen.copies(), ..seen.node.clone()? };
+        let node = NodeStatus {
+            swept,
+            routed,
+            over_limit,
+            uplink_works,
+            unconfined,
+            lacks_session,
+            jobs: seen.copies(),
+            ..seen.node.clone()?
+        };
         Some(Status { node, vms, creating })
     }
 

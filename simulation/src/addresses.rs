@@ -52,6 +52,18 @@ pub fn have_one_owner(cloud: &Cloud) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that the quorum knows each host that answers for an address, so that no other tenant gets it meanwhile.
+pub fn are_held(cloud: &Cloud) -> Result<(), String> {
+    let state = &cloud.around.quorum.state;
+    let is_free = |(address, claim): &(Ipv4Addr, Placement)| {
+        state.floating_ips().values().all(|row| row.ip != *address)
+            && state.held().all(|it| (it.0, it.1) != (*address, claim.node))
+    };
+    claims(cloud)
+        .find(is_free)
+        .map_or(Ok(()), |(address, claim)| Err(format!("{address} is free, and {} answers for it", claim.node)))
+}
+
 pub fn count(cloud: &mut Cloud) {
     let mut hosts = BTreeMap::new();
     if claims(cloud).any(|(address, claim)| hosts.insert(address, claim.node).is_some_and(|other| other != claim.node))

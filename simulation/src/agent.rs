@@ -26,6 +26,7 @@ const ATTACH_TIMEOUT: u64 = 5 * SECOND;
 pub struct Journal {
     pub seen: Seen,
     pub records: BTreeMap<VmId, VmRecord>,
+    pub uptime: model::steps::Uptime,
 }
 
 pub struct Agent {
@@ -54,10 +55,16 @@ pub struct Agent {
     pub(crate) next_scan: u64,
     /// Generation of the newest assignment under which no unwanted network was left on the host.
     pub(crate) swept: u64,
+    pub(crate) routed: u64,
+    pub(crate) uptime: model::steps::Uptime,
+    /// That record as it is on disk, and the time of its next write.
+    pub(crate) saved_uptime: (model::steps::Uptime, u64),
 }
 
 impl Agent {
     pub fn start(id: NodeId, process: u64, journal: Journal, page: Permit) -> Self {
+        let mut reports = Unconfirmed::default();
+        journal.uptime.recent().for_each(|outage| reports.add(model::Report::Outage(outage)));
         Self {
             id,
             process,
@@ -72,7 +79,7 @@ impl Agent {
             dialled_at: 0,
             next_dial: 0,
             next_controller: 0,
-            reports: Unconfirmed::default(),
+            reports,
             ledger: Ledger::resume(journal.seen, journal.records),
             strays: Default::default(),
             done: VecDeque::new(),
@@ -80,12 +87,19 @@ impl Agent {
             next_probe: 0,
             next_scan: 0,
             swept: 0,
+            routed: 0,
+            saved_uptime: (journal.uptime.clone(), 0),
+            uptime: journal.uptime,
         }
     }
 
     /// Returns the journal as it is on disk now. Each effect is journaled before it happens.
     pub fn journal(&self) -> Journal {
-        Journal { seen: self.ledger.seen().clone(), records: self.ledger.observed().records.clone() }
+        Journal {
+            seen: self.ledger.seen().clone(),
+            records: self.ledger.observed().records.clone(),
+            uptime: self.saved_uptime.0.clone(),
+        }
     }
 
     /// Closes the stream, as the kernel does when the process dies.
@@ -143,6 +157,7 @@ impl Agent {
             disk_used_bytes: 0,
             disk_total_bytes: host.capacity.disk_bytes,
             swept: self.swept,
+            routed: self.routed,
             ..NodeStatus::default()
         }
     }

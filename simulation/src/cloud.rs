@@ -149,7 +149,7 @@ impl Cloud {
             uuid: id.to_string(),
             ..Default::default()
         };
-        let survey = model::Survey { hypervisor: Some(model::HypervisorKind::Simulated), offer, problems: Vec::new() };
+        let survey = model::Survey { hypervisor: Some(model::HypervisorKind::Simulated), offer, ..Default::default() };
         self.write(Command::Host(model::HostCommand::Describe { node: id, survey }));
         let host = Host::new(id, &mut self.around);
         self.hosts.insert(id, host);

@@ -164,7 +164,7 @@ impl Controller {
     }
 
     pub fn wall(&self, now: u64) -> Timestamp {
-        Timestamp((1_000_000_000 + (now / MILLI) as i64 + self.wall_off) as u64)
+        Timestamp(true_wall(now).0.saturating_add_signed(self.wall_off))
     }
 
     pub fn is_awake(&self, now: u64) -> bool {
@@ -416,4 +416,8 @@ impl Controller {
     pub fn knows(&self, node: NodeId) -> bool {
         self.state.nodes().contains(&node)
     }
+}
+
+pub fn true_wall(now: u64) -> Timestamp {
+    Timestamp(1_000_000_000 + now / MILLI)
 }

@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use model::{
-    Assignment, Power, VmId,
+    Assignment, Power, Report, VmId,
     steps::{Fault, FaultKind, Scan, ScannedStorage, Step, Subject, is_swept, strays},
 };
 
-use crate::{agent::Agent, coverage, dice::MILLI, host::Host, surroundings::Surroundings};
+use crate::{agent::Agent, controller::true_wall, coverage, dice::MILLI, host::Host, surroundings::Surroundings};
 
 /// Shorter than in the real agent, which also scans at once after an event.
 const SCAN_PERIOD: u64 = 400 * MILLI;
+const SAVE_PERIOD: u64 = 5000 * MILLI;
 const PROBE_PERIOD: u64 = 5000 * MILLI;
 
 impl Agent {
@@ -92,6 +93,14 @@ impl Agent {
         self.ledger.see(scan, Some(assignment), host.ledger_millis(around));
         if at_networks && is_swept(assignment, self.ledger.observed()) {
             self.swept = assignment.generation;
+            self.routed = self.ledger.routed_generation().unwrap_or(self.routed);
+        }
+        let is_paused = |vm, _| host.guests.get(&vm).is_some_and(|guest| guest.stopped);
+        for outage in self.uptime.see(true_wall(around.now), Some(assignment), self.ledger.observed(), is_paused) {
+            self.reports.add(Report::Outage(outage));
+        }
+        if around.now >= self.saved_uptime.1 {
+            self.saved_uptime = (self.uptime.clone(), around.now + SAVE_PERIOD);
         }
         let strays = strays(assignment, self.ledger.observed());
         if self.strays.0 != strays {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use model::{Phase, Resource, Stage, State, TenantId, Timestamp, Wanted, bill, setting};
+use model::{
+    Applied, Command, Entry, HostCommand, Phase, Report, Resource, Stage, State, TenantId, Timestamp, Wanted, bill,
+    setting,
+};
 
 use crate::storage::GIB;
 
@@ -11,8 +14,23 @@ use crate::storage::GIB;
 pub struct Ledger(BTreeMap<TenantId, u128>);
 
 impl Ledger {
+    /// Applies an entry. An outage may only lower a bill; `power_cuts` checks by how much.
+    pub fn apply(&mut self, state: &mut State, index: u64, entry: &Entry) -> Applied {
+        let now = state.now().max(entry.at);
+        self.pass(state, now);
+        let is_outage = |report: &Report| matches!(report, Report::Outage(_));
+        let has_outage = matches!(&entry.command, Command::Host(HostCommand::Report { reports, .. }) if reports.iter().any(is_outage));
+        let before: Vec<u128> =
+            self.0.keys().filter(|_| has_outage).map(|tenant| billed(state, *tenant, now)).collect();
+        let outcome = state.apply(index, entry);
+        for ((tenant, used), before) in self.0.iter_mut().zip(before) {
+            *used = used.saturating_sub(before.saturating_sub(billed(state, *tenant, now)));
+        }
+        outcome
+    }
+
     /// Charges the time from the state's `now` to `until`, in which nothing changed.
-    pub fn pass(&mut self, state: &State, until: Timestamp) {
+    fn pass(&mut self, state: &State, until: Timestamp) {
         let millis = u128::from(until.millis_since(state.now()));
         if millis == 0 {
             return;
@@ -41,12 +59,7 @@ impl Ledger {
     /// When a bill differs from it.
     pub fn agrees(&self, state: &State) -> Result<(), String> {
         for tenant in state.tenants().values() {
-            let bill = bill::bill(state, tenant.id, Timestamp(0), state.now(), state.now());
-            let counts =
-                |resource| matches!(resource, Resource::Vm(_) | Resource::Volume(_) | Resource::VolumeSnapshot(_));
-            let lines = bill.lines.iter().filter(|line| counts(line.resource));
-            let billed: u128 =
-                lines.map(|line| u128::from(line.weight_milli) * u128::from(line.to.millis_since(line.from))).sum();
+            let billed = billed(state, tenant.id, state.now());
             let used = self.0.get(&tenant.id).copied().unwrap_or_default();
             if billed != used {
                 return Err(format!("{} is billed {billed} weighted milliseconds, and used {used}", tenant.name));
@@ -54,6 +67,13 @@ impl Ledger {
         }
         Ok(())
     }
+}
+
+fn billed(state: &State, tenant: TenantId, now: Timestamp) -> u128 {
+    let counts = |resource| matches!(resource, Resource::Vm(_) | Resource::Volume(_) | Resource::VolumeSnapshot(_));
+    let lines =
+        bill::bill(state, tenant, Timestamp(0), now, now).lines.into_iter().filter(|line| counts(line.resource));
+    lines.map(|line| u128::from(line.weight_milli) * u128::from(line.to.millis_since(line.from))).sum()
 }
 
 /// Iterates over the weights of the volumes and snapshots that are whole.

@@ -19,7 +19,9 @@ pub mod cloud;
 pub mod coverage;
 pub mod dice;
 pub mod failovers;
+pub mod power_cuts;
 pub mod scale;
+pub mod scheduling;
 
 mod addresses;
 mod agent;

@@ -114,8 +114,7 @@ impl Quorum {
             (State::default(), Ledger::default(), BTreeMap::new(), skipped);
         for (index, slot) in (1..).zip(self.log.drain(..).take(kept)) {
             let Some(entry) = slot.entry else { continue };
-            self.ledger.pass(&self.state, self.state.now().max(entry.at));
-            let _ = (self.state.apply(index, &entry), self.state.take_woken());
+            let _ = (self.ledger.apply(&mut self.state, index, &entry), self.state.take_woken());
             store(&mut self.state, &mut rows);
         }
         rows
@@ -142,8 +141,8 @@ impl Quorum {
     pub fn append(&mut self, now: u64, entry: Entry, coverage: &mut Coverage) -> u64 {
         let index = self.last() + 1;
         let before = Before::of(&self.state, &entry);
-        self.ledger.pass(&self.state, self.state.now().max(entry.at));
-        let outcome = self.state.apply(index, &entry);
+        let empty = crate::scheduling::called_empty(&self.state);
+        let outcome = self.ledger.apply(&mut self.state, index, &entry);
         let _ = (self.state.drain_changes(), self.state.take_woken());
         count(&entry, &outcome, &before, coverage);
         count_moves(&self.state, &before, &entry, coverage);
@@ -154,6 +153,7 @@ impl Quorum {
             .and_then(|()| promises_are_kept(&self.state, &entry, &outcome))
             .and_then(|()| recovery_is_allowed(&before, &self.state, &entry, &outcome))
             .and_then(|()| disks_are_kept(&before, &self.state, &entry))
+            .and_then(|()| crate::scheduling::stay_empty(&self.state, &empty))
             .and_then(|()| addresses_have_one_host(&self.state, &entry))
             .and_then(|()| self.answers_are_repeated(&entry, &outcome));
         if let Err(what) = looked {

@@ -54,9 +54,9 @@ pub struct Cost {
     pub bill_agrees: bool,
 }
 
-struct Cloud {
-    state: State,
-    telemetry: Telemetry,
+pub(crate) struct Cloud {
+    pub state: State,
+    pub telemetry: Telemetry,
     index: u64,
     pending: usize,
 }
@@ -103,7 +103,7 @@ pub fn measure(nodes: u64, machines: u64) -> Cost {
 
 impl Cloud {
     /// Makes hosts, tenants, networks and images.
-    fn new(nodes: u64, machines: u64) -> Self {
+    pub fn new(nodes: u64, machines: u64) -> Self {
         let telemetry = Telemetry { clock: 1, confirmed: Some(1), ..Telemetry::default() };
         let mut cloud = Self { state: State::default(), telemetry, index: 0, pending: 0 };
         let (token, here) = (Digest([9; 32]), "192.0.2.1:7470".to_owned());
@@ -160,7 +160,7 @@ impl Cloud {
         let (token, role) = (Digest(token), JoinRole::Agent);
         self.operator(Command::Cloud(CloudCommand::IssueJoinToken { token, role, valid_millis: HOUR }));
         self.planner(Command::Node(NodeCommand::Join { token, name: format!("host{node}") }));
-        let underlay = std::net::Ipv4Addr::from(0x0a00_0000 + u32::try_from(node).expect("few nodes"));
+        let underlay = std::net::Ipv4Addr::from(0xac10_0000 + u32::try_from(node).expect("few nodes"));
         let node = NodeId(node);
         self.entry(
             Actor::Node(node),
@@ -188,26 +188,27 @@ impl Cloud {
     }
 
     fn create(&mut self, machines: u64) {
-        for number in 0..machines {
-            let tenant = number / A_TENANT + 1;
-            self.operator(Command::Vm(VmCommand::Create {
-                groups: vec![],
-                tenant: TenantId(tenant),
-                name: format!("m{number}"),
-                image: ImageId(tenant),
-                flavor: "scale".into(),
-                nics: vec![NetworkId(tenant).into()],
-                ssh_keys: vec![],
-                user_data: String::new(),
-                recovery: Recovery::Available,
-                disposable: false,
-                priority: 0,
-                password_hash: String::new(),
-                anti_affinity_group: String::new(),
-                count: None,
-                extras: Default::default(),
-            }));
-        }
+        (0..machines).for_each(|number| self.create_one(number / A_TENANT + 1, number, 0));
+    }
+
+    pub fn create_one(&mut self, tenant: u64, number: u64, priority: u8) {
+        self.operator(Command::Vm(VmCommand::Create {
+            groups: vec![],
+            tenant: TenantId(tenant),
+            name: format!("m{number}"),
+            image: ImageId(tenant),
+            flavor: "scale".into(),
+            nics: vec![NetworkId(tenant).into()],
+            ssh_keys: vec![],
+            user_data: String::new(),
+            recovery: Recovery::Available,
+            disposable: true,
+            priority,
+            password_hash: String::new(),
+            anti_affinity_group: String::new(),
+            count: None,
+            extras: Default::default(),
+        }));
     }
 
     /// Returns two rates in VMs per second: scheduling, and applying the placements. Between two full plans it only plans pending
@@ -239,7 +240,7 @@ impl Cloud {
     }
 
     /// Every host says that its machines run.
-    fn report(&mut self) {
+    pub fn report(&mut self) {
         let nodes: Vec<NodeId> = self.state.nodes().values().map(|node| node.id).collect();
         for node in nodes {
             let report = |vm: &model::Vm| VmReport {
@@ -267,19 +268,23 @@ impl Cloud {
         bills.fold((0, 0), |(sum, lines), bill| (sum + bill.total_nano, lines + bill.lines.len()))
     }
 
-    fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         Timestamp(HOUR + self.index)
     }
 
-    fn operator(&mut self, command: Command) {
+    pub fn operator(&mut self, command: Command) {
         self.entry(Actor::User { name: "root".into(), role: Role::Operator }, command);
     }
-    fn planner(&mut self, command: Command) {
+    pub fn planner(&mut self, command: Command) {
         self.entry(Actor::System, command);
     }
 
-    /// Applies an entry as a replica does, and now and then encodes and hashes the changed rows.
     fn entry(&mut self, actor: Actor, command: Command) -> Reply {
+        self.apply(actor, command).unwrap_or_else(|refusal| panic!("entry {}: {refusal}", self.index))
+    }
+
+    /// Applies an entry as a replica does, and now and then encodes and hashes the changed rows.
+    pub fn apply(&mut self, actor: Actor, command: Command) -> Applied {
         self.index += 1;
         let entry = Entry { at: self.now(), request: None, actor, command, basis: Default::default() };
         let applied: Applied = self.state.apply(self.index, &entry);
@@ -289,7 +294,7 @@ impl Cloud {
             self.state.take_woken();
             self.pending = 0;
         }
-        applied.unwrap_or_else(|refusal| panic!("{entry:?}: {refusal}"))
+        applied
     }
 }
 

@@ -19,6 +19,7 @@ pub fn look(cloud: &mut Cloud) {
         what_a_machine_wrote_goes_with_it,
         a_vni_is_of_one_network,
         addresses::have_one_owner,
+        addresses::are_held,
     ];
     for rule in rules {
         if let Err(what) = rule(cloud) {

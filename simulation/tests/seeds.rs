@@ -12,9 +12,29 @@ const SEEDS: u64 = 64;
 /// Number of seeds in `make test`. It is enough for the events with volumes.
 const FEW_SEEDS: u64 = 16;
 
+fn seeds() -> u64 {
+    std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(SEEDS)
+}
+
+#[test]
+fn a_host_that_was_called_empty_stays_so_and_lost_machines_get_room_by_priority() {
+    for seed in 0..if seeds() < SEEDS { seeds() } else { 200 } {
+        assert_eq!(simulation::scheduling::run(seed), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_power_cut_puts_a_bill_off_by_fifteen_seconds_at_most() {
+    for seed in 0..seeds() / 2 {
+        let millis = simulation::power_cuts::run(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        println!("seed {seed}: {millis} ms");
+        assert!(millis <= 15_000, "seed {seed}: {millis} ms");
+    }
+}
+
 #[test]
 fn no_seed_breaks_a_promise_and_all_come_to_rest() {
-    let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(SEEDS);
+    let seeds = seeds();
     let outcomes = run_all(0..seeds);
     let mut coverage = Coverage::default();
     for outcome in &outcomes {

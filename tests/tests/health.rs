@@ -107,6 +107,7 @@ async fn a_load_balancer_that_does_not_serve_says_so_in_its_list_and_in_an_alert
     says(&cloud, "lb list", &["degraded", "director lb-shop-1 is stopped"]);
     comes_to_say(&cloud, "alert list", "lb-degraded").await;
     cloud.typed("vm stop web --wait");
+    assert_eq!(cloud.typed("lb show shop")["servers"][0]["state"], "off");
     says(&cloud, "lb list", &["down: 0 of 1 servers"]);
     comes_to_say(&cloud, "alert list", "lb-down").await;
 
@@ -115,5 +116,27 @@ async fn a_load_balancer_that_does_not_serve_says_so_in_its_list_and_in_an_alert
     says(&cloud, "lb show shop", &["1 of at least 2 servers", "quota"]);
     comes_to_say(&cloud, "alert list", "lb-cannot-grow").await;
     says(&cloud, "tenant list", &["degraded: its quota is used up: 3 of 3 machines"]);
+    cloud.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn input_with_two_readings_gets_a_warning_and_keeps_its_result() {
+    let cloud = TestCloud::single(1).await.add_image_and_network().await;
+    cloud.typed("lb image disk");
+    for (line, warning) in [
+        ("security-group create web --in tcp/80:8080", Some("opens all ports from 80 to 8080")),
+        ("security-group set web --add tcp/22@0.0.0.0", Some("everybody is @0.0.0.0/0")),
+        ("security-group set web --add tcp:23,tcp/24-25@0.0.0.0/0", None),
+        ("lb create shop --network blue --port 80 --port 443 --check http:/health", Some("--check-port")),
+        ("lb set shop --check-port 80", None),
+    ] {
+        let output = cloud.trefoil(&line.split(' ').collect::<Vec<_>>());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && said.contains(warning.unwrap_or("warning")) == warning.is_some(),
+            "{line}: {said}"
+        );
+    }
+    says(&cloud, "security-group show web", &["tcp/80-8080"]);
     cloud.stop().await;
 }

@@ -75,6 +75,8 @@ fn a_host_full_of_the_largest_machines_is_split_into_datagrams_that_fit() {
         disk_total_bytes: full,
         watchdog: true,
         swept: full,
+        routed: full,
+        over_limit: u32::MAX,
         lacks_session: true,
         uplink_works: Some(true),
         unconfined: u32::MAX,

@@ -10,7 +10,7 @@ use crate::{
     context::{Context, all_pages, read},
     moment::{moment, moment_text},
     output::{self, Rows},
-    quantity::{duration_text, milli_text, nano_text},
+    quantity::{duration_text, nano_text, weight_text},
 };
 
 #[derive(Debug, Subcommand)]
@@ -75,7 +75,7 @@ pub(super) fn table(lines: &[BillLine]) -> String {
             line.resource.clone(),
             line.name.clone(),
             line.status.clone(),
-            milli_text(line.weight_milli),
+            weight_text(line.weight()),
             moment_text(line.from_millis),
             if line.open { "still running".into() } else { moment_text(line.to_millis) },
             an_hour(line),
@@ -105,6 +105,7 @@ mod tests {
             name: "web".into(),
             status: "running".into(),
             weight_milli: 1500,
+            weight_nano: 0,
             from_millis: 1_700_000_000_000,
             to_millis: 1_700_000_065_000,
             open: true,

@@ -2,7 +2,7 @@
 
 use api::{
     error::ApiError,
-    proto::{CloseInvoiceRequest, CreateCreditRequest, Done, Invoice, Seller},
+    proto::{CloseInvoiceRequest, CreateCreditRequest, DeleteCreditRequest, Done, Invoice, Seller},
 };
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
@@ -25,7 +25,7 @@ pub enum InvoiceCommand {
         /// Currency code (ISO 4217); it cannot change after the first invoice
         #[arg(long)]
         currency: String,
-        /// Number of decimal places in payable amounts; those of an earlier seller stay [default: 2]
+        /// Number of decimal places in payable amounts; a number that was chosen earlier stays [default: the currency's]
         #[arg(long)]
         decimals: Option<u32>,
     },
@@ -48,6 +48,13 @@ pub enum InvoiceCommand {
         /// Text for the invoice
         #[arg(long)]
         reason: String,
+    },
+    /// Withdraws a credit that no invoice has yet (operators)
+    #[command(after_help = "Example:\n  trefoil invoice delete-credit 12.50 --tenant acme")]
+    DeleteCredit {
+        /// Its amount, as 'bill show' has it; of several such credits the newest goes
+        #[arg(value_parser = nano)]
+        amount: u64,
     },
     /// Lists invoices, also those of deleted tenants
     #[command(after_help = "Example:\n  trefoil invoice list --tenant acme")]
@@ -95,6 +102,10 @@ pub async fn run(command: InvoiceCommand, context: &Context) -> Result<(), ApiEr
             context.print(&json!({ "nano": amount }), || {
                 format!("{} will be taken off the next invoice", nano_text(amount))
             })
+        }
+        InvoiceCommand::DeleteCredit { amount } => {
+            change!(context, delete_credit, DeleteCreditRequest { tenant, nano: amount })?;
+            context.print(&json!({ "nano": amount }), || format!("the credit of {} is withdrawn", nano_text(amount)))
         }
         InvoiceCommand::List => {
             let reply = read!(context, list_invoices, context.page(String::new()))?;

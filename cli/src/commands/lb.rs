@@ -169,7 +169,7 @@ pub struct Options {
     /// device; nat: servers see the director's address [default: host, or unchanged]
     #[arg(long, value_name = "WAY")]
     forwarding: Option<String>,
-    /// Health check: tcp, or http:/PATH, which passes with status 200 to 399 [default: tcp, or unchanged]
+    /// Health check: tcp, or http:/PATH or http://HOST.DOMAIN/PATH, which pass with status 200 to 399 [default: tcp, or unchanged]
     #[arg(long)]
     check: Option<String>,
     /// Port to check; 0: each of the servers' ports [default: 0, or unchanged]
@@ -330,6 +330,12 @@ async fn delete(name: String, keep: bool, context: &Context) -> Result<(), ApiEr
 }
 
 fn print(context: &Context, lb: &Balancer) -> Result<(), ApiError> {
+    let has_tls = lb.ports.iter().any(|port| matches!(port.rsplit(':').next(), Some("443" | "8443")));
+    if has_tls && lb.check.starts_with("http:") && lb.check_port == 0 {
+        eprintln!(
+            "warning: the check sends plain HTTP to every port, and fails at one with TLS; choose one with --check-port"
+        );
+    }
     context.print(lb, || summary(lb))
 }
 

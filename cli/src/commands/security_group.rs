@@ -107,10 +107,29 @@ pub enum SecurityGroupCommand {
     },
 }
 
+/// Warns of rules that have two readings.
+fn warn<'a>(rules: impl Iterator<Item = &'a String>) {
+    for rule in rules {
+        let (traffic, sender) = rule.split_once('@').unwrap_or((rule, ""));
+        let ports = traffic.trim_matches(|c: char| !c.is_ascii_digit()).split_once(':');
+        if let Some((Ok(first), Ok(last))) = ports.map(|(first, last)| (first.parse::<u16>(), last.parse::<u16>()))
+            && first < last
+        {
+            eprintln!(
+                "warning: {first}:{last} opens all ports from {first} to {last}, and maps none; {first}-{last} says so"
+            );
+        }
+        if let sender @ ("0.0.0.0" | "::") = sender.trim() {
+            eprintln!("warning: @{sender} is one address, which nobody has; everybody is @{sender}/0");
+        }
+    }
+}
+
 pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(), ApiError> {
     let tenant = context.tenant.clone();
     match command {
         SecurityGroupCommand::Create { name, rules, out, no_out, network, description } => {
+            warn(rules.iter().chain(&out));
             let body = SecurityGroupRequest {
                 tenant,
                 name,
@@ -126,6 +145,7 @@ pub async fn run(command: SecurityGroupCommand, context: &Context) -> Result<(),
         SecurityGroupCommand::List => list(context).await,
         SecurityGroupCommand::Show { group } => show(group, context).await,
         SecurityGroupCommand::Set { group, add, remove, add_out, remove_out } => {
+            warn(add.iter().chain(&add_out));
             let body =
                 SecurityGroupRequest { tenant, name: group, add, remove, add_out, remove_out, ..Default::default() };
             print(context, &change!(context, set_security_group, body)?)

@@ -48,13 +48,13 @@ pub(super) async fn bill(visit: &Visit<'_>) -> Result<Page, ApiError> {
         (lines(visit, &bill.lines, &bill.credits))
         h2 { "Invoices" }
         (table("invoices", &["Invoice", "From", "To", ">Payable", "Download"], rows))
-        @if visit.is_operator() && vm.is_none() { (settlement(visit, &bill.tenant)) }
+        @if visit.is_operator() && vm.is_none() { (settlement(visit, &bill)) }
     };
     Ok(Page::new(vm.as_ref().map_or("Bill", |vm| &vm.name), body).command("bill show"))
 }
 
-fn settlement(visit: &Visit, tenant: &str) -> Markup {
-    let [credit, close] = ["credit", "close"].map(|id| Form::new(visit, id));
+fn settlement(visit: &Visit, proto::Bill { tenant, credits, .. }: &proto::Bill) -> Markup {
+    let [credit, withdraw, close] = ["credit", "withdraw", "close"].map(|id| Form::new(visit, id));
     let of_credit = html! {
         (credit.text("nano", "Amount", "", "Such as 12.50. It is taken off the next invoice."))
         (credit.text("reason", "Reason", "", "It stands on the invoice."))
@@ -65,6 +65,10 @@ fn settlement(visit: &Visit, tenant: &str) -> Markup {
     };
     html! {
         (credit.folded("Give a credit", of_credit, "Give credit", &format!("CreateCredit?tenant={tenant}")))
+        @if let Some(last) = credits.last() {
+            @let amount = withdraw.text("nano", "Credit to withdraw", &api::quantity::nano_text(last.nano), "Its amount.");
+            (withdraw.folded("Withdraw a credit", amount, "Withdraw credit", &format!("DeleteCredit?tenant={tenant}")))
+        }
         (close.folded("Close an invoice", of_close, "Close invoice", &format!("CloseInvoice?tenant={tenant}&_then=/bill/{{id}}")))
     }
 }

@@ -197,6 +197,7 @@ impl Session {
                 self.alert_of(&reports);
                 let level = self.level();
                 reports.iter_mut().for_each(|report| report.lower_to(level));
+                reports.retain(|report| level >= level::APPLIED || !matches!(report, Report::Outage(_)));
                 (HostCommand::Report { node, incarnation, reports }, Some(number))
             }
             FromAgent::Stock(guests) => (self.take_stock(guests, None)?, None),
@@ -430,6 +431,8 @@ fn reports_in(command: &HostCommand) -> usize {
 
 /// Records a host's survey if it has changed, and if the cloud's feature level has surveys.
 async fn describe(core: &Core, node: NodeId, survey: &Survey) -> Result<(), ApiError> {
+    let mut survey = survey.clone();
+    survey.lower_to(core.replica.read(|state| state.quorum().level));
     let survey = survey.bounded();
     let is_news = |state: &State| state.surveys().get(&node).unwrap_or(&Survey::default()) != &survey;
     if core.replica.read(|state| state.knows_hardware() && is_news(state)) {

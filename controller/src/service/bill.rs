@@ -1,13 +1,15 @@
 //! Bills and prices.
 
+use std::collections::BTreeSet;
+
 use api::{error::ApiError, moment::moment_text, proto};
 use model::{
-    CloudCommand, Command, Credit, State, Timestamp,
+    CloudCommand, Command, Credit, State, TenantId, Timestamp,
     bill::{Account, BillLine, EXACT_PER_NANO},
 };
 use tokio::task::{spawn_blocking, yield_now};
 
-use super::{Service, call::Call, resolve};
+use super::{Service, call::Call, page, resolve};
 use crate::core::{Freshness, caller::Caller};
 
 impl Service {
@@ -19,8 +21,16 @@ impl Service {
         let (caller, only) = (call.caller.clone(), call.body.tenant.clone());
         let stale = call.body.consistency.unwrap_or_default().stale;
         let (ids, next) = if only.is_empty() {
-            let page = self.tenant_list(call).await?;
-            (page.tenants.into_iter().map(|tenant| tenant.id).collect(), page.next)
+            let (limit, after) = (page::limit(call.body.limit)?, page::after::<TenantId>(&call.body.after)?);
+            let look = |state: &State| {
+                let all: BTreeSet<TenantId> = match caller.role.tenant() {
+                    Some(own) => [own].into(),
+                    None => state.tenants().values().map(|row| row.id).chain(state.former_customers()).collect(),
+                };
+                let (ids, next) = page::cut(all.range(after..), |id| *id > after, limit, ToString::to_string);
+                (ids.into_iter().map(ToString::to_string).collect(), next)
+            };
+            self.core.read(stale.into(), look).await?.0
         } else {
             (vec![only.clone()], String::new())
         };
@@ -118,6 +128,7 @@ pub(super) fn line(line: BillLine) -> proto::BillLine {
         name: line.name,
         status: line.status,
         weight_milli: line.weight_milli,
+        weight_nano: saturated(model::bill::weight_nano(line.weight_milli, line.weight_rest)),
         from_millis: line.from.0,
         to_millis: line.to.0,
         open: line.open,

@@ -1,6 +1,6 @@
 //! Floating IPs.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, time::Duration};
 
 use api::{error::ApiError, proto};
 use model::{Command, FloatingIp, FloatingIpCommand, State, Vm, VmId};
@@ -8,11 +8,21 @@ use model::{Command, FloatingIp, FloatingIpCommand, State, Vm, VmId};
 use super::{Service, call::Call, resolve, view};
 use crate::core::caller::Caller;
 
+/// Time for a sound host to let go of the pool's last address, and to say so.
+const RELEASE: Duration = Duration::from_secs(4);
+
 impl Service {
     pub(super) async fn floating_ip_create(
         &self,
         call: Call<proto::FloatingIpRequest>,
     ) -> Result<proto::FloatingIp, ApiError> {
+        let awaits = |state: &State| {
+            resolve::tenant(state, &call.caller, &call.body.tenant).is_ok_and(|it| state.awaits_address(it.id))
+        };
+        let mut applied = self.core.replica.watch_applied();
+        let released = async { while self.core.replica.read(awaits) && applied.changed().await.is_ok() {} };
+        // If no host lets go in time, `apply` refuses and says why.
+        let _ = tokio::time::timeout(RELEASE, released).await;
         self.changed("CreateFloatingIp", call, create, |state, row| self.floating_ip_shown(state, row)).await
     }
 

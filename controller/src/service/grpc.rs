@@ -335,6 +335,7 @@ calls! { |it, call|
     get_seller(Done) -> Seller = it.seller_get(call).await;
     close_invoice(CloseInvoiceRequest) -> Invoice = it.invoice_close(call).await;
     create_credit(CreateCreditRequest) -> Done = it.do_change("CreateCredit", call, invoice::credit).await;
+    delete_credit(DeleteCreditRequest) -> Done = it.do_change("DeleteCredit", call, invoice::delete_credit).await;
     list_invoices(ListRequest) -> ListInvoicesReply = it.invoice_list(call).await;
     get_invoice(NamedRef) -> Invoice = it.invoice_get(call).await;
     list_alerts(ListRequest) -> ListAlertsReply = it.alert_list(call).await;

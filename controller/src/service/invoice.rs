@@ -16,10 +16,13 @@ impl Service {
         let make = |state: &State, _: &Caller, body: &proto::Seller| {
             let first = || Seller { name: String::new(), currency: String::new(), decimals: api::defaults::DECIMALS };
             let (old, omitted) = (state.cluster().seller.clone().unwrap_or_else(first), &call.omitted);
+            let currency = omitted.given("currency", body.currency.clone()).unwrap_or_else(|| old.currency.clone());
+            // Decimals that an operator has chosen stay.
+            let usual = if old.decimals == decimals_of(&old.currency) { decimals_of(&currency) } else { old.decimals };
             let seller = Seller {
                 name: omitted.given("name", body.name.clone()).unwrap_or(old.name),
-                currency: omitted.given("currency", body.currency.clone()).unwrap_or(old.currency),
-                decimals: omitted.given("decimals", body.decimals).unwrap_or(old.decimals),
+                currency,
+                decimals: omitted.given("decimals", body.decimals).unwrap_or(usual),
             };
             Ok(Command::Invoice(InvoiceCommand::SetSeller { seller }))
         };
@@ -92,6 +95,16 @@ impl Service {
     }
 }
 
+/// Returns the decimals of a currency's minor unit, by ISO 4217.
+fn decimals_of(currency: &str) -> u32 {
+    match currency {
+        "BIF" | "CLP" | "DJF" | "GNF" | "ISK" | "JPY" | "KMF" | "KRW" | "PYG" | "RWF" | "UGX" | "VND" | "VUV"
+        | "XAF" | "XOF" | "XPF" => 0,
+        "BHD" | "IQD" | "JOD" | "KWD" | "LYD" | "OMR" | "TND" => 3,
+        _ => api::defaults::DECIMALS,
+    }
+}
+
 /// Returns the invoices of one tenant, or of all, oldest first.
 fn visible<'a>(state: &'a State, caller: &Caller, tenant: &str) -> Result<Vec<&'a Invoice>, ApiError> {
     if !(tenant.is_empty() && caller.sees_all()) {
@@ -123,4 +136,13 @@ fn head(state: &State, invoice: &Invoice) -> proto::Invoice {
 pub(super) fn credit(state: &State, caller: &Caller, body: &proto::CreateCreditRequest) -> Result<Command, ApiError> {
     let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
     Ok(Command::Invoice(InvoiceCommand::Credit { tenant, nano: body.nano, reason: body.reason.clone() }))
+}
+
+pub(super) fn delete_credit(
+    state: &State,
+    caller: &Caller,
+    body: &proto::DeleteCreditRequest,
+) -> Result<Command, ApiError> {
+    let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
+    Ok(Command::Invoice(InvoiceCommand::DeleteCredit { tenant, nano: body.nano }))
 }

@@ -68,6 +68,12 @@ impl Service {
             {
                 explained.why += &format!("; '{}' is {} now", vm.name, vm.status());
             }
+            let sender = if let From::Vm(vm) = from { Some(vm) } else { None };
+            if let Some(doubt) =
+                self.core.with_telemetry(|it| model::health::doubt_about_traffic(state, it, sender, to))
+            {
+                explained.why += &format!("; but {doubt}");
+            }
             Ok::<_, ApiError>(explained)
         };
         let (explained, read_at) = self.core.read(false.into(), look).await?;

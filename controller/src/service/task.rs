@@ -148,7 +148,7 @@ fn of_image(state: &State, _: &Telemetry, image: &Image) -> Vec<proto::Task> {
 /// Lists the nodes that are being emptied. They are no tenant's work.
 fn drains(state: &State, tenant: Option<TenantId>) -> impl Iterator<Item = proto::Task> {
     state.nodes().values().filter(move |node| node.draining && tenant.is_none()).filter_map(|node| {
-        let left = state.vm_count_on_node(node.id) + state.volumes_on(node.id).count();
+        let left = model::plan::moves::count_left_on(state, node.id);
         (left > 0).then(|| proto::Task {
             kind: "drain".into(),
             id: node.id.to_string(),

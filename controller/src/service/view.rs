@@ -46,7 +46,7 @@ pub(crate) fn left(state: &State, telemetry: &Telemetry, left: &Left) -> proto::
 fn goes(goes: &Goes) -> (String, String) {
     match goes {
         Goes::Now => ("now".into(), String::new()),
-        Goes::Later(why) => ("later".into(), why.clone()),
+        Goes::Later(why) | Goes::Blocked(why) => ("later".into(), why.clone()),
         Goes::Never(why) => ("never".into(), why.clone()),
     }
 }

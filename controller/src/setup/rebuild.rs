@@ -174,8 +174,8 @@ fn seen(data: &Path, config: &Config, remains: &Remains) -> Survivor {
         others,
         epoch: config.epoch,
         format: u32::from(!is_format_0(data)),
-        fenced: api::text::read(&data.join(FENCED)).ok().map(|why| why.trim().into()),
-        went_back: api::text::read(&data.join(WENT_BACK)).ok().map(|proof| proof.trim().into()),
+        fenced: api::text::read(data.join(FENCED)).ok().map(|why| why.trim().into()),
+        went_back: api::text::read(data.join(WENT_BACK)).ok().map(|proof| proof.trim().into()),
     }
 }
 

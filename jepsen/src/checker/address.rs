@@ -62,9 +62,11 @@ pub fn vnis(operations: &[Operation], last: &[(&str, &Value)]) -> Finding {
             hold(vnis.entry(format!("VNI {vni}")).or_default(), id, index);
         }
     }
+    // Each list looks through these once for each network, which takes minutes with a whole history.
+    let changes: Vec<_> = operations.iter().filter(|o| matches!(o.f, Function::CreateNetwork | Function::DeleteNetwork)).collect();
     for list in lists() {
         most = most.max(rows(&list.answered).count());
-        if let Some(how) = misses_or_invents(operations, list) {
+        if let Some(how) = misses_or_invents(&changes, list) {
             return Finding::Broken(how);
         }
     }
@@ -78,7 +80,7 @@ pub fn vnis(operations: &[Operation], last: &[(&str, &Value)]) -> Finding {
 }
 
 /// Returns a network that was created but is not listed, or was deleted but is still listed. Names are never reused.
-fn misses_or_invents(operations: &[Operation], list: &Operation) -> Option<String> {
+fn misses_or_invents(operations: &[&Operation], list: &Operation) -> Option<String> {
     let has = |name: &str| rows(&list.answered).any(|row| row["name"] == name);
     for made in operations.iter().filter(|o| o.f == Function::CreateNetwork && o.outcome == Kind::Ok) {
         let name = made.key.as_str();

@@ -2,7 +2,7 @@
 //! observed status is charged from the millisecond at which the cloud says it began. Nothing is charged before a host ran
 //! anything.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde_json::Value;
 
@@ -16,6 +16,10 @@ use crate::{
 const EXACT_PER_NANO: u128 = 1000 * 3_600_000;
 /// Tolerance for comparing the log's time with a host's time. Both are read on one machine, and truncated to milliseconds.
 const ROUNDING_MILLIS: u64 = 2;
+/// The most that one outage may put a bill off.
+const OFF_MILLIS: u64 = 15_000;
+/// An outage leaves no shorter gap in a bill.
+const LEAST_GAP_MILLIS: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Line<'a> {
@@ -42,7 +46,7 @@ pub fn check(operations: &[Operation], bills: &[(&str, &Value)], witness: Option
         Err(how) => return Finding::Broken(format!("ledger: {how}")),
     };
     let ran = witness.map_or(Finding::Holds, |(effects, began)| as_it_ran(operations, &lines, effects, began));
-    as_seen(operations, &lines).and(ran)
+    as_seen(operations, &lines, witness).and(ran)
 }
 
 /// Returns true if a line merges several uses, which happens once the resource has hundreds of lines that day.
@@ -59,7 +63,8 @@ pub(super) fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, Strin
         let resource = line["resource"].as_str().unwrap_or_default();
         let (from, to) = (number(&line["from"]), number(&line["to"]));
         let exact: u128 = line["exact"].as_str().and_then(|exact| exact.parse().ok()).unwrap_or(0);
-        let due = price * u128::from(number(&line["weight_milli"])) * u128::from(to.saturating_sub(from));
+        let weight = number(&line["weight_nano"]).max(number(&line["weight_milli"]) * 1_000_000);
+        let due = price * u128::from(weight) / 1_000_000 * u128::from(to.saturating_sub(from));
         if exact != due {
             return Err(format!("{resource} from {from} to {to} costs {exact}, but {due} is due"));
         }
@@ -78,7 +83,20 @@ pub(super) fn lines(bill: &Value) -> Result<BTreeMap<&str, Vec<Line<'_>>>, Strin
 }
 
 /// Checks that every machine in every answer is charged by the status that was seen, from the millisecond of its last change.
-fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> Finding {
+/// Only an outage makes a gap. Without a witness, one is known by its length.
+fn as_seen(
+    operations: &[Operation],
+    lines: &BTreeMap<&str, Vec<Line<'_>>>,
+    witness: Option<(&[Effect], u64)>,
+) -> Finding {
+    let spans = witness.map(|(effects, began)| (effect::spans(effects), began));
+    let is_outage = |vm: &str, at: u64| match &spans {
+        Some((spans, began)) => {
+            let ran = ran_within(spans, *began, vm, at.saturating_sub(OFF_MILLIS)..at + OFF_MILLIS);
+            ran < 2 * OFF_MILLIS && is_long_gap(lines.get(vm), at)
+        }
+        None => is_long_gap(lines.get(vm), at),
+    };
     let mut seen: BTreeMap<(&str, u64), Vec<&Value>> = BTreeMap::new();
     for list in operations.iter().filter(|o| o.f == Function::Machines && o.outcome == Kind::Ok) {
         for row in list.answered.as_array().into_iter().flatten() {
@@ -96,7 +114,7 @@ fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> F
         let due = charged_as(row);
         charged += usize::from(!due.is_empty());
         let found = found.map(|line| line.status);
-        if found.map_or(!due.is_empty(), |found| !due.contains(&found)) {
+        if found.map_or(!due.is_empty() && (due == ["stopped"] || !is_outage(vm, at)), |found| !due.contains(&found)) {
             return Finding::Broken(format!(
                 "ledger: {vm} became {} at {at}, and is charged as {} then",
                 row["status"],
@@ -108,6 +126,18 @@ fn as_seen(operations: &[Operation], lines: &BTreeMap<&str, Vec<Line<'_>>>) -> F
         return Finding::Undecided("ledger: no machine was ever seen that costs anything".into());
     }
     Finding::Holds
+}
+
+fn is_long_gap(lines: Option<&Vec<Line<'_>>>, at: u64) -> bool {
+    let ends = || lines.into_iter().flatten().flat_map(|line| [line.from, line.to]);
+    let (before, after) = (ends().filter(|end| *end <= at).max(), ends().filter(|end| *end > at).min());
+    after.is_none_or(|after| after - before.unwrap_or(at) >= LEAST_GAP_MILLIS)
+}
+
+/// Returns the milliseconds that hosts ran a machine within a span of the cloud's time.
+fn ran_within(spans: &[effect::Span], began: u64, vm: &str, within: Range<u64>) -> u64 {
+    let millis = |nanos: u64| began.saturating_add(nanos / 1_000_000).clamp(within.start, within.end);
+    spans.iter().filter(|span| span.vm == vm).map(|span| millis(span.to) - millis(span.from)).sum()
 }
 
 /// Returns the statuses by which a machine may be charged, given the last report of its host. A machine that is being created,
@@ -137,9 +167,9 @@ fn as_it_ran(
 ) -> Finding {
     let millis = |nanos: u64| began.saturating_add(nanos / 1_000_000);
     let exclusive = exclusive(operations);
-    let spans = effect::spans(effects);
+    let all = effect::spans(effects);
     for (vm, lines) in lines.iter().filter(|(resource, _)| resource.starts_with("vm-")) {
-        let spans = || spans.iter().filter(|span| span.vm == **vm);
+        let spans = || all.iter().filter(|span| span.vm == **vm);
         let first = spans().map(|span| millis(span.from)).min();
         let mut since = 0;
         for line in lines {
@@ -147,6 +177,14 @@ fn as_it_ran(
             if line.status == "running" && early {
                 return Finding::Broken(format!(
                     "ledger: {vm} is charged as running from {}, before it ran",
+                    line.from
+                ));
+            }
+            let ends = spans().filter(|span| (line.from..line.to).contains(&millis(span.to))).count().max(1) as u64;
+            let idle = (line.to - line.from).saturating_sub(ran_within(&all, began, vm, line.from..line.to));
+            if line.status == "running" && idle > ends * OFF_MILLIS {
+                return Finding::Broken(format!(
+                    "ledger: {vm} is charged as running from {}, and was off for {idle} ms of that",
                     line.from
                 ));
             }
@@ -234,6 +272,14 @@ mod tests {
     fn what_was_used_is_charged_once() {
         let (history, bill) = good();
         assert_eq!(verdict(&history, &bill), Finding::Holds);
+    }
+
+    #[test]
+    fn a_machine_that_was_off_is_not_charged_as_running() {
+        let until =
+            |millis| verdict(&[seen("running", BEGAN + 100)], &bill(&[("running", BEGAN + 100, BEGAN + millis)]));
+        assert_eq!(until(15_200), Finding::Holds);
+        assert!(matches!(until(15_201), Finding::Broken(why) if why.contains("was off")));
     }
 
     #[test]

@@ -247,6 +247,7 @@ pub(super) async fn bill(client: &Client, to_millis: u64) -> Answer<Value> {
     let line = |line: &BillLine| {
         json!({
             "resource": line.resource, "status": line.status, "weight_milli": line.weight_milli, "exact": line.exact,
+            "weight_nano": line.weight_nano,
             "from": line.from_millis, "to": line.to_millis, "millis": line.millis, "name": line.name,
         })
     };

@@ -92,7 +92,8 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
     ]),
     (CallRight::OperatorCommand, &[
         "MigrateVm", "CancelMigration", "SetBalancerImage", "SetUplink", "SetFloatingPool", "SetPrice", "SetSeller",
-        "CloseInvoice", "CreateCredit", "CreateTenant", "SetQuota", "DeleteTenant", "CreateFlavor", "DeleteFlavor",
+        "CloseInvoice", "CreateCredit", "DeleteCredit",
+        "CreateTenant", "SetQuota", "DeleteTenant", "CreateFlavor", "DeleteFlavor",
         "SetSetting", "SetTextSetting", "LabelNode", "CordonNode", "DrainNode", "RemoveNode", "MaintainNode",
         "PauseRecovery", "EndRebuilding", "IssueJoinToken", "CreateTemplate", "DeleteTemplate", "ArmRecovery",
         "EndRefounding",

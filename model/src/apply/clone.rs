@@ -113,6 +113,9 @@ impl State {
         if made.flavor == source.flavor {
             (clone.disk_limits, clone.included_disk_bytes) = (source.disk_limits, Some(self.included_disk(source)));
         }
+        if self.knows(crate::level::APPLIED) {
+            clone.disk_limits.flavor = made.disk_limits.flavor;
+        }
         Vm { copy_of: Some(source.id), reason: format!("the disks of {} are being copied", source.name), ..clone }
     }
 

@@ -43,15 +43,43 @@ impl State {
         if self.cluster().floating_pool.is_empty() {
             return Err(Rejection::NoFloatingPool);
         }
+        let free: Vec<Ipv4Addr> = self.floating_ips_for(tenant).take(count).collect();
+        if free.len() == count {
+            return Ok(free);
+        }
+        if self.unused_addresses().take(count).count() < count {
+            return Err(Rejection::NoAddress { network: Rejection::FLOATING_POOL.into() });
+        }
+        let why = "the pool's last floating IPs wait until the hosts of their former tenants have let go of them";
+        Err(crate::Cause::Busy.refusal(why.into()))
+    }
+
+    /// Returns whether the tenant can get a floating IP only when a host has let go of one.
+    pub fn awaits_address(&self, tenant: TenantId) -> bool {
+        self.held().next().is_some()
+            && self.floating_ips_for(tenant).next().is_none()
+            && self.unused_addresses().next().is_some()
+    }
+
+    fn floating_ips_for(&self, tenant: TenantId) -> impl Iterator<Item = Ipv4Addr> {
+        let held: BTreeSet<Ipv4Addr> = self.held().filter(|(_, _, of, _)| *of != tenant).map(|(ip, ..)| ip).collect();
+        self.unused_addresses().filter(move |ip| !held.contains(ip))
+    }
+
+    fn unused_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
         let ranges = self.cluster().floating_pool.iter();
         let pool = ranges.flat_map(|(first, last)| u32::from(*first)..=u32::from(*last)).map(Ipv4Addr::from);
-        // Skip addresses of hosts and controllers: a host would send its own packets for them to the VM.
+        // A host would send its own packets for these addresses to the VM.
         let mut taken = self.host_addresses();
+        taken.extend(self.nearby_addresses().map(IpAddr::V4));
         // Ranges may overlap, so an address is taken once it is chosen.
-        let free = pool.filter(|ip| !self.index.floating_ips.contains_key(ip) && taken.insert(IpAddr::V4(*ip)));
-        let free: Vec<Ipv4Addr> = free.take(count).collect();
-        let network = Rejection::FLOATING_POOL;
-        if free.len() < count { Err(Rejection::NoAddress { network: network.into() }) } else { Ok(free) }
+        pool.filter(move |ip| !self.index.floating_ips.contains_key(ip) && taken.insert(IpAddr::V4(*ip)))
+    }
+
+    /// Iterates over the hosts' further addresses, their routers and name servers, and the ends of their subnets.
+    pub(super) fn nearby_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        let nodes = self.nodes.values().filter(|_| self.knows(crate::level::APPLIED));
+        nodes.flat_map(|node| &node.wiring.nearby).flat_map(|(first, last)| [*first, *last])
     }
 
     /// Stores a floating IP with an address from `free_floating_ips`, and opens its meter.

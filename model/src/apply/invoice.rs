@@ -22,6 +22,14 @@ impl State {
             C::SetSeller { seller } => self.set_seller(seller),
             C::Close { tenant, until } => self.close_invoice(m, *tenant, until.unwrap_or(m.now)),
             C::Credit { tenant, nano, reason } => self.credit(m, *tenant, *nano, reason),
+            C::DeleteCredit { tenant, nano } => match self.drop_credit(*tenant, *nano) {
+                Some(_) => Ok(Reply::Done),
+                None => Err(check::invalid(
+                    "amount",
+                    crate::quantity::nano_text(*nano),
+                    "that of a credit which is on no invoice yet",
+                )),
+            },
         }
     }
 
@@ -95,11 +103,14 @@ impl State {
         let begun = self.lines.range((tenant, 0)..=(tenant, u64::MAX)).filter(|(_, line)| line.from < until);
         let rests: Vec<_> = begun.map(|(key, line)| (*key, bill::cut(line.into(), until, line.to))).collect();
         for (key, rest) in rests {
-            let Some(BillLine { resource, name, status, weight_milli, from, to, exact, millis, .. }) = rest else {
+            let Some(BillLine { resource, name, status, weight_milli, from, to, exact, millis, weight_rest, .. }) =
+                rest
+            else {
                 self.drop_line(&key);
                 continue;
             };
-            self.lines.put(key, Line { tenant, resource, name, status, weight_milli, from, to, millis, exact });
+            self.lines
+                .put(key, Line { tenant, resource, name, status, weight_milli, from, to, millis, exact, weight_rest });
         }
         let meters: Vec<Meter> = self.meters_of_tenant(tenant).filter(|meter| meter.since < until).cloned().collect();
         for meter in meters {

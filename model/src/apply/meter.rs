@@ -2,7 +2,9 @@
 
 use crate::{
     FloatingIp, Image, ImageId, Line, Meter, Phase, Resource, Stage, State, StoragePoolId, TenantId, Timestamp, Vm,
-    Volume, VolumeSnapshot, Wanted, bill, level, setting,
+    Volume, VolumeSnapshot, Wanted,
+    bill::{self, NANO_PER_MILLI},
+    level, setting,
 };
 
 const GIB: u64 = 1 << 30;
@@ -31,22 +33,27 @@ impl State {
                 let directed = self.directed_by(vm.id).filter(|balancer| balancer.director == vm.id);
                 let servers = directed.map_or(0, |balancer| self.server_count(balancer) as u64);
                 let share = 1000 + servers * self.setting(setting::BILL_SERVER);
-                let weight = vm.billed_weight_milli().saturating_mul(share) / 1000;
-                let weight_milli = weight.saturating_mul(self.setting(permille)) / 1000;
-                let (tenant, name, status) = (vm.tenant, vm.name.clone(), status.to_owned());
-                self.run_meter(Meter {
-                    tenant,
-                    resource,
-                    name,
-                    status,
-                    weight_milli,
-                    since: now,
-                    lines_today: 0,
-                    together: Vec::new(),
-                });
+                let weight = self.vm_weight(vm.billed_weight_milli(), share, self.setting(permille));
+                self.run_meter(now, (vm.tenant, &vm.name), resource, status, weight);
             }
         }
         self.meter_disks(now, vm);
+    }
+
+    /// Multiplies a weight by two factors, all in thousandths. Returns billionths, as all weights here are.
+    pub(crate) fn vm_weight(&self, weight_milli: u64, share: u64, permille: u64) -> u128 {
+        match self.knows(level::APPLIED) {
+            true => (u128::from(weight_milli) * u128::from(share)).saturating_mul(permille.into()),
+            false => bill::weight_nano((weight_milli.saturating_mul(share) / 1000).saturating_mul(permille) / 1000, 0),
+        }
+    }
+
+    /// Divides a weight in thousandths. Lower feature levels round it up to thousandths.
+    fn divided(&self, weight_milli: u128, by: u64) -> u128 {
+        match self.knows(level::APPLIED) {
+            true => weight_milli.saturating_mul(NANO_PER_MILLI).div_ceil(by.into()),
+            false => weight_milli.div_ceil(by.into()).saturating_mul(NANO_PER_MILLI),
+        }
     }
 
     /// Meters the disks that a VM has beyond its flavor's, as long as the VM itself is metered. They weigh the same in every state.
@@ -55,22 +62,13 @@ impl State {
         // A root volume has the first claim to what the flavor includes.
         let included = || self.included_disk(vm).saturating_sub(self.root_volume(vm.id).map_or(0, |root| root.bytes));
         let beyond = if per_gib == 0 { 0 } else { vm.size.disk_bytes.saturating_sub(included()) };
-        let weight = (u128::from(beyond) * u128::from(per_gib)).div_ceil(GIB.into());
+        let weight = self.divided(u128::from(beyond) * u128::from(per_gib), GIB);
         let resource = Resource::Disks(vm.id);
         if weight == 0 || !self.meters.contains(&Resource::Vm(vm.id)) {
             self.stop_meter(now, resource);
             return;
         }
-        self.run_meter(Meter {
-            tenant: vm.tenant,
-            resource,
-            name: vm.name.clone(),
-            status: "allocated".into(),
-            weight_milli: u64::try_from(weight).unwrap_or(u64::MAX),
-            since: now,
-            lines_today: 0,
-            together: Vec::new(),
-        });
+        self.run_meter(now, (vm.tenant, &vm.name), resource, "allocated", weight);
     }
 
     /// Returns the disk that the VM's price includes. If its flavor was deleted before that was recorded, it is the root disk.
@@ -102,17 +100,8 @@ impl State {
         let above = u128::from(self.setting(setting::BILL_IMAGE_ABOVE));
         let size = u128::from(image.size_bytes);
         let weighed = size.min(tier) * 1000 + size.saturating_sub(tier) * above;
-        let weight = (weighed * per_gib).div_ceil(1000 * u128::from(GIB));
-        self.run_meter(Meter {
-            tenant: image.tenant,
-            resource: Resource::Image(image.id),
-            name: image.name.clone(),
-            status: "stored".into(),
-            weight_milli: u64::try_from(weight).unwrap_or(u64::MAX),
-            since: now,
-            lines_today: 0,
-            together: Vec::new(),
-        });
+        let weight = self.divided(weighed * per_gib, 1000 * GIB);
+        self.run_meter(now, (image.tenant, &image.name), Resource::Image(image.id), "stored", weight);
     }
 
     /// Returns the weight of a volume, in thousandths. A root volume counts as far as it exceeds its flavor's disk.
@@ -133,40 +122,31 @@ impl State {
     }
 
     pub(super) fn meter_volume(&mut self, now: Timestamp, row: &Volume) {
-        self.meter_stored(now, (row.tenant, &row.name), Resource::Volume(row.id), self.volume_weight(row));
+        self.meter_stored(
+            now,
+            (row.tenant, &row.name),
+            Resource::Volume(row.id),
+            bill::weight_nano(self.volume_weight(row), 0),
+        );
     }
 
     pub(super) fn meter_snapshot(&mut self, now: Timestamp, row: &VolumeSnapshot) {
         let bytes = if row.stage == Stage::Ready { row.counted_bytes() } else { 0 };
         let weight = self.weight_in(row.pool, bytes).saturating_mul(self.setting(setting::BILL_VOLUME_SNAPSHOT));
-        self.meter_stored(now, (row.tenant, &row.name), Resource::VolumeSnapshot(row.id), weight.div_ceil(1000));
+        self.meter_stored(
+            now,
+            (row.tenant, &row.name),
+            Resource::VolumeSnapshot(row.id),
+            self.divided(weight.into(), 1000),
+        );
     }
 
-    fn meter_stored(
-        &mut self,
-        now: Timestamp,
-        (tenant, name): (TenantId, &str),
-        resource: Resource,
-        weight_milli: u64,
-    ) {
-        if self.meters.get(&resource).map_or(0, |meter| meter.weight_milli) == weight_milli {
-            return;
+    fn meter_stored(&mut self, now: Timestamp, owner: (TenantId, &str), resource: Resource, weight: u128) {
+        match weight {
+            0 if !self.meters.contains(&resource) => {}
+            0 => drop(self.stop_meter(now, resource)),
+            _ => self.run_meter(now, owner, resource, "stored", weight),
         }
-        if weight_milli == 0 {
-            self.stop_meter(now, resource);
-            return;
-        }
-        let (name, status) = (name.into(), "stored".into());
-        self.run_meter(Meter {
-            tenant,
-            resource,
-            name,
-            status,
-            weight_milli,
-            since: now,
-            lines_today: 0,
-            together: Vec::new(),
-        });
     }
 
     /// Meters a floating IP, if the cloud charges for them.
@@ -174,16 +154,13 @@ impl State {
         let resource = Resource::FloatingIp(row.id);
         match self.setting(setting::BILL_FLOATING_IP) {
             0 => drop(self.stop_meter(now, resource)),
-            weight_milli => self.run_meter(Meter {
-                tenant: row.tenant,
+            milli => self.run_meter(
+                now,
+                (row.tenant, &row.ip.to_string()),
                 resource,
-                name: row.ip.to_string(),
-                status: "reserved".into(),
-                weight_milli,
-                since: now,
-                lines_today: 0,
-                together: Vec::new(),
-            }),
+                "reserved",
+                bill::weight_nano(milli, 0),
+            ),
         }
     }
 
@@ -212,22 +189,50 @@ impl State {
         }
     }
 
-    /// Starts a meter and ends the resource's old one at that moment. Does nothing when status and weight are the same.
-    fn run_meter(&mut self, meter: Meter) {
-        if let Some(running) = self.meters.get(&meter.resource)
-            && running.status == meter.status
-            && running.weight_milli == meter.weight_milli
+    /// Starts a meter and ends the resource's old one at that moment. Does nothing when name, status and weight are the same.
+    fn run_meter(
+        &mut self,
+        since: Timestamp,
+        (tenant, name): (TenantId, &str),
+        resource: Resource,
+        status: &str,
+        weight: u128,
+    ) {
+        let [weight_milli, weight_rest] =
+            [weight / NANO_PER_MILLI, weight % NANO_PER_MILLI].map(|part| u64::try_from(part).unwrap_or(u64::MAX));
+        if let Some(running) = self.meters.get(&resource)
+            && (&*running.status, running.weight_milli, running.weight_rest) == (status, weight_milli, weight_rest)
+            && (running.name == name || !self.knows(level::APPLIED))
         {
             return;
         }
-        let (lines_today, together) = self.stop_meter(meter.since, meter.resource);
-        self.put_meter(Meter { lines_today, together, ..meter });
+        let ((lines_today, together), name, status) = (self.stop_meter(since, resource), name.into(), status.into());
+        self.put_meter(Meter {
+            tenant,
+            resource,
+            name,
+            status,
+            weight_milli,
+            since,
+            lines_today,
+            together,
+            weight_rest,
+        });
+    }
+
+    pub(super) fn next_line(&mut self) -> u64 {
+        self.cluster_mut(|cluster| {
+            cluster.last_line += 1;
+            cluster.last_line
+        })
     }
 
     /// Ends a meter and writes its bill line. Returns `lines_today` and `together` for the resource's next meter.
     pub(super) fn stop_meter(&mut self, now: Timestamp, resource: Resource) -> (u32, Vec<u64>) {
         let Some(meter) = self.drop_meter(resource) else { return (0, Vec::new()) };
-        let Meter { tenant, resource, name, status, weight_milli, since, mut lines_today, mut together } = meter;
+        let Meter { tenant, resource, name, status, weight_milli, since, mut lines_today, mut together, weight_rest } =
+            meter;
+        let weight = bill::weight_nano(weight_milli, weight_rest);
         if since.0 / DAY_MILLIS != now.0 / DAY_MILLIS {
             (lines_today, together) = (0, Vec::new());
         }
@@ -238,25 +243,35 @@ impl State {
         // memory.
         let alike = |number: &&u64| {
             let line = self.lines.get(&(tenant, **number));
-            line.is_some_and(|line| line.status == status && line.weight_milli == weight_milli)
+            line.is_some_and(|line| {
+                line.status == status && (line.weight_milli, line.weight_rest) == (weight_milli, weight_rest)
+            })
         };
         if let Some(number) = together.iter().find(alike).copied() {
-            let more = bill::amount(self, weight_milli, since, now);
+            let more = bill::amount(self, weight, since, now);
             self.lines.update(&(tenant, number), |line| {
                 (line.to, line.millis) = (now, line.millis + now.millis_since(since));
                 line.exact = line.exact.saturating_add(more);
             });
             return (lines_today, together);
         }
-        let number = self.cluster_mut(|cluster| {
-            cluster.last_line += 1;
-            cluster.last_line
-        });
-        let mut line = Line { tenant, resource, name, status, weight_milli, from: since, to: now, millis: 0, exact: 0 };
+        let number = self.next_line();
+        let mut line = Line {
+            tenant,
+            resource,
+            name,
+            status,
+            weight_milli,
+            from: since,
+            to: now,
+            millis: 0,
+            exact: 0,
+            weight_rest,
+        };
         if since.0 / DAY_MILLIS == now.0 / DAY_MILLIS {
             lines_today += 1;
             if lines_today > LINES_A_DAY {
-                (line.millis, line.exact) = (now.millis_since(since), bill::amount(self, weight_milli, since, now));
+                (line.millis, line.exact) = (now.millis_since(since), bill::amount(self, weight, since, now));
                 together.push(number);
             }
         }

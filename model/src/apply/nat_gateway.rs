@@ -74,6 +74,7 @@ impl State {
         let over = kept.into_iter().enumerate().filter(|(at, row)| *at < surplus || row.is_forgotten(m.now));
         let over: Vec<NatGatewayId> = over.map(|(_, row)| row.id).collect();
         over.into_iter().for_each(|id| self.remove_nat_tombstone(id));
+        self.hold_addresses_of_gateway(row.network);
         self.put_nat_gateway(NatGateway { deleted_at: Some(m.now), ..row });
         Ok(Reply::Done)
     }

@@ -196,6 +196,9 @@ impl State {
         if let Some(host) = self.host_addresses().iter().find(|ip| held(ip)) {
             return refuse(format!("addresses without {host}, which a host or controller has"));
         }
+        if let Some(ip) = self.nearby_addresses().find(|ip| within(ip) && !external_dhcp) {
+            return refuse(format!("addresses without {ip}, which the cloud's hosts use"));
+        }
         if let Some((first, last)) = self.cluster().floating_pool.iter().find(|range| overlap(**range, *pool)) {
             return refuse(format!("addresses without {first}-{last}, which floating IPs are given from"));
         }

@@ -56,6 +56,9 @@ impl State {
             }
             let row = Quorum { level: to, ..self.quorum().clone() };
             self.put_quorum(row);
+            if (now + 1..=to).contains(&crate::level::APPLIED) {
+                self.weigh_anew(self.now());
+            }
         }
         Ok(Reply::Done)
     }

@@ -33,6 +33,7 @@ impl State {
                 Report::Job(report) => self.report_job(m, node, report),
                 Report::Volume(report) => self.report_volume(node, report),
                 Report::Lifted(report) => self.remove_fence(node, report.client),
+                Report::Outage(report) => self.report_outage(m, node, report),
                 Report::Devices(report) => self.report_devices(node, report),
             }
         }

@@ -44,6 +44,10 @@ impl State {
         self.must_be_runnable(size)?;
         check::size(size, super::operator::LEAST_MEMORY_BYTES)?;
         let size = Capacity { memory_bytes: size.memory_bytes.next_multiple_of(1 << 20), ..size };
+        // A flavor's faster disk goes with its price, however the free size came about.
+        let cheapest = || self.flavors.values().min_by_key(|it| it.weight_milli);
+        let usual = || self.flavors.get(&self.cluster().default_flavor).or_else(cheapest).map(|it| it.disk_limit);
+        let disk_limit = self.knows(level::APPLIED).then(usual).flatten().unwrap_or(disk_limit);
         let weight_milli = self.free_weight(size);
         Ok(Priced { flavor: String::new(), size, weight_milli, included_disk_bytes: Some(0), disk_limit })
     }

@@ -84,6 +84,9 @@ impl State {
             vm.size = size;
             self.meter_disks(m.now, &vm);
         }
+        if name.is_some() && self.knows(crate::level::APPLIED) {
+            self.meter_vm(m.now, &vm);
+        }
         (vm.protected, vm.request) = (protected.unwrap_or(vm.protected), m.request);
         self.put_vm(vm);
         Ok(Reply::Vm(id))

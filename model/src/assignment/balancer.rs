@@ -8,8 +8,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Balancer, Forwarding, GroupTarget, Listener, Mac, Nic, Server, State, TargetCheck, TargetGroup, TargetGroupId,
-    Timestamp, Traffic, Vm, VmId,
+    Balancer, Forwarding, GroupTarget, Listener, Mac, Nic, Phase, Server, State, TargetCheck, TargetGroup,
+    TargetGroupId, Timestamp, Traffic, Vm, VmId, Wanted,
 };
 
 /// The desired state of a load balancer.
@@ -51,6 +51,17 @@ pub enum DesiredVip {
     },
 }
 
+impl Vm {
+    /// Returns whether the guest is known to answer nobody, or is asked not to. It then gets no connections, also from a load
+    /// balancer that fails open.
+    pub fn is_out_of_service(&self) -> bool {
+        // A guest counts as suspended for a moment at the end of a migration.
+        self.wanted != Wanted::Running
+            || matches!(self.phase, Some(Phase::Stopped | Phase::Lost | Phase::Interrupted))
+            || (self.placement.is_none() && !self.reason.is_empty())
+    }
+}
+
 impl State {
     /// Returns the VM's card in the load balancer's network.
     pub fn nic_at(&self, balancer: &Balancer, vm: VmId) -> Option<&Nic> {
@@ -60,7 +71,8 @@ impl State {
     pub(super) fn desired_director(&self, balancer: &Balancer, director: VmId) -> DesiredDirector {
         let ip = |vm| self.nic_at(balancer, vm).map(|nic| nic.ip);
         let server = |(vm, server): (&VmId, &Server)| {
-            let weight = if server.leaves_at.is_some() { 0 } else { server.weight };
+            let weight =
+                if server.leaves_at.is_some() || self.vms().get(vm)?.is_out_of_service() { 0 } else { server.weight };
             Some((ip(*vm)?, weight))
         };
         DesiredDirector {
@@ -75,7 +87,10 @@ impl State {
     fn desired_group(&self, balancer: &Balancer, group: &TargetGroup) -> DesiredGroup {
         let target = |(target, leaves_at): (&GroupTarget, &Option<Timestamp>)| {
             let nic = self.nic_at(balancer, target.vm).filter(|_| !self.bars(balancer, *target))?;
-            Some((SocketAddrV4::new(nic.ip, target.port), u16::from(leaves_at.is_none())))
+            Some((
+                SocketAddrV4::new(nic.ip, target.port),
+                u16::from(leaves_at.is_none() && !self.vms().get(&target.vm)?.is_out_of_service()),
+            ))
         };
         DesiredGroup {
             id: group.id,

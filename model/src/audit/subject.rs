@@ -147,6 +147,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Tenant(T::SetSchedule { tenant, .. }) => ("backup schedule --all", see.tenant(*tenant)),
         Of::Tenant(T::Delete { tenant }) => ("tenant delete", see.tenant(*tenant)),
         Of::Invoice(O::Close { tenant, .. }) => ("invoice close", see.tenant(*tenant)),
+        Of::Invoice(O::DeleteCredit { tenant, .. }) => ("invoice delete-credit", see.tenant(*tenant)),
         Of::Invoice(O::Credit { tenant, .. }) => ("invoice credit", see.tenant(*tenant)),
         Of::Invoice(O::SetSeller { .. }) => ("invoice seller", see.cloud()),
         Of::User(U::Create { name, role, .. }) => ("user create", Subject { tenant: role.tenant(), ..see.user(name) }),

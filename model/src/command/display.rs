@@ -48,6 +48,9 @@ impl fmt::Display for Command {
             Self::Node(NodeCommand::FreeVnis { node, generation }) => {
                 write!(f, "{node} has let go of networks, generation {generation}")
             }
+            Self::Node(NodeCommand::ReleaseAddresses { node, generation }) => {
+                write!(f, "{node} has let go of addresses, generation {generation}")
+            }
             Self::Cloud(CloudCommand::Rebuild { epoch, controller, .. }) => {
                 write!(f, "rebuild in epoch {epoch} on {controller}")
             }

@@ -62,6 +62,11 @@ pub enum NodeCommand {
         node: NodeId,
         labels: Vec<String>,
     },
+    /// Let other tenants have the floating IPs that the host no longer had at this generation of its assignment.
+    ReleaseAddresses {
+        node: NodeId,
+        generation: u64,
+    },
 }
 
 /// Reports of a host's agent, through the controller that it is connected to.

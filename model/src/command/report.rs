@@ -23,6 +23,21 @@ pub enum Report {
     Volume(VolumeReport),
     Lifted(LiftReport),
     Devices(DevicesReport),
+    Outage(Outage),
+}
+
+/// A span of the cloud's time in which a host did not run a guest. A host learns that time only from feature level 3 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    pub vm: VmId,
+    /// The last time at which the guest was seen to run.
+    pub from: crate::Timestamp,
+    pub to: crate::Timestamp,
+}
+
+impl Outage {
+    /// A shorter span changes no bill: every stop takes some seconds to be seen and reported.
+    pub const LEAST_MILLIS: u64 = 10_000;
 }
 
 /// The topic of a report. A newer report replaces an older one of the same topic.
@@ -39,6 +54,7 @@ pub enum Topic {
     Volume(VolumeId, VmId),
     Lifted(ClientAddress),
     Devices(VmId),
+    Outage(VmId, crate::Timestamp),
 }
 
 impl Report {
@@ -56,6 +72,7 @@ impl Report {
             Self::Volume(report) => Topic::Volume(report.volume, report.vm),
             Self::Lifted(report) => Topic::Lifted(report.client),
             Self::Devices(report) => Topic::Devices(report.vm),
+            Self::Outage(report) => Topic::Outage(report.vm, report.from),
         }
     }
 
@@ -67,6 +84,7 @@ impl Report {
             Self::Size(_) => crate::level::BILLING,
             Self::Pool(_) | Self::Job(_) | Self::Volume(_) | Self::Lifted(_) => crate::level::VOLUMES,
             Self::Devices(_) => crate::level::EVERYDAY,
+            Self::Outage(_) => crate::level::APPLIED,
         }
     }
 
@@ -110,6 +128,7 @@ impl fmt::Display for Report {
             Self::Size(SizeReport { vm, has, .. }) => {
                 write!(f, "{vm} has {} vCPUs and {} bytes of memory", has.vcpus, has.memory_bytes)
             }
+            Self::Outage(Outage { vm, from, to }) => write!(f, "{vm} was off for {} ms", to.millis_since(*from)),
             Self::Pool(report) => report.fmt(f),
             Self::Job(report) => report.fmt(f),
             Self::Volume(report) => report.fmt(f),

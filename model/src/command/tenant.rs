@@ -111,6 +111,8 @@ pub enum InvoiceCommand {
     Close { tenant: TenantId, until: Option<Timestamp> },
     /// Take an amount, in 10^-9 units, off a tenant's next invoice.
     Credit { tenant: TenantId, nano: u64, reason: String },
+    /// Withdraw the newest credit of this amount that no invoice has yet.
+    DeleteCredit { tenant: TenantId, nano: u64 },
 }
 
 /// Commands that change flavors.

@@ -1,12 +1,18 @@
 //! The health of a host with its load: a host that stays saturated slows all its machines down.
 
 use super::{Grade, Health, of_node};
-use crate::{Node, NodeState, State, Telemetry, telemetry::SATURATED_NANOS};
+use crate::{Node, NodeState, State, Telemetry, plan::moves, telemetry::SATURATED_NANOS};
 
 /// Adds to [`of_node`] what only the heartbeats tell.
 pub fn of_loaded_node(state: &State, telemetry: &Telemetry, node: &Node) -> Health {
-    let health = of_node(state, node);
+    let mut health = of_node(state, node);
     let serves = node.state == NodeState::Up && !node.maintenance;
+    if let Some(why) = (serves && node.draining).then(|| moves::obstacle(state, telemetry, node.id)).flatten() {
+        let remedy = format!("Remove the obstacle, or end the drain with 'trefoil node uncordon {}'.", node.name);
+        let blocked = Health::new(Grade::Degraded, format!("its drain stands still: {why}")).remedy(remedy);
+        let sentence = format!("The drain of node {} stands still: {why}.", node.name);
+        health = health.and(blocked.alert("drain-blocked", node.id, sentence));
+    }
     let Some(heard) = telemetry.nodes.get(&node.id).filter(|_| serves) else { return health };
     let saturations =
         [(heard.saturation.cpu_since, "CPU time", "cpu"), (heard.saturation.memory_since, "memory", "memory")];

@@ -1,6 +1,6 @@
 //! The health of a network, of its gateway, and of a floating IP.
 
-use super::{Grade, Health, of_balancer, of_vm};
+use super::{Grade, Health, applied, of_balancer, of_vm};
 use crate::{FloatingIp, Network, Node, NodeState, Placement, State, Telemetry, Uplink, Wanted};
 
 /// Returns the host of a gateway or the owner of a floating IP, unless it is lost and so answers nobody.
@@ -16,6 +16,7 @@ pub fn of_network(state: &State, network: &Network) -> Health {
         health = Health::new(Grade::Degraded, format!("all its {total} addresses are in use"))
             .remedy("Delete a machine, or use another network.");
     }
+    let health = applied::of_network(state, network.id, network.outside.bridge().is_none()).and(health);
     let gateway = state.needs_gateway(network.id).then(|| of_gateway(state, network));
     match gateway.filter(|gateway| !gateway.grade.serves()) {
         // Its machines still reach each other.
@@ -48,8 +49,13 @@ pub fn of_nat_gateway(state: &State, row: &crate::NatGateway) -> Health {
 
 /// An address is no better than what it leads to.
 pub fn of_floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp) -> Health {
-    if row.network.is_some() || state.nat_gateway_with(row.id).is_some() {
-        return of_way_out(state, state.owner_of(row));
+    let of_owner = |network| {
+        let owner = state.owner_of(row);
+        let applied = answering(state, owner).map(|host| applied::of_address(state, row.ip, network, host));
+        of_way_out(state, owner).and(applied.unwrap_or_default())
+    };
+    if let Some(network) = row.network.or_else(|| Some(state.nat_gateway_with(row.id)?.network)) {
+        return of_owner(network);
     }
     let Some(vm) = row.vm.and_then(|vm| state.vms().get(&vm)).filter(|vm| vm.wanted != Wanted::Deleted) else {
         return Health::new(Grade::Off, "it leads to no machine");
@@ -64,7 +70,7 @@ pub fn of_floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp) ->
     if let Some((why, _)) = subnet.and_then(|subnet| state.why_not_public(subnet)) {
         return Health::new(Grade::Off, why);
     }
-    let way = of_way_out(state, state.owner_of(row));
+    let way = vm.nics.first().map(|nic| of_owner(nic.network)).unwrap_or_default();
     let balancer = directed.map(|row| (row, of_balancer(state, row, &state.director_states(telemetry, row))));
     match balancer.filter(|(_, health)| health.grade != Grade::Ok) {
         Some((row, health)) => way.and(health.through(&format!("load balancer {}", row.name))),

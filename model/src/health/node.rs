@@ -1,7 +1,7 @@
 //! The health of a host.
 
 use super::{Grade, Health};
-use crate::{Node, NodeState, State, Uplink};
+use crate::{HostProblem, Node, NodeState, State, Uplink, amount::size_text};
 
 const MEND_UPLINK: &str = "Check its default route, and the cable and switch port of that device.";
 const NEW_UUID: &str = "On one of them, write host_uuid = \"UUID\" with a new UUID from uuidgen into \
@@ -15,7 +15,26 @@ pub fn of_node(state: &State, node: &Node) -> Health {
     }
     let health = of_heartbeats(node);
     // The survey of a host that is not up may be out of date.
-    if node.state == NodeState::Up { health.and(of_survey(state, node)) } else { health }
+    if node.state != NodeState::Up {
+        return health;
+    }
+    health.and(super::applied::of_node(state, node)).and(of_survey(state, node)).and(of_promises(state, node))
+}
+
+/// Finds a host that has shrunk, or whose limits were lowered, below what its machines have reserved.
+fn of_promises(state: &State, node: &Node) -> Health {
+    let (promised, most) = (state.reserved(node.id), state.promisable(node));
+    let bytes =
+        |what, promised, most| format!("{} of {what}, and may promise {}", size_text(promised), size_text(most));
+    let what = match () {
+        () if promised.memory_bytes > most.memory_bytes => bytes("memory", promised.memory_bytes, most.memory_bytes),
+        () if promised.disk_bytes > most.disk_bytes => bytes("disk", promised.disk_bytes, most.disk_bytes),
+        () if promised.vcpus > most.vcpus => format!("{} vCPUs, and may promise {}", promised.vcpus, most.vcpus),
+        () => return Health::default(),
+    };
+    Health::new(Grade::Degraded, format!("it has promised {what}"))
+        .remedy("'trefoil node rebalance --dry-run' lists moves that relieve it. Or mend the host, or raise the overcommit.")
+        .alert("node-overcommitted", node.id, format!("Node {} has promised {what}.", node.name))
 }
 
 fn of_heartbeats(node: &Node) -> Health {
@@ -53,7 +72,12 @@ fn of_survey(state: &State, node: &Node) -> Health {
     let problems = problems.map(|problem| {
         let what = problem.what.trim_end_matches('.');
         let sentence = format!("Node {}: {what}.", node.name);
-        Health::new(Grade::Degraded, what).remedy(&problem.remedy).alert("host-problem", node.id, sentence)
+        let (grade, kind) = match &*problem.check {
+            HostProblem::REPAIRED => (Grade::Ok, HostProblem::REPAIRED),
+            HostProblem::CONNECTION_LIMIT => (Grade::Degraded, HostProblem::CONNECTION_LIMIT),
+            _ => (Grade::Degraded, "host-problem"),
+        };
+        Health::new(grade, what).remedy(&problem.remedy).alert(kind, node.id, sentence)
     });
     let twin = state.uuid_twin(node.id).and_then(|twin| state.nodes().get(&twin)).map(|twin| {
         let what = format!("has the host UUID of {}, so no machine moves live between them", twin.name);

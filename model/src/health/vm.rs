@@ -1,6 +1,6 @@
 //! The health of a machine: what its host last reported, as far as that host is still heard.
 
-use super::{Grade, Health, of_image, of_volume};
+use super::{Grade, Health, applied, of_image, of_volume};
 use crate::{AutoRecovery, Node, NodeState, Phase, State, Status, Vm};
 
 pub fn of_vm(state: &State, vm: &Vm) -> Health {
@@ -30,7 +30,12 @@ pub fn reason_of(state: &State, vm: &Vm) -> String {
     match lost_host(state, vm) {
         Some(host) if vm.status() == Status::Lost => state.why_it_is_lost(vm, host),
         None if vm.waits_for_copy() => "it waits for the image, snapshot or clone that is being made of it".into(),
-        None => Some(of_volumes(state, vm).reason).filter(|why| !why.is_empty()).unwrap_or_else(|| vm.reason.clone()),
+        None => {
+            let waits = vm.reason.is_empty() && vm.in_transition();
+            let behind = || waits.then(|| applied::of_vm(state, vm, host(state, vm)?)).flatten();
+            let why = Some(of_volumes(state, vm).reason).filter(|why| !why.is_empty());
+            why.or_else(behind).unwrap_or_else(|| vm.reason.clone())
+        }
         Some(_) => vm.reason.clone(),
     }
 }
@@ -140,14 +145,15 @@ fn of_base(state: &State, vm: &Vm) -> Health {
 
 /// Judges how far the last report of a host that is not lost can be trusted. The alert is the host's.
 fn of_host(state: &State, vm: &Vm) -> Health {
-    match host(state, vm).map(|node| (node.state, &node.name)) {
-        Some((NodeState::Silent, name)) if !matches!(vm.status(), Status::Stopped | Status::Lost) => {
+    let Some(node @ Node { name, .. }) = host(state, vm) else { return Health::default() };
+    match node.state {
+        NodeState::Silent if !matches!(vm.status(), Status::Stopped | Status::Lost) => {
             Health::new(Grade::Unknown, format!("its host {name} sends no heartbeats"))
         }
-        Some((NodeState::AgentAway, name)) => {
+        NodeState::AgentAway => {
             Health::new(Grade::Degraded, format!("the agent of its host {name} is away, so changes wait"))
         }
-        _ => Health::default(),
+        _ => applied::of_vm(state, vm, node).map(|why| Health::new(Grade::Degraded, why)).unwrap_or_default(),
     }
 }
 

@@ -157,6 +157,12 @@ pub struct HostProblem {
     pub remedy: String,
 }
 
+impl HostProblem {
+    /// The checks whose alerts have the same name. Those of all others are a `host-problem`.
+    pub const REPAIRED: &str = "network-repaired";
+    pub const CONNECTION_LIMIT: &str = "connection-limit";
+}
+
 /// What an agent found out about its host. It has a table of its own, because it is large and a node's row changes often.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
@@ -164,12 +170,15 @@ pub struct Survey {
     pub hypervisor: Option<HypervisorKind>,
     pub offer: Offer,
     pub problems: Vec<HostProblem>,
+    pub unapplied: Vec<crate::Unapplied>,
 }
 
 impl Survey {
     /// Limits each list of an offer. libvirt 11 knows about 150 CPU models.
     const MOST_NAMES: usize = 512;
     const MOST_PROBLEMS: usize = 16;
+    /// Limits the unapplied items. A host that has as many counts as behind in everything.
+    pub const MOST_UNAPPLIED: usize = 32;
     /// Limits each text of a problem. A remedy may be several commands.
     const MOST_CHARS: usize = 2000;
 
@@ -183,12 +192,14 @@ impl Survey {
             |text: &str| text.chars().take(Self::MOST_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
         let problem =
             |it: &HostProblem| HostProblem { check: text(&it.check), what: text(&it.what), remedy: text(&it.remedy) };
+        let unapplied = |it: &crate::Unapplied| crate::Unapplied { item: it.item, why: text(&it.why) };
         let Offer { cpu_models, machine_types, uuid, .. } = &self.offer;
         let uuid = if is_hardware_name(uuid) { uuid.clone() } else { String::new() };
         Self {
             hypervisor: self.hypervisor,
             offer: Offer { cpu_models: names(cpu_models), machine_types: names(machine_types), uuid, ..self.offer },
             problems: self.problems.iter().take(Self::MOST_PROBLEMS).map(problem).collect(),
+            unapplied: self.unapplied.iter().take(Self::MOST_UNAPPLIED).map(unapplied).collect(),
         }
     }
 }

@@ -45,6 +45,8 @@ pub struct Meter {
     pub lines_today: u32,
     /// Numbers of the merged bill lines, which hold the resource's usage beyond the daily limit of lines.
     pub together: Vec<u64>,
+    /// What the weight has beyond `weight_milli`, in billionths.
+    pub weight_rest: u64,
 }
 
 /// Finished usage, at a constant weight over `from..to`. The amount follows from the price book. It is stored only in a line that
@@ -62,4 +64,6 @@ pub struct Line {
     /// 0 for a single usage.
     pub millis: u64,
     pub exact: u128,
+    /// As in [`Meter`].
+    pub weight_rest: u64,
 }

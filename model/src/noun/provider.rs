@@ -24,7 +24,7 @@ pub struct Wiring {
     /// Physical interfaces that the host does not use itself.
     pub interfaces: BTreeSet<String>,
     pub lacks: BTreeSet<KernelFeature>,
-    /// The subnets of the host's devices, and its name servers, each from its first to its last address.
+    /// The subnets and addresses of the host's devices, its routers and its name servers, each from its first to its last address.
     pub nearby: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
 }
 

@@ -11,6 +11,7 @@ use crate::{
     Volume,
     placement::{Failed, Need, Planned, takes_machines},
     setting,
+    steps::FAILURES_BEFORE_REPORT,
 };
 
 /// First back-off after a failed move. It doubles with each further failure. The cause has usually passed by then, and copying a
@@ -22,6 +23,7 @@ const LONGEST_PAUSE_MILLIS: u64 = 10 * 60_000;
 const LEAST_GAIN_PERMILLE: u64 = 50;
 /// Limits the moves that are suggested at once. Further moves should be judged by the state after these.
 const MOST_SUGGESTED: usize = 16;
+const ARRIVES: &str = "it is on its way to this node, and moves on from there";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationMode {
@@ -136,14 +138,38 @@ pub enum Goes {
     Now,
     /// The VM will be moved automatically, once the given obstacle has passed.
     Later(String),
+    /// As `Later`, but nothing that is under way removes the obstacle.
+    Blocked(String),
     /// The VM will not be moved until a person removes the given obstacle.
     Never(String),
 }
 
-/// Lists the VMs that are still on a node, and why.
+/// Lists the VMs that are still on a node or on their way to it, and why.
 pub fn left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId, now: Timestamp) -> Vec<Left<'a>> {
     let mut ranking = LoadRanking::new(state, telemetry);
-    state.vms_on_node(node).map(|vm| Left { vm, goes: goes(state, &mut ranking, vm, now) }).collect()
+    let here = state.vms_on_node(node).map(|vm| Left { vm, goes: goes(state, &mut ranking, vm, now) });
+    here.chain(arriving(state, node).map(|vm| Left { vm, goes: Goes::Later(ARRIVES.into()) })).collect()
+}
+
+fn arriving(state: &State, node: NodeId) -> impl Iterator<Item = &Vm> {
+    state.others_on_node(node).filter(|vm| vm.is_moving())
+}
+
+/// Counts what [`left_on`] and [`volumes_left_on`] list.
+pub fn count_left_on(state: &State, node: NodeId) -> usize {
+    let volumes = state.volumes_on(node).chain(state.volumes_coming_to(node));
+    state.vm_count_on_node(node) + arriving(state, node).count() + volumes.count()
+}
+
+/// Names the first thing that is left on a node, if nothing there can leave without a person or more room.
+pub fn obstacle(state: &State, telemetry: &Telemetry, node: NodeId) -> Option<String> {
+    let vms = left_on(state, telemetry, node, state.now()).into_iter().map(|left| (&left.vm.name, left.goes));
+    let volumes = volumes_left_on(state, telemetry, node).into_iter().map(|(volume, goes)| (&volume.name, goes));
+    let blocked = |(name, goes)| match goes {
+        Goes::Blocked(why) | Goes::Never(why) => Some(format!("{name}: {why}")),
+        Goes::Now | Goes::Later(_) => None,
+    };
+    vms.chain(volumes).map(blocked).collect::<Option<Vec<_>>>()?.into_iter().next()
 }
 
 /// Lists the local volumes that are still on a node, and why. One whose machine is there too goes as that does.
@@ -166,7 +192,8 @@ pub fn volumes_left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId
             () => Goes::Later(crate::health::volume_reason(state, volume)),
         }
     };
-    state.volumes_on(node).map(|volume| (volume, judge(volume))).collect()
+    let coming = state.volumes_coming_to(node).map(|volume| (volume, Goes::Later(ARRIVES.into())));
+    state.volumes_on(node).map(|volume| (volume, judge(volume))).chain(coming).collect()
 }
 
 fn goes(state: &State, ranking: &mut LoadRanking, vm: &Vm, now: Timestamp) -> Goes {
@@ -192,11 +219,12 @@ fn goes(state: &State, ranking: &mut LoadRanking, vm: &Vm, now: Timestamp) -> Go
     let failed = vm.move_failure.as_ref().filter(|_| pause_ends(vm) > now);
     if let Some(failure) = failed {
         let seconds = pause_ends(vm).millis_since(now).div_ceil(1000);
-        return Goes::Later(format!("tried again in {seconds} s, for it failed: {}", failure.reason));
+        let goes = if failure.count < FAILURES_BEFORE_REPORT { Goes::Later } else { Goes::Blocked };
+        return goes(format!("tried again in {seconds} s, for it failed: {}", failure.reason));
     }
     match best(state, ranking, vm) {
         Ok(_) => Goes::Later("it waits for its turn".into()),
-        Err(why) => Goes::Later(why),
+        Err(why) => Goes::Blocked(why),
     }
 }
 

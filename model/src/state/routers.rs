@@ -25,6 +25,7 @@ impl State {
     }
 
     pub(crate) fn put_gateway(&mut self, network: NetworkId, row: Option<Placement>) {
+        self.hold_addresses_of_gateway(network);
         self.renumber_members(network);
         if let Some(old) = self.gateways.remove(&network, &mut self.hash) {
             self.index.remove_router(old.node, network, None);

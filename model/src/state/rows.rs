@@ -31,6 +31,18 @@ impl State {
     pub(crate) fn drop_line(&mut self, key: &(TenantId, u64)) {
         self.lines.remove(key, &mut self.hash);
     }
+    /// Iterates over the deleted tenants with use or credits that no invoice has.
+    pub fn former_customers(&self) -> impl Iterator<Item = TenantId> {
+        let has_lines = |id: TenantId| self.lines.range((id, 0)..=(id, u64::MAX)).next().is_some();
+        self.former_tenants
+            .iter()
+            .map(|(id, _)| *id)
+            .filter(move |id| has_lines(*id) || self.credits_of(*id).next().is_some())
+    }
+    pub(crate) fn drop_credit(&mut self, tenant: TenantId, nano: u64) -> Option<Credit> {
+        let (&key, _) = self.credits.range((tenant, 0)..=(tenant, u64::MAX)).rfind(|(_, row)| row.nano == nano)?;
+        self.credits.remove(&key, &mut self.hash)
+    }
     pub(crate) fn take_credits(&mut self, tenant: TenantId) -> Vec<Credit> {
         let keys: Vec<_> = self.credits.range((tenant, 0)..=(tenant, u64::MAX)).map(|(key, _)| *key).collect();
         keys.iter().filter_map(|key| self.credits.remove(key, &mut self.hash)).collect()

@@ -17,6 +17,8 @@ pub(crate) struct Offers {
     classes: BTreeMap<Arc<Class>, BTreeSet<NodeId>>,
     class_of: BTreeMap<NodeId, Arc<Class>>,
     by_uuid: BTreeMap<String, BTreeSet<NodeId>>,
+    /// The hosts that have not applied something.
+    pub(crate) behind: BTreeSet<NodeId>,
 }
 
 impl Offers {
@@ -25,12 +27,14 @@ impl Offers {
         let class = self.classes.get_key_value(&class).map_or_else(|| Arc::new(class), |(known, _)| known.clone());
         self.classes.entry(class.clone()).or_default().insert(node);
         self.class_of.insert(node, class);
+        self.behind.extend((!survey.unapplied.is_empty()).then_some(node));
         if !survey.offer.uuid.is_empty() {
             self.by_uuid.entry(survey.offer.uuid.clone()).or_default().insert(node);
         }
     }
 
     fn remove(&mut self, node: NodeId, survey: &Survey) {
+        self.behind.remove(&node);
         if let Some(class) = self.class_of.remove(&node) {
             forget(&mut self.classes, class, node);
         }

@@ -29,6 +29,7 @@ use crate::{
 
 pub use finish::{Done, Fault, FaultKind};
 
+mod applied;
 mod devices;
 mod finish;
 mod storage;
@@ -163,9 +164,12 @@ impl Ledger {
 
     /// Marks a network as incomplete when its desired state has changed since it was scanned.
     fn doubt_networks(&mut self, before: &[DesiredNetwork]) {
+        let now = self.observed.now_millis;
         let networks = self.assignment.iter().flat_map(|assignment| &assignment.networks);
         for desired in networks.filter(|desired| !before.contains(desired)) {
             self.observed.networks.entry(desired.network).and_modify(|complete| *complete = false);
+            // A network that fails in one part still gets its new rules at once.
+            self.observed.failures.entry(Subject::Network(desired.network)).and_modify(|it| it.not_before_millis = now);
         }
     }
 
@@ -178,8 +182,7 @@ impl Ledger {
     /// observation began. Returns the backups that the quorum no longer asks about.
     pub fn see(&mut self, scan: Scan, under: Option<&Assignment>, now_millis: u64) -> Vec<BackupReport> {
         if let Some(networks) = scan.networks {
-            self.observed.networks = networks;
-            self.doubt_networks(under.map_or(&[], |under| &under.networks));
+            self.see_networks(networks, under);
         }
         let observed = &mut self.observed;
         for (vm, guest) in scan.guests.iter().filter(|(_, guest)| guest.power == ObservedPower::Crashed) {
@@ -360,6 +363,7 @@ impl<'a> AssignmentIndex<'a> {
             Report::Pool(report) => self.storage.pool(report.pool).is_some(),
             Report::Job(report) => self.has_job(report.job, report.epoch),
             Report::Volume(report) => self.volume(report.vm, report.volume).is_some() || self.has_claim(report),
+            Report::Outage(_) => false,
             Report::Lifted(report) => self.storage.fences.iter().any(|fence| fence.client == report.client),
             Report::Devices(report) => self.vms.get(&report.vm).is_some_and(|desired| desired.devices.is_asked),
         }

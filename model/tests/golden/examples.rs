@@ -58,6 +58,8 @@ pub fn of_level_3() -> Vec<Entry> {
     vec![
         Entry { basis, ..note },
         entry(901, Command::Image(ImageCommand::DropReplica { image: ImageId(1), node: NodeId(2) })),
+        entry(902, Command::Node(NodeCommand::ReleaseAddresses { node: NodeId(2), generation: 9 })),
+        entry(903, Command::Invoice(InvoiceCommand::DeleteCredit { tenant: TenantId(1), nano: 5 })),
     ]
 }
 

@@ -43,7 +43,7 @@ fn survey() -> Survey {
         ..Default::default()
     };
     let problem = HostProblem { check: "inotify".into(), what: "too few".into(), remedy: "raise it".into() };
-    Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: vec![problem] }
+    Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: vec![problem], unapplied: Vec::new() }
 }
 
 /// Raises the level, and adds a survey, a limited flavor, the cloud's hardware, and a machine that has them.

@@ -106,6 +106,8 @@ pub fn name(command: &Command) -> &'static str {
         Command::Node(N::SetState { .. }) => "node.set-state",
         Command::Node(N::DeclareLost { .. }) => "node.declare-lost",
         Command::Node(N::SetClock { .. }) => "node.set-clock",
+        Command::Node(N::ReleaseAddresses { .. }) => "node.release-addresses",
+        Command::Invoice(InvoiceCommand::DeleteCredit { .. }) => "invoice.delete-credit",
         Command::Node(N::FreeVnis { .. }) => "node.free-vnis",
         Command::Cloud(C::SetSetting { .. }) => "cloud.set-setting",
         Command::Cloud(C::SetHardware { .. }) => "cloud.set-hardware",

@@ -18,10 +18,12 @@ impl Ledger {
 
     /// Charges the time from the state's `now` to `until`, during which nothing changed.
     pub fn pass(&mut self, state: &State, until: Timestamp) {
-        let price_millis = price_over(state, state.now(), until);
-        if price_millis == 0 {
-            return;
-        }
+        let spans = &prices_over(state, state.now(), until);
+        // Lower feature levels round each weight to thousandths.
+        let unit = if state.knows(level::APPLIED) { 1 } else { 1_000_000 };
+        let by_gib = |bytes: u64, name| {
+            (u128::from(bytes) * u128::from(state.setting(name)) * 1_000_000).div_ceil(unit << 30) * unit
+        };
         for vm in state.vms().values() {
             let permille = match vm.phase {
                 _ if vm.ghost || vm.wanted == Wanted::Deleted => 0,
@@ -30,33 +32,33 @@ impl Ledger {
                 Some(Phase::Stopped) => state.setting(setting::BILL_STOPPED),
                 _ => 0,
             };
-            self.charge(vm.tenant, vm.billed_weight_milli() * permille / 1000, price_millis);
+            self.charge(vm.tenant, u128::from(vm.billed_weight_milli() * permille * 1000) / unit * unit, spans);
             let is_there = matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped));
             let included = vm.growing.map(|growing| growing.included_disk_bytes).or(vm.included_disk_bytes);
             if is_there && !vm.ghost && vm.wanted != Wanted::Deleted {
                 let beyond = vm.size.disk_bytes.saturating_sub(included.unwrap_or(0));
-                self.charge(vm.tenant, (beyond * state.setting(setting::BILL_DISK)).div_ceil(1 << 30), price_millis);
+                self.charge(vm.tenant, by_gib(beyond, setting::BILL_DISK), spans);
             }
         }
         for image in state.images().values().filter(|image| !image.hidden) {
             // All images of these tests are below the size at which the next price tier begins.
-            let milli_gib = u128::from(image.size_bytes) * u128::from(state.setting(setting::BILL_IMAGE));
-            self.charge(image.tenant, milli_gib.div_ceil(1 << 30) as u64, price_millis);
+            self.charge(image.tenant, by_gib(image.size_bytes, setting::BILL_IMAGE), spans);
         }
     }
 
-    fn charge(&mut self, tenant: TenantId, weight_milli: u64, price_millis: u128) {
-        *self.sums.entry(tenant).or_default() += u128::from(weight_milli) * price_millis;
+    fn charge(&mut self, tenant: TenantId, weight_nano: u128, spans: &[(u128, u128)]) {
+        *self.sums.entry(tenant).or_default() +=
+            spans.iter().map(|(price, millis)| price * weight_nano / 1_000_000 * millis).sum::<u128>();
     }
 }
 
-/// The integral of the price over a span, piece by piece between the times at which it changes.
-fn price_over(state: &State, from: Timestamp, to: Timestamp) -> u128 {
+/// Returns each price in a span, with the milliseconds for which it holds.
+fn prices_over(state: &State, from: Timestamp, to: Timestamp) -> Vec<(u128, u128)> {
     let changes = state.prices().iter().map(|(at, _)| *at).filter(|at| *at > from && *at < to);
     let mut ends: Vec<Timestamp> = changes.chain([from, to]).collect();
     ends.sort();
     let price = |at: Timestamp| state.prices().iter().rfind(|(since, _)| **since <= at).map_or(0, |(_, price)| *price);
-    ends.windows(2).map(|span| u128::from(price(span[0])) * u128::from(span[1].millis_since(span[0]))).sum()
+    ends.windows(2).map(|span| (price(span[0]).into(), span[1].millis_since(span[0]).into())).collect()
 }
 
 pub fn exact(state: &State, tenant: TenantId, from: Timestamp, to: Timestamp) -> u128 {

@@ -48,7 +48,7 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
             let machine_types = vec!["pc-i440fx-7.2".into(), "pc-q35-7.2".into()];
             let offer =
                 Offer { cpu_models, machine_types, uuid: below(8).to_string(), tpm: below(3) > 0, secure_boot: true };
-            let survey = Survey { hypervisor: Some(HypervisorKind::Simulated), offer, problems: Vec::new() };
+            let survey = Survey { hypervisor: Some(HypervisorKind::Simulated), offer, ..Survey::default() };
             Command::Host(HostCommand::Describe { node, survey })
         }
     };

@@ -29,7 +29,7 @@ fn office(name: &str, device: &str, router: u8, pool: (u8, u8)) -> Command {
 
 impl Cloud {
     /// Attaches the first host again, with this wiring.
-    fn wire(&mut self, wiring: Wiring) {
+    pub(super) fn wire(&mut self, wiring: Wiring) {
         let Node { id: node, address, underlay, hypervisor, capacity, bridges, mtu, .. } =
             self.state.nodes().get(&NODE).unwrap().clone();
         let level = model::level::LATEST;

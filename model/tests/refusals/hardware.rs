@@ -12,7 +12,7 @@ const AMD: &str = "Nehalem Westmere EPYC pc-i440fx-7.2 pc-i440fx-10.0";
 fn survey(node: NodeId, offered: &str) -> Survey {
     let (machine_types, cpu_models) = offered.split(' ').map(String::from).partition(|name| name.starts_with("pc-"));
     let offer = Offer { cpu_models, machine_types, uuid: node.to_string(), ..Default::default() };
-    Survey { hypervisor: Some(HypervisorKind::Simulated), offer, problems: Vec::new() }
+    Survey { hypervisor: Some(HypervisorKind::Simulated), offer, ..Survey::default() }
 }
 
 fn choice(cpu_model: &str) -> HardwareChoice {

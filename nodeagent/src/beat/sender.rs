@@ -49,6 +49,7 @@ pub struct AgentSender {
     status_at: u64,
     /// The uplink in the last status. A change is sent at once.
     uplink_works: Option<bool>,
+    routed: u64,
     /// The reports of directors in the last status. A change is sent at once, too.
     directors: Vec<model::director::DirectorReport>,
     contact: Contact,
@@ -118,7 +119,17 @@ impl AgentSender {
         leader: watch::Sender<Option<SocketAddr>>,
     ) -> Self {
         let contact = Contact { heard_at: clock::boottime_millis(), lost: false, cut_off_at: None };
-        Self { view, leases, incarnation, leader, status_at: 0, uplink_works: None, directors: Vec::new(), contact }
+        Self {
+            view,
+            leases,
+            incarnation,
+            leader,
+            status_at: 0,
+            uplink_works: None,
+            routed: 0,
+            directors: Vec::new(),
+            contact,
+        }
     }
 
     fn contents(&mut self, has_targets: bool) -> Vec<Content> {
@@ -143,7 +154,9 @@ impl AgentSender {
         }
         let vms = status.iter().flat_map(|status| &status.vms);
         let directors: Vec<_> = vms.filter_map(|vm| vm.director?.report).collect();
-        let due = due || directors != self.directors;
+        // Another tenant may wait for an address that the host has let go of.
+        let routed = status.as_ref().map_or(0, |status| status.node.routed);
+        let due = std::mem::replace(&mut self.routed, routed) != routed || due || directors != self.directors;
         match status {
             Some(mut status) if due || status.creating || status.node.uplink_works != self.uplink_works => {
                 (self.status_at, self.uplink_works, self.directors) = (now, status.node.uplink_works, directors);

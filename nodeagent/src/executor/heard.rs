@@ -4,16 +4,21 @@
 //! assignment takes effect at once, together with the permit of its incarnation. The scan continues, because it does not depend
 //! on the desired state. A scan that restarted with each assignment might never finish.
 
-use std::{io, pin::pin, sync::Arc};
-
-use model::Assignment;
-use tokio::sync::watch;
-
-use super::{
-    Executor,
-    observe::{self, Scanned},
+use std::{
+    io,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
 };
+
+use model::{Assignment, steps::Scan};
+use tokio::{sync::watch, time::timeout};
+
+use super::{BUSY_SCAN_PERIOD, Executor, observe};
 use crate::hypervisor::HypervisorError;
+
+/// A scan that takes this long is reported.
+const HANGS: Duration = Duration::from_secs(20);
 
 pub struct Heard {
     assignments: watch::Receiver<Option<Arc<Assignment>>>,
@@ -66,20 +71,45 @@ impl Executor {
         Ok(())
     }
 
-    /// Scans the host, and applies updates that arrive meanwhile. Returns `None` when the session has ended for good.
-    pub(super) async fn scan(&mut self, heard: &mut Heard) -> io::Result<Option<Result<Scanned, HypervisorError>>> {
-        heard.since_scan = false;
-        let (host, under) = (self.host.clone(), self.ledger.assignment().cloned());
-        let mut scan = pin!(observe::scan(&host, under, !self.ledger.works_on_networks()));
-        let scan = loop {
+    /// Waits for a part of a scan, and applies updates that arrive meanwhile. Returns `None` when the session has ended for good.
+    async fn hearing<T>(&mut self, heard: &mut Heard, part: impl Future<Output = T>) -> io::Result<Option<T>> {
+        let mut part = pin!(part);
+        loop {
             tokio::select! {
-                scan = &mut scan => break scan,
+                found = &mut part => return Ok(Some(found)),
                 update = heard.next() => match update {
                     Some(update) => self.hear(update)?,
                     None => return Ok(None),
                 },
             }
-        };
-        Ok(Some(scan))
+        }
+    }
+
+    /// Scans the host. While the hypervisor keeps it waiting, the networks are scanned and changed by themselves.
+    pub(super) async fn scan(&mut self, heard: &mut Heard) -> io::Result<Option<Result<Scan, HypervisorError>>> {
+        heard.since_scan = false;
+        let (host, began) = (self.host.clone(), Instant::now());
+        let mut guests = pin!(observe::guests(&host, self.ledger.assignment().map(AsRef::as_ref)));
+        loop {
+            // A scan of the networks would wait for a step that works on one.
+            if !self.ledger.works_on_networks() {
+                let under = self.ledger.assignment().cloned();
+                let Some(found) = self.hearing(heard, observe::networks(&host, under.as_deref())).await? else {
+                    return Ok(None);
+                };
+                self.see_networks(found, under.as_deref());
+            }
+            if let Ok(scan) = self.hearing(heard, timeout(BUSY_SCAN_PERIOD, &mut guests)).await?.transpose() {
+                return Ok(scan);
+            }
+            if began.elapsed() >= HANGS {
+                self.lose_sight(began, format!("a scan of them and their images has taken over {} s", HANGS.as_secs()));
+            }
+            if self.heeds_permit() {
+                heard.again();
+            }
+            self.finish_network_steps()?;
+            self.reconcile_networks();
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use model::{
-    Assignment, Capacity, DesiredVm, Digest, Phase, Power, VmId,
+    Assignment, Capacity, DesiredVm, Digest, NetworkId, Phase, Power, VmId,
     steps::{IMAGE_IDLE_MILLIS, Observed, ObservedGuest, ObservedPower, Scan},
 };
 use storage::images::{ImageError, ImageStore};
@@ -16,27 +16,24 @@ use tokio::task::spawn_blocking;
 use crate::{
     host::Host,
     hypervisor::{Guest, GuestPower, Hypervisor, HypervisorError, OffReason, volumes},
+    network::NetworkError,
     view::{Machine, Stage},
 };
 
-pub struct Scanned {
-    pub scan: Scan,
-    /// The assignment that the networks were compared with.
-    pub under: Option<Arc<Assignment>>,
-    /// True if the scan found every network on the host.
-    pub all_networks: bool,
+/// Returns whether each network on the host is as `under` wants it.
+pub async fn networks(host: &Host, under: Option<&Assignment>) -> Result<BTreeMap<NetworkId, bool>, NetworkError> {
+    let observed = host.network.observed(under.map_or(&[], |assignment| &assignment.networks)).await?;
+    Ok(observed.into_iter().map(|observed| (observed.network, observed.complete)).collect())
 }
 
-/// Scans the host. Skips the networks unless `at_networks` is set, because scanning them waits for any running network step.
+/// Scans all but the networks. The scan begins at once, also before its result is awaited.
 ///
 /// # Errors
 /// When the hypervisor does not say which guests there are. Then nothing is known, and nothing may be concluded.
-pub async fn scan(
-    host: &Arc<Host>,
-    under: Option<Arc<Assignment>>,
-    at_networks: bool,
-) -> Result<Scanned, HypervisorError> {
-    let wanted = at_networks.then(|| under.as_ref().map_or(&[][..], |assignment| &assignment.networks));
+pub fn guests<'a>(
+    host: &'a Arc<Host>,
+    under: Option<&Assignment>,
+) -> impl Future<Output = Result<Scan, HypervisorError>> + use<'a> {
     let growing: Vec<VmId> = under.iter().flat_map(|it| &it.vms).filter(|it| it.is_growing).map(|it| it.vm).collect();
     let changing: BTreeSet<VmId> =
         under.iter().flat_map(|it| &it.vms).filter(|it| it.devices.revision > 0).map(|it| it.vm).collect();
@@ -60,34 +57,28 @@ pub async fn scan(
         let devices: Vec<_> = on.filter_map(|(vm, _)| Some((vm, blocking.hypervisor.devices(vm).ok()?))).collect();
         Ok((guests, storage, images, pinned_images, sizes, has, devices))
     });
-    // Both scans run concurrently, because a machine that is being created waits for a scan after each step.
-    let networks = async {
-        match wanted {
-            Some(wanted) => Some(host.network.observed(wanted).await),
-            None => None,
-        }
-    };
-    let (scanned, networks) = tokio::join!(scanned, networks);
-    let (guests, mut storage, images, pinned_images, sizes, has, devices) =
-        scanned.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
-    let all_networks = networks.as_ref().is_some_and(Result::is_ok);
-    let networks = networks.map(|networks| match networks {
-        Ok(observed) => observed.into_iter().map(|observed| (observed.network, observed.complete)).collect(),
-        Err(error) => {
-            // Continues as if there were no networks. That is safe: creating an existing network changes nothing, and none is
-            // removed.
-            tracing::warn!(%error, "the networks of this host cannot be seen");
-            BTreeMap::new()
-        }
-    });
-    let disk_limits = guests.iter().map(|guest| (guest.vm, guest.disk_limit)).collect();
-    let guests = guests.into_iter().map(|guest| (guest.vm, observed_guest(&guest))).collect();
-    let expected = host.arrivals.epochs();
-    storage.pools = host.pools.found();
-    let (cards, cdroms) = devices.into_iter().map(|(vm, found)| ((vm, found.cards), (vm, found.discs))).unzip();
-    let scan =
-        Scan { guests, networks, images, pinned_images, expected, sizes, has, disk_limits, storage, cards, cdroms };
-    Ok(Scanned { scan, under, all_networks })
+    async move {
+        let (guests, mut storage, images, pinned_images, sizes, has, devices) =
+            scanned.await.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
+        let disk_limits = guests.iter().map(|guest| (guest.vm, guest.disk_limit)).collect();
+        let guests = guests.into_iter().map(|guest| (guest.vm, observed_guest(&guest))).collect();
+        let expected = host.arrivals.epochs();
+        storage.pools = host.pools.found();
+        let (cards, cdroms) = devices.into_iter().map(|(vm, found)| ((vm, found.cards), (vm, found.discs))).unzip();
+        Ok(Scan {
+            guests,
+            networks: None,
+            images,
+            pinned_images,
+            expected,
+            sizes,
+            has,
+            disk_limits,
+            storage,
+            cards,
+            cdroms,
+        })
+    }
 }
 
 /// Returns the vCPUs and the memory of a running guest; `None` if it does not say now.

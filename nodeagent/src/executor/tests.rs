@@ -299,7 +299,7 @@ async fn while_the_hypervisor_is_down_nothing_is_said_about_guests() {
     world.until_reported(7, Phase::Running).await;
     world.hypervisor.set(Mood::Unreachable);
     world.assign(2, vec![vm(7, Power::Suspended)]);
-    world.until("the view is empty", |world| world.view.status().is_none()).await;
+    world.until("the view is empty", |world| world.view.status().is_some_and(|it| it.vms.is_empty())).await;
     assert_eq!(world.last().map(|last| last.phase), Some(Phase::Running));
     world.hypervisor.set(Mood::Good);
     world.until_reported(7, Phase::Suspended).await;

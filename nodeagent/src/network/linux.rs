@@ -35,11 +35,11 @@ use tokio::{
     sync::{Mutex, OnceCell},
 };
 
-use super::{CloudTag, Network, NetworkError, ObservedNetwork, Pending, Result, vxlan_overhead};
+use super::{CloudTag, Findings, Network, NetworkError, ObservedNetwork, Pending, Result, vxlan_overhead};
 pub(crate) use claim::unannounced;
 pub(crate) use dhcp::configurations as dhcp_configurations;
 use namespace::Namespace;
-use netlink::{Held, Link, Netlink};
+use netlink::{Held, Link, Listing, Netlink};
 pub use services::directed_vips;
 
 mod bridge_link;
@@ -52,17 +52,21 @@ mod format0;
 mod gateway;
 mod ingress;
 mod kernel;
+mod name_servers;
 mod namespace;
 mod netlink;
 mod nft;
 mod offload;
+mod paths;
 mod physical;
 mod recent;
 mod segment;
 mod services;
+mod switches;
 #[cfg(test)]
 mod tests;
 mod transit;
+mod tunnel_probes;
 mod uplink;
 
 /// Ends an `ensure`, `remove` or `observed` that hangs in a child process: each takes well under a second.
@@ -94,6 +98,18 @@ pub struct LinuxNetwork {
     mtus: std::sync::Mutex<BTreeMap<NetworkId, u32>>,
     /// True once this process has seen a default route.
     had_default_route: AtomicBool,
+    fail_closed: Mutex<firewall::FailClosed>,
+    paths: std::sync::Mutex<paths::Paths>,
+}
+
+/// How a network on the host differs from its desired state.
+#[derive(PartialEq, Eq)]
+enum Difference {
+    None,
+    /// It must follow a change of the host, such as a new uplink.
+    Outdated,
+    /// This part is not as it is set.
+    Damaged(&'static str),
 }
 
 impl LinuxNetwork {
@@ -118,6 +134,8 @@ impl LinuxNetwork {
             reminded: Mutex::default(),
             mtus: std::sync::Mutex::default(),
             had_default_route: AtomicBool::new(false),
+            fail_closed: Mutex::default(),
+            paths: std::sync::Mutex::default(),
         })
     }
 
@@ -128,9 +146,14 @@ impl LinuxNetwork {
         segment::check_port(&links, &names, desired)?;
         let mtu = self.mtu_of(desired, &links);
         segment::Bridge { netlink: &self.netlink, names: &names, mtu }.ensure().await?;
+        let egress = egress::Egress { netlink: &self.netlink, names: &names, desired };
+        if desired.outside == Outside::Nat {
+            egress.ensure_table(&links).await?;
+        }
         let outwards = async {
             // The rules are installed before the tunnel, so that no forbidden packet ever crosses it.
-            firewall::ensure(&names, desired).await?;
+            firewall::ensure(&names, desired, &links).await?;
+            self.fail_closed.lock().await.cover(&names, Some(desired));
             match desired.outside.bridge() {
                 Some(to) if to.attachment != Attachment::Bridge => physical::ensure(&self.netlink, &names, to).await,
                 Some(to) => {
@@ -148,7 +171,7 @@ impl LinuxNetwork {
             let gateway = gateway::Gateway { netlink: &self.netlink, names: &names, mtu, desired };
             let inside = gateway.ensure().await?;
             if desired.outside == Outside::Nat {
-                egress::Egress { netlink: &self.netlink, names: &names, desired }.ensure(&inside).await?;
+                egress.ensure(&inside).await?;
             } else {
                 egress::unplug(&self.netlink, &names).await?;
             }
@@ -162,12 +185,13 @@ impl LinuxNetwork {
         segment::adopt_taps(&self.netlink, &names, desired).await
     }
 
-    async fn is_complete(
+    async fn difference(
         &self,
         desired: &DesiredNetwork,
-        links: &[Link],
+        host: &Listing,
         standing: &firewall::Standing,
-    ) -> Result<bool> {
+    ) -> Result<Difference> {
+        let links = &host.links;
         let names = Names::of(self.cloud, desired.network);
         let netlink = &self.netlink;
         let mtu = self.mtu_of(desired, links);
@@ -177,29 +201,31 @@ impl LinuxNetwork {
             Some(to) => bridge_link::BridgeLink { netlink, names: &names, mtu, to: &to.device }.is_right(links),
             None => tunnel.is_right(links) && tunnel.floods_to_peers(links).await?,
         };
-        if !(leads_on
-            && segment::Bridge { netlink, names: &names, mtu }.is_right(links)
-            && segment::stray_taps(links, &names, desired).is_empty()
-            && standing.holds(&names, desired))
-        {
-            return Ok(false);
+        if !standing.holds(&names, desired)? {
+            return Ok(Difference::Damaged("the rules"));
+        }
+        self.fail_closed.lock().await.cover(&names, Some(desired));
+        let has_taps = segment::stray_taps(links, &names, desired).is_empty();
+        if !(leads_on && has_taps && segment::Bridge { netlink, names: &names, mtu }.is_right(links)) {
+            return Ok(Difference::Damaged("the devices"));
         }
         if desired.outside.has_external_dhcp() {
-            return Ok(true);
+            return Ok(Difference::None);
         }
-        match (gateway::Gateway { netlink, names: &names, mtu, desired }).scan(links).await? {
-            None => Ok(false),
-            Some(inside) => {
-                let leads_out = match desired.outside == Outside::Nat {
-                    false => segment::find(links, &names.egress).is_none(),
-                    true => {
-                        egress::Egress { netlink, names: &names, desired }.is_right(links, &inside, standing).await?
-                    }
-                };
-                let serves = dhcp::Server { names: &names, mtu, desired }.is_right(&inside);
-                Ok(leads_out && serves && services::is_right(&names, desired, &inside))
+        let Some(inside) = (gateway::Gateway { netlink, names: &names, mtu, desired }).scan(links).await? else {
+            return Ok(Difference::Damaged("the gateway"));
+        };
+        let server = dhcp::Server { names: &names, mtu, desired };
+        Ok(match () {
+            () if server.has_ended() => Difference::Damaged("the DHCP server"),
+            () if !server.is_right(&inside) => Difference::Outdated,
+            () if !services::is_right(&names, desired, &inside).await? => Difference::Damaged("the gateway"),
+            () if desired.outside == Outside::Nat => {
+                egress::Egress { netlink, names: &names, desired }.difference(host, &inside, standing).await?
             }
-        }
+            () if segment::find(links, &names.egress).is_some() => Difference::Outdated,
+            () => Difference::None,
+        })
     }
 
     /// Returns the MTU inside the network, and remembers it for the guests that are made.
@@ -214,23 +240,29 @@ impl LinuxNetwork {
         on.unwrap_or(self.mtu)
     }
 
-    async fn scan(&self, wanted: &[DesiredNetwork]) -> Result<Vec<ObservedNetwork>> {
-        let links = self.netlink.links().await?;
-        let standing = firewall::standing(self.cloud).await?;
+    async fn scan(&self, wanted: &[DesiredNetwork], last: &recent::Recent) -> Result<Vec<ObservedNetwork>> {
+        let host = self.netlink.listing().await?;
+        let standing = firewall::standing(self.cloud)?;
         let mut reminded = self.reminded.lock().await;
         if reminded.is_none_or(|at| at.elapsed() >= claim::REMIND) {
             *reminded = Some(Instant::now());
-            egress::remind(&self.netlink, self.cloud, &links, wanted).await?;
+            egress::remind(&self.netlink, self.cloud, &host.links, wanted).await?;
         }
         let of_device = |link: &Link| DEVICES.iter().find_map(|prefix| self.cloud.network(prefix, &link.name));
-        let mut networks: BTreeSet<NetworkId> = links.iter().filter_map(of_device).collect();
+        let mut networks: BTreeSet<NetworkId> = host.links.iter().filter_map(of_device).collect();
         networks.extend(Namespace::names().iter().filter_map(|name| self.cloud.network("tf-", name)));
         networks.extend(standing.networks());
         networks.extend(dhcp::networks(self.cloud));
         let mut observed = Vec::new();
         for network in networks {
             let complete = match wanted.iter().find(|desired| desired.network == network) {
-                Some(desired) => self.is_complete(desired, &links, &standing).await?,
+                Some(desired) => match self.difference(desired, &host, &standing).await? {
+                    Difference::Damaged(part) if last.is_right(desired) => {
+                        self.note_damage(network, part);
+                        false
+                    }
+                    difference => difference == Difference::None,
+                },
                 None => false,
             };
             observed.push(ObservedNetwork { network, complete });
@@ -249,6 +281,7 @@ impl LinuxNetwork {
         }
         Namespace::remove(&names.namespace).map_err(failed(format!("remove the namespace {}", names.namespace)))?;
         firewall::remove(&names).await?;
+        self.fail_closed.lock().await.cover(&names, None);
         egress::close_after_the_last(&self.netlink, self.cloud).await
     }
 
@@ -289,7 +322,12 @@ impl Network for LinuxNetwork {
             let is_own =
                 |held: &&Held| links.iter().any(|link| link.index == held.index && egress::is_hosts(&link.name));
             let subnets = held.iter().filter(is_own).filter_map(Held::subnet);
-            let nearby = subnets.chain(dhcp::resolvers().into_iter().map(|ip| (ip, ip))).collect();
+            let own =
+                held.iter().filter(is_own).filter_map(|it| if let IpAddr::V4(ip) = it.ip { Some(ip) } else { None });
+            // The routes of floating IPs have link-local next hops.
+            let routers = self.netlink.routers().await?.into_iter().filter(|ip| !ip.is_link_local());
+            let nearby =
+                subnets.chain(own.chain(routers).chain(name_servers::resolvers()).map(|ip| (ip, ip))).collect();
             Ok(Wiring { interfaces: free.map(|link| link.name.clone()).collect(), lacks, nearby })
         })
     }
@@ -301,6 +339,12 @@ impl Network for LinuxNetwork {
     }
     fn ensure<'a>(&'a self, desired: &'a DesiredNetwork, local: IpAddr) -> Pending<'a, ()> {
         Box::pin(self.in_turn(format!("make network {}", desired.network), self.change(desired, local)))
+    }
+    fn flushed(&self) -> Pending<'_, ()> {
+        Box::pin(self.until_flushed())
+    }
+    fn try_paths<'a>(&'a self, wanted: &'a [DesiredNetwork]) -> Pending<'a, Findings> {
+        Box::pin(self.look_around(wanted))
     }
     fn listen(&self, network: NetworkId, known: Option<u64>) -> Pending<'_, Option<(u64, TcpListener)>> {
         Box::pin(gateway::listen(Names::of(self.cloud, network), known))

@@ -71,6 +71,16 @@ pub fn lines() -> Vec<Line> {
             "a guest reaches the internet; the machine reaches its floating IP; `node show` tells of 802.1Q; `down` leaves nothing",
             booted::way_out()
         ),
+        line!(
+            "libvirtd hangs, then is killed; a rule is removed, and a floating IP goes to another tenant",
+            "closed within 10 s; nothing reaches the former tenant; an alert names the host",
+            booted::applied::without_libvirtd()
+        ),
+        line!(
+            "A host's firewall restarts 20 times under calls to a closed port; then it blocks the tunnels",
+            "0 connections, and an open one goes on; an alert with both hosts within a minute",
+            booted::applied::firewall_and_tunnels()
+        ),
         line!("A guest's card is limited to 8 Mbit/s while it runs", "TCP has 5 to 10, each way", booted::rates()),
         line!(
             "100 DHCP clients in namespaces and 8 guests ask at once",

@@ -80,7 +80,8 @@ fn summary(status: &DrainStatus) -> String {
 /// Says what keeps a drain from ending. An error is one line, so it cannot hold the table.
 fn in_one_line(status: &DrainStatus) -> String {
     let node = status.node.clone().unwrap_or_default().name;
-    let stuck = status.left.iter().filter(|left| left.goes == "never").take(MOST_NAMED);
+    let of = |goes| status.left.iter().filter(move |left| left.goes == goes);
+    let stuck = of("never").chain(of("later")).take(MOST_NAMED);
     let reasons: String = stuck.map(|left| format!(" {}: {}.", left.name, left.why)).collect();
     format!("{}.{reasons} 'node drain {node}' lists all; the drain stays until 'node uncordon {node}'", summary(status))
 }

@@ -118,7 +118,7 @@ fn judge(
     mut directors: Vec<(VmId, DirectorState)>,
     reports: &[(VmId, String)],
 ) {
-    let staying = shown.servers.iter().filter(|server| server.state != "leaving");
+    let staying = shown.servers.iter().filter(|server| !matches!(&*server.state, "leaving" | "off"));
     let staying: Vec<Ipv4Addr> = staying.filter_map(|server| server.address.parse().ok()).collect();
     for (id, director) in &mut directors {
         let text = reports.iter().find(|(vm, _)| vm == id).map_or("", |(_, text)| text.as_str());
@@ -126,7 +126,10 @@ fn judge(
     }
     let health = of_balancer(state, row, &directors);
     let out = directors.iter().filter(|(_, director)| director.is_out()).count();
-    let lacks = out > 0 || row.missing() > 0 || row.halted().is_some();
+    let lacks = out > 0
+        || shown.servers.iter().any(|server| server.state == "off")
+        || row.missing() > 0
+        || row.halted().is_some();
     if lacks && out < directors.len() && matches!(&*shown.status, "active" | "silent" | "degraded") {
         (shown.status, shown.reason) = ("degraded".into(), health.reason.clone());
     }

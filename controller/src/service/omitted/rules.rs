@@ -289,6 +289,7 @@ fn money() -> Vec<Row> {
         ("SetSeller", "decimals", KeptOr(json!(defaults::DECIMALS))),
         ("CloseInvoice", "until_millis", Means("now")),
         ("CreateCredit", "nano reason", Required),
+        ("DeleteCredit", "nano", Required),
         ("CreateFlavor CreateTemplate", "vcpus memory_bytes disk_bytes", Required),
         ("CreateFlavor CreateTemplate", "weight_milli", Usual(json!(defaults::FLAVOR_WEIGHT_MILLI))),
         ("CreateFlavor", "disk_iops disk_bandwidth_bytes", Means("no limit")),

@@ -25,7 +25,14 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
             address: address(vm),
             node: node(vm),
             weight: server.weight.into(),
-            state: if server.leaves_at.is_some() { "leaving" } else { "" }.into(),
+            state: if server.leaves_at.is_some() {
+                "leaving"
+            } else if vm.is_out_of_service() {
+                "off"
+            } else {
+                ""
+            }
+            .into(),
             connections: 0,
             leaves_at_millis: server.leaves_at.unwrap_or_default().0,
             made: server.made,

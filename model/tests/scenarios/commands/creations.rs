@@ -20,7 +20,7 @@ impl Story {
             tpm: line.has("tpm"),
             secure_boot: line.has("secure-boot"),
         };
-        let survey = Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: Vec::new() };
+        let survey = Survey { hypervisor: Some(HypervisorKind::Qemu), offer, ..Survey::default() };
         Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Describe { node, survey })))
     }
 

@@ -65,3 +65,23 @@ async fn a_host_without_a_lease_answers_for_no_floating_ip_of_a_machine_that_is_
     assert!(!executor.heeds_permit());
     assert_eq!(answered(&executor), floating);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn networks_change_while_the_hypervisor_is_down_or_hangs() {
+    for mood in [Mood::Unreachable, Mood::ScanHangs] {
+        let world = World::new();
+        world.assign(1, vec![vm(7, Power::Running)]);
+        world.until_reported(7, Phase::Running).await;
+        world.hypervisor.set(mood);
+        for generation in 2..4 {
+            let mut next = (*assignment(generation, vec![vm(7, Power::Running)])).clone();
+            next.networks[0].router.claims.insert([192, 0, 2, 9].into(), generation);
+            world.assignment.send_replace(Some(Arc::new(next.clone())));
+            world
+                .until("it is applied", |world| world.view.status().is_some_and(|it| it.node.routed == generation))
+                .await;
+            assert!(world.network.observed(&next.networks).await.unwrap()[0].complete);
+        }
+        world.hypervisor.set(Mood::Good);
+    }
+}

@@ -52,6 +52,8 @@ pub fn status(dir: &Path, earlier: CpuTicks, now: CpuTicks) -> Result<NodeStatus
         disk_total_bytes,
         watchdog: false,
         swept: 0,
+        routed: 0,
+        over_limit: 0,
         uplink_works: None,
         unconfined: 0,
         pool: None,

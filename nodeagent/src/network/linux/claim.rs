@@ -13,19 +13,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::HostProblem;
+use model::{HostProblem, Mac};
 use nix::{
     errno::Errno,
     ifaddrs::getifaddrs,
     net::if_::InterfaceFlags,
     sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket},
 };
+use rustix::net;
 
-use super::{
-    super::{CloudTag, Result},
-    Names,
-    nft::nft,
-};
+use super::{super::CloudTag, Names};
 
 /// The epoch of the claim on each floating IP.
 pub type Claims = BTreeMap<Ipv4Addr, u64>;
@@ -33,6 +30,8 @@ pub type Claims = BTreeMap<Ipv4Addr, u64>;
 /// Pauses before an announcement is repeated: it can be lost, and a switch may learn late.
 const AGAIN: [Duration; 4] =
     [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700), Duration::from_secs(2)];
+/// Times to wait for the answer to each probe. The first packet to a floating IP waits as long.
+const PROBES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(60)];
 /// Interval at which claims are repeated, because a former owner may have been disconnected during the announcements.
 pub const REMIND: Duration = Duration::from_secs(10);
 /// A failure is reported for this long. Each reminder renews or ends it, so it expires only on a host without floating IPs.
@@ -41,9 +40,9 @@ const REPORTED: Duration = REMIND.saturating_mul(3);
 /// For each cloud whose last announcement failed: when, and why.
 static FAILED: Mutex<BTreeMap<[u8; 4], (Instant, Errno)>> = Mutex::new(BTreeMap::new());
 
-/// Replaces the network's rules for yielding a floating IP to its new owner. A host yields for ten minutes after the last reminder,
+/// Returns the network's rules for yielding a floating IP to its new owner. A host yields for ten minutes after the last reminder,
 /// so a forged reminder does no lasting harm.
-pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
+pub fn defence(names: &Names, claims: &Claims) -> String {
     let table = format!("arp {}", names.cloud.name("trefoil_", names.network));
     let mut text = format!("add table {table}\n");
     if claims.is_empty() {
@@ -51,7 +50,7 @@ pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
     } else {
         let _ = writeln!(
             text,
-            "add chain {table} input {{ type filter hook input priority filter; }}\nflush chain {table} input"
+            "add chain {table} input {{ type filter hook input priority filter; policy accept; }}\nflush chain {table} input"
         );
         // The epoch is part of the key, so that the host answers at once for an address that is assigned to it again.
         let _ =
@@ -64,7 +63,7 @@ pub async fn defend(names: &Names, claims: &Claims) -> Result<()> {
         let _ = writeln!(text, "{asked} @nh,224,32 {tag} @nh,256,64 > {epoch} update @yielded {{ {key} }}");
         let _ = writeln!(text, "{asked} {key} @yielded drop");
     }
-    nft(&["-f", "-"], Some(text)).await.map(drop)
+    text
 }
 
 /// Announces addresses by gratuitous ARP (RFC 5227), now and a few times more while `is_held` says that they are still here.
@@ -87,6 +86,31 @@ pub fn announce(
 /// Repeats the claims' epochs in ARP probes. A probe changes no ARP cache, so a former owner's probe does no harm.
 pub fn remind(cloud: CloudTag, claims: &Claims, uplinks: &[String]) {
     send(cloud, claims, uplinks, |_| Ipv4Addr::UNSPECIFIED);
+}
+
+/// Asks by ARP who has these addresses (RFC 5227), and returns the MAC of each device that answers. A host of the cloud answers no
+/// probe for a floating IP.
+pub async fn holders(cloud: CloudTag, addresses: &[Ipv4Addr], uplinks: &[String]) -> BTreeMap<Ipv4Addr, Mac> {
+    let (mut holders, mut packet) = (BTreeMap::new(), [0; 28]);
+    let flags = net::SocketFlags::CLOEXEC | net::SocketFlags::NONBLOCK;
+    // `unannounced` reports a missing right.
+    let Ok(socket) = net::socket_with(net::AddressFamily::PACKET, net::SocketType::DGRAM, flags, Some(net::eth::ARP))
+    else {
+        return holders;
+    };
+    for pause in PROBES {
+        // No former owner yields to the epoch 0.
+        remind(cloud, &addresses.iter().map(|address| (*address, 0)).collect(), uplinks);
+        tokio::time::sleep(pause).await;
+        while net::recv(&socket, &mut packet, net::RecvFlags::empty()).is_ok() {
+            // A reply to a probe goes to the address 0.0.0.0.
+            if let [_, _, 8, 0, 6, 4, 0, 2, a, b, c, d, e, f, w, x, y, z, .., 0, 0, 0, 0] = packet {
+                holders.insert(Ipv4Addr::new(w, x, y, z), Mac([a, b, c, d, e, f]));
+            }
+        }
+    }
+    holders.retain(|address, _| addresses.contains(address));
+    holders
 }
 
 /// Returns the problem of a host on which this process cannot announce floating IPs.

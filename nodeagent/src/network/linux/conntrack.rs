@@ -9,7 +9,7 @@ use std::{
 
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
-    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, Tuple},
+    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Tuple},
 };
 use rtnetlink::{
     packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload},
@@ -29,6 +29,7 @@ pub struct Connection {
     pub seen_as: Ipv4Addr,
     /// The address that the call is led to.
     pub led_to: Ipv4Addr,
+    pub is_udp: bool,
 }
 
 /// Deletes the namespace's IPv4 connections that `is_stale` picks.
@@ -122,7 +123,11 @@ fn connection(entry: &[ConntrackAttribute]) -> Option<Connection> {
         }
     }
     let ((caller, called), (led_to, seen_as)) = (original?, reply?);
-    Some(Connection { caller, called, seen_as, led_to })
+    let names_udp =
+        |part: &Tuple| matches!(part, Tuple::Proto(all) if all.contains(&ProtoTuple::Protocol(Protocol::Udp)));
+    let is_udp =
+        entry.iter().any(|part| matches!(part, ConntrackAttribute::CtaTupleOrig(it) if it.iter().any(names_udp)));
+    Some(Connection { caller, called, seen_as, led_to, is_udp })
 }
 
 /// Returns the source and the destination of one direction.

@@ -33,6 +33,7 @@ use super::{
     super::{CloudTag, Result},
     Names, RUN_DIR, failed,
     gateway::{self, INSIDE, Inside},
+    name_servers::resolvers,
 };
 use crate::host_check::inotify;
 
@@ -67,6 +68,10 @@ impl Server<'_> {
             && Leases::of(self.desired).by_directory().iter().all(has)
             && self.files(NAMES) == hosts(&[self.desired.zone()])
             && self.has_views(inside)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        server(self.names).is_none()
     }
 
     pub async fn ensure(&self, inside: &Inside) -> Result<()> {
@@ -286,18 +291,6 @@ fn hosts(zones: &[Zone]) -> Files {
         taken.extend(zone.names.iter().map(|named| &named.hostname));
     }
     files
-}
-
-/// Returns this host's name servers, except those on loopback addresses, which its networks cannot reach.
-pub fn resolvers() -> Vec<Ipv4Addr> {
-    // The second file lists the upstream servers when the first names only a local stub resolver.
-    let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
-    let servers = |file: &&str| -> Vec<Ipv4Addr> {
-        let text = read(Path::new(file));
-        let named = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse().ok());
-        named.filter(|server: &Ipv4Addr| !server.is_loopback()).collect()
-    };
-    files.iter().map(servers).find(|servers| !servers.is_empty()).unwrap_or_default()
 }
 
 /// The two files of each lease. Host names are options under a tag of their own: in the file of hosts, a machine that is

@@ -29,18 +29,20 @@ use rtnetlink::{
 
 use super::{
     super::{CloudTag, Result},
-    Names,
+    Difference, Names,
     claim::{self, Claims},
     conntrack, failed, firewall,
     gateway::{self, Inside},
     ingress,
     namespace::Namespace,
-    netlink::{Held, Link, Netlink, ipv6_is_off, switch_ipv6_off},
-    nft::{nft, nft_in},
+    netlink::{Held, Link, Listing, Netlink, ipv6_is_off, switch_ipv6_off},
+    nft::{READ, holds, nft, nft_in},
     segment::{expect, find},
+    switches::{self, Switches, of_device},
     transit,
 };
 use host::Table;
+pub use host::over_limit;
 
 mod host;
 
@@ -60,42 +62,59 @@ pub struct Egress<'a> {
 }
 
 impl Egress<'_> {
-    pub async fn is_right(&self, links: &[Link], inside: &Inside, standing: &firewall::Standing) -> Result<bool> {
-        let held = self.netlink.addresses().await?;
-        let uplinks = uplinks(&find_all(links), &held);
-        Ok(self.host_end(links, inside).await?.is_some()
-            && standing.egress == Some(self.table(links, &held).chain())
-            && self.is_told(links, inside, &uplinks).await?)
+    pub async fn difference(
+        &self,
+        host: &Listing,
+        inside: &Inside,
+        standing: &firewall::Standing,
+    ) -> Result<Difference> {
+        let Listing { links, held, .. } = host;
+        let (uplinks, table) = (uplinks(&find_all(links), held), self.table(links, held));
+        Ok(match () {
+            () if self.read() != self.told(inside, &uplinks) => Difference::Outdated,
+            () if self.host_end(host, inside).await?.is_none() => Difference::Damaged("the way out"),
+            () if !self.is_in_force(host, inside, &uplinks).await? => Difference::Damaged("the routing"),
+            () if standing.egress.as_ref().is_some_and(|chain| *chain != table.chain()) => Difference::Outdated,
+            () if !holds(&table.text())? => Difference::Damaged("the rules"),
+            () => Difference::None,
+        })
     }
 
     fn table(&self, links: &[Link], held: &[Held]) -> Table {
-        Table::of(self.names.cloud, self.desired.tunnel_port, links, held)
+        Table::of(self.names.cloud, self.desired, links, held)
     }
 
-    async fn is_told(&self, links: &[Link], inside: &Inside, uplinks: &[String]) -> Result<bool> {
-        Ok(self.read() == self.told(inside, uplinks)
-            && ingress::answers(self.netlink, &self.desired.router.claims, links, uplinks).await?
-            && (!self.desired.router.has_transit()
-                || transit::is_there(&netlink_in(&inside.namespace).await?.links().await?)))
+    /// Reads back the rules, routes and switches.
+    async fn is_in_force(&self, host: &Listing, inside: &Inside, uplinks: &[String]) -> Result<bool> {
+        let (router, rules) = (&self.desired.router, translate_once(self.desired));
+        let within = inside.namespace.within(move || Ok(switches::are_set(&inner_switches()) && holds(&rules)?));
+        Ok(within.await.map_err(failed(READ))??
+            && switches::are_set(&self.outer_switches(uplinks))
+            && ingress::is_led_in(self.netlink, self.names, &router.claims, host, uplinks).await?
+            && (!router.has_transit()
+                || transit::is_right(&netlink_in(&inside.namespace).await?, inside, router).await?))
+    }
+
+    fn outer_switches(&self, uplinks: &[String]) -> Switches {
+        uplinks.iter().chain([&self.names.egress]).map(|device| of_device(device, "forwarding", "1")).collect()
     }
 
     /// Returns the host's address on the egress veth, if that is set up correctly.
-    async fn host_end(&self, links: &[Link], inside: &Inside) -> Result<Option<Ipv4Addr>> {
+    async fn host_end(&self, Listing { links, held, reached }: &Listing, inside: &Inside) -> Result<Option<Ipv4Addr>> {
         let Some(outer) = find(links, &self.names.egress).filter(|link| link.up && ipv6_is_off(&link.name)) else {
             return Ok(None);
         };
-        let held = self.netlink.addresses().await?;
-        let Some(host_end) = held.iter().find(|held| held.index == outer.index) else { return Ok(None) };
+        let Some(host_end) = held.iter().find(|held| held.index == outer.index && reached.has_subnet_of(held)) else {
+            return Ok(None);
+        };
         let inner = netlink_in(&inside.namespace).await?;
         let links = inner.links().await?;
         let Some(link) = find(&links, INSIDE).filter(|link| link.up) else { return Ok(None) };
         let IpAddr::V4(host_ip) = host_end.ip else { return Ok(None) };
         let own = Held { index: link.index, ip: other_end(host_ip).into(), prefix: 31 };
-        let outside = self.netlink.links().await?;
-        let uplinks = uplinks(&find_all(&outside), &held);
         let is_right = inner.addresses().await?.contains(&own)
-            && inner.leads_out(host_ip).await?
-            && uplinks.iter().all(|device| forwards(device));
+            && inner.reached().await?.has_subnet_of(&own)
+            && inner.leads_out(host_ip).await?;
         Ok(is_right.then_some(host_ip))
     }
 
@@ -114,21 +133,21 @@ impl Egress<'_> {
         self.names.directory.join("exit")
     }
 
+    /// Sets the host's rules for all exits. They come before everything else: nothing is forwarded without them.
+    pub async fn ensure_table(&self, links: &[Link]) -> Result<()> {
+        let rules = self.table(links, &self.netlink.addresses().await?).text();
+        if holds(&rules)? { Ok(()) } else { nft(rules).await }
+    }
+
     pub async fn ensure(&self, inside: &Inside) -> Result<()> {
-        let links = self.netlink.links().await?;
-        // The rules come first: nothing is forwarded without them.
-        let table = self.table(&links, &self.netlink.addresses().await?);
-        if firewall::standing(self.names.cloud).await?.egress != Some(table.chain()) {
-            nft(&["-f", "-"], Some(table.text())).await?;
-        }
-        let host_ip = match self.host_end(&links, inside).await? {
-            Some(host_ip) => host_ip,
-            None => self.make(&links, inside).await?,
+        let host = self.netlink.listing().await?;
+        let (host_ip, host) = match self.host_end(&host, inside).await? {
+            Some(host_ip) => (host_ip, host),
+            None => (self.make(&host.links, inside).await?, self.netlink.listing().await?),
         };
-        let links = self.netlink.links().await?;
-        let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
+        let uplinks = uplinks(&find_all(&host.links), &host.held);
         let told = self.told(inside, &uplinks);
-        if self.is_told(&links, inside, &uplinks).await? {
+        if self.read() == told && self.is_in_force(&host, inside, &uplinks).await? {
             return Ok(());
         }
         // Removes the file first, so that a half-applied change is not mistaken for the previous configuration.
@@ -136,10 +155,12 @@ impl Egress<'_> {
         let (inner, router) = (netlink_in(&inside.namespace).await?, self.desired.router.clone());
         transit::ensure(&inner, inside, &router).await?;
         nft_in(&inside.namespace, translate_once(self.desired)).await?;
+        inside.namespace.within(|| switches::set(&inner_switches())).await.map_err(failed("enter a namespace"))??;
+        switches::set(&self.outer_switches(&uplinks))?;
         // The rules come first: the next packet of a deleted connection is translated by them.
         let own: Vec<IpAddr> = inner.addresses().await?.iter().map(|held| held.ip).collect();
         conntrack::delete(&inside.namespace, move |connection| ingress::is_stale(&router, &own, connection)).await?;
-        let index = expect(&links, &self.names.egress)?.index;
+        let index = expect(&host.links, &self.names.egress)?.index;
         ingress::lead_in(self.netlink, self.names, &self.desired.router.claims, (index, other_end(host_ip)), &uplinks)
             .await?;
         let what = || format!("remember the way out of network {}", self.names.network);
@@ -191,14 +212,9 @@ impl Egress<'_> {
     }
 
     async fn set_inside(&self, namespace: &Namespace, host_ip: Ipv4Addr) -> Result<()> {
-        let what = || format!("lead network {} out", self.names.network);
         // The rules for other routers come later, with the device that they name.
         let router = DesiredRouter { is_routed: self.desired.router.is_routed, ..DesiredRouter::default() }.into();
         nft_in(namespace, translate_once(&DesiredNetwork { router, ..self.desired.clone() })).await?;
-        // A connection may have been routed through another host for a while, so conntrack must not check its sequence numbers.
-        let switches = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"];
-        let set = namespace.within(move || switches.iter().try_for_each(|switch| fs::write(switch, "1"))).await;
-        set.flatten().map_err(failed(what()))?;
         let inner = netlink_in(namespace).await?;
         let index = expect(&inner.links().await?, INSIDE)?.index;
         inner.add_address(&Held { index, ip: other_end(host_ip).into(), prefix: 31 }).await?;
@@ -212,21 +228,25 @@ impl Egress<'_> {
         let links = self.netlink.links().await?;
         let index = expect(&links, name)?.index;
         self.netlink.add_address(&Held { index, ip: host_ip.into(), prefix: 31 }).await?;
-        let uplinks = uplinks(&find_all(&links), &self.netlink.addresses().await?);
-        for device in uplinks.iter().chain([name]) {
-            forward(device, true)?;
-        }
         self.netlink.change(name, LinkUnspec::new_with_index(index).up().build()).await
     }
 }
 
-/// Turns forwarding off in this thread's namespace, unless it has an egress veth and so the rules of a router. A new namespace inherits the
-/// host's setting, and guests admit whatever their gateway sends.
-pub fn stop_forwarding() -> Result<()> {
-    if fs::metadata(switch(INSIDE)).is_ok() {
-        return Ok(());
-    }
-    ["all", gateway::INSIDE].iter().try_for_each(|device| forward(device, false))
+fn inner_switches() -> Switches {
+    let forwarding = ["all", gateway::INSIDE, INSIDE].map(|device| of_device(device, "forwarding", "1"));
+    // A connection may have been routed through another host for a while, so conntrack must not check its sequence numbers.
+    [("netfilter/nf_conntrack_tcp_be_liberal".into(), "1")].into_iter().chain(forwarding).collect()
+}
+
+/// Returns the switches that turn forwarding off in this thread's namespace, unless it has an egress veth and so the rules of a
+/// router. A new namespace inherits the host's setting, and guests admit whatever their gateway sends.
+pub fn no_forwarding() -> Switches {
+    let is_router = fs::metadata(format!("/proc/sys/net/ipv4/conf/{INSIDE}")).is_ok();
+    ["all", gateway::INSIDE].iter().filter(|_| !is_router).map(|device| of_device(device, "forwarding", "0")).collect()
+}
+
+pub async fn find_uplinks(netlink: &Netlink) -> Result<Vec<String>> {
+    Ok(uplinks(&find_all(&netlink.links().await?), &netlink.addresses().await?))
 }
 
 /// Removes the egress veth. The host then no longer answers for the network's floating IPs.
@@ -261,16 +281,16 @@ pub async fn remind(netlink: &Netlink, cloud: CloudTag, links: &[Link], wanted: 
 pub async fn close_after_the_last(netlink: &Netlink, cloud: CloudTag) -> Result<()> {
     let links = netlink.links().await?;
     let left: Vec<CloudTag> = links.iter().filter_map(|link| CloudTag::in_name(PREFIX, &link.name)).collect();
-    if left.contains(&cloud) || firewall::standing(cloud).await?.egress.is_none() {
+    if left.contains(&cloud) || firewall::standing(cloud)?.egress.is_none() {
         return Ok(());
     }
     if left.is_empty() && !is_router() {
-        for device in uplinks(&find_all(&links), &netlink.addresses().await?) {
-            forward(&device, false)?;
-        }
+        switches::set(
+            &find_uplinks(netlink).await?.iter().map(|device| of_device(device, "forwarding", "0")).collect(),
+        )?;
     }
     let table = table(cloud);
-    nft(&["-f", "-"], Some(format!("table inet {table}\ndelete table inet {table}\n"))).await.map(|_| ())
+    nft(format!("table inet {table}\ndelete table inet {table}\n")).await
 }
 
 /// Returns the chain's name if it is the forward chain of this module's table.
@@ -310,19 +330,7 @@ fn uplinks(links: &[(u32, &str)], held: &[Held]) -> Vec<String> {
 
 /// Returns whether somebody has made the whole host a router, as a container engine does.
 fn is_router() -> bool {
-    forwards("all")
-}
-
-fn forwards(device: &str) -> bool {
-    fs::read_to_string(switch(device)).is_ok_and(|value| value.trim() == "1")
-}
-
-fn forward(device: &str, on: bool) -> Result<()> {
-    fs::write(switch(device), if on { "1" } else { "0" }).map_err(failed(format!("have {device} forward packets")))
-}
-
-fn switch(device: &str) -> String {
-    format!("/proc/sys/net/ipv4/conf/{device}/forwarding")
+    switches::are_set(&vec![of_device("all", "forwarding", "1")])
 }
 
 /// Returns the rules inside the network's namespace: the first of the two NAT steps, and the floating IPs.

@@ -9,12 +9,13 @@
 //!           both        apart    over a tunnel        no DHCP, and nothing from or to the gateway
 //!           input                from any port        nothing: guests do not reach the host itself
 //!   inet    input       peers    a tunnel's packet    only from hosts that have a VM in the network now
+//!           forward     inbound  to a floating IP     only what a rule lets in, so that a scan fills no table
 //! ```
 //! Two verdict maps send each frame only to the chains of its two ports. So a frame passes as many rules on a host with a
 //! thousand guests as on one with three.
 //!
-//! The name of each chain and set ends with a digest of its content. They are replaced, never modified, so the names alone show
-//! whether the rules are up to date.
+//! The name of each chain and set ends with a digest of its content. They are replaced, never modified, so the names show whether
+//! the rules are up to date. Their content is read back too (`standing`).
 //!
 //! *Own*: a tap's rules are installed before the tap exists, so that not even its first packet can be spoofed. In a network
 //! without an IPv6 range, guests cannot send IPv6 at all.
@@ -38,24 +39,30 @@ use std::{
 };
 
 use model::{
-    NetworkId, Rule, Sender, Traffic,
+    Outside, Rule, Sender, Traffic,
     assignment::{DesiredNetwork, DesiredNic},
 };
-use serde_json::{Value, json};
 
 use super::{
     super::{CloudTag, Result, TAP_PREFIX},
-    Names, egress, failed,
-    nft::nft,
+    Names, ingress,
+    nft::{holds, nft},
+    tunnel_probes,
 };
+pub use fail_closed::FailClosed;
+use fail_closed::MARK;
 use opened::Opened;
 pub use opened::{FIRST_CLIENT_PORT, served_ports};
+use standing::element_of;
+pub use standing::{Standing, ensure, remove, standing};
 
+mod fail_closed;
 mod ipv6;
 mod leaves;
 pub mod members;
 mod opened;
 mod provider;
+mod standing;
 mod vip;
 
 /// The network id used in the names of chains and sets that all networks share. No real network has this id.
@@ -68,6 +75,7 @@ const MAPS: &[(&str, &str)] = &[
     // Guests that arrived by live migration. Connections that they opened on another host are not tracked here.
     ("bridge", "set arrived { type ifname; flags timeout; timeout 1d; }"),
     ("inet", "map peers { typeof @th,96,24 : verdict; }"),
+    ("inet", "map inbound { type ifname : verdict; }"),
 ];
 
 /// Rules for traffic that every guest accepts. Few packets match them, so they come late in the chain.
@@ -88,123 +96,8 @@ struct Piece {
     text: String,
 }
 
-/// This cloud's chains and sets that exist in the kernel, by family and name.
-pub struct Standing {
-    table: String,
-    pieces: BTreeSet<(String, String)>,
-    /// Name of the forward chain for all exits, if there are any.
-    pub egress: Option<String>,
-}
-
-impl Standing {
-    pub fn networks(&self) -> impl Iterator<Item = NetworkId> {
-        self.pieces.iter().filter_map(|(_, name)| id_of(name)).filter(|id| *id != SHARED).map(NetworkId)
-    }
-
-    pub fn holds(&self, names: &Names, desired: &DesiredNetwork) -> bool {
-        let wanted = wanted(names, desired);
-        let is_there = |piece: &Piece| self.pieces.contains(&(piece.family.to_owned(), piece.name.clone()));
-        wanted.iter().all(is_there) && self.of(&[names.network.0, SHARED]).count() == wanted.len()
-    }
-
-    fn of<'a>(&'a self, ids: &'a [u64]) -> impl Iterator<Item = &'a (String, String)> {
-        self.pieces.iter().filter(|(_, name)| id_of(name).is_some_and(|id| ids.contains(&id)))
-    }
-
-    /// Returns the commands that remove these networks' unwanted chains and sets, then create the missing ones. nft applies them
-    /// atomically.
-    fn change(&self, ids: &[u64], wanted: &[Piece]) -> String {
-        let keep = |(family, name): &&(String, String)| {
-            !wanted.iter().any(|piece| piece.family == family && piece.name == *name)
-        };
-        let mut old: Vec<_> = self.of(ids).filter(keep).collect();
-        let (table, mut text) = (&self.table, String::new());
-        // A chain is deleted after the map element or chain that jumps to it: `leaves` sorts before `opens`. A set is deleted after the
-        // rules that use it.
-        old.sort_by_key(|(_, name)| (!is_chain(name), element_of(name).is_none()));
-        for (family, name) in old {
-            if let Some((map, key)) = element_of(name) {
-                let _ = writeln!(text, "delete element {family} {table} {map} {{ {key} }}");
-            }
-            let kind = if is_chain(name) { "chain" } else { "set" };
-            let _ = writeln!(text, "delete {kind} {family} {table} {name}");
-        }
-        let is_new = |piece: &&Piece| !self.pieces.contains(&(piece.family.to_owned(), piece.name.clone()));
-        wanted.iter().filter(is_new).for_each(|piece| text += &piece.text);
-        text
-    }
-}
-
-fn table(cloud: CloudTag) -> String {
+pub fn table(cloud: CloudTag) -> String {
     format!("trefoil_{cloud}")
-}
-
-fn part(name: &str, number: usize) -> Option<&str> {
-    name.split('_').nth(number)
-}
-
-fn id_of(name: &str) -> Option<u64> {
-    part(name, 1)?.parse().ok()
-}
-
-fn is_chain(name: &str) -> bool {
-    element_of(name).is_some() || matches!(part(name, 0), Some("hook" | "leaves" | "opens" | "serves"))
-}
-
-/// Returns the map that leads to the chain, and the key of the element.
-fn element_of(name: &str) -> Option<(&str, String)> {
-    let (kind, key) = (part(name, 0)?, part(name, 2)?);
-    match kind {
-        "own" | "admits" => Some((kind, format!("\"{key}\""))),
-        "peers" => Some((kind, key.to_owned())),
-        _ => None,
-    }
-}
-
-pub async fn standing(cloud: CloudTag) -> Result<Standing> {
-    let mut standing = Standing { table: table(cloud), pieces: BTreeSet::new(), egress: None };
-    let list = |what: &str, family: &str| json!({ "list": { what: { "family": family } } });
-    // One nft process lists everything, because each scan of the host waits for it. It lists only names, because a set can hold
-    // many connections.
-    let lists = json!({ "nftables": [list("chains", "bridge"), list("sets", "bridge"), list("chains", "inet")] });
-    // Passed as an argument: nft reads JSON from its input only where there is a /dev/stdin.
-    let listings = nft(&["-t", "-j", &lists.to_string()], None).await?;
-    for listing in serde_json::Deserializer::from_str(&listings).into_iter::<Value>() {
-        let listing = listing.map_err(failed("read the list of rules"))?;
-        for item in listing["nftables"].as_array().into_iter().flatten() {
-            let item = if item["chain"].is_null() { &item["set"] } else { &item["chain"] };
-            let text = |field: &str| item[field].as_str().unwrap_or_default().to_owned();
-            let (family, table, name) = (text("family"), text("table"), text("name"));
-            standing.egress = standing.egress.or_else(|| egress::standing_chain(cloud, &table, &name));
-            if table == standing.table && id_of(&name).is_some() {
-                standing.pieces.insert((family, name));
-            }
-        }
-    }
-    Ok(standing)
-}
-
-pub async fn ensure(names: &Names, desired: &DesiredNetwork) -> Result<()> {
-    let change = standing(names.cloud).await?.change(&[names.network.0, SHARED], &wanted(names, desired));
-    if change.is_empty() {
-        Ok(())
-    } else {
-        nft(&["-f", "-"], Some(shared_maps(&table(names.cloud)) + &change)).await.map(|_| ())
-    }
-}
-
-/// Removes the network's rules. Also removes the tables if this was the last network.
-pub async fn remove(names: &Names) -> Result<()> {
-    let standing = standing(names.cloud).await?;
-    let (table, is_last) = (&standing.table, standing.networks().all(|network| network == names.network));
-    let remove = match is_last {
-        // Declares each table first, so that removing one that is not there succeeds.
-        true => {
-            ["bridge", "inet"].map(|family| format!("table {family} {table}\ndelete table {family} {table}\n")).concat()
-        }
-        false => standing.change(&[names.network.0], &[]),
-    };
-    if remove.is_empty() { Ok(()) } else { nft(&["-f", "-"], Some(remove)).await.map(|_| ()) }
 }
 
 fn shared_maps(table: &str) -> String {
@@ -213,7 +106,7 @@ fn shared_maps(table: &str) -> String {
         let (kind, rest) = map.split_once(' ').expect("a map has a kind and a name");
         let _ = writeln!(text, "add {kind} {family} {table} {rest}");
     }
-    text
+    text + &tunnel_probes::sets(table)
 }
 
 /// Returns all chains and sets that the network needs, including those that all networks share.
@@ -225,6 +118,9 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
     );
     if desired.outside.bridge().is_none() {
         pieces.push(chain(names, "inet", ("peers", &desired.vni.to_string()), &from_peers_only(&desired.peers)));
+    }
+    if desired.outside == Outside::Nat {
+        pieces.push(chain(names, "inet", ("inbound", &names.egress), &ingress::on_host(&desired.router)));
     }
     let versions: &[_] = if desired.range6.is_some() { &[4, 6] } else { &[4] };
     for nic in &desired.nics {
@@ -264,7 +160,7 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         let served = format!("served_{}_{tap}", names.network.0);
         rules.push(format!("tcp dport @{served} drop"));
         let text = format!("add set bridge {table} {served} {{ type inet_service; }}\n");
-        pieces.push(Piece { family: "bridge", name: served.clone(), text });
+        pieces.push(Piece { family: "bridge", name: served, text });
         rules.extend(opened.iter().flat_map(Opened::begun_elsewhere));
         rules.push("drop".into());
         if !vips.serves.is_empty() {
@@ -274,16 +170,25 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         }
         let mut admits = chain(names, "bridge", ("admits", &tap), &rules);
         if nic.arriving {
-            let _ = writeln!(admits.text, "add element bridge {table} arrived {{ \"{tap}\" }}");
-            for port in served_ports(&nic.lets_in) {
-                let _ = writeln!(admits.text, "add element bridge {table} {served} {{ {port} }}");
-            }
+            admits.text += &arrive(names, nic);
         }
         pieces.push(admits);
     }
     // Rules look into sets, so sets come first.
     pieces.splice(0..0, members::pieces(names, desired));
     pieces
+}
+
+/// Returns the commands that let a guest's connections go on, although this host has not seen them begin.
+fn arrive(names: &Names, nic: &DesiredNic) -> String {
+    let (add, tap) = (format!("add element bridge {}", table(names.cloud)), names.cloud.tap(nic.mac));
+    let served = |port| format!("{add} served_{}_{tap} {{ {port} }}\n", names.network.0);
+    served_ports(&nic.lets_in).into_iter().map(served).chain([format!("{add} arrived {{ \"{tap}\" }}\n")]).collect()
+}
+
+/// Returns whether the first chain that every frame passes is in force. A flush takes it too.
+pub fn has_first_hook(cloud: CloudTag) -> Result<bool> {
+    holds(&first_hook(&table(cloud)).text)
 }
 
 /// Returns the rule that drops traffic above `mbit` Mbit/s; `None` for 0. The kernel allows a burst of one second's worth.
@@ -303,7 +208,16 @@ fn go_on(rules: &mut [String], next: &Piece) {
 /// Returns the chain, and the element that leads to it where its kind has a map.
 fn chain(names: &Names, family: &'static str, (kind, key): (&str, &str), rules: &[String]) -> Piece {
     let (table, id) = (&table(names.cloud), names.network.0);
-    let name = format!("{kind}_{id}_{key}_{}", digest(&rules.join("\n")));
+    let mark = match kind {
+        "own" => Some(format!("meta mark set {MARK:#x}")),
+        // The tunnel's own packet would inherit the mark.
+        "admits" if key == names.tunnel => Some("meta mark set 0".into()),
+        _ => None,
+    };
+    let rules: &Vec<String> = &mark.into_iter().chain(rules.iter().cloned()).collect();
+    // An agent of release 0.1.0 takes an unknown name with a plain id for a set, and fails to delete it.
+    let letter = if kind == "inbound" { "n" } else { "" };
+    let name = format!("{kind}_{letter}{id}_{key}_{}", digest(&rules.join("\n")));
     let mut text = format!("add chain {family} {table} {name}\n");
     add_rules(&mut text, family, table, &name, rules);
     if let Some((map, element)) = element_of(&name) {
@@ -322,23 +236,34 @@ fn digest(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
+fn hook(table: &str, family: &'static str, (hook, priority): (&str, &str), rules: &[String]) -> Piece {
+    let name = format!("hook_{SHARED}_{hook}_{}", digest(&rules.join("\n")));
+    let mut text = format!(
+        "add chain {family} {table} {name} {{ type filter hook {hook} priority {priority}; policy accept; }}\n"
+    );
+    add_rules(&mut text, family, table, &name, rules);
+    Piece { family, name, text }
+}
+
+fn first_hook(table: &str) -> Piece {
+    hook(table, "bridge", ("prerouting", "filter"), &["iifname vmap @own".into()])
+}
+
 /// Returns the base chains, which are attached to the kernel's hooks.
 fn hooks(table: &str, port: u16) -> Vec<Piece> {
-    let hook = |family, hook: &str, rules: &[String]| {
-        let name = format!("hook_{SHARED}_{hook}_{}", digest(&rules.join("\n")));
-        let mut text = format!("add chain {family} {table} {name} {{ type filter hook {hook} priority filter; }}\n");
-        add_rules(&mut text, family, table, &name, rules);
-        Piece { family, name, text }
-    };
     // Matches the ports of the bridges, because not every kernel can name a frame's bridge (`meta ibrname`).
     let input = ["tfx", "tfg", TAP_PREFIX].map(|port| format!("iifname \"{port}*\" drop"));
     // RFC 7348: the network's number is 12 bytes into the UDP datagram, header included, and 3 bytes long.
     let tunnels = [format!("udp dport {port} @th,96,24 vmap @peers")];
     vec![
-        hook("bridge", "prerouting", &["iifname vmap @own".into()]),
-        hook("bridge", "forward", &["oifname vmap @admits".into()]),
-        hook("bridge", "input", &input),
-        hook("inet", "input", &tunnels),
+        first_hook(table),
+        hook(table, "bridge", ("forward", "filter"), &["oifname vmap @admits".into()]),
+        hook(table, "bridge", ("input", "filter"), &input),
+        hook(table, "inet", ("input", "filter"), &tunnels),
+        // Before the limits of the exits count a connection.
+        hook(table, "inet", ("forward", "filter - 1"), &["oifname vmap @inbound".into()]),
+        // After the host's own firewall.
+        hook(table, "inet", ("input", "filter + 1000"), &tunnel_probes::rules(port)),
     ]
 }
 

@@ -32,7 +32,7 @@ impl LinuxNetwork {
             Namespace::remove(&namespace).map_err(failed(format!("remove the namespace {namespace}")))?;
             // A table is declared first, so that deleting a missing one succeeds.
             let table = |family| format!("table {family} trefoil_{vni}\ndelete table {family} trefoil_{vni}\n");
-            nft(&["-f", "-"], Some(["bridge", "inet"].map(table).concat())).await?;
+            nft(["bridge", "inet"].map(table).concat()).await?;
             // The bridge goes last, so that an interrupted removal is found again.
             if let Some(bridge) = device("tfb") {
                 self.netlink.delete(bridge).await?;

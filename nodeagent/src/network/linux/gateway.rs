@@ -18,11 +18,14 @@ use tokio::net::TcpListener;
 
 use super::{
     super::Result,
-    Names, failed,
+    Names,
+    egress::no_forwarding,
+    failed,
     namespace::Namespace,
     netlink::{Held, Link, Netlink, ipv6_is_off, switch_ipv6_off},
     offload,
     segment::{expect, find},
+    switches::{self, Switches},
 };
 
 /// Name of the gateway's veth inside the namespace.
@@ -57,10 +60,17 @@ impl Gateway<'_> {
         let links = inner.links().await?;
         let Some(link) = find(&links, INSIDE).filter(|link| self.is_ready_inside(link)) else { return Ok(None) };
         let held = inner.addresses().await?;
-        let holds = self.addresses(link.index).iter().all(|address| held.contains(address));
-        let offloads = namespace.within(|| offload::is_on(INSIDE)).await.flatten();
-        let offloads = offloads.map_err(failed(format!("read the offloads in {}", self.names.namespace)))?;
-        Ok((holds && !offloads).then_some(Inside { namespace, index: link.index }))
+        let wanted = self.addresses(link.index);
+        let holds =
+            wanted.iter().all(|address| held.contains(address)) && inner.reached().await?.has_subnet_of(&wanted[0]);
+        let has_ipv6 = self.desired.range6.is_some();
+        let is_switched = namespace.within(move || {
+            let ipv6 = if has_ipv6 { switches::are_set(&ipv6_on()) } else { ipv6_is_off(INSIDE) };
+            Ok(ipv6 && switches::are_set(&no_forwarding()) && !offload::is_on(INSIDE)?)
+        });
+        let is_switched =
+            is_switched.await.flatten().map_err(failed(format!("read the switches in {}", self.names.namespace)))?;
+        Ok((holds && is_switched).then_some(Inside { namespace, index: link.index }))
     }
 
     pub async fn ensure(&self) -> Result<Inside> {
@@ -125,10 +135,10 @@ impl Gateway<'_> {
         let what = format!("enter the namespace {}", self.names.namespace);
         let has_ipv6 = self.desired.range6.is_some();
         let switch = move || {
-            super::egress::stop_forwarding()?;
+            switches::set(&no_forwarding())?;
             offload::switch(INSIDE, false).map_err(failed("switch the gateway's checksum offload off"))?;
             ["all", "default", INSIDE].iter().try_for_each(|device| switch_ipv6_off(device))?;
-            if has_ipv6 { switch_ipv6_on() } else { Ok(()) }
+            if has_ipv6 { switches::set(&ipv6_on()) } else { Ok(()) }
         };
         namespace.within(switch).await.map_err(failed(what))??;
         let inner = self.netlink_inside(namespace).await?;
@@ -140,6 +150,7 @@ impl Gateway<'_> {
         if !self.is_ready_inside(link) {
             inner.change(INSIDE, LinkUnspec::new_with_index(link.index).mtu(self.mtu).up().build()).await?;
         }
+        inner.connect(&self.addresses(link.index)[0]).await?;
         Ok(link.index)
     }
 
@@ -168,14 +179,10 @@ impl Gateway<'_> {
     }
 }
 
-/// Enables IPv6 on the veth in this thread's namespace. Its addresses are usable at once. It forwards nothing, and ignores router
-/// advertisements.
-fn switch_ipv6_on() -> Result<()> {
-    let zero = |name: &&str| std::fs::write(format!("/proc/sys/net/ipv6/conf/{INSIDE}/{name}"), "0");
-    ["../all/forwarding", "accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"]
-        .iter()
-        .try_for_each(zero)
-        .map_err(failed("switch IPv6 on in this kernel"))
+/// Enables IPv6 on the veth. Its addresses are usable at once. It forwards nothing, and ignores router advertisements.
+fn ipv6_on() -> Switches {
+    let names = ["../all/forwarding", "accept_dad", "accept_ra", "addr_gen_mode", "disable_ipv6"];
+    names.map(|name| (format!("ipv6/conf/{INSIDE}/{name}"), "0")).into()
 }
 
 /// Opens the port of the metadata service in the network's namespace, for guests alone. See [`super::super::Network::listen`].

@@ -12,7 +12,7 @@ use std::{
 };
 
 use model::{
-    Cidr, Sender, Traffic,
+    Cidr, Rule, Sender, Traffic,
     routing::{DesiredFloatingIp, DesiredRouter},
 };
 
@@ -23,7 +23,10 @@ use super::{
     conntrack::Connection,
     failed,
     firewall::{self, FIRST_CLIENT_PORT},
-    netlink::{Link, Netlink},
+    netlink::{Listing, Netlink},
+    nft::{holds, nft},
+    segment::expect,
+    switches::{self, Switches},
 };
 
 /// Conntrack mark for a connection from before the VM migrated here. The VM must have opened it, although a packet from outside was
@@ -54,7 +57,7 @@ flush table ip served
 table ip served {{
   set ports {{ type ipv4_addr . inet_service; }}
   chain forward {{
-    type filter hook forward priority filter - 1
+    type filter hook forward priority filter - 1; policy accept
     ct mark {BEGUN_INSIDE} ip daddr . tcp dport @ports ct mark set 0
     ct state new tcp flags & (syn|ack) == ack ip saddr . tcp sport @ports ct mark set {BEGUN_OUTSIDE}
   }}
@@ -89,13 +92,7 @@ pub fn rules(router: &DesiredRouter, outside: &str, inside: &str) -> Rules {
     }
     let under_way = "tcp flags & (syn|ack) == ack";
     for DesiredFloatingIp { address, ip, lets_in, moved } in &router.floating {
-        for rule in lets_in {
-            let callers = match rule.from {
-                Sender::Anyone => "0.0.0.0/0".into(),
-                Sender::Range { first, prefix } => format!("{first}/{prefix}"),
-                // A group's VMs reach this VM without the floating IP.
-                Sender::Group(_) | Sender::Range6 { .. } => continue,
-            };
+        for (rule, callers) in from_outside(lets_in) {
             let what = firewall::matched(&rule.traffic);
             let _ = writeln!(prerouting, "    ip daddr {address} ip saddr {callers} {what}dnat to {ip}");
             let _ = writeln!(forward, "    iifname \"{outside}\" ip daddr {ip} ip saddr {callers} {what}accept");
@@ -127,6 +124,32 @@ pub fn rules(router: &DesiredRouter, outside: &str, inside: &str) -> Rules {
     Rules { prerouting, forward, postrouting }
 }
 
+/// Iterates over the rules that hold at a floating IP, each with the range of its callers.
+fn from_outside(rules: &[Rule]) -> impl Iterator<Item = (&Rule, String)> {
+    rules.iter().filter_map(|rule| match rule.from {
+        Sender::Anyone => Some((rule, "0.0.0.0/0".into())),
+        Sender::Range { first, prefix } => Some((rule, format!("{first}/{prefix}"))),
+        // A group's VMs reach this VM without the floating IP.
+        Sender::Group(_) | Sender::Range6 { .. } => None,
+    })
+}
+
+/// Returns the host's rules for what it routes into the namespace. They drop what that would drop, before the host tracks it.
+pub fn on_host(router: &DesiredRouter) -> Vec<String> {
+    let mut rules = vec!["ct state != new accept".to_owned()];
+    for DesiredFloatingIp { address, lets_in, moved, .. } in &router.floating {
+        for (rule, callers) in from_outside(lets_in) {
+            // A guest of this host gets the host's address only later.
+            let callers = [&callers[..]].into_iter().chain((rule.from != Sender::Anyone).then_some("169.254.0.0/16"));
+            let what = firewall::matched(&rule.traffic);
+            rules.extend(callers.map(|callers| format!("ip daddr {address} ip saddr {callers} {what}accept")));
+        }
+        rules.extend(moved.then(|| format!("ip daddr {address} tcp flags & (syn|ack) == ack accept")));
+    }
+    rules.push("drop".into());
+    rules
+}
+
 /// Returns the match for senders that neither have a floating IP here nor are in one of these subnets.
 fn strangers<'a>(router: &DesiredRouter, subnets: impl Iterator<Item = &'a (Cidr, Ipv4Addr)>) -> String {
     let floating = router.floating.iter().map(|it| it.ip.to_string());
@@ -136,7 +159,7 @@ fn strangers<'a>(router: &DesiredRouter, subnets: impl Iterator<Item = &'a (Cidr
 
 /// Returns whether a connection is translated in a way that the rules no longer have. `own`: the router's own addresses.
 pub fn is_stale(router: &DesiredRouter, own: &[IpAddr], connection: &Connection) -> bool {
-    let Connection { caller, called, seen_as, led_to } = *connection;
+    let Connection { caller, called, seen_as, led_to, is_udp } = *connection;
     let target = |address| router.floating.iter().find(|it| it.address == address).map(|it| it.ip);
     let is_led_right = match target(called) {
         // A call that left this host before the address came here would go on leaving it.
@@ -147,13 +170,34 @@ pub fn is_stale(router: &DesiredRouter, own: &[IpAddr], connection: &Connection)
         || own.contains(&seen_as.into())
         || router.translated_here().any(|(range, address)| *address == seen_as && range.contains(caller))
         || target(seen_as) == Some(caller);
-    !(is_led_right && is_seen_right)
+    // A steady UDP flow would keep its former address for ever. A TCP connection would not survive the change.
+    let own_address = router.floating.iter().find(|it| it.ip == caller).map(|it| it.address);
+    let lacks_address = is_udp && led_to == called && seen_as != caller && own_address.is_some_and(|it| it != seen_as);
+    !(is_led_right && is_seen_right) || lacks_address
 }
 
-/// Returns whether the `uplinks` answer ARP for all claimed addresses. The kernel deletes the entries of a device that goes down.
-pub async fn answers(netlink: &Netlink, claims: &Claims, links: &[Link], uplinks: &[String]) -> Result<bool> {
+/// By default the kernel delays a proxy ARP reply by up to 0.8 s.
+fn answer_at_once(uplinks: &[String]) -> Switches {
+    uplinks.iter().map(|device| (format!("ipv4/neigh/{device}/proxy_delay"), "0")).collect()
+}
+
+/// Reads back what [`lead_in`] sets. The kernel deletes the ARP entries of a device that goes down.
+pub async fn is_led_in(
+    netlink: &Netlink,
+    names: &Names,
+    claims: &Claims,
+    Listing { links, reached, .. }: &Listing,
+    uplinks: &[String],
+) -> Result<bool> {
     if claims.is_empty() {
         return Ok(true);
+    }
+    let led = reached.led_to(expect(links, &names.egress)?.index);
+    if !(led.iter().eq(claims.keys())
+        && switches::are_set(&answer_at_once(uplinks))
+        && holds(&claim::defence(names, claims))?)
+    {
+        return Ok(false);
     }
     let answered = netlink.answered().await?;
     let mut doors = links.iter().filter(|link| uplinks.contains(&link.name));
@@ -169,7 +213,7 @@ pub async fn lead_in(
     uplinks: &[String],
 ) -> Result<()> {
     let wanted: BTreeSet<Ipv4Addr> = claims.keys().copied().collect();
-    let led = netlink.led_to(index).await?;
+    let led = netlink.reached().await?.led_to(index);
     // The file has a line for each claim that was announced.
     let (file, line) = (names.directory.join("claims"), |address, epoch| format!(" {address} {epoch}\n"));
     let announced = fs::read_to_string(&file).unwrap_or_default();
@@ -184,12 +228,8 @@ pub async fn lead_in(
         }
         netlink.lead_to(index, *address, by, false).await?;
     }
-    for device in uplinks {
-        // By default the kernel delays a proxy ARP reply by up to 0.8 s.
-        let delay = format!("/proc/sys/net/ipv4/neigh/{device}/proxy_delay");
-        fs::write(delay, "0").map_err(failed(format!("have {device} answer at once")))?;
-    }
-    claim::defend(names, claims).await?;
+    switches::set(&answer_at_once(uplinks))?;
+    nft(claim::defence(names, claims)).await?;
     for address in &wanted {
         netlink.lead_to(index, *address, by, true).await?;
         for door in &doors {

@@ -19,7 +19,7 @@ use rtnetlink::{
             BridgeStpState, InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
         },
         neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState},
-        route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage},
+        route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteScope},
     },
 };
 use tokio::{sync::Mutex, task::JoinHandle};
@@ -83,6 +83,27 @@ impl Held {
     }
 }
 
+/// The IPv4 routes of the main table, each as device, length of the prefix, and first address.
+pub struct Reached(BTreeSet<(u32, u8, Ipv4Addr)>);
+
+impl Reached {
+    pub fn has_subnet_of(&self, held: &Held) -> bool {
+        held.subnet().is_none_or(|(first, _)| self.0.contains(&(held.index, held.prefix, first)))
+    }
+
+    /// Returns the addresses that have a host route through this device.
+    pub fn led_to(&self, index: u32) -> BTreeSet<Ipv4Addr> {
+        self.0.range((index, 32, Ipv4Addr::UNSPECIFIED)..=(index, 32, Ipv4Addr::BROADCAST)).map(|it| it.2).collect()
+    }
+}
+
+/// What a scan lists once for all networks.
+pub struct Listing {
+    pub links: Vec<Link>,
+    pub held: Vec<Held>,
+    pub reached: Reached,
+}
+
 /// Forwarding entry of a VXLAN device: frames to `mac` go to the host `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarding {
@@ -123,6 +144,10 @@ impl Netlink {
             Some(Held { index: message.header.index, ip, prefix: message.header.prefix_len })
         };
         Ok(messages.iter().filter_map(held).collect())
+    }
+
+    pub async fn listing(&self) -> Result<Listing> {
+        Ok(Listing { links: self.links().await?, held: self.addresses().await?, reached: self.reached().await? })
     }
 
     /// Make a device.
@@ -170,6 +195,54 @@ impl Netlink {
         Ok(route.into_iter().flat_map(|route| route.attributes).flat_map(devices).collect())
     }
 
+    pub async fn reached(&self) -> Result<Reached> {
+        let read = |route: RouteMessage| {
+            let (mut index, mut first) = (None, None);
+            for attribute in route.attributes {
+                match attribute {
+                    RouteAttribute::Oif(device) => index = Some(device),
+                    RouteAttribute::Destination(RouteAddress::Inet(ip)) => first = Some(ip),
+                    _ => {}
+                }
+            }
+            (route.header.table == RouteHeader::RT_TABLE_MAIN).then_some((
+                index?,
+                route.header.destination_prefix_length,
+                first?,
+            ))
+        };
+        Ok(Reached(self.routes().await?.into_iter().filter_map(read).collect()))
+    }
+
+    /// Restores the route to the subnet of an address, which the kernel adds only when the device comes up.
+    pub async fn connect(&self, held: &Held) -> Result<()> {
+        if let Some((first, _)) = held.subnet()
+            && !self.reached().await?.has_subnet_of(held)
+        {
+            let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(first, held.prefix);
+            let route = route.output_interface(held.index).scope(RouteScope::Link).build();
+            self.handle.route().add(route).replace().execute().await.map_err(failed(format!("route {first}")))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next hop of each route.
+    pub async fn routers(&self) -> Result<BTreeSet<Ipv4Addr>> {
+        let hops = |attribute| match attribute {
+            RouteAttribute::MultiPath(hops) => hops.into_iter().flat_map(|hop| hop.attributes).collect(),
+            other => vec![other],
+        };
+        let router = |it| if let RouteAttribute::Gateway(RouteAddress::Inet(ip)) = it { Some(ip) } else { None };
+        Ok(self
+            .routes()
+            .await?
+            .into_iter()
+            .flat_map(|route| route.attributes)
+            .flat_map(hops)
+            .filter_map(router)
+            .collect())
+    }
+
     /// Returns whether the default route goes via the next hop `by`.
     pub async fn leads_out(&self, by: Ipv4Addr) -> Result<bool> {
         let routes = self.routes().await?;
@@ -182,21 +255,6 @@ impl Netlink {
     pub async fn lead_out(&self, by: Ipv4Addr) -> Result<()> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(by).build();
         self.handle.route().add(route).replace().execute().await.map_err(failed(format!("set the route by {by}")))
-    }
-
-    /// Returns the addresses that have a host route through this device.
-    pub async fn led_to(&self, index: u32) -> Result<BTreeSet<Ipv4Addr>> {
-        let routes = self.routes().await?;
-        let main = |route: &&RouteMessage| route.header.table == RouteHeader::RT_TABLE_MAIN;
-        let here = |route: &&RouteMessage| route.attributes.contains(&RouteAttribute::Oif(index));
-        let single = |route: &RouteMessage| match route.attributes.iter().find_map(|attribute| match attribute {
-            RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(*ip),
-            _ => None,
-        }) {
-            Some(ip) if route.header.destination_prefix_length == 32 => Some(ip),
-            _ => None,
-        };
-        Ok(routes.iter().filter(main).filter(here).filter_map(single).collect())
     }
 
     /// Adds or removes a host route to `address` via the next hop `by` on this device.
@@ -325,7 +383,7 @@ fn forwarding(message: &NeighbourMessage) -> Option<Forwarding> {
     Some(Forwarding { mac: entry.0?, to: entry.1? })
 }
 
-fn ip_of(bytes: &[u8]) -> Option<IpAddr> {
+pub fn ip_of(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

@@ -16,6 +16,7 @@ use super::{
     Names, failed,
     netlink::{Held, Link, Netlink, ipv6_is_off, switch_ipv6_off},
     segment::{expect, find},
+    switches::{self, Switches, of_device},
 };
 
 /// Returns whether networks may use the device. It must be a NIC, bond or veth that has no host address and is not a port of
@@ -36,7 +37,18 @@ pub fn is_right(links: &[Link], names: &Names, to: &HostBridge) -> bool {
     else {
         return false;
     };
-    interface.up && port.up && port.mtu == interface.mtu && port.bridge == Some(bridge.index) && ipv6_is_off(&port.name)
+    interface.up
+        && port.up
+        && port.mtu == interface.mtu
+        && port.bridge == Some(bridge.index)
+        && ipv6_is_off(&port.name)
+        && ipv6_is_off(&to.device)
+        && switches::are_set(&silence(&to.device))
+}
+
+/// The host must not answer on this device for its addresses on other devices.
+fn silence(device: &str) -> Switches {
+    vec![of_device(device, "rp_filter", "1"), of_device(device, "arp_ignore", "8")]
 }
 
 pub async fn ensure(netlink: &Netlink, names: &Names, to: &HostBridge) -> Result<()> {
@@ -51,11 +63,7 @@ pub async fn ensure(netlink: &Netlink, names: &Names, to: &HostBridge) -> Result
     };
     // The host would take an address from the first router that advertises one there.
     switch_ipv6_off(&to.device)?;
-    // The host must not answer on this device for its addresses on other devices either.
-    for (name, value) in [("rp_filter", "1"), ("arp_ignore", "8")] {
-        let set = std::fs::write(format!("/proc/sys/net/ipv4/conf/{}/{name}", to.device), value);
-        set.map_err(failed(format!("set {name} of {}", to.device)))?;
-    }
+    switches::set(&silence(&to.device))?;
     netlink.change(&to.device, LinkUnspec::new_with_index(interface.index).up().build()).await?;
     if find(&links, name).is_none() {
         let port = match to.vlan() {

@@ -10,10 +10,15 @@ use std::{
 
 use model::{DesiredNetwork, NetworkId};
 
-use super::{LinuxNetwork, Names, ObservedNetwork, Result, firewall::members};
+use super::{
+    LinuxNetwork, Names, ObservedNetwork, Result,
+    firewall::{has_first_hook, members},
+};
 
 /// How long a scan's result stays valid: twice the longest pause between two scans.
 const VALID: Duration = Duration::from_secs(10);
+/// Pause between two looks for a flush of the firewall, which cuts all guests off until it is repaired.
+const GLANCE: Duration = Duration::from_millis(250);
 
 /// The cached result of the last scan.
 #[derive(Default)]
@@ -32,6 +37,10 @@ impl Recent {
         self.whole_at = None;
     }
 
+    pub fn is_right(&self, desired: &DesiredNetwork) -> bool {
+        self.right.get(&desired.network) == Some(desired)
+    }
+
     /// Returns the cached result instead of a scan, in two cases: before a changed desired state is applied, and after a change of
     /// group members.
     fn answer(&mut self, wanted: &[DesiredNetwork]) -> Option<Vec<ObservedNetwork>> {
@@ -47,12 +56,12 @@ impl Recent {
 
 impl LinuxNetwork {
     pub(super) async fn scan_if_due(&self, wanted: &[DesiredNetwork]) -> Result<Vec<ObservedNetwork>> {
+        let wanted: &Vec<_> = &wanted.iter().map(|desired| self.without_taken(desired).into_owned()).collect();
         let mut recent = self.recent.lock().await;
         if let Some(observed) = recent.answer(wanted) {
             return Ok(observed);
         }
-        *recent = Recent::default();
-        let observed = self.scan(wanted).await?;
+        let observed = self.scan(wanted, &mem::take(&mut *recent)).await?;
         let is_right = |desired: &&DesiredNetwork| {
             observed.contains(&ObservedNetwork { network: desired.network, complete: true })
         };
@@ -72,6 +81,18 @@ impl LinuxNetwork {
             return Ok(());
         }
         recent.forget(desired.network);
-        self.make(desired, local).await
+        self.probe_new_addresses(desired).await?;
+        self.make(&self.without_taken(desired), local).await
+    }
+
+    pub(super) async fn until_flushed(&self) -> Result<()> {
+        loop {
+            tokio::time::sleep(GLANCE).await;
+            let mut recent = self.recent.lock().await;
+            if !recent.right.is_empty() && !has_first_hook(self.cloud)? {
+                recent.whole_at = None;
+                return Ok(());
+            }
+        }
     }
 }

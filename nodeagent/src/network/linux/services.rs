@@ -19,17 +19,19 @@ use super::{
     dhcp::views,
     failed,
     gateway::{INSIDE, Inside},
-    nft::nft_in,
+    nft::{holds_in, nft_in},
 };
 
 const TABLE: &str = "table ip trefoil_services";
 
-pub fn is_right(names: &Names, desired: &DesiredNetwork, inside: &Inside) -> bool {
-    fs::read_to_string(file(names)).unwrap_or_default() == told(desired, inside)
+pub async fn is_right(names: &Names, desired: &DesiredNetwork, inside: &Inside) -> Result<bool> {
+    let told = told(desired, inside);
+    Ok(fs::read_to_string(file(names)).unwrap_or_default() == told
+        && (told.is_empty() || holds_in(&inside.namespace, told).await?))
 }
 
 pub async fn ensure(names: &Names, desired: &DesiredNetwork, inside: &Inside) -> Result<()> {
-    if is_right(names, desired, inside) {
+    if is_right(names, desired, inside).await? {
         return Ok(());
     }
     let told = told(desired, inside);

@@ -4,7 +4,7 @@
 //! The router's MAC and IP address are the same on every host, and never cross a tunnel. So a second device on its veth has
 //! addresses derived from the host's id. No guest may send from or to these addresses.
 
-use std::{fmt::Write as _, fs, net::Ipv4Addr};
+use std::{fmt::Write as _, net::Ipv4Addr};
 
 use model::{DesiredNetwork, NodeId, routing::DesiredRouter};
 use rtnetlink::{LinkMacVlan, LinkUnspec, packet_route::link::MacVlanMode};
@@ -13,8 +13,9 @@ use super::{
     super::Result,
     failed,
     gateway::{INSIDE, Inside},
-    netlink::{Held, Link, Netlink},
+    netlink::{Held, Netlink},
     segment::{expect, find},
+    switches::{self, Switches, of_device},
 };
 
 /// The device's name inside the namespace.
@@ -37,35 +38,43 @@ fn mac(NodeId(id): NodeId) -> Vec<u8> {
     [&[0x06, 0x54], &id.to_be_bytes()[4..]].concat()
 }
 
-/// `links`: the devices of the namespace.
-pub fn is_there(links: &[Link]) -> bool {
-    find(links, DEVICE).is_some_and(|link| link.up)
+fn settings() -> Switches {
+    let all = ["all", INSIDE, DEVICE]
+        .into_iter()
+        .flat_map(|device| SETTINGS.map(|(name, value)| of_device(device, name, value)));
+    all.chain([of_device(DEVICE, "forwarding", "1")]).collect()
+}
+
+fn held(index: u32, router: &DesiredRouter) -> Held {
+    Held { index, ip: address(router.node).into(), prefix: PREFIX }
+}
+
+pub async fn is_right(inner: &Netlink, inside: &Inside, router: &DesiredRouter) -> Result<bool> {
+    let found = inner.listing().await?;
+    let Some(own) = find(&found.links, DEVICE).filter(|link| link.up).map(|link| held(link.index, router)) else {
+        return Ok(false);
+    };
+    Ok(found.held.contains(&own)
+        && found.reached.has_subnet_of(&own)
+        && found.reached.led_to(own.index).iter().eq(router.remote.keys())
+        && inside.namespace.within(|| switches::are_set(&settings())).await.map_err(failed("enter a namespace"))?)
 }
 
 /// Makes the device when it is needed, and routes exactly the remote VMs over it. It stays as long as the namespace does.
 pub async fn ensure(inner: &Netlink, inside: &Inside, router: &DesiredRouter) -> Result<()> {
-    let links = inner.links().await?;
-    if !is_there(&links) {
+    if find(&inner.links().await?, DEVICE).is_none() {
         if !router.has_transit() {
             return Ok(());
         }
-        if find(&links, DEVICE).is_none() {
-            let device = LinkMacVlan::new(DEVICE, inside.index, MacVlanMode::Private).address(mac(router.node));
-            inner.add(DEVICE, device.build()).await?;
-        }
-        let set = |device: &str| {
-            SETTINGS
-                .iter()
-                .try_for_each(|(name, value)| fs::write(format!("/proc/sys/net/ipv4/conf/{device}/{name}"), value))
-        };
-        let set = inside.namespace.within(move || ["all", INSIDE, DEVICE].into_iter().try_for_each(set)).await;
-        set.flatten().map_err(failed("let a network's router forward for other hosts"))?;
-        let index = expect(&inner.links().await?, DEVICE)?.index;
-        inner.add_address(&Held { index, ip: address(router.node).into(), prefix: PREFIX }).await?;
-        inner.change(DEVICE, LinkUnspec::new_with_index(index).up().build()).await?;
+        let device = LinkMacVlan::new(DEVICE, inside.index, MacVlanMode::Private).address(mac(router.node));
+        inner.add(DEVICE, device.build()).await?;
     }
+    inside.namespace.within(|| switches::set(&settings())).await.map_err(failed("enter a namespace"))??;
     let index = expect(&inner.links().await?, DEVICE)?.index;
-    for ip in inner.led_to(index).await?.into_iter().filter(|ip| !router.remote.contains_key(ip)) {
+    inner.add_address(&held(index, router)).await?;
+    inner.change(DEVICE, LinkUnspec::new_with_index(index).up().build()).await?;
+    inner.connect(&held(index, router)).await?;
+    for ip in inner.reached().await?.led_to(index).into_iter().filter(|ip| !router.remote.contains_key(ip)) {
         inner.lead_to(index, ip, Ipv4Addr::UNSPECIFIED, false).await?;
     }
     for (ip, host) in &router.remote {

@@ -22,6 +22,8 @@ use testkit::{
 
 use super::{Seen, judged, percentile};
 
+pub mod applied;
+
 /// Time for an emulated guest on a busy machine to boot, and for a connection to answer.
 const BOOT: Duration = Duration::from_secs(400);
 const ANSWER: Duration = Duration::from_secs(60);

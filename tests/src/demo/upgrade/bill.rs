@@ -36,27 +36,53 @@ impl Bill {
     /// Checks that this bill has the lines of an earlier one, and that the open ones are charged until now at the earlier price.
     pub fn continues(&self, earlier: &Self) -> Result<String> {
         let both = || format!("before: {}\nnow: {}", Value::from(&earlier.lines[..]), Value::from(&self.lines[..]));
-        ensure!(self.lines.len() == earlier.lines.len(), "the lines are others\n{}", both());
-        let mut open = 0;
-        for (line, before) in self.lines.iter().zip(&earlier.lines) {
+        let (mut lines, mut open) = (self.lines.iter().peekable(), 0);
+        for before in &earlier.lines {
+            let mut line = lines.next().with_context(both)?;
+            let same = ["resource", "name", "status", "weight_milli", "from_millis"];
+            ensure!(same.iter().all(|field| line[field] == before[field]), "{before} has become {line}");
             if before["open"] != true {
-                ensure!(line == before, "a closed line has changed from {before} to {line}");
+                let same = ["to_millis", "millis", "exact", "open"].iter().all(|field| line[field] == before[field]);
+                ensure!(same, "a closed line has changed from {before} to {line}");
                 continue;
             }
-            let same = ["resource", "name", "status", "weight_milli", "from_millis", "open"];
-            ensure!(same.iter().all(|field| line[field] == before[field]), "{before} has become {line}");
-            let (from, to) = (number(line, "from_millis")?, number(line, "to_millis")?);
-            ensure!(self.asked.contains(&to), "{line} does not end within {:?}", self.asked);
-            let exact = earlier.nano_per_hour * number(line, "weight_milli")? * (to - from);
-            ensure!(line["exact"] == exact.to_string().as_str(), "{line} should come to {exact}");
+            earlier.must_be_exact(line)?;
+            // Feature level 3 begins a new line where a weight was rounded.
+            if let Some(next) =
+                lines.next_if(|next| next["resource"] == line["resource"] && next["from_millis"] == line["to_millis"])
+            {
+                ensure!((1..MILLI).contains(&weight(next)?.abs_diff(weight(line)?)), "{before} has become {next}");
+                line = next;
+                earlier.must_be_exact(line)?;
+            }
+            ensure!(
+                line["open"] == true && self.asked.contains(&number(line, "to_millis")?),
+                "{line} does not end within {:?}",
+                self.asked
+            );
             open += 1;
         }
+        ensure!(lines.next().is_none(), "the lines are others\n{}", both());
         ensure!(open > 0, "nothing was in use\n{}", both());
-        let closed = self.lines.len() - open;
+        let closed = earlier.lines.len() - open;
         Ok(format!(
             "{open} lines ran on without a break, each price × weight × time; {closed} closed ones are unchanged"
         ))
     }
+
+    fn must_be_exact(&self, line: &Value) -> Result<()> {
+        let exact =
+            self.nano_per_hour * weight(line)? / MILLI * (number(line, "to_millis")? - number(line, "from_millis")?);
+        ensure!(line["exact"] == exact.to_string().as_str(), "{line} should come to {exact}");
+        Ok(())
+    }
+}
+
+/// Billionths in a thousandth.
+const MILLI: u128 = 1_000_000;
+
+fn weight(line: &Value) -> Result<u128> {
+    Ok(number(line, "weight_nano").unwrap_or(0).max(number(line, "weight_milli")? * MILLI))
 }
 
 fn number(row: &Value, field: &str) -> Result<u128> {

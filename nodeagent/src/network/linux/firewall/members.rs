@@ -91,5 +91,5 @@ pub async fn change(names: &Names, before: &DesiredNetwork, now: &DesiredNetwork
             text += &elements(verb, names, now, group, &members.copied().collect::<Vec<_>>());
         }
     }
-    nft(&["-f", "-"], Some(text)).await.map(drop)
+    nft(text).await
 }

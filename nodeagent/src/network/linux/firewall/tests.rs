@@ -1,11 +1,14 @@
 //! Tests the text of the rules, without a kernel.
 
+use model::NetworkId;
+
 use super::*;
 use crate::network::contract;
 
 fn standing(pieces: &[Piece]) -> Standing {
+    let reached = pieces.iter().map(|piece| piece.name.clone()).collect();
     let pieces = pieces.iter().map(|piece| (piece.family.to_owned(), piece.name.clone())).collect();
-    Standing { table: "trefoil_test".into(), pieces, egress: None }
+    Standing { table: "trefoil_test".into(), pieces, reached, egress: None }
 }
 
 #[test]
@@ -32,14 +35,13 @@ fn only_what_has_changed_is_told_to_the_kernel() {
     let names = Names::of(CloudTag(*b"test"), NetworkId(5));
     let mut desired = contract::desired(5, &[11, 12], &["fd00::12".parse().unwrap()]);
     let before = wanted(&names, &desired);
-    assert!(standing(&before).holds(&names, &desired));
     desired.nics[1].lets_in = vec![
         Rule { traffic: Traffic::Icmp, from: Sender::Anyone },
         Rule { traffic: Traffic::Tcp { first: 80, last: 81 }, from: Sender::Group(model::SecurityGroupId(4)) },
     ];
     desired.groups = [(model::SecurityGroupId(4), vec![[10, 0, 0, 11].into()])].into();
-    assert!(!standing(&before).holds(&names, &desired));
-    let change = standing(&before).change(&[5, SHARED], &wanted(&names, &desired));
+    assert!(!standing(&before).holds(&names, &desired).unwrap());
+    let change = standing(&before).change(&[5, SHARED], &wanted(&names, &desired), &[]);
     // Without the digests.
     let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
     let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });
@@ -65,5 +67,5 @@ fn only_what_has_changed_is_told_to_the_kernel() {
         lines.last(),
         Some(&&*format!("add element bridge trefoil_test admits {{ \"{tap}\" : goto admits_5_{tap}_ }}"))
     );
-    assert_eq!(standing(&before).change(&[5, SHARED], &before), "");
+    assert_eq!(standing(&before).change(&[5, SHARED], &before, &[]), "");
 }

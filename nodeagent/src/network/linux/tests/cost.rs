@@ -13,7 +13,7 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::{
     CLOUD,
-    hosts::{Guest, Host, lab},
+    hosts::{Agent, Guest, Host, lab},
     routers::{WEB, boot, ip},
     sockets::{Connection, Place},
 };
@@ -105,8 +105,8 @@ fn rules_cost() {
     let [few, many, plain, none] = &hosts;
     let all = [Rule { traffic: Traffic::All, from: Sender::Anyone }];
     let networks = [5, 6, 7].map(|id| network(id, 100, &all));
-    many.ensure(&networks);
-    [few, plain, none].iter().for_each(|host| host.ensure(&[network(5, 3, &all)]));
+    let _agents = [Agent::start(few, vec![network(5, 3, &all)]), Agent::start(many, networks.to_vec())];
+    [plain, none].iter().for_each(|host| host.ensure(&[network(5, 3, &all)]));
     [plain, none].iter().for_each(|host| drop(host.shell(NO_RULES)));
     networks
         .iter()
@@ -123,7 +123,8 @@ fn groups_cost() {
     let group = SecurityGroupId(4);
     let rules = [WEB, Traffic::Udp { first: 9, last: 9 }].map(|traffic| Rule { traffic, from: Sender::Group(group) });
     let networks = [DesiredNetwork { groups: [(group, (11..111).map(ip).collect())].into(), ..network(5, 2, &rules) }];
-    hosts.iter().for_each(|host| host.ensure(&networks));
+    let _agent = Agent::start(&hosts[0], networks.to_vec());
+    hosts[1..].iter().for_each(|host| host.ensure(&networks));
     hosts[1].shell(NO_RULES);
     hosts[2].shell(&format!("{NO_RULES}; nft '{TRACKED}' || true"));
     let pairs = hosts.each_ref().map(Pair::on);

@@ -23,7 +23,7 @@ use nix::{
 use tokio::runtime::{Builder, Runtime};
 
 use crate::network::{
-    CloudTag, Network, contract,
+    CloudTag, Findings, Network, contract,
     linux::{LinuxNetwork, namespace::Namespace},
 };
 
@@ -187,6 +187,59 @@ impl Drop for Host {
     }
 }
 
+/// The networks of a host as one process keeps them, with what it remembers.
+pub struct Agent<'a> {
+    host: &'a Host,
+    network: Arc<LinuxNetwork>,
+    pub wanted: Vec<DesiredNetwork>,
+}
+
+impl<'a> Agent<'a> {
+    pub fn start(host: &'a Host, wanted: Vec<DesiredNetwork>) -> Self {
+        let local = host.underlay;
+        let agent = Self { host, network: host.run(move || open(local)).into(), wanted };
+        agent.reconcile();
+        agent
+    }
+
+    /// Makes what a scan finds incomplete, which must be enough. Returns how many networks that were.
+    pub fn reconcile(&self) -> usize {
+        let (network, wanted, local) = (self.network.clone(), self.wanted.clone(), self.host.underlay);
+        self.host.run(move || async move {
+            let found = network.observed(&wanted).await.unwrap();
+            let wrong: Vec<_> = wanted
+                .iter()
+                .filter(|desired| !found.iter().any(|it| it.network == desired.network && it.complete))
+                .collect();
+            for desired in &wrong {
+                network.ensure(desired, local).await.unwrap();
+            }
+            assert!(network.observed(&wanted).await.unwrap().iter().all(|it| it.complete));
+            wrong.len()
+        })
+    }
+
+    pub fn try_paths(&self) -> Findings {
+        let (network, wanted) = (self.network.clone(), self.wanted.clone());
+        self.host.run(move || async move { network.try_paths(&wanted).await.unwrap() })
+    }
+
+    /// Returns the text of the problem that a check finds.
+    pub fn problem(&self, check: &str) -> Option<String> {
+        self.try_paths().problems.into_iter().find(|it| it.check == check).map(|it| it.what)
+    }
+
+    /// Returns whether a repair was noted since the last call.
+    pub fn has_told(&self) -> bool {
+        !std::mem::take(&mut self.network.paths.lock().unwrap().repairs).is_empty()
+    }
+
+    pub fn until_flushed(&self) {
+        let network = self.network.clone();
+        self.host.run(move || async move { network.flushed().await.unwrap() });
+    }
+}
+
 /// A namespace that acts as a guest, with a veth that acts as its tap.
 pub struct Guest<'a> {
     host: &'a Host,
@@ -211,6 +264,15 @@ impl<'a> Guest<'a> {
              ip link set {tap} master tfb{cloud}{id}; ip link set {tap} up
              ip -n {name} link set lo up; ip -n {name} link set eth0 up"
         ));
+        guest
+    }
+
+    /// Plugs a guest in that has its address and its router.
+    pub fn online(host: &'a Host, id: u32, last: u8) -> Self {
+        let guest = Self::plug(host, id, last);
+        assert!(
+            guest.does(&format!("sh -c 'ip address add 10.0.0.{last}/24 dev eth0; ip route add default via 10.0.0.1'"))
+        );
         guest
     }
 

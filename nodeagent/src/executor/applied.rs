@@ -1,0 +1,73 @@
+//! Changes networks without the hypervisor, and tells the quorum what is not applied (ADR 0119).
+
+use std::{
+    collections::BTreeMap,
+    io, iter,
+    time::{Duration, Instant},
+};
+
+use model::{
+    Assignment, Item, NetworkId, Unapplied,
+    steps::{Subject, is_swept},
+};
+
+use super::{Executor, act::shortened};
+use crate::{clock, network::NetworkError};
+
+/// A restart of libvirtd takes less, and is not reported.
+const RESTART: Duration = Duration::from_secs(5);
+
+impl Executor {
+    pub(super) fn see_networks(
+        &mut self,
+        found: Result<BTreeMap<NetworkId, bool>, NetworkError>,
+        under: Option<&Assignment>,
+    ) {
+        let found = found.inspect_err(|error| tracing::warn!(%error, "the networks of this host cannot be seen"));
+        let is_whole = found.is_ok();
+        // Without a result it goes on as if there were no networks. That is safe: creating an existing network changes nothing, and
+        // none is removed.
+        self.ledger.see_networks(found.unwrap_or_default(), under);
+        // No network was being created during the scan. Networks created later belong to this assignment or a newer one.
+        if let Some(assignment) = self.ledger.assignment().filter(|it| is_whole && is_swept(it, self.ledger.observed()))
+        {
+            self.host.view.set_swept(assignment.generation);
+            self.ledger.routed_generation().into_iter().for_each(|generation| self.host.view.set_routed(generation));
+        }
+    }
+
+    pub(super) fn lose_sight(&mut self, since: Instant, error: String) {
+        self.blind.get_or_insert_with(|| {
+            tracing::error!(error, "the guests of this host cannot be seen; nothing is done or said about them");
+            (since, shortened(&error))
+        });
+        self.host.view.set_machines(Some(Vec::new()));
+    }
+
+    pub(super) fn reconcile_networks(&mut self) {
+        if let Some(assignment) = self.ledger.assignment().filter(|_| !self.host.shutdown.has_begun()).cloned() {
+            self.ledger
+                .turn_networks(clock::boottime_millis())
+                .into_iter()
+                .for_each(|step| self.begin(&assignment, step));
+        }
+        self.tell_unapplied();
+    }
+
+    /// Other steps count as running until the scan has ended, because it may be older than their effect.
+    pub(super) fn finish_network_steps(&mut self) -> io::Result<()> {
+        for ended in iter::from_fn(|| self.done.try_recv().ok()).collect::<Vec<_>>() {
+            match ended.step.subject() {
+                Some(Subject::Network(_)) => self.finish(ended)?,
+                _ => drop(self.done_sender.send(ended)),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn tell_unapplied(&self) {
+        let blind = self.blind.iter().filter(|(since, _)| since.elapsed() >= RESTART);
+        let blind = blind.map(|(_, why)| Unapplied { item: Item::Guests, why: why.clone() });
+        self.outbox.unapplied(blind.chain(self.ledger.unapplied()).collect());
+    }
+}
