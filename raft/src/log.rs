@@ -53,6 +53,10 @@ impl LogAdapter {
         self.log.vote().ok().flatten().map(dialect::from_stored_vote)
     }
 
+    pub fn id_at(&self, index: u64) -> Option<LogId> {
+        Some(self.entries(index..index + 1, usize::MAX).ok()?.pop()?.log_id)
+    }
+
     /// Returns the mark of an applied entry. Hosts store marks, so what the digest covers must never change.
     pub fn mark(&self, index: u64) -> Mark {
         let entry = self.entries(index..index + 1, usize::MAX).ok().and_then(|mut entries| entries.pop());

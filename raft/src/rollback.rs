@@ -113,10 +113,14 @@ impl Core {
     /// Returns false, and halts, if a leader's request would replace entries that this replica has applied.
     pub fn may_follow(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let Some(applied) = self.machine.last_applied() else { return true };
-        let mut theirs = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        let theirs = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         // A deposed leader may have any uncommitted entries. openraft tells it of the later vote.
         let is_deposed = || self.log.last_vote().is_some_and(|own| request.vote.leader_id() < own.leader_id());
-        if !theirs.any(|id| contradicts(id, &applied)) || is_deposed() {
+        // Logs that agree at an index agree before it, and a leader's entries are the same everywhere.
+        let last_common =
+            theirs.clone().rfind(|id| id.index <= applied.index).filter(|id| id.leader_id != applied.leader_id);
+        let differs = last_common.is_some_and(|id| self.log.id_at(id.index).is_some_and(|own| own != *id));
+        if !(differs || theirs.clone().any(|id| contradicts(id, &applied))) || is_deposed() {
             return true;
         }
         let (own, leader) = (ControllerId(self.id), ControllerId(request.vote.leader_id().node_id));
@@ -125,7 +129,21 @@ impl Core {
     }
 }
 
-/// Terms never fall along a log. So one with a later term at or before a committed entry's index does not have that entry.
+/// Terms never fall along a log. So a log lacks a committed entry if it has a later term before it, or an earlier term after it.
 fn contradicts(theirs: &LogId, committed: &LogId) -> bool {
-    theirs.index <= committed.index && theirs.leader_id > committed.leader_id
+    (theirs.index <= committed.index && theirs.leader_id > committed.leader_id)
+        || (theirs.index >= committed.index && theirs.leader_id < committed.leader_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dialect::LeaderId;
+
+    #[test]
+    fn a_log_lacks_an_entry_where_its_terms_would_have_to_fall() {
+        let id = |term, index| LogId { leader_id: LeaderId { term, node_id: 1 }, index };
+        let verdicts = [2, 3, 4].map(|term| [20, 21, 22].map(|index| contradicts(&id(term, index), &id(3, 21))));
+        assert_eq!(verdicts, [[false, true, true], [false; 3], [true, true, false]]);
+    }
 }
