@@ -75,6 +75,10 @@ pub async fn start_libvirtd(cloud: &Cloud, host: &Host, init: ProcessId) -> Resu
 /// # Errors
 /// When they survive it.
 pub async fn power_off(boot: &Boot) -> Result<()> {
+    // nsenter stops when its child does. A stopped one reaps nothing, which keeps the host's init from ending.
+    if let Some(nsenter) = boot.libvirtd.parent().filter(|_| boot.libvirtd.is_alive()) {
+        nsenter.signal(nix::sys::signal::Signal::SIGCONT)?;
+    }
     boot.init.end(Duration::ZERO).await?;
     boot.unshare.end(Duration::ZERO).await
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use model::{Capacity, HostProblem, Timestamp};
+use model::{HostProblem, Timestamp};
 use tokio::sync::Notify;
 
 use crate::clock;
@@ -28,8 +28,6 @@ struct Known {
     /// Where a copy has last called from, and when.
     copy: Option<(String, u64)>,
     time: Option<CloudTime>,
-    /// As in the last hello.
-    capacity: Option<Capacity>,
 }
 
 /// The cloud's time at a time of this host's boot clock, in milliseconds.
@@ -49,14 +47,6 @@ impl Attachment {
 
     pub fn assigned(&self) {
         self.known().apart_since = None;
-    }
-
-    pub fn set_capacity(&self, capacity: Capacity) {
-        self.known().capacity = Some(capacity);
-    }
-
-    pub fn capacity(&self) -> Option<Capacity> {
-        self.known().capacity
     }
 
     pub fn set_time(&self, now: Option<Timestamp>) {

@@ -79,6 +79,7 @@ pub struct Executor {
     done: mpsc::UnboundedReceiver<Ended>,
     /// Since when the guests cannot be seen, and why.
     blind: Option<(Instant, String)>,
+    taps: applied::Taps,
     outages: Outages,
     /// MAC addresses of machines that may not run here now: the host does not answer for their floating IPs.
     silent: BTreeSet<Mac>,
@@ -103,6 +104,7 @@ impl Executor {
             done_sender,
             done,
             blind: None,
+            taps: applied::Taps::default(),
             silent: BTreeSet::new(),
         }
     }
@@ -194,6 +196,7 @@ impl Executor {
         }
         let settled = self.ledger.see(scan, None, clock::boottime_millis());
         self.note_uptime();
+        self.see_taps();
         self.tell_unapplied();
         let (assignment, observed) = (self.ledger.assignment().cloned(), self.ledger.observed());
         self.host.view.set_machines(Some(observe::machines(assignment.as_deref(), observed)));

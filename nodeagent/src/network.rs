@@ -57,6 +57,10 @@ pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 pub trait Network: Send + Sync {
     /// The bridge that guests of the network join: its name follows from the ids of cloud and network.
     fn bridge(&self, network: NetworkId) -> String;
+    /// Returns whether the host's end of a guest's card exists.
+    fn has_tap(&self, _mac: model::Mac) -> bool {
+        true
+    }
     /// MTU inside the network.
     fn mtu(&self, network: NetworkId) -> u32;
     /// The largest IP packet, in bytes, that this host's tunnels carry.

@@ -95,7 +95,14 @@ pub struct Introduction {
     pub local: Arc<Local>,
 }
 
-const HYPERVISOR_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a hello waits for the hypervisor. After a boot, libvirt has to probe QEMU first.
+const TRIAL_PATIENCE: Duration = Duration::from_secs(30);
+const FIRST_OFFER_PATIENCE: Duration = Duration::from_secs(10);
+const OFFER_PATIENCE: Duration = Duration::from_secs(1);
+
+async fn within<T: Send + 'static>(patience: Duration, blocking: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::time::timeout(patience, tokio::task::spawn_blocking(blocking)).await.ok()?.ok()
+}
 
 pub struct Session {
     pub data: PathBuf,
@@ -374,17 +381,15 @@ impl Session {
         let wiring = network.wiring().await;
         let wiring = wiring.inspect_err(|error| tracing::warn!(%error, "the host's kernel cannot be tried")).ok()?;
         let last = self.outbox.completed(self.outbox.last_survey());
-        let (kind, before) = (hypervisor.kind(), self.attachment.capacity().map(|capacity| (capacity, last.clone())));
-        let look = tokio::task::spawn_blocking(move || {
-            let capacity =
-                hypervisor.capacity().inspect_err(|error| tracing::warn!(%error, "the host's capacity cannot be told"));
-            capacity.ok().map(|capacity| (capacity, crate::survey::with_offer(&*hypervisor, last)))
-        });
-        // Networks need a session also while the hypervisor is away. The last hello's answers serve then.
-        let patience = if before.is_some() { HYPERVISOR_PATIENCE } else { Duration::MAX };
-        let (capacity, survey) =
-            tokio::time::timeout(patience, look).await.ok().and_then(Result::ok).flatten().or(before)?;
-        self.attachment.set_capacity(capacity);
+        let (asked, tried) = (hypervisor.clone(), hypervisor.clone());
+        let capacity = tokio::task::spawn_blocking(move || asked.capacity()).await.ok()?;
+        let capacity =
+            capacity.inspect_err(|error| tracing::warn!(%error, "the host's capacity cannot be told")).ok()?;
+        // Networks need a session also while the hypervisor hangs. KVM is known without it, once it has worked since the boot.
+        let kind = within(TRIAL_PATIENCE, move || tried.kind()).await.unwrap_or(model::HypervisorKind::Qemu);
+        let (patience, old) =
+            (if last.hypervisor.is_some() { OFFER_PATIENCE } else { FIRST_OFFER_PATIENCE }, last.clone());
+        let survey = within(patience, move || crate::survey::with_offer(&*hypervisor, old)).await.unwrap_or(last);
         let version = env!("CARGO_PKG_VERSION").into();
         Some(FromAgent::Hello {
             version,

@@ -63,6 +63,17 @@ impl CloudClock {
         }
     }
 
+    /// Gives a controller that has just got its majority the time to ask for their clocks.
+    pub async fn until_confirmed(&self) {
+        const LOOKS: u32 = 20;
+        for _ in 0..LOOKS * 3 / 2 {
+            if self.0.lock().unwrap_or_else(PoisonError::into_inner).confirmed {
+                return;
+            }
+            tokio::time::sleep(ASK_AGAIN / LOOKS).await;
+        }
+    }
+
     /// Advances the cloud's time to the time that the voters agree on. Used when this machine's wall clock disagrees with them.
     fn reach(&self, agreed_millis: u64) {
         let mut carried = self.0.lock().unwrap_or_else(PoisonError::into_inner);

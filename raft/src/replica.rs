@@ -308,6 +308,12 @@ impl Replica {
         self.core.machine.tables()
     }
 
+    /// Waits a moment if [`Self::now`] may yet jump over the time in which no controller ran.
+    pub async fn until_time_is_known(&self) {
+        self.now();
+        self.core.clock.until_confirmed().await;
+    }
+
     /// Returns the cloud's time, as this controller carries it on. It does not jump when the wall clock is stepped.
     /// Do not call this inside [`Self::read`].
     pub fn now(&self) -> Timestamp {

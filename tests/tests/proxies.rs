@@ -66,8 +66,8 @@ async fn serves(proxy: &str, arguments: &[&str], frame: fn(String) -> String) {
         .unwrap();
     shows(curl("/v1/vms/web/console/output?tenant=acme", &[]), "data: ").unwrap();
     let disk: Vec<u8> = (0..8 << 20).map(|at| (at % 251) as u8).collect();
-    shows(curl("/v1/images/own/bytes?tenant=acme&format=raw", &["-T", &cloud.file("own.raw", &disk)]), r#""own""#)
-        .unwrap();
+    let upload = format!("/v1/images/own/bytes?tenant=acme&format=raw&digest={}", model::Digest::of(&disk));
+    shows(curl(&upload, &["-T", &cloud.file("own.raw", &disk)]), r#""own""#).unwrap();
     assert!(curl("/v1/images/own/bytes?tenant=acme", &[]).output().unwrap().stdout.ends_with(&disk));
     drop(running);
     cloud.stop().await;

@@ -25,7 +25,7 @@ pub enum InvoiceCommand {
         /// Currency code (ISO 4217); it cannot change after the first invoice
         #[arg(long)]
         currency: String,
-        /// Number of decimal places in payable amounts; a number that was chosen earlier stays [default: the currency's]
+        /// Number of decimal places in payable amounts; an earlier seller's stay, unless they were 2 in another currency [default: the currency's]
         #[arg(long)]
         decimals: Option<u32>,
     },

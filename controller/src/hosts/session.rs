@@ -100,6 +100,8 @@ impl NodeSession for Sessions {
             return Err(ApiError::invalid("the first frame is not a hello, but must be").into());
         };
         receipt::check(&self.core, node, caller.receipt).await?;
+        // The host dates its outages by the first receipt.
+        self.core.replica.until_time_is_known().await;
         identity::must_be_original(&self.core, node, &caller, (&address, source)).await?;
         self.core.with_telemetry(|telemetry| telemetry.greet(node));
         let key = holder.key;

@@ -18,7 +18,11 @@ impl Service {
             let (old, omitted) = (state.cluster().seller.clone().unwrap_or_else(first), &call.omitted);
             let currency = omitted.given("currency", body.currency.clone()).unwrap_or_else(|| old.currency.clone());
             // Decimals that an operator has chosen stay.
-            let usual = if old.decimals == decimals_of(&old.currency) { decimals_of(&currency) } else { old.decimals };
+            let usual = if old.decimals == api::defaults::DECIMALS && currency != old.currency {
+                decimals_of(&currency)
+            } else {
+                old.decimals
+            };
             let seller = Seller {
                 name: omitted.given("name", body.name.clone()).unwrap_or(old.name),
                 currency,

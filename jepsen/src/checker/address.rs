@@ -63,7 +63,8 @@ pub fn vnis(operations: &[Operation], last: &[(&str, &Value)]) -> Finding {
         }
     }
     // Each list looks through these once for each network, which takes minutes with a whole history.
-    let changes: Vec<_> = operations.iter().filter(|o| matches!(o.f, Function::CreateNetwork | Function::DeleteNetwork)).collect();
+    let changes: Vec<_> =
+        operations.iter().filter(|o| matches!(o.f, Function::CreateNetwork | Function::DeleteNetwork)).collect();
     for list in lists() {
         most = most.max(rows(&list.answered).count());
         if let Some(how) = misses_or_invents(&changes, list) {

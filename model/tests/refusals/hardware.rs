@@ -288,7 +288,7 @@ fn a_destination_that_failed_is_not_chosen_again_until_it_is_forgiven() {
 fn a_drain_waits_for_a_host_that_could_take_the_machine() {
     let mut cloud = Cloud::offering(&[NEW, OLD, NEW]);
     cloud.done(Command::Node(NodeCommand::Cordon { node: NodeId(3), cordoned: true }));
-    assert!(matches!(cloud.goes(), Goes::Later(why) if why.contains("cordoned")));
+    assert!(matches!(cloud.goes(), Goes::Blocked(why) if why.contains("cordoned")));
     cloud.done(Command::Node(NodeCommand::Remove { node: NodeId(3), force: false }));
     assert!(matches!(cloud.goes(), Goes::Never(why) if why.contains("stop the machine")));
 }

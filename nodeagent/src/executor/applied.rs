@@ -7,8 +7,8 @@ use std::{
 };
 
 use model::{
-    Assignment, Item, NetworkId, Unapplied,
-    steps::{Subject, is_swept},
+    Assignment, Item, Mac, NetworkId, Unapplied, VmId,
+    steps::{ObservedPower, Subject, is_swept},
 };
 
 use super::{Executor, act::shortened};
@@ -17,7 +17,36 @@ use crate::{clock, network::NetworkError};
 /// A restart of libvirtd takes less, and is not reported.
 const RESTART: Duration = Duration::from_secs(5);
 
+/// The taps that running guests have had, each with the time since which it is gone.
+#[derive(Default)]
+pub(super) struct Taps(BTreeMap<(VmId, Mac), Option<Instant>>);
+
+impl Taps {
+    fn see(&mut self, cards: impl Iterator<Item = (VmId, Mac)>, exists: impl Fn(Mac) -> bool, now: Instant) {
+        let gone =
+            |card: (VmId, Mac)| Some((card, if exists(card.1) { None } else { self.0.get(&card)?.or(Some(now)) }));
+        self.0 = cards.filter_map(gone).collect();
+    }
+
+    /// A guest that stops loses its taps before a scan shows it as stopped, so a loss has to last.
+    fn lost(&self, now: Instant) -> impl Iterator<Item = Unapplied> {
+        self.0.iter().filter(move |(_, gone)| gone.is_some_and(|since| now >= since + RESTART)).map(|((vm, mac), _)| {
+            Unapplied {
+                item: Item::Vm(*vm),
+                why: format!("the tap of its card {mac} was deleted; move the machine, or stop and start it"),
+            }
+        })
+    }
+}
+
 impl Executor {
+    pub(super) fn see_taps(&mut self) {
+        let runs = |vm| self.ledger.observed().guests.get(&vm).is_some_and(|it| it.power == ObservedPower::Running);
+        let vms = self.ledger.assignment().into_iter().flat_map(|it| &it.vms).filter(|it| runs(it.vm));
+        let cards = vms.flat_map(|it| it.nics.iter().map(|nic| (it.vm, nic.mac)));
+        self.taps.see(cards, |mac| self.host.network.has_tap(mac), Instant::now());
+    }
+
     pub(super) fn see_networks(
         &mut self,
         found: Result<BTreeMap<NetworkId, bool>, NetworkError>,
@@ -68,6 +97,23 @@ impl Executor {
     pub(super) fn tell_unapplied(&self) {
         let blind = self.blind.iter().filter(|(since, _)| since.elapsed() >= RESTART);
         let blind = blind.map(|(_, why)| Unapplied { item: Item::Guests, why: why.clone() });
-        self.outbox.unapplied(blind.chain(self.ledger.unapplied()).collect());
+        self.outbox.unapplied(blind.chain(self.ledger.unapplied()).chain(self.taps.lost(Instant::now())).collect());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tap_is_lost_if_it_was_there_and_stays_away_while_its_guest_runs() {
+        let (mut taps, mut now) = (Taps::default(), Instant::now());
+        let scans = [(true, false), (true, false), (true, true), (true, false), (true, false), (false, false)];
+        let lost = scans.map(|(runs, exists)| {
+            now += RESTART;
+            taps.see(runs.then_some((VmId(1), Mac([2; 6]))).into_iter(), |_| exists, now);
+            taps.lost(now).count()
+        });
+        assert_eq!(lost, [0, 0, 0, 0, 1, 0]);
     }
 }

@@ -205,7 +205,7 @@ impl LinuxNetwork {
             return Ok(Difference::Damaged("the rules"));
         }
         self.fail_closed.lock().await.cover(&names, Some(desired));
-        let has_taps = segment::stray_taps(links, &names, desired).is_empty();
+        let has_taps = segment::taps_are_right(netlink, links, &names, desired).await?;
         if !(leads_on && has_taps && segment::Bridge { netlink, names: &names, mtu }.is_right(links)) {
             return Ok(Difference::Damaged("the devices"));
         }
@@ -294,6 +294,9 @@ impl LinuxNetwork {
 }
 
 impl Network for LinuxNetwork {
+    fn has_tap(&self, mac: model::Mac) -> bool {
+        nix::net::if_::if_nametoindex(&*self.cloud.tap(mac)) != Err(nix::errno::Errno::ENODEV)
+    }
     fn bridge(&self, network: NetworkId) -> String {
         Names::of(self.cloud, network).bridge
     }

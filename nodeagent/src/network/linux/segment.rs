@@ -1,7 +1,7 @@
 //! The layer-2 segment of one network on this host: the bridge, the VXLAN device with a flood entry for each peer host, and the
 //! taps of the guests.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use model::assignment::DesiredNetwork;
 use rtnetlink::{
@@ -166,13 +166,29 @@ pub fn check_port(links: &[Link], names: &Names, desired: &DesiredNetwork) -> Re
     Err(failed(format!("use UDP port {port} for tunnels"))(reason))
 }
 
-/// The taps of this host's guests that are not ports of their bridge, because somebody deleted it.
+/// The taps of this host's guests that have left their bridge or were switched off.
 ///
-/// libvirt switches a tap on only after it has joined the bridge itself, so one that is off is still libvirt's to plug.
-pub fn stray_taps<'a>(links: &'a [Link], names: &Names, desired: &DesiredNetwork) -> Vec<&'a Link> {
+/// libvirt switches a tap on only after it has joined the bridge, so one that is off and has no bridge is still libvirt's to plug.
+fn stray_taps<'a>(links: &'a [Link], names: &Names, desired: &DesiredNetwork) -> Vec<&'a Link> {
     let bridge = find(links, &names.bridge).map(|link| link.index);
     let taps: BTreeSet<String> = desired.nics.iter().map(|nic| names.cloud.tap(nic.mac)).collect();
-    links.iter().filter(|link| link.up && taps.contains(&link.name) && link.bridge != bridge).collect()
+    let is_stray = |link: &Link| if link.up { link.bridge != bridge } else { link.bridge.is_some() };
+    links.iter().filter(|link| taps.contains(&link.name) && is_stray(link)).collect()
+}
+
+pub async fn taps_are_right(
+    netlink: &Netlink,
+    links: &[Link],
+    names: &Names,
+    desired: &DesiredNetwork,
+) -> Result<bool> {
+    let strays = stray_taps(links, names, desired);
+    if strays.iter().all(|tap| tap.up) {
+        return Ok(strays.is_empty());
+    }
+    // libvirt may be about to switch it on.
+    tokio::time::sleep(Duration::from_millis(250)).await;
+    Ok(stray_taps(&netlink.links().await?, names, desired).is_empty())
 }
 
 pub async fn adopt_taps(netlink: &Netlink, names: &Names, desired: &DesiredNetwork) -> Result<()> {
@@ -180,7 +196,7 @@ pub async fn adopt_taps(netlink: &Netlink, names: &Names, desired: &DesiredNetwo
     let bridge = expect(&links, &names.bridge)?.index;
     for tap in stray_taps(&links, names, desired) {
         switch_ipv6_off(&tap.name)?;
-        netlink.change(&tap.name, LinkUnspec::new_with_index(tap.index).controller(bridge).build()).await?;
+        netlink.change(&tap.name, LinkUnspec::new_with_index(tap.index).controller(bridge).up().build()).await?;
         tracing::info!(tap = tap.name, bridge = names.bridge, "a guest's tap was plugged in again");
     }
     Ok(())

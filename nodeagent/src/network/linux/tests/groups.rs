@@ -156,11 +156,11 @@ fn what_a_guest_has_begun_goes_on_when_it_comes_while_it_runs() {
     let talk = Talk::begin(&guest, 11, 80);
     assert!(talk.is_answered());
     // Simulates a migration: the guest's next host knows nothing of the connection.
-    let forget = "nft delete table bridge trefoil_test";
-    one.shell(forget);
+    let forget = || one.ensure(&closed(&[rule("tcp/80", Sender::Anyone)], &[], &[11]));
+    forget();
     one.ensure(std::slice::from_ref(&desired));
     assert!(talk.is_cut(), "a guest that was not moved began it under other rules");
-    one.shell(forget);
+    forget();
     desired.nics[1].arriving = true;
     one.ensure(std::slice::from_ref(&desired));
     assert!(talk.is_answered());
@@ -184,8 +184,8 @@ fn a_member_more_or_less_is_one_element() {
             agent.ensure(&networks[0], local).await.expect("the network");
             assert!(agent.observed(&networks).await.expect("a look")[0].complete);
         });
-        assert_eq!(one.complete(&with(members)), [(7, true)]);
         let set = one.shell("nft list set bridge trefoil_test group4_7_4_256");
+        assert_eq!(one.complete(&with(members)), [(7, !set.contains("10.0.0.99"))], "a full scan finds a stranger");
         [12, 13, 99].map(|last| set.contains(&format!("10.0.0.{last}")))
     };
     assert_eq!(members_after(&[12]), [true, false, false]);

@@ -25,8 +25,9 @@ bridge fdb | awk '/^00:00:00:00:00:00/ { print "flood " $3 " " $5 "\tbridge fdb 
 ip -o link show up | awk '{
   name = $2; sub(/[@:].*/, "", name)
   if (/ master /) print "port " name "\tip link set " name " nomaster"
-  if (name ~ /^tfn/) next
-  print "link " name "\tip link delete " name; print "up " name "\tip link set " name " down"
+  # Only the hypervisor can make a tap.
+  if (name !~ /^tfn/) print "link " name "\tip link delete " name
+  print "up " name "\tip link set " name " down"
 }'
 cd /proc/sys/net
 # A device's switch counts if it differs from that of a new device.

@@ -67,6 +67,10 @@ pub fn firewall_and_tunnels() -> Seen {
     let alerted = lab.alerts("Node h1 has no tunnel to h2", true, Instant::now());
     lab.on("h2", "nft delete table ip t");
     lab.alerts("tunnel-blocked", false, Instant::now());
+    for host in ["h1", "h2"] {
+        lab.on(host, "ip -br link | grep -o '^tfn[^ ]*' | xargs -rn1 ip link delete");
+    }
+    lab.alerts("was deleted", true, Instant::now());
     judged(
         came == 0 && longest <= 10.0 && alerted <= 60.0,
         format!("{came} connections; the open one paused for {longest:.1} s at most; alert after {alerted:.0} s"),
