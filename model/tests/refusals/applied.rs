@@ -56,7 +56,10 @@ fn another_tenant_gets_an_address_only_when_its_former_host_has_let_go() {
     let ways: [fn(&mut Cloud); 3] = [
         |_| {},
         |cloud| cloud.done(Command::FloatingIp(FloatingIpCommand::Set { floating_ip: FloatingIpId(1), vm: None })),
-        |cloud| drop((cloud.lose(1).unwrap(), cloud.recover(cloud.epoch()).unwrap())),
+        |cloud| {
+            cloud.lose(1).unwrap();
+            cloud.recover(cloud.epoch()).unwrap();
+        },
     ];
     for leave in ways {
         let mut cloud = with_address();

@@ -25,10 +25,9 @@ use super::super::{HypervisorError, Result};
 const KEEPALIVE_SECONDS: i32 = 5;
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// libvirtd stops reading a connection that has five calls in progress (`max_client_requests`), and so misses its keepalives.
-/// A user makes at most two calls at a time: a long one, and one that watches it.
-const USERS_PER_CONNECTION: usize = 2;
-
+/// Gives each user a connection of its own, for two reasons. libvirtd stops reading a connection that has five calls in progress
+/// (`max_client_requests`), and so misses its keepalives. And the client of libvirt 9.0 can crash if two threads wait on a connection
+/// whose keepalive times out. A user makes at most two calls at a time: a long one, and one that watches it.
 pub struct Connection {
     uri: String,
     /// A live connection is never closed, because rehearsals end with theirs. The agent's limits on parallel steps bound the list.
@@ -68,8 +67,8 @@ impl Connection {
             tracing::warn!(uri = self.uri, "the connection to libvirtd was lost");
             self.losses.fetch_add(1, Ordering::Relaxed);
         }
-        // The list holds one reference, and each use another.
-        if let Some(connect) = open.iter().find(|connect| Arc::strong_count(connect) <= USERS_PER_CONNECTION) {
+        // The list holds one reference, and a use another.
+        if let Some(connect) = open.iter().find(|connect| Arc::strong_count(connect) == 1) {
             return Ok(InUse(Arc::new(connect.clone())));
         }
         run_event_loop();
@@ -146,14 +145,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sixteen_steps_at_once_share_no_connection_beyond_what_libvirtd_reads() {
+    fn sixteen_steps_at_once_share_no_connection() {
         let connection = Connection::new("test:///default").unwrap();
         let opened = || connection.open.lock().unwrap().len();
         let uses: Vec<_> = (0..16).map(|_| connection.get().unwrap()).collect();
-        assert_eq!(opened(), 8);
+        assert_eq!(opened(), 16);
         drop(uses);
         let clones = vec![connection.get().unwrap(); 100];
-        assert!(std::ptr::eq::<Connect>(&*connection.get().unwrap(), &*clones[0]), "clones are one use");
-        assert_eq!((opened(), connection.number()), (8, 0));
+        assert!(!std::ptr::eq::<Connect>(&*connection.get().unwrap(), &*clones[0]), "it is in use");
+        assert_eq!((opened(), connection.number()), (16, 0));
     }
 }

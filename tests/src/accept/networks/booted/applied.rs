@@ -42,6 +42,7 @@ pub fn without_libvirtd() -> Seen {
         if signal == "STOP" {
             lab.on("h1", "kill -CONT $(cat /run/libvirtd.pid)");
             lab.alerts("node-behind", false, began);
+            assert_eq!(lab.ask("node show h1")["state"], "up", "the agent must outlive the hang");
             lab.cloud.run(&["floating-ip", "delete", FLOATING[0], "--tenant", "next"]).unwrap();
             lab.ask("security-group set web --add tcp/80-82");
         }
@@ -61,7 +62,7 @@ pub fn firewall_and_tunnels() -> Seen {
         let began = Instant::now();
         longest = longest.max(if echoes(&open) { began.elapsed().as_secs_f64() } else { f64::INFINITY });
     }
-    let came = lab.runs("server", "wc -l </tmp/came").trim().parse::<usize>().unwrap() - 1;
+    let came = lab.runs("server", "wc -l </tmp/came").lines().next().unwrap().trim().parse::<usize>().unwrap() - 1;
     lab.alerts("network-repaired", true, Instant::now());
     lab.on("h2", "nft 'add table ip t; add chain ip t i { type filter hook input priority 0; }; add rule ip t i udp dport 4789 drop'");
     let alerted = lab.alerts("Node h1 has no tunnel to h2", true, Instant::now());
