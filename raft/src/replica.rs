@@ -11,7 +11,7 @@ use api::{
     session::Mark,
     tls::{Credentials, Holder, Judge, PEER_NAME, client_tls},
 };
-use model::{Command, ControllerId, NodeId, State, Timestamp};
+use model::{Command, ControllerId, NodeId, State};
 use openraft::{BasicNode, Instant as _, async_runtime::WatchReceiver, errors::RaftError};
 use storage::{
     failure::{self, OnFailure, StorageError},
@@ -50,6 +50,7 @@ use crate::{
 };
 
 mod settings;
+mod time;
 
 pub use settings::Timing;
 use settings::settings;
@@ -218,14 +219,6 @@ impl Replica {
         &self.core.rollback
     }
 
-    /// Has the leader take its wall clock as the cloud's time, however far ahead that is.
-    ///
-    /// # Errors
-    /// When no majority of the voters has that time, or it is before the cloud's.
-    pub async fn accept_clock(&self) -> Result<(), MembershipError> {
-        self.core.change(Change::AcceptClock).await
-    }
-
     /// Returns the id of the member that holds this verified certificate.
     ///
     /// # Errors
@@ -306,18 +299,6 @@ impl Replica {
     /// Returns the tables on disk, for reading the archive. They hold all entries up to [`Self::watch_applied`].
     pub fn tables(&self) -> &storage::state::StateStore {
         self.core.machine.tables()
-    }
-
-    /// Waits a moment if [`Self::now`] may yet jump over the time in which no controller ran.
-    pub async fn until_time_is_known(&self) {
-        self.now();
-        self.core.clock.until_confirmed().await;
-    }
-
-    /// Returns the cloud's time, as this controller carries it on. It does not jump when the wall clock is stepped.
-    /// Do not call this inside [`Self::read`].
-    pub fn now(&self) -> Timestamp {
-        self.core.now()
     }
 
     /// Returns the time since a quorum confirmed this leader, or since this follower heard from a leader. `None`: never.

@@ -168,7 +168,8 @@ async fn a_lone_far_clock_waits_for_the_operator_and_a_cloud_that_is_ahead_is_re
     cloud.set_parameter("served", "meanwhile").await.unwrap();
     assert!(alert(&cloud, 0, "time-differs").await.what.contains("730 days behind"));
     restart_after(&mut cloud, 2);
-    until("a weekend needs nobody", async || match (time(&cloud) - began) / DAY_MILLIS {
+    // Until it has confirmed its clock, a controller shows the time of the last entry that it has applied.
+    until("a weekend needs nobody", async || match time(&cloud).saturating_sub(began) / DAY_MILLIS {
         2 => Ok(()),
         days => Err(format!("{days} days")),
     })
