@@ -308,7 +308,10 @@ fn target_groups_are_whole(state: &State) -> Result<(), String> {
 
 fn lines_do_not_overlap(state: &State) -> Result<(), String> {
     let mut ends: BTreeMap<_, crate::Timestamp> = BTreeMap::new();
-    for line in state.lines().values() {
+    // An outage can split a line, so the numbers of lines are not in the order of time.
+    let mut lines: Vec<_> = state.lines().values().collect();
+    lines.sort_by_key(|line| line.from);
+    for line in lines {
         let end = ends.entry((line.tenant, line.resource)).or_default();
         // Merged lines may overlap in time, because the usages in them alternated.
         let is_single = line.millis == 0;
