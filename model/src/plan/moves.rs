@@ -155,9 +155,14 @@ fn arriving(state: &State, node: NodeId) -> impl Iterator<Item = &Vm> {
     state.others_on_node(node).filter(|vm| vm.is_moving())
 }
 
+/// A volume that has failed or is being deleted has nothing that a drain must save.
+fn volumes_with_data(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
+    state.volumes_on(node).filter(|volume| volume.stage != crate::Stage::Deleting)
+}
+
 /// Counts what [`left_on`] and [`volumes_left_on`] list.
 pub fn count_left_on(state: &State, node: NodeId) -> usize {
-    let volumes = state.volumes_on(node).chain(state.volumes_coming_to(node));
+    let volumes = volumes_with_data(state, node).chain(state.volumes_coming_to(node));
     state.vm_count_on_node(node) + arriving(state, node).count() + volumes.count()
 }
 
@@ -185,7 +190,7 @@ pub fn volumes_left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId
         };
         match () {
             () if state.index.lost_nodes.contains(&node) => Goes::Never("its node is lost".into()),
-            () if volume.coming.is_some() || volume.stage == crate::Stage::Deleting => Goes::Now,
+            () if volume.coming.is_some() => Goes::Now,
             () if vm.is_none() && !state.nodes().values().any(has_room) => {
                 Goes::Never("no other node has room for it".into())
             }
@@ -193,7 +198,7 @@ pub fn volumes_left_on<'a>(state: &'a State, telemetry: &Telemetry, node: NodeId
         }
     };
     let coming = state.volumes_coming_to(node).map(|volume| (volume, Goes::Later(ARRIVES.into())));
-    state.volumes_on(node).map(|volume| (volume, judge(volume))).chain(coming).collect()
+    volumes_with_data(state, node).map(|volume| (volume, judge(volume))).chain(coming).collect()
 }
 
 fn goes(state: &State, ranking: &mut LoadRanking, vm: &Vm, now: Timestamp) -> Goes {

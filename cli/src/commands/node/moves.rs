@@ -74,7 +74,9 @@ fn summary(status: &DrainStatus) -> String {
     });
     let (now, later, never) = (count("now"), count("later"), count("never"));
     let parts: String = on_the_way.collect();
-    format!("{}: {now} on their way, {later} to go, {never} cannot{parts}", node.name)
+    // One that is to go may lack room, so "0 cannot" would promise too much.
+    let never = if never == 0 { String::new() } else { format!(", {never} cannot") };
+    format!("{}: {now} on their way, {later} to go{never}{parts}", node.name)
 }
 
 /// Says what keeps a drain from ending. An error is one line, so it cannot hold the table.
