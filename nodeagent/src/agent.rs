@@ -255,7 +255,7 @@ pub async fn run_in(
     let address = config.advertise.unwrap_or(member.address);
     let bucket = config.bucket.map(|s3| Bucket::open(s3, &member.cluster, member.node, &dir.path)).transpose()?;
     let pools = match config.hypervisor {
-        HypervisorChoice::Libvirt { .. } => HostPools::real(&config.data, hypervisor.clone())?,
+        HypervisorChoice::Libvirt { .. } => HostPools::real(&config.data, hypervisor.clone(), leases.clone())?,
         HypervisorChoice::Simulated { delay_permille, .. } => HostPools::simulated(&config.data, delay_permille)?,
     };
     let local = pools.local.clone();

@@ -12,9 +12,13 @@ use model::{Fill, StoragePoolId, assignment::DesiredPool};
 use tokio::sync::{Notify, oneshot};
 
 use crate::{
-    hypervisor::{Hypervisor, volumes::PoolMap},
+    hypervisor::{
+        Hypervisor,
+        volumes::{PoolMap, may_be_guest},
+    },
     known_pools,
-    pool::{Pool, PoolSpec, Pools, Result, local::Local},
+    lease::Leases,
+    pool::{Pool, PoolSpec, Pools, Result, Safeguards, local::Local},
 };
 pub(crate) use probe::Probes;
 
@@ -47,8 +51,14 @@ impl HostPools {
     ///
     /// # Errors
     /// When the pool `local` cannot be opened.
-    pub fn real(data: &Path, hypervisor: Arc<dyn Hypervisor>) -> Result<Self> {
-        let (local, pools) = (Local::open(data)?.with_users(move |dir| hypervisor.tool_user(dir)), Pools::real(data));
+    pub fn real(data: &Path, hypervisor: Arc<dyn Hypervisor>, leases: Arc<Leases>) -> Result<Self> {
+        let guests = hypervisor.clone();
+        let safeguards = Safeguards {
+            has_lease: Box::new(move || !leases.left().is_zero()),
+            is_guest: Box::new(move |client| may_be_guest(&*guests, client)),
+        };
+        let local = Local::open(data)?.with_users(move |dir| hypervisor.tool_user(dir));
+        let pools = Pools::guarded(data, safeguards);
         Ok(Self::new(local, move |spec| pools.get(spec)))
     }
 
@@ -66,7 +76,7 @@ impl HostPools {
         Self { local, job_delay: Duration::ZERO, find, probed: Mutex::default(), news: Notify::new() }
     }
 
-    pub(crate) fn get(&self, pool: &DesiredPool) -> Arc<dyn Pool> {
+    pub fn get(&self, pool: &DesiredPool) -> Arc<dyn Pool> {
         (self.find)(&known_pools::spec(pool))
     }
 

@@ -43,7 +43,7 @@ pub enum PoolError {
     /// This host cannot use the pool until its operator acts.
     #[error("{0}")]
     Lacking(String),
-    /// No answer came in time. The call may have taken effect.
+    /// No answer came in time, or a [`Safeguards`] check forbids the call just now. The call may have taken effect.
     #[error("{0}")]
     Away(String),
     #[error("{0}")]
@@ -214,17 +214,38 @@ pub trait Pool: Send + Sync {
     fn access(&self, image: &str) -> Result<Access>;
 }
 
+/// What a Ceph pool asks its host at the moment of a change. A right that was checked when long work began may have ended.
+pub struct Safeguards {
+    /// A program that writes begins only while this holds, and is killed when it ends. Without a lease the guard stops guests, and
+    /// the quorum gives their images to other hosts.
+    pub has_lease: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Says whether a client may be that of a guest which is on. Its lock is never broken.
+    pub is_guest: Box<dyn Fn(Client) -> bool + Send + Sync>,
+}
+
+/// Suits a caller that is no agent, and so has neither a lease nor guests.
+impl Default for Safeguards {
+    fn default() -> Self {
+        Self { has_lease: Box::new(|| true), is_guest: Box::new(|_| false) }
+    }
+}
+
 /// Finds this host's pools by their files in `DATA/pools/NAME/`. Each call reads the files, so a repair needs no restart.
 pub struct Pools {
     data: PathBuf,
     may_simulate: bool,
+    safeguards: Arc<Safeguards>,
     /// Kept for what each has learned of its Ceph.
     known: Mutex<BTreeMap<String, Arc<rbd::Rbd>>>,
 }
 
 impl Pools {
     pub fn real(data: &Path) -> Self {
-        Self { data: data.to_owned(), may_simulate: false, known: Mutex::default() }
+        Self { data: data.to_owned(), may_simulate: false, safeguards: Arc::default(), known: Mutex::default() }
+    }
+
+    pub fn guarded(data: &Path, safeguards: Safeguards) -> Self {
+        Self { safeguards: Arc::new(safeguards), ..Self::real(data) }
     }
 
     /// Finds simulated pools too, for a host with simulated guests.
@@ -239,7 +260,8 @@ impl Pools {
         }
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = known.get(&spec.name).filter(|pool| pool.spec() == spec).cloned();
-        let pool = pool.unwrap_or_else(|| Arc::new(rbd::Rbd::new(&self.data, spec)));
+        let pool =
+            pool.unwrap_or_else(|| Arc::new(rbd::Rbd::new(&self.data, spec).with_safeguards(self.safeguards.clone())));
         known.insert(spec.name.clone(), pool.clone());
         pool
     }

@@ -103,18 +103,19 @@ impl Member {
         let sockets = root.join(SOCKETS.trim_start_matches('/'));
         fs::create_dir_all(&sockets).unwrap();
         let hypervisor = Arc::new(host.open());
+        let leases = Arc::new(nodeagent::lease::Leases::open(&host.agent_dir()).unwrap());
         let agent = Arc::new(nodeagent::host::Host {
             shutdown: nodeagent::shutdown::Shutdown::default(),
             cluster: CLUSTER.into(),
             node,
             trust: Trust::open(&host.agent_dir(), identity).unwrap(),
             data: host.agent_dir(),
-            leases: Arc::new(nodeagent::lease::Leases::open(&host.agent_dir()).unwrap()),
+            leases: leases.clone(),
             underlay: IpAddr::V4(Ipv4Addr::LOCALHOST),
             hypervisor: hypervisor.clone(),
             network: Arc::new(SimulatedNetwork::new()),
             images: ImageStore::open(&host.agent_dir(), 0).unwrap(),
-            pools: HostPools::real(&host.agent_dir(), hypervisor.clone()).unwrap(),
+            pools: HostPools::real(&host.agent_dir(), hypervisor.clone(), leases).unwrap(),
             pipelines: Default::default(),
             bucket: None,
             view: Arc::default(),

@@ -63,6 +63,8 @@ pub async fn run(host: Arc<Host>, assignment: Arc<Assignment>, job: DesiredJob, 
             () = sleep(GLANCE) => renew(),
         }
     };
+    // The pool may have seen the end of the lease first.
+    renew();
     outcome.map_err(|failed| match work.must_end() {
         Some(_) if is_leased && !work.is_cancelled() => fault(FaultKind::Transient, "the lease of this host has ended"),
         Some(why) => fault(FaultKind::NotNow, why),

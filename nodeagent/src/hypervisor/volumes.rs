@@ -36,7 +36,7 @@ mod tests;
 mod variables;
 
 pub use open::partial_marker;
-pub use scan::{arrived, scan, stock};
+pub use scan::{arrived, may_be_guest, scan, stock};
 pub use variables::variables_in;
 
 /// A volume as a guest opens it.

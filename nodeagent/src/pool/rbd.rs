@@ -9,13 +9,13 @@ use std::{
     io,
     os::unix::fs::PermissionsExt,
     path::{self, Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
 use super::{
-    Access, Client, Content, Exported, ImageInfo, POOLS, Pool, PoolError, PoolSpec, Result, Since, Snapshot, Source,
-    Space, check_name, checked_size,
+    Access, Client, Content, Exported, ImageInfo, POOLS, Pool, PoolError, PoolSpec, Result, Safeguards, Since,
+    Snapshot, Source, Space, check_name, checked_size,
 };
 use crate::hypervisor::job::Job;
 use files::Files;
@@ -55,6 +55,7 @@ pub struct Rbd {
     spec: PoolSpec,
     /// False while the quorum does not know the pool, and so names no fsid.
     checks_fsid: bool,
+    safeguards: Arc<Safeguards>,
     known: Mutex<Known>,
 }
 
@@ -70,7 +71,17 @@ struct Known {
 
 impl Rbd {
     pub fn new(data: &Path, spec: &PoolSpec) -> Self {
-        Self { data: data.to_owned(), spec: spec.clone(), checks_fsid: true, known: Mutex::default() }
+        Self {
+            data: data.to_owned(),
+            spec: spec.clone(),
+            checks_fsid: true,
+            safeguards: Arc::default(),
+            known: Mutex::default(),
+        }
+    }
+
+    pub fn with_safeguards(self, safeguards: Arc<Safeguards>) -> Self {
+        Self { safeguards, ..self }
     }
 
     pub fn spec(&self) -> &PoolSpec {

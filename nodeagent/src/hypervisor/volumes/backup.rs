@@ -81,8 +81,10 @@ impl Volumes<'_> {
         let record = self.dirs().volumes(vm)?;
         let Some(root) = record.root else { return Ok(self.hypervisor.backed_up(vm, digest)?) };
         let Some(snapshot) = record.begun else { return Ok(()) };
-        self.dirs().amend_volumes(vm, |record| (record.begun, record.since) = (None, Some((snapshot, digest))))?;
-        self.tidy(vm, root)
+        self.dirs()
+            .amend_volumes(vm, |record| (record.begun, record.since) = (None, Some((snapshot.clone(), digest))))?;
+        self.tidy_after(vm, root, &snapshot);
+        Ok(())
     }
 
     fn back_up_root(
@@ -102,7 +104,7 @@ impl Volumes<'_> {
             return Err(transient("the memory of a machine with volumes cannot be saved".into()));
         }
         self.dirs().amend_volumes(vm, |record| record.begun = None)?;
-        self.tidy(vm, root)?;
+        self.tidy(vm, root, None)?;
         // A name never returns, so a snapshot that a record names always has the same content.
         let name = format!("{SNAPSHOTS}{}", SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_nanos()));
         let (pool, image) = (self.pool(root.pool)?, self.image(root.volume, root.pool, 0));
@@ -136,17 +138,28 @@ impl Volumes<'_> {
         });
         if made.is_ok() && has_chain {
             self.dirs().amend_volumes(vm, |record| record.begun = Some(name.clone()))?;
-        } else if let Err(fault) = self.tidy(vm, root) {
-            tracing::warn!(%vm, reason = fault.reason, "the snapshot of a backup stays until the next backup");
+        } else {
+            self.tidy_after(vm, root, &name);
         }
         made
     }
 
-    /// Deletes the snapshots of backups, but for the one that the next increment starts from.
-    fn tidy(&self, vm: VmId, root: Root) -> Outcome<()> {
+    /// Tidies after the backup that has taken the snapshot `own`. A failure does not spoil that backup.
+    fn tidy_after(&self, vm: VmId, root: Root, own: &str) {
+        if let Err(fault) = self.tidy(vm, root, Some(own)) {
+            tracing::warn!(%vm, reason = fault.reason, "the snapshot of a backup stays until the next backup");
+        }
+    }
+
+    /// Deletes the snapshots of backups up to `last`, but for the one that the next increment starts from. Later ones belong to a
+    /// host that got the machine meanwhile, and so may all if `last` is gone.
+    fn tidy(&self, vm: VmId, root: Root, last: Option<&str>) -> Outcome<()> {
         let kept = self.dirs().volumes(vm)?.since.map(|(snapshot, _)| snapshot);
         let (pool, image) = (self.pool(root.pool)?, self.image(root.volume, root.pool, 0));
-        let names = pool.info(&image)?.map(|info| info.snapshots).unwrap_or_default();
+        let mut names = pool.info(&image)?.map(|info| info.snapshots).unwrap_or_default();
+        if let Some(last) = last {
+            names.truncate(names.iter().position(|name| name == last).map_or(0, |at| at + 1));
+        }
         for name in names.iter().filter(|name| name.starts_with(SNAPSHOTS) && Some(*name) != kept.as_ref()) {
             pool.delete_snapshot(Snapshot { image: &image, name }, &Job::new(TIDY_LIMIT))?;
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    HeldVolume, VolumeId,
+    ClientAddress, HeldVolume, VolumeId,
     steps::{Plugged, ScannedStorage},
 };
 
@@ -53,6 +53,15 @@ pub fn scan(hypervisor: &dyn Hypervisor) -> Result<(Vec<Guest>, ScannedStorage)>
         }
     }
     Ok((guests, found))
+}
+
+/// Returns whether a guest has a volume open as this client, or that cannot be told.
+pub fn may_be_guest(hypervisor: &dyn Hypervisor, client: ClientAddress) -> bool {
+    let has_it = |vm| -> Result<bool> {
+        let entry = hypervisor.dirs().volumes(vm)?.entries.into_iter().find(|entry| entry.client == Some(client));
+        entry.map_or(Ok(false), |entry| Ok(hypervisor.open_volumes(vm)?.contains(&entry.volume)))
+    };
+    hypervisor.dirs().vms().map_or(true, |vms| vms.into_iter().any(|vm| has_it(vm).unwrap_or(true)))
 }
 
 /// Lists the open volumes of those `guests` that are on, for a quorum that was rebuilt.

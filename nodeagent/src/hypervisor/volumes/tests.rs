@@ -128,3 +128,23 @@ fn a_volume_that_a_late_call_opens_after_its_close_is_seen_and_gets_no_client() 
     assert_eq!((side.open(), side.client(2)), (vec![2], None));
     assert_eq!(v.find_clients(vm).unwrap_err().kind, FaultKind::Transient);
 }
+
+#[test]
+fn a_backup_that_ends_late_leaves_the_snapshot_of_the_next_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let (one, two) = (Host::new(dir.path(), "h1"), Host::new(dir.path(), "h2"));
+    let (one, two) = (one.side(), two.side());
+    let spec = one.on_volumes(vec![one.create(1, CEPH, 0)]);
+    let copy = |side: &Side, parent| {
+        side.volumes().back_up(spec.vm, spec.root_volume(), &spec.disks, model::Extent::Disks, parent, &job()).unwrap()
+    };
+    let [late, next] = [&one, &two].map(|side| {
+        side.hypervisor.make_disk(&spec).unwrap();
+        side.start(&spec);
+        side.hypervisor.power_off(spec.vm).unwrap();
+        copy(side, None)
+    });
+    let parent = two.keep(&next);
+    one.keep(&late);
+    assert_eq!(copy(&two, Some(&parent)).parent, Some(parent.digest));
+}

@@ -62,6 +62,18 @@ pub fn clients(s: &Session, image: &str) -> Result<Option<Vec<Client>>> {
     Ok(Some(clients))
 }
 
+/// Fails if a program that needs the image's lock would fence a guest of this host. librbd blocklists an owner that has no watch. A
+/// guest loses its watch when it is stopped for 30 s, and has it again only some time after the lease is back.
+pub fn spare_guest(s: &Session, image: &str) -> Result<()> {
+    for lock in locks(s, image)? {
+        let owner = client_at(&lock.address)?;
+        if (s.rbd.safeguards.is_guest)(owner) && watchers(s, image)?.is_some_and(|all| !all.contains(&owner)) {
+            return Err(PoolError::Away(format!("the guest that has {image} open does not answer Ceph")));
+        }
+    }
+    Ok(())
+}
+
 pub fn fence(s: &Session, image: &str, client: Client) -> Result<()> {
     let address = address_of(client)?;
     let add = ["osd", "blocklist", "add", &address, FENCE_SECONDS];

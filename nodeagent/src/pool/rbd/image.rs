@@ -69,6 +69,7 @@ pub fn info(s: &Session, image: &str) -> Result<Option<ImageInfo>> {
 pub fn flatten(s: &Session, image: &str) -> Result<()> {
     let header = existing(s, image)?;
     if header.parent.is_some() {
+        fence::spare_guest(s, image)?;
         s.write(s.long("rbd", &["flatten", &s.name(image)], header.size))?;
     }
     Ok(())
@@ -79,6 +80,7 @@ pub fn grow(s: &Session, image: &str, bytes: u64) -> Result<u64> {
     if present >= bytes {
         return Ok(present);
     }
+    fence::spare_guest(s, image)?;
     match resize(s, image, bytes) {
         Ok(()) => Ok(bytes),
         // Another call may have grown it meanwhile.
@@ -93,6 +95,7 @@ pub fn resize(s: &Session, image: &str, bytes: u64) -> Result<()> {
 }
 
 pub fn snapshot(s: &Session, snapshot: Snapshot) -> Result<()> {
+    fence::spare_guest(s, snapshot.image)?;
     match unless(Errno::EEXIST, s.change(&["snap", "create", "--no-progress", &s.name(snapshot)])) {
         Err(failure) if failure.errno == Some(Errno::ENOENT) => existing(s, snapshot.image).and(Err(failure.error)),
         other => Ok(other.map(drop)?),
@@ -108,6 +111,7 @@ pub fn delete_snapshot(s: &Session, snapshot: Snapshot) -> Result<()> {
     if find(s, snapshot)?.is_none() {
         return Ok(());
     }
+    fence::spare_guest(s, snapshot.image)?;
     let name = s.name(snapshot);
     // A snapshot that a killed call left half unprotected is listed as unprotected, so this is always tried.
     let removed = unless(Errno::EINVAL, s.change(&["snap", "unprotect", &name]))

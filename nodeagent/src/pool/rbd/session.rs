@@ -155,7 +155,8 @@ impl<'a> Session<'a> {
         self.write(self.tool("rbd", arguments))
     }
 
-    /// Runs a program that writes. In a full Ceph it would hang or give a false reason, so Ceph is asked about that.
+    /// Runs a program that writes, under the host's lease. In a full Ceph it would hang or give a false reason, so Ceph is asked
+    /// about that.
     pub fn write(&self, tool: Tool) -> Outcome<()> {
         let was_full = self.rbd.known().full;
         if was_full && probe::is_full(self)? {
@@ -166,7 +167,7 @@ impl<'a> Session<'a> {
 
     /// Works like `write`, and tries even if Ceph is known to be full.
     pub fn try_write(&self, tool: Tool) -> Outcome<()> {
-        match self.run(tool) {
+        match self.run(Tool { has_lease: Some(&*self.rbd.safeguards.has_lease), ..tool }) {
             Err(failure) if failure.may_be_full && probe::is_full(self) == Ok(true) => Err(PoolError::full().into()),
             other => other.map(drop),
         }
@@ -183,6 +184,7 @@ impl<'a> Session<'a> {
                 PoolError::Lacking(format!("the program {program} is missing; install the package {package}"))
             }
             Err(Cut::Job(why)) => PoolError::Failed(why.into()),
+            Err(Cut::NoLease) => PoolError::Away("this host has no lease".into()),
             Err(Cut::Io(error)) => PoolError::Failed(format!("cannot run {program}: {error}")),
         };
         Err(error.into())

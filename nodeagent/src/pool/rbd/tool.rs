@@ -38,6 +38,8 @@ pub struct Tool<'a> {
     pub user: Option<User>,
     pub limit: Option<Duration>,
     pub job: Option<&'a Job>,
+    /// The program begins and runs only while this holds.
+    pub has_lease: Option<&'a (dyn Fn() -> bool + Sync)>,
     /// The bytes that the percentages in the program's output are a part of; 0 if it prints none.
     pub total_bytes: u64,
 }
@@ -55,6 +57,7 @@ pub enum Cut {
     /// It ran longer than its limit.
     Late,
     Job(&'static str),
+    NoLease,
     Io(io::Error),
 }
 
@@ -121,6 +124,7 @@ impl Tool<'_> {
     fn must_end(&self, began: Instant) -> Result<(), Cut> {
         match self.job.and_then(Job::must_end) {
             Some(why) => Err(Cut::Job(why)),
+            None if self.has_lease.is_some_and(|holds| !holds()) => Err(Cut::NoLease),
             None if self.limit.is_some_and(|limit| began.elapsed() >= limit) => Err(Cut::Late),
             None => Ok(()),
         }
@@ -169,6 +173,16 @@ mod tests {
         let ended = Tool { input: "input".into(), files: vec![&given], ..shell(&script) }.run().unwrap();
         assert_eq!(ended.stdout, b"given input");
         assert!(matches!(Tool { program: "no-such-program", ..Tool::default() }.run(), Err(Cut::NotInstalled)));
+    }
+
+    #[test]
+    fn a_program_begins_only_under_its_lease_and_is_killed_with_it() {
+        let begun = in_memory(b"").unwrap();
+        let script = format!("echo >{}; exec sleep 9999", path_of(&begun));
+        let has_not_begun = || begun.metadata().unwrap().len() == 0;
+        let tool = || Tool { files: vec![&begun], limit: Some(Duration::from_secs(60)), ..shell(&script) };
+        assert!(matches!(Tool { has_lease: Some(&|| false), ..tool() }.run(), Err(Cut::NoLease)) && has_not_begun());
+        assert!(matches!(Tool { has_lease: Some(&has_not_begun), ..tool() }.run(), Err(Cut::NoLease)));
     }
 
     #[test]
