@@ -51,6 +51,7 @@ mod moving;
 mod observe;
 mod outages;
 mod silence;
+mod thaws;
 mod volumes;
 
 /// Longest pause between two scans of the host. Unreported changes are found within this time.
@@ -80,6 +81,7 @@ pub struct Executor {
     /// Since when the guests cannot be seen, and why.
     blind: Option<(Instant, String)>,
     taps: applied::Taps,
+    thaws: thaws::Thaws,
     outages: Outages,
     /// MAC addresses of machines that may not run here now: the host does not answer for their floating IPs.
     silent: BTreeSet<Mac>,
@@ -105,6 +107,7 @@ impl Executor {
             done,
             blind: None,
             taps: applied::Taps::default(),
+            thaws: thaws::Thaws::default(),
             silent: BTreeSet::new(),
         }
     }
@@ -197,6 +200,7 @@ impl Executor {
         let settled = self.ledger.see(scan, None, clock::boottime_millis());
         self.note_uptime();
         self.see_taps();
+        self.thaws.try_again(&self.host.hypervisor);
         self.tell_unapplied();
         let (assignment, observed) = (self.ledger.assignment().cloned(), self.ledger.observed());
         self.host.view.set_machines(Some(observe::machines(assignment.as_deref(), observed)));

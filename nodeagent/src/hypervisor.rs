@@ -320,6 +320,11 @@ pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {
     fn quarantine(&self, vm: VmId) -> Result<()>;
     /// Copies the disk in a quarantined guest's folder to a standalone file in the same folder. Changes nothing else there.
     fn save(&self, folder: &Path, job: &Job) -> Result<Backup>;
+    /// Thaws the guests that a copy may have left frozen, also one of an earlier agent. Returns those that may still be frozen. Waits
+    /// some seconds for each of them.
+    fn thaw_leftovers(&self) -> Result<Vec<VmId>> {
+        Ok(Vec::new())
+    }
     /// Kills the guest if the guard has stopped its process, so that all calls that wait for the guest fail. Its disk stays.
     /// Applies only to guests that are processes.
     fn end_if_stopped(&self, _vm: VmId) {}

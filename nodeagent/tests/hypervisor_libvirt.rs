@@ -14,6 +14,7 @@ use std::{
 use model::{Capacity, Consistency, HypervisorKind, ImageFormat, VmId};
 use nodeagent::hypervisor::{
     GuestPower, GuestSpec, Hypervisor, HypervisorError, OffReason,
+    access::GuestAccess,
     domain_xml::{backup_xml, domain_name},
     job::Job,
     qemu_process,
@@ -105,6 +106,38 @@ fn a_guest_reads_its_seed_and_writes_to_its_console() {
 }
 
 #[test]
+fn a_freeze_that_ends_late_is_thawed() {
+    let Some(host) = Host::with_image(1) else { return };
+    let (h, vm) = (host.open(), VmId(1));
+    let spec = GuestSpec { user_data: include_str!("slow_freeze.sh").into(), nics: vec![], ..host.spec(vm.0) };
+    let writes = || String::from_utf8_lossy(&h.console_log(vm, 1 << 20).unwrap()).matches("has written").count();
+    let writes_on = || {
+        let before = writes();
+        wait("the guest writes", || writes() > before + 2);
+    };
+    let back_up = || h.back_up(vm, None, &Job::new(Duration::from_secs(600))).unwrap().consistency;
+    h.make_disk(&spec).unwrap();
+    h.start(&spec).unwrap();
+    writes_on();
+    wait("the guest's agent answers", || h.facts(vm).is_ok());
+    assert_eq!(back_up(), Consistency::Frozen, "a slow freeze is waited for");
+    writes_on();
+
+    assert_eq!((back_up(), h.thaw_leftovers().unwrap()), (Consistency::Crash, vec![vm]));
+    let mut ask = Command::new("virsh");
+    ask.args(["-c", &host.uri(), "qemu-agent-command", &domain_name(CLUSTER, vm)]);
+    ask.arg(r#"{"execute":"guest-fsfreeze-status"}"#);
+    wait("the freeze takes effect", || String::from_utf8_lossy(&ask.output().unwrap().stdout).contains("frozen"));
+    let restarted = host.open();
+    wait("the guest is thawed", || restarted.thaw_leftovers().unwrap().is_empty());
+    writes_on();
+    assert_eq!(back_up(), Consistency::Frozen);
+
+    h.suspend(vm).unwrap();
+    assert_eq!((back_up(), h.thaw_leftovers().unwrap()), (Consistency::Crash, vec![]), "no agent, so no freeze");
+}
+
+#[test]
 fn a_backup_of_a_running_guest_boots_and_holds_what_was_synced() {
     let Some(host) = Host::with_image(1) else { return };
     let h = host.open();
@@ -133,7 +166,7 @@ fn a_backup_of_a_running_guest_boots_and_holds_what_was_synced() {
     let text = std::fs::read_to_string(&record).unwrap();
     assert!(text.contains("\"frozen\":false"), "{text}");
     std::fs::write(&record, text.replace("\"frozen\":false", "\"frozen\":true")).unwrap();
-    assert_eq!(powers(&host.open()), [GuestPower::Running]);
+    assert_eq!(host.open().thaw_leftovers().unwrap(), []);
     assert!(std::fs::read_to_string(&record).unwrap().contains("\"frozen\":false"), "the next agent thawed it");
 
     // A machine made from the image alone, after the first and its base are gone.

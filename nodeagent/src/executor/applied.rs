@@ -97,7 +97,8 @@ impl Executor {
     pub(super) fn tell_unapplied(&self) {
         let blind = self.blind.iter().filter(|(since, _)| since.elapsed() >= RESTART);
         let blind = blind.map(|(_, why)| Unapplied { item: Item::Guests, why: why.clone() });
-        self.outbox.unapplied(blind.chain(self.ledger.unapplied()).chain(self.taps.lost(Instant::now())).collect());
+        let of_guests = self.taps.lost(Instant::now()).chain(self.thaws.failed());
+        self.outbox.unapplied(blind.chain(self.ledger.unapplied()).chain(of_guests).collect());
     }
 }
 

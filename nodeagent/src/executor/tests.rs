@@ -42,6 +42,7 @@ mod moody;
 mod networks;
 mod rehearsal;
 mod site;
+mod thaws;
 mod volumes;
 mod world;
 

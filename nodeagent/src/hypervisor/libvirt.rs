@@ -399,6 +399,7 @@ impl Hypervisor for Libvirt {
         // An earlier press of the power button no longer counts. From now on a shutdown is attributed to the guest again.
         self.amend(vm, |record| record.stopping = false)?;
         domain.call("resetting", |d| d.reset().map(drop))?;
+        self.amend(vm, |record| record.frozen = false)?;
         self.resume(vm)
     }
 
@@ -416,6 +417,10 @@ impl Hypervisor for Libvirt {
 
     fn backed_up(&self, vm: VmId, digest: Digest) -> Result<()> {
         increment::keep(self, vm, digest)
+    }
+
+    fn thaw_leftovers(&self) -> Result<Vec<VmId>> {
+        fs_freeze::thaw_leftovers(self)
     }
 
     fn rehearse(&self, rehearsal: &Rehearsal, job: &Job) -> Result<Rehearsed> {

@@ -54,6 +54,8 @@ pub enum Mood {
     Copying(VmId),
     /// The guard has stopped this guest. A suspend call blocks until its process is killed.
     Stopped(VmId),
+    /// This guest's agent answers no thaw.
+    Frozen(VmId),
 }
 
 type Hyper<T> = crate::hypervisor::Result<T>;
@@ -210,6 +212,9 @@ impl Hypervisor for Moody {
     }
     fn cancel_migration(&self, vm: VmId) -> Hyper<()> {
         self.inner.cancel_migration(vm)
+    }
+    fn thaw_leftovers(&self) -> Hyper<Vec<VmId>> {
+        Ok(if let Mood::Frozen(vm) = self.mood() { vec![vm] } else { Vec::new() })
     }
     fn end_if_stopped(&self, vm: VmId) {
         if self.mood() == Mood::Stopped(vm) {

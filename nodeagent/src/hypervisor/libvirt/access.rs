@@ -113,9 +113,10 @@ impl Libvirt {
 
 /// Returns `None` if the guest's agent may not open files, as on RHEL and its relatives.
 fn has_booted(domain: &Domain) -> Option<bool> {
-    match execute(domain, "guest-file-open", json!({ "path": BOOT_RESULT })) {
+    match execute(domain, "guest-file-open", json!({ "path": BOOT_RESULT }), FILE_SECONDS) {
         Ok(answer) => {
-            let close = |handle: &i64| drop(execute(domain, "guest-file-close", json!({ "handle": handle })));
+            let close =
+                |handle: &i64| drop(execute(domain, "guest-file-close", json!({ "handle": handle }), FILE_SECONDS));
             Some(answer["return"].as_i64().inspect(close).is_some())
         }
         Err(error) => (!error.message().contains("has been disabled")).then_some(false),
@@ -130,11 +131,11 @@ fn says_booted(console: &str) -> Option<bool> {
 }
 
 /// Sends the guest's agent a command for which libvirt has no call.
-fn execute(domain: &Domain, command: &str, arguments: Value) -> std::result::Result<Value, Error> {
+pub fn execute(domain: &Domain, command: &str, arguments: Value, seconds: i32) -> std::result::Result<Value, Error> {
     let asked = CString::new(json!({ "execute": command, "arguments": arguments }).to_string())?;
     // SAFETY: the domain and the text outlive the call. An answer ends with a NUL, and is the caller's to free.
     unsafe {
-        let answer = virDomainQemuAgentCommand(domain.as_ptr(), asked.as_ptr(), FILE_SECONDS, 0);
+        let answer = virDomainQemuAgentCommand(domain.as_ptr(), asked.as_ptr(), seconds, 0);
         let answer = ptr::NonNull::new(answer).ok_or_else(Error::last_error)?;
         let value = serde_json::from_slice(CStr::from_ptr(answer.as_ptr()).to_bytes());
         nix::libc::free(answer.as_ptr().cast());

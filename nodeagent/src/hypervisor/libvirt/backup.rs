@@ -57,6 +57,7 @@ pub fn back_up(h: &Libvirt, vm: VmId, extent: Extent, parent: Option<&Parent>, j
     let draft = Draft::begin(&folder, extent, recorded_disks(&folder)?, h.tool_user(&folder)?)?;
     let (consistency, parent) = match extent {
         Extent::DisksAndMemory => {
+            fs_freeze::must_be_thawed(h, vm, &domain)?;
             begin(h, vm, &domain, None, &draft.copies)?;
             watch(&domain, job)?;
             memory::save(h, vm, &draft.copies, &draft.folder, draft.user, job)?;
@@ -181,7 +182,6 @@ pub fn clear(h: &Libvirt, vm: VmId) -> Result<()> {
     {
         domain_job::end(&domain)?;
         increment::tidy(h, vm, &domain)?;
-        fs_freeze::thaw_leftover(h, vm, &domain)?;
     }
     remove_draft(&h.dirs.dir(vm))?;
     remove_file(&h.dirs.backup(vm))
@@ -196,9 +196,9 @@ fn push<'a>(
     copies: &[PathBuf],
     job: &Job,
 ) -> Result<(Consistency, Option<&'a Parent>)> {
-    let (begun, frozen, thawed) = fs_freeze::around(h, vm, domain, || begin(h, vm, domain, parent, copies))?;
+    let (begun, frozen) = fs_freeze::around(h, vm, domain, || begin(h, vm, domain, parent, copies))?;
     let parent = begun?;
-    watch(domain, job).and(thawed).map(|()| (frozen, parent))
+    watch(domain, job).map(|()| (frozen, parent))
 }
 
 /// Begins an increment if that is possible, or else a full copy. Begins a checkpoint too if possible, so that the next

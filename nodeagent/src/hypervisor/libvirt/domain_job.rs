@@ -26,8 +26,8 @@ pub const GLANCE: Duration = Duration::from_millis(100);
 /// A job that was told to end does so in under a second, unless a host or a disk hangs.
 const END_LIMIT: Duration = Duration::from_secs(30);
 
-/// Timeout for the guest agent. It normally answers within a tenth of a second, but a freeze must first flush dirty data.
-const AGENT_SECONDS: c_int = 10;
+/// Timeout for the guest agent. It normally answers within a tenth of a second.
+pub const AGENT_SECONDS: c_int = 10;
 
 /// A job that runs, or the last one that ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,20 +118,25 @@ pub fn begin_backup(domain: &Domain, xml: &str, checkpoint: Option<&str>) -> std
 }
 
 /// Freezes every file system of the guest, by its agent; fails at once when that is not connected.
-pub fn freeze(domain: &Domain) -> std::result::Result<(), Error> {
-    set_agent_patience(domain)?;
+pub fn freeze(domain: &Domain, seconds: c_int) -> std::result::Result<(), Error> {
+    set_agent_timeout(domain, seconds)?;
     // SAFETY: the domain is alive for the length of the call; null and 0 mean all file systems.
     done(unsafe { sys::virDomainFSFreeze(domain.as_ptr(), ptr::null_mut(), 0, 0) })
 }
 
 /// Sets how long calls wait for the guest's agent.
 pub fn set_agent_patience(domain: &Domain) -> std::result::Result<(), Error> {
+    set_agent_timeout(domain, AGENT_SECONDS)
+}
+
+fn set_agent_timeout(domain: &Domain, seconds: c_int) -> std::result::Result<(), Error> {
     // SAFETY: the domain is alive for the length of the call.
-    done(unsafe { sys::virDomainAgentSetResponseTimeout(domain.as_ptr(), AGENT_SECONDS, 0) })
+    done(unsafe { sys::virDomainAgentSetResponseTimeout(domain.as_ptr(), seconds, 0) })
 }
 
 /// Thaws all file systems of the guest; succeeds too when none is frozen.
-pub fn thaw(domain: &Domain) -> std::result::Result<(), Error> {
+pub fn thaw(domain: &Domain, seconds: c_int) -> std::result::Result<(), Error> {
+    set_agent_timeout(domain, seconds)?;
     // SAFETY: as above.
     done(unsafe { sys::virDomainFSThaw(domain.as_ptr(), ptr::null_mut(), 0, 0) })
 }

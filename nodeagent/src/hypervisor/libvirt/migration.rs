@@ -31,7 +31,7 @@ use super::{
         migration::{Destination, Route},
         moved_xml::moved_xml,
     },
-    Libvirt, Record, Remembered, Seen, backup, domain_job,
+    Libvirt, Record, Remembered, Seen, backup, domain_job, fs_freeze,
     handle::Handle,
     increment, limits, lock, not_handed_over, other_placement, pause,
 };
@@ -112,6 +112,7 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     h.running(vm)?;
     h.must_not_be_held(vm)?;
     backup::clear(h, vm)?;
+    fs_freeze::must_be_thawed(h, vm, &domain)?;
     increment::forget(h, vm, &domain)?;
     if let Some(why) = job.must_end() {
         return Err(HypervisorError::Transient(why.into()));

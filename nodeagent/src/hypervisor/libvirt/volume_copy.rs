@@ -86,7 +86,7 @@ fn push(
     // Drops the result of an earlier job, so that it is not taken for this one's.
     domain_job::ended(domain)?;
     let xml = copy_xml(targets, copies, None);
-    let (begun, consistency, thawed) = fs_freeze::around(h, vm, domain, || {
+    let (begun, consistency) = fs_freeze::around(h, vm, domain, || {
         // The data disks of a running guest may be none yet: a change takes effect at its next start.
         let begun = if copies.is_empty() {
             Ok(())
@@ -97,5 +97,5 @@ fn push(
     })?;
     begun?;
     let copied = if copies.is_empty() { Ok(()) } else { backup::watch(domain, job) };
-    copied.and(thawed).map(|()| consistency)
+    copied.map(|()| consistency)
 }

@@ -115,8 +115,7 @@ impl GuestVolumes for Libvirt {
     fn while_frozen(&self, vm: VmId, moment: &mut dyn FnMut()) -> Result<Consistency> {
         match self.domain(vm)? {
             Some(domain) if domain.seen()?.is_on() => {
-                let ((), consistency, thawed) = fs_freeze::around(self, vm, &domain, moment)?;
-                thawed.or_else(|_| fs_freeze::thaw_leftover(self, vm, &domain)).map(|()| consistency)
+                fs_freeze::around(self, vm, &domain, moment).map(|((), consistency)| consistency)
             }
             _ => {
                 moment();
