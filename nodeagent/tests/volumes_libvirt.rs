@@ -13,9 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Consistency, DesiredVolume, DiskLimit, Extent, Firmware, Hardware};
+use model::{
+    Assignment, Consistency, DesiredVolume, DiskLimit, Extent, Firmware, Hardware, assignment::DesiredPool,
+    steps::FaultKind,
+};
 use nix::sched::{CloneFlags, unshare};
 use nodeagent::{
+    host_pools::HostPools,
     hypervisor::{
         GuestPower, GuestSpec, Hypervisor, Result,
         domain_xml::{domain_name, uefi_variables},
@@ -24,7 +28,8 @@ use nodeagent::{
         qemu_process,
         volumes::{GuestVolumes, PoolMap, scan},
     },
-    pool::{PoolSpec, Pools, local::Local},
+    lease::Leases,
+    pool::{PoolError, PoolSpec, Pools, Snapshot, local::Local},
     relay,
 };
 use testkit::ceph::{Ceph, Options};
@@ -155,6 +160,60 @@ fn a_counting_guest_keeps_every_write_through_an_outage_a_move_and_a_fence() {
 }
 
 #[test]
+fn a_backup_does_not_fence_a_guest_that_was_stopped_for_want_of_a_lease() {
+    let Some((ceph, [host])) = hosts(true) else { return };
+    let (h, leases) = (Arc::new(host.open()), Arc::new(Leases::open(&host.agent_dir()).unwrap()));
+    let pools = HostPools::real(&host.agent_dir(), h.clone(), leases.clone()).unwrap();
+    let fast = DesiredPool { id: CEPH, name: "fast".into(), fsid: ceph.fsid().into(), ceph_pool: Ceph::POOL.into() };
+    let (mut side, pool) = (side(&ceph, &host, &*h), pools.get(&fast));
+    let unguarded = side.pools.insert(CEPH, pool.clone()).unwrap();
+    lease(&leases, 1, u64::MAX);
+    let volumes = vec![side.create(1, CEPH, 0), side.create(2, LOCAL, 1), side.create(3, CEPH, 2)];
+    let spec = GuestSpec {
+        user_data: COUNTER.replace("usleep", "date >/data/now; sync; usleep").into(),
+        ..side.on_volumes(volumes)
+    };
+    h.make_disk(&spec).unwrap();
+    side.start(&spec);
+    counts_on(&side);
+    let (image, client) = (side.image(1), side.client(1).unwrap().to_string());
+    let copy = |parent| side.volumes().back_up(VM, spec.root_volume(), &spec.disks, Extent::Disks, parent, &job());
+    let snapshots = || pool.info(&image).unwrap().unwrap().snapshots.len();
+    let watches = || ceph.rbd(&["status", &format!("{}/{image}", Ceph::POOL)]).unwrap().contains(&client);
+    let qemu = qemu_process::find_all(CLUSTER, &host.agent_dir()).unwrap().remove(0);
+    let stop = || {
+        qemu.pause().unwrap();
+        wait("the guest loses its watch", || !watches());
+    };
+    let first = side.keep(&copy(None).unwrap());
+    let exported = copy(Some(&first)).unwrap();
+
+    lease(&leases, 2, 0);
+    let late = Snapshot { image: &image, name: "late" };
+    assert_eq!(pool.snapshot(late), Err(PoolError::Away("this host has no lease".into())));
+    stop();
+    let second = side.keep(&exported);
+    // The lease is back before the guest's watch.
+    lease(&leases, 3, u64::MAX);
+    assert_eq!(copy(Some(&second)).unwrap_err().kind, FaultKind::NotNow);
+    for change in [pool.snapshot(late), pool.grow(&image, 2 * BYTES).map(drop)] {
+        assert!(matches!(change, Err(PoolError::Away(_))), "{change:?}");
+    }
+    assert_eq!((snapshots(), ceph.blocklist().unwrap()), (2, vec![]));
+    qemu.resume().unwrap();
+    wait("the guest has its watch again", watches);
+    counts_on(&side);
+    let third = copy(Some(&second)).unwrap();
+    side.keep(&third);
+    assert_eq!((third.parent, snapshots()), (Some(second.digest), 1));
+
+    counts_on(&side);
+    stop();
+    unguarded.snapshot(late).unwrap();
+    assert_eq!(ceph.blocklist().unwrap(), [client], "without the safeguards Ceph fences the guest");
+}
+
+#[test]
 fn a_guest_that_boots_by_uefi_finds_its_variables_on_another_host() {
     let Some((ceph, [one, two])) = hosts(true) else { return };
     if find_firmware(false).is_none() {
@@ -194,6 +253,25 @@ fn nothing_waits_while_ceph_is_away(ceph: &Ceph, at: &Member, side: &Side) {
         at.hypervisor.make_disk(&other).unwrap();
         side.volumes().start(&other).unwrap();
         at.hypervisor.remove(other.vm).unwrap();
+    });
+}
+
+/// Replaces the host's lease by that of a later session.
+fn lease(leases: &Leases, incarnation: u64, until: u64) {
+    leases.granted(incarnation, until);
+    leases.assigned(&Assignment {
+        cluster: CLUSTER.into(),
+        node: model::NodeId(1),
+        incarnation,
+        generation: incarnation,
+        vms: vec![],
+        networks: vec![],
+        images: vec![],
+        rehearsals: vec![],
+        leaving: Default::default(),
+        awaited: Default::default(),
+        rebuilding: false,
+        storage: Default::default(),
     });
 }
 
