@@ -100,6 +100,7 @@ pub mod tls;
 pub mod token;
 pub mod transfer_budget;
 
+mod options;
 mod pem_file;
 mod volume;
 

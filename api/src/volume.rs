@@ -9,7 +9,7 @@ impl Vm {
         self.volumes.iter().find(|volume| volume.root)
     }
 
-    /// Iterates over the volumes beside the root. The machine's backups and snapshots do not have them.
+    /// Iterates over the volumes beside the root.
     pub fn data_volumes(&self) -> impl Iterator<Item = &VmVolume> {
         self.volumes.iter().filter(|volume| !volume.root)
     }

@@ -51,8 +51,8 @@ pub(crate) async fn scrape(core: &Core, with_machines: bool) -> String {
     let mut vms = Status::ALL.map(|status| (status, 0));
     let (now, mut oldest) = (core.replica.now(), 0);
     each_row(core, |state, vm: &Vm| {
-        if vm.backups.every_millis > 0 {
-            let taken = state.safe_backup(vm).and_then(|image| image.backup).map(|backup| backup.taken_at);
+        if vm.backups.due_at.is_some() {
+            let taken = state.safe_at(vm);
             oldest = oldest.max(now.millis_since(taken.unwrap_or(vm.created_at)) / 1000);
         }
         let status = vm.status();

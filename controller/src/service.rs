@@ -43,6 +43,7 @@ mod nic;
 mod node;
 pub(crate) mod omitted;
 mod operator;
+mod options;
 mod page;
 mod parameter;
 mod password;

@@ -193,6 +193,7 @@ impl Command {
                 | O::BackUp { .. }
                 | O::Retire { .. }
                 | O::SetEndsWithVm { .. }
+                | O::SetBackups { .. }
                 | O::Delete { .. } => Right::Member,
                 O::PlaceJob { .. } | O::Expire { .. } => Right::Controller,
             },

@@ -163,38 +163,8 @@ impl State {
     fn apply_vm(&mut self, m: EntryContext, command: &VmCommand) -> Applied {
         use VmCommand as C;
         match command {
-            C::Create {
-                tenant,
-                name,
-                image,
-                flavor,
-                nics,
-                ssh_keys,
-                user_data,
-                recovery,
-                disposable,
-                priority,
-                password_hash,
-                anti_affinity_group,
-                count,
-                extras,
-                groups,
-            } => {
-                let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
-                let order = create::Order {
-                    name,
-                    image: *image,
-                    flavor,
-                    nics,
-                    ssh_keys,
-                    user_data,
-                    after_loss,
-                    groups,
-                    password_hash,
-                    anti_affinity_group,
-                    extras,
-                };
-                self.create_vms(m, *tenant, order, *count)
+            C::Create { tenant, name, count, .. } => {
+                self.create_vms(m, (*tenant, name), &crate::MachineSpec::of_creation(command.clone()), *count)
             }
             C::Resize { vm, flavor } => self.resize_vm(m, *vm, flavor),
             C::SetPassword { vm } => self.visible_vm(m, *vm).map(|_| Reply::Done),

@@ -149,6 +149,8 @@ pub struct DesiredBackup {
     pub extent: crate::Extent,
     /// The copy is an image, a snapshot or a clone, which no later copy replaces. So a start waits for it, and does not cancel it.
     pub is_awaited: bool,
+    /// A bit for the slot of each volume that is copied beside the root.
+    pub slots: u16,
 }
 
 /// A backup to boot as a test, in no network.
@@ -352,6 +354,7 @@ impl State {
                 parent: self.next_parent(vm).map(|image| image.digest),
                 extent: vm.backups.extent(),
                 is_awaited: vm.backups.pending_kind().is_some(),
+                slots: self.slots_to_copy(vm),
             }),
             moves,
             recovery: vm.recovery,

@@ -187,10 +187,20 @@ impl Command {
             Self::Host(HostCommand::TakeStockWithVolumes { volumes, .. }) => !volumes.arrived.is_empty(),
             Self::Vm(VmCommand::SetSchedule { schedule, .. })
             | Self::Tenant(TenantCommand::SetSchedule { schedule, .. }) => {
-                schedule.as_ref().is_some_and(|schedule| schedule.last_zone.is_some())
+                schedule.as_ref().is_some_and(|schedule| schedule.last_zone.is_some() || schedule.last_weekdays != 0)
             }
-            Self::Host(HostCommand::Describe { survey, .. }) => !survey.unapplied.is_empty(),
-            Self::Node(NodeCommand::ReleaseAddresses { .. })
+            Self::Host(HostCommand::Describe { survey, .. }) => !survey.unapplied.is_empty() || survey.has_bucket,
+            Self::Labelled(labelled) => labelled.command.is_of_basis_level(),
+            Self::Vm(VmCommand::Create { extras, .. }) => extras.needs_whole_backups(),
+            Self::Balancer(BalancerCommand::SetScaling { scaling: Some(scaling), .. }) => scaling.options.is_some(),
+            Self::LaunchTemplate(
+                crate::LaunchTemplateCommand::Create { machine, .. }
+                | crate::LaunchTemplateCommand::AddVersion { machine, .. },
+            ) => machine.options.is_some(),
+            Self::Volume(
+                VolumeCommand::SetBackups { .. } | VolumeCommand::Create { source: crate::VolumeSource::Part(..), .. },
+            )
+            | Self::Node(NodeCommand::ReleaseAddresses { .. })
             | Self::Invoice(InvoiceCommand::DeleteCredit { .. })
             | Self::Image(ImageCommand::DropReplica { .. })
             | Self::Cloud(CloudCommand::Note { .. }) => true,

@@ -46,6 +46,7 @@ pub mod routing;
 pub mod safety;
 pub mod scaling;
 pub mod setting;
+mod spec;
 pub mod state;
 pub mod steps;
 mod storage;
@@ -73,6 +74,7 @@ pub use id::{
 };
 pub use noun::*;
 pub use owned::Owned;
+pub use spec::{Inherited, MachineSpec};
 pub use state::State;
 pub use telemetry::{Heard, Telemetry};
 pub use value::{Capacity, Cidr, Digest, Mac, Overcommit, Timestamp};

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, Noun, TenantId, Timestamp};
 
 pub use access_key::*;
-pub use backup::{BackupOf, Consistency, CopyKind, Reverted, SpecNic, VmSpec};
+pub use backup::{BackupOf, BackupOrigin, Consistency, CopyKind, Reverted, SpecNic};
 pub use balancer::*;
 pub use devices::{BootDevice, DeviceChange, Devices};
-pub use disk::{DataDisk, DataDisks, DiskChange, Extent, FormerDisk, ImageParts};
+pub use disk::{DataDisk, DataDisks, DiskChange, Extent, FormerDisk, ImageParts, VolumePart};
 pub use flavor::{DiskLimit, DiskLimits, Flavor, Sizing};
 pub use floating::*;
 pub use gateway::*;
@@ -53,8 +53,8 @@ pub use upload::Upload;
 pub use user::{Origin, Role, Scope, SshKey, Token, User};
 pub use vm::*;
 pub use volume::{
-    AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeCopy, VolumeId,
-    VolumeSnapshot, VolumeSnapshotId, VolumeSource, VolumeStatus, VolumeStock,
+    AttachState, Claim, Client, HeldVolume, Parcel, Stage, VmStorage, Volume, VolumeAttachment, VolumeBackups,
+    VolumeCopy, VolumeId, VolumeSnapshot, VolumeSnapshotId, VolumeSource, VolumeStatus, VolumeStock,
 };
 
 mod access_key;

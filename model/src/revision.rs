@@ -78,7 +78,7 @@ impl Revised for Vm {
 impl Revised for Volume {
     fn settings(&self, state: &State) -> Vec<u8> {
         let attached = self.attachment.as_ref().map(|it| (it.vm, it.ends_with_vm, it.revision));
-        labelled(state, self, (&self.name, self.wanted_bytes, attached))
+        labelled(state, self, (&self.name, self.wanted_bytes, attached, self.backups.excluded, &self.backups.schedule))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use crate::{Image, Node, NodeId, NodeState, ReplicaState, State};
 
+mod machine;
+
 /// The safety of an image, from best to worst. The text says why it is not safe.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Safety {

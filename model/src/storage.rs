@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    AttachState, BaseId, Image, ImageId, JobId, Node, NodeId, NodeState, Placement, PoolAccess, Recovery, Stage, State,
-    StorageJob, StoragePool, StoragePoolId, Vm, VmExtras, VmId, Volume, VolumeId, VolumeSnapshot, VolumeSource, Work,
-    image_name, placement::takes_machines, setting,
+    AttachState, BaseId, Image, ImageId, JobId, MachineSpec, Node, NodeId, NodeState, Placement, PoolAccess, Recovery,
+    Stage, State, StorageJob, StoragePool, StoragePoolId, Vm, VmId, Volume, VolumeId, VolumeSnapshot, VolumeSource,
+    Work, image_name, placement::takes_machines, setting,
 };
 
 /// Pools.
@@ -78,6 +78,11 @@ impl State {
         self.index.storage.by_vm.get(&vm).into_iter().flatten().filter_map(|(_, id)| self.volumes.get(id))
     }
 
+    /// Iterates over the VM's volumes beside its root.
+    pub fn data_volumes(&self, vm: VmId) -> impl Iterator<Item = &Volume> {
+        self.volumes_of(vm).filter(|volume| !volume.is_root())
+    }
+
     /// Iterates over the local volumes whose data is on this node.
     pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
         let is_here = move |row: &&Volume| row.stage != Stage::Failed && row.file.is_some_and(|file| file.node == node);
@@ -114,7 +119,7 @@ impl State {
         match &volume.source {
             VolumeSource::Snapshot(id) => self.volume_snapshots.get(id),
             VolumeSource::Volume(_) => self.volume_snapshots.get(self.index.storage.of_clone.get(&volume.id)?),
-            VolumeSource::Empty | VolumeSource::Image(_) => None,
+            VolumeSource::Empty | VolumeSource::Image(_) | VolumeSource::Part(..) => None,
         }
     }
 
@@ -161,7 +166,7 @@ impl State {
     }
 
     /// Returns the recovery policy of a new VM whose owner chooses none. A VM that loses nothing comes back by itself.
-    pub fn default_recovery(&self, image: ImageId, extras: &VmExtras) -> Recovery {
+    pub fn default_recovery(&self, image: ImageId, extras: &MachineSpec) -> Recovery {
         let is_local = |id| self.volumes.get(id).is_some_and(|volume| volume.pool.is_local());
         let has_local_disk = extras.storage.pool.unwrap_or(self.cluster().storage_pool).is_local()
             || !extras.disks.is_empty()

@@ -67,7 +67,7 @@ fn take(host: &Host, last: Survey) -> Survey {
     for HostProblem { check, what, remedy } in problems.iter().filter(|problem| !last.problems.contains(problem)) {
         tracing::warn!(check, what, remedy, "this host has a problem");
     }
-    with_offer(&*host.hypervisor, Survey { problems, ..last })
+    with_offer(&*host.hypervisor, Survey { problems, has_bucket: host.bucket.is_some(), ..last })
 }
 
 /// Renews the offer of a survey. The last offer stays while the hypervisor does not answer. Blocks.

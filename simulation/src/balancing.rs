@@ -47,6 +47,7 @@ pub fn begin(cloud: &mut Cloud, pair: bool) {
     let listener = Listener { drain_millis: DRAIN_MILLIS, ..Listener::default() };
     let target = Load::Connections(TARGET);
     let scaling = Scaling {
+        options: None,
         min: 1,
         max: MOST,
         target,

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use model::{
-    Actor, Cidr, CloudCommand, Command, DiskSource, Entry, ImageId, NetworkCommand, NetworkId, NodeCommand, NodeId,
-    Outside, Recovery, RequestId, Role, TenantId, VmCommand, VmExtras, VmId, Wanted, command::Request,
+    Actor, Cidr, CloudCommand, Command, DiskSource, Entry, ImageId, MachineSpec, NetworkCommand, NetworkId,
+    NodeCommand, NodeId, Outside, Recovery, RequestId, Role, TenantId, VmCommand, VmId, Wanted, command::Request,
 };
 
 use crate::{
@@ -169,8 +169,12 @@ pub(crate) fn create(cloud: &mut Cloud) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
-        extras: VmExtras { storage: storage::storage_of_new_machine(cloud), peripherals: true, ..VmExtras::default() }
-            .into(),
+        extras: MachineSpec {
+            storage: storage::storage_of_new_machine(cloud),
+            peripherals: true,
+            ..MachineSpec::default()
+        }
+        .into(),
     })
 }
 

@@ -44,6 +44,7 @@ mod rehearsal;
 mod released_data;
 mod released_surface;
 mod requests;
+mod restores;
 mod standby_beats;
 mod stats;
 mod storage_libvirt;

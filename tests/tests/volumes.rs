@@ -369,3 +369,61 @@ async fn bad_input_gets_its_answer_and_changes_nothing() {
     assert_eq!(state(), before);
     cloud.stop().await;
 }
+
+#[tokio::test]
+async fn a_backup_has_the_volumes_of_its_machine_and_brings_them_back() {
+    let (cloud, _ceph) = start().await;
+    run(&cloud, &format!("vm create web {MACHINE} --data-disk own=8M --wait; backup create web --wait"));
+    for (name, pool) in [("db", "fast"), ("logs", "local"), ("cache", "local")] {
+        run(&cloud, &format!("volume create {name} 8M --storage-pool {pool} --wait; volume attach {name} web --wait"));
+    }
+    let safety = || {
+        let backups = &cloud.typed("vm show web")["backups"];
+        (backups["safe_at_millis"] != 0, backups["unsafe_disks"].clone())
+    };
+    assert_eq!(safety(), (false, json!(["db", "logs", "cache"])));
+    let before = [counts(&cloud, "db").await.1, counts(&cloud, "logs").await.1];
+    run(&cloud, "backup schedule --volume cache --exclude true; backup create web --wait");
+    assert_eq!(safety(), (true, json!(["cache"])));
+    let volumes = |vm: &Value, field: &str| {
+        vm["volumes"].as_array().unwrap().iter().map(|it| text(&it[field])).collect::<Vec<_>>().join(" ")
+    };
+
+    let copy = cloud.typed("backup restore web copy --wait");
+    assert_eq!(
+        ["name", "serial", "storage_pool"].map(|it| volumes(&copy, it)),
+        ["db-4 logs-5", "db logs", "fast local"]
+    );
+    assert_eq!(copy["left_out"], json!(["volume cache (it is not in this copy)"]));
+    assert!(counts(&cloud, "db-4").await.0 > before[0] && counts(&cloud, "logs-5").await.0 > before[1]);
+    assert_eq!(volumes(&cloud.typed("backup restore web bare --without volumes --stopped"), "name"), "");
+
+    run(&cloud, "vm stop web --wait; backup create web --wait");
+    let last = ["vol-1", "vol-2"].map(|id| writes(&cloud, &json!(id)).last().unwrap().0);
+    run(&cloud, "vm start web --wait");
+    counts(&cloud, "logs").await;
+    run(&cloud, "vm stop web --wait; backup restore web --in-place --discard-changes --wait");
+    assert_eq!(volumes(&cloud.typed("vm start web --wait"), "name"), "db-6 logs-7 cache");
+    assert_eq!([counts(&cloud, "db-6").await.0, counts(&cloud, "logs-7").await.0], last.map(|it| it + 1));
+    cloud.refuses("volume attach db web", "db");
+
+    run(&cloud, "volume create one --from-image web --disk db --wait; volume attach one copy --wait");
+    assert_eq!(counts(&cloud, "one").await.0, last[0] + 1);
+    cloud.refuses("volume create two --from-image web --disk cache", "one of root, own, db, logs");
+    run(&cloud, "volume delete db --wait; volume delete logs --wait; vm delete web --wait");
+    assert_eq!(volumes(&cloud.typed("backup restore web web --wait"), "name"), "db logs");
+    cloud.stop().await;
+}
+
+#[tokio::test]
+async fn a_detached_volume_follows_its_own_schedule_and_its_name_finds_its_backups() {
+    let (cloud, _ceph) = start().await;
+    run(&cloud, "volume create db 8M --storage-pool fast --wait; backup schedule --volume db --every 1m --keep 1");
+    let by_hand = cloud.typed("volume backup db --wait")["copy"]["id"].take();
+    let is_replaced = || Ok(Some(()).filter(|()| cloud.typed("backup list --volume db")[0]["id"] != by_hand));
+    testkit::cloud::until("the scheduled backup replaces the other", std::time::Duration::from_secs(180), is_replaced)
+        .unwrap();
+    run(&cloud, "volume delete db --wait");
+    assert_eq!(cloud.typed("backup list --volume db")[0]["volume_name"], "db");
+    cloud.stop().await;
+}

@@ -204,16 +204,17 @@ async fn delete(cx: &Call) -> Answer {
 async fn create_version(cx: &Call) -> Answer {
     take_idle_flags(cx);
     let named = Named::required(cx, cx).await?;
-    let mut tree = data::take(&cx.within("LaunchTemplateData"));
+    let (mut tree, mut options) = (data::take(&cx.within("LaunchTemplateData")), None);
     if let Some(source) = cx.text("SourceVersion") {
         let source = named.version(cx, native_version("SourceVersion", &source)?).await?;
         tree = data::merged(data(cx, &source), tree);
+        options = source.machine.and_then(|machine| machine.options);
     }
     let request = proto::LaunchTemplateRequest {
         tenant: cx.tenant(),
         name: named.native.clone(),
         description: cx.text("VersionDescription").unwrap_or_default(),
-        machine: Some(data::machine(cx, tree).await?),
+        machine: Some(proto::MachineTemplate { options, ..data::machine(cx, tree).await? }),
     };
     let made = cx.change("AddTemplateVersion", request).await.map_err(|error| named.recoded(error))?;
     Ok(json!({ "LaunchTemplateVersion": described_version(cx, &made) }))

@@ -24,6 +24,7 @@ use schedule::{deletes_some, names_if, tell_deleted};
 
 mod delete;
 mod files;
+pub(super) mod record;
 mod rehearsal;
 mod restore;
 mod safety;
@@ -33,7 +34,7 @@ mod schedule;
 pub enum BackupCommand {
     /// Backs up a machine's disks into an image while it runs; copies only the changes since its last backup, if they are known
     ///
-    /// The backup has the root disk and the data disks; 'volume backup' copies the machine's other volumes.
+    /// The backup has the root disk, the data disks and the attached volumes, all of one moment.
     ///
     /// A wait ends when the backup has a copy on another node, or says why it has none. Backups that the machine's schedule does not
     /// keep are then deleted; 'snapshot create' makes a copy that deletes none.
@@ -59,8 +60,8 @@ pub enum BackupCommand {
     },
     /// Makes a new machine from a backup, or with --in-place puts the backup in place of its machine's disks
     ///
-    /// A new machine gets the flavor, networks, security groups and hardware that the old one had, unless options say otherwise. The
-    /// old one stays as it is.
+    /// A new machine gets the settings and the volumes that the old one had; an option overrides only its own setting. The answer names
+    /// what is left out. The old one stays as it is.
     ///
     /// For --in-place the machine must be stopped. It keeps its name and addresses, and its present disks are set aside.
     #[command(
@@ -78,7 +79,7 @@ pub enum BackupCommand {
     /// Downloads a backup as one qcow2 file that needs no other, also an increment
     ///
     /// Data disks are in a ZIP archive at the end of the file; --disk exports one disk alone. 'image import' takes the file again,
-    /// or 'vm import' if it has data disks.
+    /// or 'vm import' if it has data disks. The machine's settings go into FILE.json, which 'vm import' reads.
     #[command(
         after_help = "Examples:\n  trefoil backup export backup-vm-3-12 web.qcow2\n  trefoil backup export web logs.qcow2 --disk logs"
     )]
@@ -125,7 +126,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Sets when a machine, or each of a tenant, is backed up and which backups are kept; without options, shows that
+    /// Sets when a machine, a volume, or each machine of a tenant is backed up and which backups are kept; without options, shows that
     ///
     /// What is left out stays as it is. A machine follows its tenant's schedule unless it has one of its own.
     ///
@@ -182,7 +183,7 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
                 &format!("backups that the schedule of {} does not keep are deleted when this one is safe", vm.name),
             );
         }
-        tell_left_out(&vm, context);
+        tell_left_out(&vm, |it| it.in_backups, context);
         let said = format!("a backup of {0} is being made: 'trefoil backup list --vm {0}' shows it", vm.name);
         return context.print(&vm, || said);
     }
@@ -196,9 +197,13 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
     let before = names_if(deletes_some(&state), &vm.id, context).await?;
     let copied = until_copied(change!(context, back_up_vm, body)?, None, wait, give_up, context).await?;
     tell_deleted(&before, &copied.vm, context).await?;
-    tell_left_out(&copied.vm, context);
+    tell_left_out(
+        &copied.vm,
+        |it| copied.copy.iter().flat_map(|copy| &copy.volumes).any(|had| had.name == it.serial),
+        context,
+    );
     context.print(&copied, || match &copied.copy {
-        Some(copy) => format!("a backup of {} is made: {} on {}", vm.name, copy.name, copy.replicas.join(", ")),
+        Some(copy) => made_text(&vm.name, copy),
         None => format!(
             "a backup of {0} is made; 'trefoil backup list --vm {0}' shows whether it has a second copy",
             vm.name
@@ -206,9 +211,16 @@ async fn back_up(name: String, full: bool, wait: &WaitArgs, context: &Context) -
     })
 }
 
-/// Says which volumes a machine's backups and snapshots lack.
-pub(super) fn tell_left_out(vm: &Vm, context: &Context) {
-    let names: Vec<&str> = vm.data_volumes().map(|volume| volume.name.as_str()).collect();
+pub(super) fn made_text(of: &str, copy: &Image) -> String {
+    let volumes: String = copy.volumes.iter().map(|it| format!(", with volume {}", it.name)).collect();
+    let risk =
+        if copy.safety == "single" { format!("; it is not safe: {}", copy.safety_reason) } else { String::new() };
+    format!("a backup of {of} is made: {} on {}{volumes}{risk}", copy.name, copy.replicas.join(", "))
+}
+
+/// Says which volumes a machine's backup or snapshot lacks.
+pub(super) fn tell_left_out(vm: &Vm, has: impl Fn(&api::proto::VmVolume) -> bool, context: &Context) {
+    let names: Vec<&str> = vm.data_volumes().filter(|it| !has(it)).map(|volume| volume.name.as_str()).collect();
     if !names.is_empty() {
         let names = names.join(", ");
         note(
@@ -220,13 +232,13 @@ pub(super) fn tell_left_out(vm: &Vm, context: &Context) {
 
 /// Lists the backups of one machine, or of all machines and volumes. Machines' snapshots are included.
 pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec<Image>, ApiError> {
-    let of = match vm {
+    let of = match vm.clone() {
         // Backups outlive their machine, so an id is not looked up.
         Some(id) if id.parse::<api::VmId>().is_ok() => Some(Ok(id)),
         Some(vm) => {
             let body = GetVmRequest { tenant: context.tenant.clone(), vm: vm.clone(), stale: context.stale };
             match read!(context, get_vm, body) {
-                Err(error) if error.code == "not-found" => Some(Err((vm, error))),
+                Err(error) if error.code == "not-found" => Some(Err(error)),
                 found => Some(Ok(found?.id)),
             }
         }
@@ -239,18 +251,18 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
         Ok((page.images, page.next))
     })
     .await?;
-    // Of several deleted machines with one name, the last is meant.
-    let deleted = |(name, error): (String, ApiError)| {
-        let had_name = images.iter().filter(|image| deleted_name(image) == Some(&name));
-        had_name.max_by_key(|image| image.taken_at_millis).map(|image| image.backup_of.clone()).ok_or(error)
-    };
-    let of = of.map(|found| found.or_else(deleted)).transpose()?;
-    images.retain(|image| match &of {
-        Some(vm) => *vm == image.backup_of,
-        None => !(image.backup_of.is_empty() && image.backup_of_volume.is_empty()),
+    // The name also means the deleted machines that had it, unless a present one has backups.
+    let present = of.as_ref().and_then(|found| found.as_ref().ok());
+    let has_own = images.iter().any(|image| Some(&image.backup_of) == present);
+    images.retain(|image| match (&vm, &image.origin) {
+        (None, _) => !(image.backup_of.is_empty() && image.backup_of_volume.is_empty()),
+        (Some(name), Some(had)) if !has_own => {
+            image.backup_of_name.is_empty() && [&had.machine, &had.last_name].contains(&name)
+        }
+        _ => Some(&image.backup_of) == present,
     });
     if let Some(vm) = of.filter(|_| images.is_empty()) {
-        must_have_existed(vm, context).await?;
+        must_have_existed(vm?, context).await?;
     }
     output::label(context.format, read_at.as_ref());
     Ok(images)
@@ -260,7 +272,13 @@ pub(super) async fn backups(vm: Option<String>, context: &Context) -> Result<Vec
 async fn of_volume(mut images: Vec<Image>, volume: String, context: &Context) -> Result<Vec<Image>, ApiError> {
     let id = match volume.parse::<api::VolumeId>() {
         Ok(_) if images.iter().any(|image| image.backup_of_volume == volume) => volume,
-        _ => read!(context, get_volume, context.named(volume))?.id,
+        _ => match read!(context, get_volume, context.named(volume.clone())) {
+            Err(error) if error.code == "not-found" => {
+                images.retain(|image| image.volume_name == volume && image.backup_of_volume_name.is_empty());
+                return if images.is_empty() { Err(error) } else { Ok(images) };
+            }
+            found => found?.id,
+        },
     };
     images.retain(|image| image.backup_of_volume == id);
     Ok(images)
@@ -292,6 +310,9 @@ pub(super) fn origin(image: &Image) -> String {
     let named = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };
     match image.backup_of_volume.is_empty() {
         true => named(&image.backup_of_name, &image.backup_of),
+        false if image.backup_of_volume_name.is_empty() && !image.volume_name.is_empty() => {
+            format!("volume {} (was {})", image.backup_of_volume, image.volume_name)
+        }
         false => format!("volume {}", named(&image.backup_of_volume_name, &image.backup_of_volume)),
     }
 }

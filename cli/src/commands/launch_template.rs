@@ -110,6 +110,8 @@ pub struct VersionArgs {
     /// Label for new machines; can be given several times
     #[arg(long = "machine-label", value_name = "KEY=VALUE")]
     machine_labels: Vec<String>,
+    #[command(flatten)]
+    options: super::vm::OptionFlags,
     /// What this version is for
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -129,6 +131,7 @@ impl VersionArgs {
             key_pair: self.key_pair.unwrap_or_default(),
             user_data: self.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
             floating_ip: self.floating_ip,
+            options: self.options.message(),
             labels: self.machine_labels.iter().map(label).collect(),
             ..Default::default()
         };
@@ -231,6 +234,11 @@ fn show(context: &Context, row: &TemplateVersion) -> Result<(), ApiError> {
         ("key pair", machine.key_pair.clone()),
         ("subnet", machine.subnet.clone()),
         ("floating IP", machine.floating_ip.map_or("", |is| if is { "yes" } else { "no" }).into()),
+        (
+            "options",
+            api::proto::MachineOptions { metadata: machine.metadata, ..machine.options.clone().unwrap_or_default() }
+                .text(),
+        ),
         ("user data", size(row.user_data_bytes)),
         ("machine labels", labels.collect::<Vec<_>>().join(", ")),
         ("created", format!("{} by {}", moment_text(row.created_at_millis), row.created_by)),

@@ -162,7 +162,8 @@ async fn restore(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
     // Check the machine before a copy that may take hours.
     let vm = if new.is_none() && image.is_none() { Some(its_machine(&disk, context).await?) } else { None };
     let tenant = vm.as_ref().map_or_else(|| context.tenant.clone(), |vm| vm.tenant.clone());
-    let body = SaveSetAsideRequest { of: Some(disk.named()), tenant, name: image.unwrap_or(disk.entry) };
+    let body =
+        SaveSetAsideRequest { of: Some(disk.named()), tenant, name: image.unwrap_or_else(|| disk.entry.clone()) };
     let saved = save(body, vm.is_some(), context).await?;
     let (tenant, from) = (saved.tenant.clone(), saved.name.clone());
     if let Some(before) = vm {
@@ -185,10 +186,24 @@ async fn restore(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
         return context.print(&saved, || format!("{} '{}' {size}{disks}", saved.id, saved.name));
     };
     let (flavor, network) = (flavor.unwrap_or_default(), network.unwrap_or_default());
-    let body = CreateVmRequest { tenant, name, image: from, flavor, network, ..CreateVmRequest::default() };
+    let original = read!(context, get_vm, GetVmRequest { vm: disk.vm().into(), ..GetVmRequest::default() });
+    let like = crate::context::unless("not-found", original)?
+        .filter(|vm| vm.tenant == tenant)
+        .map(|vm| vm.id)
+        .unwrap_or_default();
+    if like.is_empty() {
+        crate::wait::note(
+            context,
+            "its machine is not known, so it gets the defaults and the security group 'default'",
+        );
+    }
+    let body = CreateVmRequest { tenant, name, like, image: from, flavor, network, ..CreateVmRequest::default() };
     let client = &context.client;
     let vm =
         client.mutate(new_request_id(), body, |mut stub, request| async move { stub.create_vm(request).await }).await?;
+    if !vm.left_out.is_empty() {
+        crate::wait::note(context, &format!("left out: {}", vm.left_out.join(", ")));
+    }
     follow(vm, Goal::Status("running"), &wait, context).await
 }
 

@@ -124,7 +124,7 @@ pub(super) async fn copy(kind: &str, args: CopyArgs, context: &Context) -> Resul
     let body = CopyVmDiskRequest { tenant: context.tenant.clone(), vm, kind: kind.into(), name: name.clone() };
     let vm = change!(context, copy_vm_disk, body)?;
     if kind != "image" {
-        tell_left_out(&vm, context);
+        tell_left_out(&vm, |_| false, context);
     }
     if !wait.wanted(context) {
         return context.print(&vm, || format!("{} '{name}' of {} is being made", kind.replace('-', " "), vm.name));

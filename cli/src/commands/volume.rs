@@ -36,6 +36,9 @@ pub enum VolumeCommand {
         /// Image, or backup of a volume or a machine, whose disk it gets
         #[arg(long, value_name = "IMAGE", conflicts_with = "from_snapshot")]
         from_image: Option<String>,
+        /// Data disk or volume in a machine's backup [default: its root disk]
+        #[arg(long, value_name = "NAME", requires = "from_image")]
+        disk: Option<String>,
         /// Snapshot of a volume, whose contents it gets
         #[arg(long, value_name = "SNAPSHOT")]
         from_snapshot: Option<String>,
@@ -161,9 +164,14 @@ struct BackedUp {
 pub async fn run(command: VolumeCommand, context: &Context) -> Result<(), ApiError> {
     let tenant = context.tenant.clone();
     match command {
-        VolumeCommand::Create { new, from_image, from_snapshot } => {
+        VolumeCommand::Create { new, from_image, disk, from_snapshot } => {
             let (from_image, from_snapshot) = (from_image.unwrap_or_default(), from_snapshot.unwrap_or_default());
-            create(new, CreateVolumeRequest { from_image, from_snapshot, ..Default::default() }, context).await
+            create(
+                new,
+                CreateVolumeRequest { from_image, from_snapshot, disk: disk.unwrap_or_default(), ..Default::default() },
+                context,
+            )
+            .await
         }
         // An empty name would ask for an empty volume.
         VolumeCommand::Clone { volume, .. } if volume.is_empty() => {
@@ -267,7 +275,7 @@ async fn back_up(Change { volume: name, wait }: Change, context: &Context) -> Re
     let volume = until(context, &asked.id, Goal::BackedUp, &wait, give_up).await?;
     let image = NamedRef { tenant: volume.tenant.clone(), name: volume.newest_backup.clone(), stale: false };
     let copy = until_safe(read!(context, get_image, image)?, give_up, context).await?;
-    let said = format!("a backup of {} is made: {} on {}", volume.name, copy.name, copy.replicas.join(", "));
+    let said = super::backup::made_text(&volume.name, &copy);
     context.print(&BackedUp { volume, copy }, || said)
 }
 

@@ -64,9 +64,10 @@ fn kind(backup: &proto::Image) -> String {
     let kind = if backup.snapshot { "snapshot" } else { "backup" };
     let of = match backup.backup_of_volume.is_empty() {
         true => or(&backup.backup_of_name, "a deleted machine").to_owned(),
-        false => format!("volume {}", backup.backup_of_volume_name),
+        false => format!("volume {}", or(&backup.backup_of_volume_name, &backup.volume_name)),
     };
-    format!("{kind} of {of}{}", if backup.has_memory { ", with memory" } else { "" })
+    let volumes: String = backup.volumes.iter().map(|it| format!(", with volume {}", it.name)).collect();
+    format!("{kind} of {of}{volumes}{}", if backup.has_memory { ", with memory" } else { "" })
 }
 
 fn actions(visit: &Visit, backup: &proto::Image, vm: Option<&proto::Vm>) -> Markup {
@@ -141,6 +142,23 @@ fn of_machine(visit: &Visit, vm: &proto::Vm) -> Markup {
     }
 }
 
+/// Draws a volume's own schedule, and whether its machine's backups have it.
+pub(super) fn of_volume(visit: &Visit, volume: &proto::Volume) -> Markup {
+    let schedule =
+        proto::BackupSchedule { revision: volume.revision.clone(), ..volume.schedule.clone().unwrap_or_default() };
+    let action = format!("SetVolumeBackup?name={}&tenant={}", volume.id, volume.tenant);
+    let switch =
+        if volume.excluded { "Include it in its machine's backups" } else { "Exclude it from its machine's backups" };
+    html! {
+        @if volume.schedule.is_some() { p { "Its own backups: " (schedule.text) "." } }
+        .row.aside {
+            @if is_on(&schedule) { (form::button("End the schedule", "", &format!("{action}&_clear=time_of_day"))) }
+            @if !volume.root { (form::button(switch, "", &format!("{action}&excluded={}", !volume.excluded))) }
+        }
+        (schedules(visit, "Schedule its backups", &schedule, &action))
+    }
+}
+
 fn is_on(schedule: &proto::BackupSchedule) -> bool {
     !schedule.time_of_day.is_empty() || schedule.every_millis > 0
 }
@@ -177,6 +195,6 @@ fn retention(form: &Form, schedule: &proto::BackupSchedule) -> Markup {
             (form.text("keep_weekly", "Keep weekly", &count(schedule.keep_weekly, 4), ""))
             (form.text("keep_monthly", "Keep monthly", &count(schedule.keep_monthly, 6), ""))
         }
-        p.question { "The last ones stay, and before them the newest of so many days, weeks and months. Other backups of the machine are deleted. All 0: all stay." }
+        p.question { "The last ones stay, and before them the newest of so many days, weeks and months. Its other backups are deleted. All 0: all stay." }
     }
 }

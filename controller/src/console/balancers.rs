@@ -219,6 +219,8 @@ fn scaling_form(visit: &Visit, lb: &proto::Balancer, [images, flavors, groups]: 
             (form.lines("ssh_keys", "SSH keys of new servers", "One a line."))
             (form.lines("user_data", "User data of new servers", "For cloud-init."))
         }
+        @if let Some(options) = &old.options { p { "New servers have: " (options.text()) ". An empty field stays as it is." } }
+        (super::vms::create::option_fields(&form, "options."))
     };
     form.folded("Autoscaling", fields, "Save", action)
 }

@@ -91,6 +91,7 @@ async fn machine_fields(visit: &Visit<'_>, form: &Form<'_>, tenant: &str) -> Res
         @if !groups.is_empty() { (form.ticks("machine.security_groups", "Security groups", &[], &groups, "None ticked: the group 'default'.")) }
         (form.text("machine.key_pair", "Key pair", "", "Its name. Empty: none."))
         (form.lines("machine.user_data", "User data", "For cloud-init."))
+        (super::vms::create::option_fields(form, "machine.options."))
         (form.text("description", "Description of this version", "", ""))
     })
 }

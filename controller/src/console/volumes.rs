@@ -120,7 +120,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             @if is_whole { .row.aside { (form::button("Back up", &volume.name, &format!("BackUpVolume?name={}", volume.id))) } }
             (form::suggestions("machines", &machines))
             (attachment(visit, &volume, is_on_lost_node))
-            @if is_whole { (changes(visit, &volume)) }
+            @if is_whole { (changes(visit, &volume)) (super::backups::of_volume(visit, &volume)) }
             @if !is_attached && snapshots.iter().all(|row| row.status == "deleting") {
                 (form::delete(visit, &volume.id, &volume.name, &format!("DeleteVolume?name={}&_then=/volumes", volume.id)))
             } @else {

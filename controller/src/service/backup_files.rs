@@ -146,7 +146,7 @@ async fn ask(
     let request = proto::ReadBackupRequest {
         chain: chain.clone(),
         format: if image.format == ImageFormat::Qcow2 { "qcow2" } else { "raw" }.into(),
-        disks: image.parts.disks.iter().map(|disk| disk.name.clone()).collect(),
+        disks: image.parts.all_disks().map(|disk| disk.name.clone()).collect(),
         has_parts: image.parts != ImageParts::default(),
         share: caller.share(),
         asked: Some(asked),

@@ -8,7 +8,7 @@ use model::{
     VmId, basis::advisory,
 };
 
-use super::{Service, call::Call, omitted::Omitted, resolve, security, view};
+use super::{Service, call::Call, omitted::Omitted, options, resolve, security, view};
 use crate::core::caller::Caller;
 
 pub(super) mod front;
@@ -200,6 +200,7 @@ fn scale(
         ssh_keys: Vec::new(),
         user_data: String::new(),
         groups: Vec::new(),
+        options: None,
     });
     let target = match (omitted.given("connections", body.connections), omitted.given("cpu_percent", body.cpu_percent))
     {
@@ -209,7 +210,10 @@ fn scale(
         (_, None) => old.target,
     };
     let groups = |names: &Vec<String>| security::groups(state, caller, &body.tenant, names);
+    let mut had = *old.options.unwrap_or_default();
+    options::clear(&mut had, &body.without)?;
     let scaling = Scaling {
+        options: options::stored(options::spec(body.options.clone().unwrap_or_default())?.over(had)),
         min: omitted.given("min", body.min).unwrap_or(old.min),
         max: omitted.given("max", body.max).unwrap_or(old.max),
         target,

@@ -19,9 +19,11 @@ use super::{
 };
 use crate::core::caller::Caller;
 
+mod base;
 mod defaults;
 mod order;
 
+pub(super) use base::record;
 use defaults::DEFAULT;
 use order::Order;
 
@@ -57,6 +59,16 @@ impl Service {
         }
         let vms = self.create("CreateVms", &call, &vm, "", Some(call.body.count)).await?;
         Ok(proto::ListVmsReply { vms, ..Default::default() })
+    }
+
+    pub(super) async fn vm_clone(&self, call: Call<proto::CloneVmRequest>) -> Result<proto::Vm, ApiError> {
+        let (_, index, reply) = self.change("CloneVm", &call, super::snapshot::clone).await?;
+        let clone = self.vm_shown(index, reply).await?;
+        let left_out = self.core.replica.read(|state| {
+            let source = super::resolve::owned::<Vm>(state, &call.caller, &call.body.tenant, &call.body.vm);
+            source.map(|vm| state.base_of_clone(vm).left_out).unwrap_or_default()
+        });
+        Ok(proto::Vm { left_out, ..clone })
     }
 
     pub(super) async fn vm_defaults(
@@ -111,11 +123,13 @@ impl Service {
         self.core.applied(index).await?;
         let warnings = warnings_of(&asked.user_data);
         Ok(self.core.replica.read(|state| {
+            let left_out = order(state).map(|order| order.left_out).unwrap_or_default();
             let shown = |vm: &Vm| {
                 let shown = self.core.with_telemetry(|telemetry| view::vm_with_access(state, telemetry, vm));
                 proto::Vm {
                     chosen: chosen(state, caller, asked, vm, &shown, &made),
                     warnings: warnings.clone(),
+                    left_out: left_out.iter().filter(|it| !has_anyway(vm, it)).cloned().collect(),
                     ..shown
                 }
             };
@@ -189,6 +203,18 @@ impl Service {
     async fn step(&self, caller: &Caller, command: Command) -> Result<Reply, ApiError> {
         let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
         Ok(self.core.change(&caller.sender(), request, &|_| Ok(command.clone())).await?.1)
+    }
+}
+
+/// Returns whether the machine has its own value for a setting that it has not inherited.
+fn has_anyway(vm: &Vm, left_out: &str) -> bool {
+    match left_out.split(' ').next() {
+        Some("user-data") => !vm.user_bytes().is_empty(),
+        Some("protected") => vm.protected,
+        Some("floating-ip") => vm.launched.is_public,
+        Some("affinity-group") => !vm.affinity_group.is_empty(),
+        Some("anti-affinity-group") => !vm.anti_affinity_group.is_empty(),
+        _ => false,
     }
 }
 

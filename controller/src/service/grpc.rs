@@ -102,7 +102,7 @@ calls! { |it, call|
     create_vm(CreateVmRequest) -> Vm = it.vm_create(call).await;
     create_vms(CreateVmsRequest) -> ListVmsReply = it.vms_create(call).await;
     get_vm_defaults(GetVmDefaultsRequest) -> VmDefaults = it.vm_defaults(call).await;
-    clone_vm(CloneVmRequest) -> Vm = it.change_vm("CloneVm", call, snapshot::clone).await;
+    clone_vm(CloneVmRequest) -> Vm = it.vm_clone(call).await;
     get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
     set_vm_options(SetVmOptionsRequest) -> Vm = it.change_vm("SetVmOptions", call, super::launch::set_options).await;
     get_vm_user_data(VmRef) -> VmUserData = it.vm_user_data(call).await;
@@ -134,6 +134,9 @@ calls! { |it, call|
     set_vm_backup(SetVmBackupRequest) -> Vm = it.vm_set_backup(call).await;
     set_backup_schedule(SetBackupScheduleRequest) -> BackupSchedule = it.schedule_set(call).await;
     get_backup_schedule(TenantRef) -> BackupSchedule = it.schedule_get(call).await;
+    preview_backup_schedule(PreviewBackupScheduleRequest) -> SchedulePreview = it.schedule_preview(call).await;
+    set_volume_backup(SetVolumeBackupRequest) -> Volume = it.volume_set_backup(call).await;
+    get_backup(NamedRef) -> Image = it.backup_get(call).await;
     set_vm_recovery(SetVmRecoveryRequest) -> Vm = it.change_vm("SetVmRecovery", call, vm::set_recovery).await;
     recover_vm(RecoverVmRequest) -> Vm = it.change_vm("RecoverVm", call, vm::recover).await;
     migrate_vm(MigrateVmRequest) -> Vm = it.vm_migrate(call).await;

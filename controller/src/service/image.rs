@@ -171,6 +171,20 @@ impl Service {
         self.core.read(body.stale.into(), look).await?.0
     }
 
+    pub(super) async fn backup_get(&self, call: Call<proto::NamedRef>) -> Result<proto::Image, ApiError> {
+        let Call { caller, body, .. } = call;
+        let look = |state: &State| {
+            let image = resolve::backup(state, &caller, &body.tenant, &body.name)?;
+            let mut shown = view::image(state, image);
+            if let Some((shown, origin)) = shown.origin.as_mut().zip(state.origin_for(image)) {
+                shown.left_out = state.base_of_restore(image.tenant, &origin, image).left_out;
+                shown.record = super::create::record(&origin);
+            }
+            Ok(shown)
+        };
+        self.core.read(body.stale.into(), look).await?.0
+    }
+
     pub(super) async fn image_list(&self, call: Call<proto::ListRequest>) -> Result<proto::ListImagesReply, ApiError> {
         let fits = |image: &Image, tenant: Option<TenantId>| {
             image.is_listed() && tenant.is_none_or(|tenant| image.is_usable_by(tenant))
@@ -195,6 +209,7 @@ fn seen_by(state: &State, image: &Image, tenant: Option<TenantId>) -> proto::Ima
         }
         shown.backup_of_name.clear();
         shown.backup_of_volume_name.clear();
+        shown.volume_name.clear();
     }
     shown
 }

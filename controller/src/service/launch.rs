@@ -99,6 +99,7 @@ pub(super) fn new_volume(
         ends_with_vm: asked.ends_with_vm,
         device: asked.device.clone(),
         kind: asked.kind.clone(),
+        ..NewVolume::default()
     })
 }
 

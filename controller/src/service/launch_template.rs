@@ -153,7 +153,10 @@ fn machine(
     let group = |name: &String| resolve::id::<SecurityGroup>(state, caller, tenant, name);
     let volume = |volume| launch::new_volume(state, caller, tenant, volume);
     let key_pair = |name: &str| resolve::owned::<KeyPair>(state, caller, tenant, name).map(|row| called(state, row));
+    let mut more = asked.options.clone().unwrap_or_default();
+    let metadata = asked.metadata.or(more.metadata.take());
     Ok(MachineTemplate {
+        options: super::options::stored(super::options::spec(more)?),
         image: resolve::given(&asked.image, |name| Ok(resolve::usable_image(state, caller, tenant, name)?.id))?,
         flavor: asked.flavor.clone(),
         disk_bytes: (asked.disk_bytes > 0).then_some(asked.disk_bytes),
@@ -163,7 +166,7 @@ fn machine(
             subnet: resolve::given(&asked.subnet, |name| resolve::id::<Subnet>(state, caller, tenant, name))?,
             floating_ip: asked.floating_ip,
             protected: asked.protected,
-            metadata: launch::metadata(asked.metadata.unwrap_or_default())?,
+            metadata: launch::metadata(metadata.unwrap_or_default())?,
             user_data,
             volumes: asked.volumes.iter().map(volume).collect::<Result<_, _>>()?,
             ..Launch::default()
@@ -254,6 +257,7 @@ fn shown_machine(machine: &MachineTemplate, with_user_data: bool) -> proto::Mach
         volumes: launch.volumes.iter().map(shown_volume).collect(),
         labels: labels.collect(),
         source: machine.source.clone(),
+        options: machine.options.as_deref().map(super::options::shown),
     }
 }
 

@@ -118,6 +118,7 @@ impl Service {
                 replicas: vec![node],
                 needs: vm.map(|vm| state.needs_of(vm)).unwrap_or_default(),
                 parts: model::ImageParts {
+                    volumes: Vec::new(),
                     disks: made.data_disks.iter().map(Into::into).collect(),
                     uefi_variables: made.has_uefi_variables,
                     memory: false,

@@ -35,19 +35,16 @@ impl Service {
 /// backup.
 fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
     let vm = resolve::owned::<Vm>(state, caller, tenant, name);
-    match resolve::own_image(state, caller, tenant, name) {
-        Ok(image) if image.backup.is_some() && !(image.is_snapshot() && vm.is_ok()) => return Ok(image),
-        Ok(image) if image.of_volume.is_some() => {
-            let try_it = "'volume create --from-image' restores that of a volume";
-            return Err(ApiError::must_be("name", name, format!("a machine or its backup; {try_it}")));
-        }
-        _ => {}
+    if let Some(under_way) = vm.ok().and_then(|vm| state.backups_of(vm.id).find(|image| image.rehearsal.is_some())) {
+        return Ok(under_way);
     }
-    let vm = vm.map_err(|_| {
-        ApiError::not_found(format!("'{name}' is neither a backup nor a machine")).with_subject("name", name)
-    })?;
-    let under_way = state.backups_of(vm.id).find(|image| image.rehearsal.is_some());
-    under_way
-        .or_else(|| state.backups_of(vm.id).next_back())
-        .ok_or_else(|| ApiError::not_found(format!("{} has no backup", vm.name)))
+    match resolve::backup(state, caller, tenant, name)? {
+        image if image.backup.is_some() => Ok(image),
+        image if image.of_volume.is_some() => Err(ApiError::must_be(
+            "name",
+            name,
+            "a machine or its backup; 'volume create --from-image' restores that of a volume",
+        )),
+        _ => Err(ApiError::not_found(format!("'{name}' is neither a backup nor a machine")).with_subject("name", name)),
+    }
 }

@@ -9,6 +9,10 @@ use model::{
 use super::view;
 use crate::core::caller::Caller;
 
+mod backup;
+
+pub(crate) use backup::backup;
+
 /// Limits the names in a refusal to what fits on two lines.
 const MOST_NAMED: usize = 8;
 /// Limits the names that are compared with a wrong one, because the state is locked meanwhile.
@@ -237,43 +241,12 @@ pub(crate) fn own_image<'a>(
     Err(unknown(Noun::Image, name, valid.map(|image| view::image_name(state, image.id, tenant))))
 }
 
-/// Finds one of the tenant's own images, or the newest backup of the machine of this name. A backup's name comes first, then a
-/// machine's. A machine's name never means a snapshot, which may be another machine's.
-pub(crate) fn backup<'a>(state: &'a State, caller: &Caller, tenant: &str, name: &str) -> Result<&'a Image, ApiError> {
-    let image = own_image(state, caller, tenant, name);
-    if image.as_ref().is_ok_and(|it| it.backup.is_some() && !it.is_snapshot()) {
-        return image;
-    }
-    let is_plain = image.as_ref().is_ok_and(|it| !it.is_snapshot());
-    // A deleted machine's backups stay, and its id and its name still find them.
-    let deleted = || {
-        let images = state.owned::<Image>(self::tenant(state, caller, tenant).ok().filter(|_| !is_plain)?.id);
-        images.filter(|it| !it.is_snapshot()).filter_map(|it| deleted_machine(state, it, name)).max()
-    };
-    let vm = name.parse().ok().or_else(|| Some(owned::<Vm>(state, caller, tenant, name).ok()?.id)).or_else(deleted);
-    let is_own =
-        |image: &&Image| !image.is_snapshot() && own_image(state, caller, tenant, &image.id.to_string()).is_ok();
-    match (vm.map(|vm| state.backups_of(vm).rev().find(is_own)), image) {
-        (Some(Some(newest)), _) => Ok(newest),
-        (Some(None), image) if !is_plain => {
-            let snapshot = image.map(|it| format!("; the snapshot of that name is {}", with_machine(state, it)));
-            Err(ApiError::not_found(format!("{name} has no backup{}", snapshot.unwrap_or_default())).about("name"))
-        }
-        (None, Err(refusal)) if refusal.code == "not-found" && !name.contains('/') && !name.starts_with("backup") => {
-            let owner = self::tenant(state, caller, tenant).map_err(|_| refusal)?.id;
-            let backed_up =
-                state.owned::<Vm>(owner).take(MOST_COMPARED).filter(|vm| state.backups_of(vm.id).next().is_some());
-            let names = Some(choices(name, backed_up.map(Owned::name))).filter(|names| !names.is_empty());
-            let valid = names.map(|names| format!(" (machines with backups: {names})")).unwrap_or_default();
-            Err(ApiError::not_found(format!("'{name}' is neither a backup nor a machine{valid}")).about("name"))
-        }
-        (_, image) => image,
-    }
-}
-
 /// Returns the machine of a backup or snapshot, if that is deleted and had this name.
 fn deleted_machine(state: &State, image: &Image, name: &str) -> Option<model::VmId> {
-    let vm = image.backup.filter(|_| image.is_listed() && image.spec.as_ref().is_some_and(|it| it.name == name))?.vm;
+    let vm = image
+        .backup
+        .filter(|_| image.is_listed() && image.spec.as_ref().is_some_and(|it| it.name == name || it.last_name == name))?
+        .vm;
     (!state.vms().get(&vm).is_some_and(Owned::is_there)).then_some(vm)
 }
 

@@ -197,11 +197,13 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
         taken_at_millis: taken.map_or(0, |(at, _)| at.0),
         consistency: taken.map(|(_, consistency)| consistency.to_string()).unwrap_or_default(),
         rehearsal: image.rehearsal.as_ref().map(|rehearsal| rehearsal_of(state, rehearsal)),
-        rehearsed: image.rehearsed.as_ref().map(rehearsed),
+        rehearsed: image.rehearsed.as_ref().map(|last| rehearsed(last, image)),
         parent: chain.get(1).map(|parent| parent.name.clone()).unwrap_or_default(),
         snapshot: image.is_snapshot(),
         data_disks: image.parts.disks.iter().map(Into::into).collect(),
         has_memory: image.parts.memory,
+        volumes: image.parts.volumes.iter().map(|part| (&part.disk).into()).collect(),
+        volume_name: image.volume_name.clone(),
         shared_with: image
             .sharing
             .tenants
@@ -224,13 +226,15 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
                 .map(Firmware::to_string)
                 .collect(),
         }),
-        origin: state.spec_for(image).map(|spec| proto::BackupOrigin {
+        origin: state.origin_for(image).map(|spec| proto::BackupOrigin {
             machine: spec.name,
             flavor: spec.flavor,
             vcpus: spec.size.vcpus,
             memory_bytes: spec.size.memory_bytes,
             networks: spec.nics.into_iter().map(|nic| nic.network).collect(),
             security_groups: spec.groups,
+            last_name: spec.last_name,
+            ..Default::default()
         }),
     }
 }
@@ -245,12 +249,13 @@ fn rehearsal_of(state: &State, rehearsal: &Rehearsal) -> proto::Rehearsal {
     }
 }
 
-fn rehearsed(rehearsed: &Rehearsed) -> proto::Rehearsed {
+fn rehearsed(rehearsed: &Rehearsed, backup: &Image) -> proto::Rehearsed {
+    let lacked = if backup.parts.volumes.is_empty() { "" } else { "; it booted without its volumes" };
     proto::Rehearsed {
         verdict: rehearsed.verdict.to_string(),
         at_millis: rehearsed.at.0,
         took_millis: rehearsed.took_millis,
-        reason: rehearsed.reason.clone(),
+        reason: format!("{}{lacked}", rehearsed.reason),
     }
 }
 

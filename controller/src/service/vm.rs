@@ -193,7 +193,7 @@ async fn page_of_vms(
         let network = (!asked.network.is_empty())
             .then(|| resolve::owned::<model::Network>(state, caller, &asked.tenant, &asked.network));
         let (image, network) = (image.transpose()?, network.transpose()?);
-        let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_backup(vm)?.backup?.taken_at));
+        let backup_age = |vm: &Vm| Some(now.millis_since(state.safe_at(vm)?));
         let has_label = |vm: &Vm| Some(state.nodes().get(&vm.placement?.node)?.labels.contains(&asked.node_label));
         let text = asked.text.to_lowercase();
         let may_be_address = asked.text.bytes().all(|b| b.is_ascii_digit() || b == b'.');

@@ -109,6 +109,15 @@ fn source(state: &State, caller: &Caller, body: &proto::CreateVolumeRequest) -> 
     let tenant = &body.tenant;
     // A source often has the name of the new volume, so the value alone would not tell the field.
     let (field, found) = match (body.from_image.as_str(), body.from_snapshot.as_str(), body.from_volume.as_str()) {
+        ("", ..) if !body.disk.is_empty() => {
+            return Err(ApiError::invalid("disk is given, but is only for from_image").about("disk"));
+        }
+        (name, "", "") if !body.disk.is_empty() => {
+            return disk_of(
+                resolve::backup(state, caller, tenant, name).map_err(|it| it.about("from_image"))?,
+                &body.disk,
+            );
+        }
         ("", "", "") => return Ok(VolumeSource::Empty),
         (image, "", "") => {
             ("from_image", resolve::usable_image(state, caller, tenant, image).map(|row| VolumeSource::Image(row.id)))
@@ -127,6 +136,19 @@ fn source(state: &State, caller: &Caller, body: &proto::CreateVolumeRequest) -> 
         }
     };
     found.map_err(|error| error.about(field))
+}
+
+fn disk_of(backup: &model::Image, disk: &str) -> Result<VolumeSource, ApiError> {
+    let names = || backup.parts.all_disks().map(|it| it.name.as_str());
+    match (0..).zip(names()).find(|(_, name)| *name == disk.trim_end_matches(".qcow2")) {
+        _ if disk == "root" => Ok(VolumeSource::Image(backup.id)),
+        Some((number, _)) => Ok(VolumeSource::Part(backup.id, number)),
+        None => Err(ApiError::must_be(
+            "disk",
+            disk,
+            format!("one of {}", ["root"].into_iter().chain(names()).collect::<Vec<_>>().join(", ")),
+        )),
+    }
 }
 
 pub(super) fn attach(state: &State, caller: &Caller, body: &proto::AttachVolumeRequest) -> Result<Command, ApiError> {

@@ -21,9 +21,17 @@ fn find(database: &Path, typed: &str) -> Result<TimeZone, String> {
     }
     let names = names(database)
         .ok_or(format!("zone is '{typed}', but the controller knows only UTC: it lacks the package tzdata"))?;
-    let in_city = |name: &&String| name.to_ascii_lowercase().ends_with(&format!("/{wanted}"));
+    // `Etc/GMT+2` is two hours behind UTC, so only its whole name means it.
+    let is_offset = wanted.contains(|letter: char| letter.is_ascii_digit());
+    let in_city = |name: &&String| !is_offset && name.to_ascii_lowercase().ends_with(&format!("/{wanted}"));
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(&wanted)).or_else(|| names.iter().find(in_city));
     let Some(name) = name else {
+        // A name that only looks like an offset or an abbreviation may be hours away from it.
+        if is_offset || wanted.len() <= 4 {
+            return Err(format!(
+                "zone is '{typed}', but must be UTC or a place, as AREA/CITY: not an offset or an abbreviation"
+            ));
+        }
         let like = resolve::closest(typed.trim(), names).into_iter().next().unwrap_or_default();
         return Err(format!("zone is '{typed}', but must be a name of the tz database, such as {like}"));
     };
@@ -53,6 +61,10 @@ mod tests {
             assert_eq!(named(typed).unwrap().name, name);
         }
         assert!(named("Europe/Berlim").unwrap_err().message.ends_with("such as Europe/Berlin"));
+        for typed in ["GMT+2", "gmt-2", "UTC+2", "+02:00", "IST", "CEST"] {
+            assert!(named(typed).unwrap_err().message.ends_with("not an offset or an abbreviation"), "{typed}");
+        }
+        assert_eq!(named("Etc/GMT+2").unwrap().name, "Etc/GMT+2");
         assert_eq!(named("../../../etc/passwd").unwrap_err().field, "zone");
         assert!(find(Path::new("/nowhere"), "Europe/Berlin").unwrap_err().contains("tzdata"));
     }

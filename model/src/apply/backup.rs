@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::{Applied, EntryContext, check, image::MOST_BYTES};
 use crate::{
-    Cause, Consistency, CopyKind, Extent, Image, ImageFormat, Network, NodeId, NodeState, Owned, Phase, Rejection,
-    ReplicaState, Reply, SpecNic, State, Status, Timestamp, Vm, VmId, VmSpec, Wanted,
+    BackupOrigin, Cause, Consistency, CopyKind, Extent, Image, ImageFormat, NodeId, NodeState, Phase, Rejection,
+    ReplicaState, Reply, State, Status, Timestamp, Vm, VmId, Wanted,
     basis::Read,
     command::{BackupMade, BackupReport, Noun},
     level,
@@ -46,14 +46,16 @@ impl State {
         let vm = vm.filter(|vm| vm.placement.is_some_and(|p| p.node == node && p.epoch == report.epoch));
         let Some(mut vm) = vm.filter(|vm| vm.backups.pending() == Some(report.number)).cloned() else { return };
         let (room, kind) = (vm.backups.room(), vm.backups.pending_kind());
+        let has_volumes = self.volumes_in_backups(vm.id).next().is_some();
         vm.backups.answered = report.number;
         let moves_to = vm.backups.moves_to.take();
         if let Ok(made) = &report.outcome
             && !made.parts.memory
         {
             let last = if made.parent.is_none() { &mut vm.backups.full_bytes } else { &mut vm.backups.increment_bytes };
-            // An image lacks the data disks, so a backup is at least as large.
-            let partial = kind == Some(CopyKind::Image) && !vm.disks.list.is_empty();
+            // An image lacks the data disks and a snapshot the volumes, so a backup is at least as large.
+            let partial =
+                (kind == Some(CopyKind::Image) && !vm.disks.list.is_empty()) || (kind.is_some() && has_volumes);
             *last = if partial { made.size_bytes.max(*last) } else { made.size_bytes };
         }
         let made = report.outcome.as_ref().map_err(String::clone);
@@ -123,6 +125,9 @@ impl State {
             let increment = self.next_parent(&asked).is_some();
             let disks = if increment { vm.backups.increment_bytes } else { vm.backups.full_bytes };
             let bytes = match asked.backups.extent() {
+                Extent::Disks if asked.backups.named.is_some() && self.volumes_in_backups(vm.id).next().is_some() => {
+                    disks.min(self.root_bytes(vm) + vm.disks.bytes())
+                }
                 Extent::Disks => disks,
                 Extent::RootDisk => disks.min(self.root_bytes(vm)),
                 Extent::DisksAndMemory => disks.saturating_add(vm.size.memory_bytes),
@@ -162,6 +167,13 @@ impl State {
         check::between("size_bytes", made.size_bytes, 1, MOST_BYTES)?;
         check::between("virtual_bytes", made.virtual_bytes, 1, MOST_BYTES)?;
         check::data_disks(&made.parts.disks)?;
+        check::between(
+            "the number of volumes",
+            made.parts.volumes.len() as u64,
+            0,
+            crate::Volume::MOST_ATTACHED.into(),
+        )?;
+        made.parts.volumes.iter().try_for_each(|part| check::label("volume", &part.disk.name))?;
         let (kind, name) = vm.backups.named.clone().unzip();
         if !matches!(kind, Some(CopyKind::Clone(_))) {
             self.has_room_for_backup(vm, made.size_bytes, room)?;
@@ -196,7 +208,8 @@ impl State {
             sharing: Default::default(),
             parts: made.parts.clone(),
             of_volume: None,
-            spec: (backup.is_some() && self.knows(level::EVERYDAY)).then(|| Box::new(self.spec_of(vm))),
+            volume_name: String::new(),
+            spec: (backup.is_some() && self.knows(level::EVERYDAY)).then(|| Box::new(self.stored_origin(vm))),
             hidden: false,
         };
         if let Some(CopyKind::Clone(clone)) = kind {
@@ -210,25 +223,20 @@ impl State {
         Ok(())
     }
 
-    /// Describes the VM as a backup remembers it.
-    fn spec_of(&self, vm: &Vm) -> VmSpec {
-        let nic = |nic: &crate::Nic| {
-            Some(SpecNic { network: self.networks.get(&nic.network).map(Network::name)?, ip: nic.ip, rates: nic.rates })
-        };
-        VmSpec {
-            name: vm.name.clone(),
-            flavor: vm.flavor.clone(),
-            size: crate::Capacity { disk_bytes: self.root_bytes(vm), ..vm.size },
-            nics: vm.nics.iter().filter_map(nic).collect(),
-            groups: vm.groups.iter().filter_map(|id| Some(self.security_groups.get(id)?.name.clone())).collect(),
-            node_label: vm.node_label.clone(),
-            recovery: vm.recovery,
-        }
+    fn stored_origin(&self, vm: &Vm) -> BackupOrigin {
+        let mut origin = self.origin_of(vm);
+        origin.rest.take_if(|_| !self.knows(level::WHOLE_BACKUPS));
+        origin
     }
 
-    /// Returns what the VM of a backup was like. A backup from below feature level 2 gives the VM as it is now, if it exists.
-    pub fn spec_for(&self, image: &Image) -> Option<VmSpec> {
-        image.spec.as_deref().cloned().or_else(|| Some(self.spec_of(self.vms.get(&image.backup?.vm)?)))
+    /// Lets the name under which a VM is deleted find its backups.
+    pub(super) fn note_last_name(&mut self, vm: &Vm) {
+        let is_renamed = |image: &&Image| image.spec.as_ref().is_some_and(|it| it.name != vm.name);
+        let renamed = self.backups_of(vm.id).filter(is_renamed).filter(|_| self.knows(level::WHOLE_BACKUPS));
+        for mut image in renamed.cloned().collect::<Vec<_>>() {
+            image.spec.iter_mut().for_each(|origin| origin.last_name.clone_from(&vm.name));
+            self.put_image(image);
+        }
     }
 
     /// Iterates over the VM's backups, oldest first.
@@ -251,7 +259,7 @@ impl State {
     }
 
     /// Returns whether a good copy of the backup, and of each parent, is on a host that is neither lost nor the VM's own.
-    pub(super) fn is_safe(&self, image: &Image, vm: &Vm) -> bool {
+    pub(crate) fn is_safe(&self, image: &Image, vm: &Vm) -> bool {
         let own = vm.placement.map(|placement| placement.node);
         let there = |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Lost);
         let elsewhere = |(node, replica): (&NodeId, &ReplicaState)| {

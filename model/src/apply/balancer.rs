@@ -5,11 +5,10 @@ use std::{
     net::Ipv4Addr,
 };
 
-use super::{Applied, EntryContext, check, create, vm};
+use super::{Applied, EntryContext, check};
 use crate::{
-    Balancer, BalancerCommand, BalancerId, Cause, Check, FloatingIp, Forwarding, ImageId, Listener, Network, NetworkId,
-    NewNic, Noun, Recovery, Rejection, Reply, Scaling, SecurityGroupId, Server, State, Status, TenantId, Timestamp, Vm,
-    VmExtras, VmId, setting,
+    Balancer, BalancerCommand, BalancerId, Cause, Check, FloatingIp, Forwarding, ImageId, Listener, MachineSpec,
+    Network, NetworkId, Noun, Rejection, Reply, Scaling, Server, State, Status, TenantId, Timestamp, Vm, VmId, setting,
 };
 
 mod front;
@@ -65,27 +64,14 @@ impl Balancer {
     }
 }
 
-fn director_order<'a>(
-    (name, anti_affinity_group): (&'a str, &'a str),
-    (image, flavor): (ImageId, &'a str),
-    nics: &'a [NewNic],
-    groups: &'a [SecurityGroupId],
-    extras: &'a VmExtras,
-) -> create::Order<'a> {
-    let after_loss = vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: Balancer::PRIORITY };
-    create::Order {
-        name,
-        image,
-        flavor,
-        nics,
-        ssh_keys: &[],
-        user_data: "",
-        after_loss,
-        groups,
-        password_hash: "",
-        anti_affinity_group,
-        extras,
-    }
+/// Returns the base of a load balancer's directors and servers.
+fn machine_in(network: NetworkId, image: ImageId, flavor: &str) -> MachineSpec {
+    let launch = crate::Launch { floating_ip: Some(false), ..Default::default() };
+    MachineSpec { image, flavor: flavor.into(), nics: vec![network.into()], launch, ..MachineSpec::disposable() }
+}
+
+fn director_spec(base: MachineSpec, name: &str, is_pair: bool) -> MachineSpec {
+    MachineSpec { priority: Balancer::PRIORITY, anti_affinity_group: if is_pair { name } else { "" }.into(), ..base }
 }
 
 impl State {
@@ -136,9 +122,8 @@ impl State {
         listener.check()?;
         let vip = self.vip_in(self.network_for_balancing(tenant, network)?, pair)?;
         let (image, vm_name) = (self.director_image()?, format!("lb-{name}"));
-        let (nics, extras) = ([network.into()], VmExtras::default());
-        let made = director_order((&vm_name, if pair { &vm_name } else { "" }), (image, flavor), &nics, &[], &extras);
-        let Reply::Vm(director) = self.create_local_vms(m, tenant, made, pair.then_some(2))? else {
+        let spec = director_spec(machine_in(network, image, flavor), &vm_name, pair);
+        let Reply::Vm(director) = self.create_vms(m, (tenant, &vm_name), &spec, pair.then_some(2))? else {
             return Err(Rejection::Stale("a director is a machine".into()));
         };
         let row = self.new_balancer(m, (tenant, name), (network, vip), (director, pair), listener.clone());

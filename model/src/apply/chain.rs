@@ -32,7 +32,9 @@ impl State {
         };
         let may_grow = (self.chain(newest).count() as u64) < full_every;
         let is_unsafe = self.quorum().level >= crate::level::REFERENCES && self.hangs_on_a_lost_host(newest);
-        (may_grow && !is_unsafe && self.holds_chain(host, newest)).then_some(newest)
+        // Nothing tracks the writes to a volume.
+        let has_volumes = self.slots_to_copy(vm) != 0 || !newest.parts.volumes.is_empty();
+        (may_grow && !is_unsafe && !has_volumes && self.holds_chain(host, newest)).then_some(newest)
     }
 
     /// Returns whether the host has a good copy of the image and of all its parents.

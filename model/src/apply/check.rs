@@ -1,8 +1,8 @@
 //! Validates user input. Each rejection names the field, the value and what is allowed.
 
 use crate::{
-    BootDevice, Capacity, DataDisk, DataDisks, Devices, DiskLimit, Hardware, HardwareChoice, HardwareKind, Noun,
-    Rejection, Sizing, VmExtras, cpu::TYPE_PREFIX,
+    BootDevice, Capacity, DataDisk, DataDisks, Devices, DiskLimit, Hardware, HardwareChoice, HardwareKind, MachineSpec,
+    Noun, Rejection, Sizing, cpu::TYPE_PREFIX,
 };
 
 /// Limits user data to what cloud-init reads in one go; larger things belong in an image.
@@ -66,7 +66,7 @@ pub(crate) fn seed(keys: &[String], data: &str) -> Result<(), Rejection> {
     user_data(data)
 }
 
-pub(crate) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
+pub(crate) fn extras(extras: &MachineSpec) -> Result<(), Rejection> {
     let names = [("affinity_group", &extras.affinity_group), ("node_label", &extras.node_label)];
     names.into_iter().filter(|(_, name)| !name.is_empty()).try_for_each(|(field, name)| label(field, name))?;
     hardware(&extras.hardware)?;
@@ -74,6 +74,10 @@ pub(crate) fn extras(extras: &VmExtras) -> Result<(), Rejection> {
     between("the number of volumes", extras.storage.volumes.len() as u64, 0, 1000)?;
     between("the number of CDs", extras.cdroms.len() as u64, 0, Devices::DRIVES as u64)?;
     between("the number of data disks from images", extras.disk_images.len() as u64, 0, DataDisks::MOST as u64)?;
+    anti_affinity_group(&extras.anti_affinity_group)?;
+    between("the number of subnets", extras.subnets.len() as u64, 0, crate::Nic::MOST as u64)?;
+    extras.schedule.iter().try_for_each(crate::Schedule::check)?;
+    crate::LabelChange { set: extras.labels.clone(), ..Default::default() }.check()?;
     boot_order(&extras.boot_order)?;
     data_disks(&extras.disks)
 }

@@ -6,10 +6,10 @@
 //!                  └── the copy fails, or its source is gone: the clone fails      └──► a hidden image; the clone gets a host
 //! ```
 
-use super::{Applied, EntryContext, check, create::Order, snapshot::must_not_be_copied, vm::AfterLoss};
+use super::{Applied, EntryContext, check, snapshot::must_not_be_copied};
 use crate::{
-    Capacity, Cause, CopyKind, DiskLimits, Hardware, Image, ImageId, Launch, NewNic, NodeId, NodeState, Phase,
-    Rejection, Reply, Sizing, State, Vm, VmExtras, VmId, Wanted,
+    Capacity, Cause, CopyKind, DiskLimits, Hardware, Image, ImageId, MachineSpec, NewNic, NodeId, NodeState, Phase,
+    Rejection, Reply, Sizing, State, StoragePoolId, Vm, VmId, Wanted,
 };
 
 /// Begins the reason of a clone whose copy has failed.
@@ -35,43 +35,25 @@ impl State {
         self.may_be_cloned(m, &source)?;
         let copy = (CopyKind::Clone(clone), format!("copy-of-{}", source.name));
         self.request_backup(&mut source, true, Some(copy))?;
-        let root = Capacity { disk_bytes: self.root_bytes(&source), ..source.size };
-        let (flavor, size) = match flavor {
-            Some(flavor) => {
-                let size = Capacity {
-                    disk_bytes: root.disk_bytes,
-                    ..self.priced(flavor, Sizing::default(), ImageId::NONE)?.size
-                };
-                self.images.get(&source.base()).map_or(Ok(()), |image| image.must_fit(flavor, size))?;
-                self.sized_like(flavor, size)
-            }
-            None => self.sized_like(&source.flavor, root),
-        };
-        let staying = source.nics.iter().filter(|nic| !source.devices.is_leaving(nic.mac));
-        let same: Vec<NewNic> =
-            staying.map(|nic| NewNic { network: nic.network, ip: None, rates: nic.rates }).collect();
-        let (disks, node_label) = (source.disks.iter().cloned().collect(), source.node_label.clone());
-        let subnet = self.subnet_of(&source).filter(|_| nics.is_empty()).map(|subnet| subnet.id);
-        let launch = Launch { subnet, metadata: source.launched.metadata, ..Launch::default() };
-        let order = Order {
-            name,
-            image: ImageId::NONE,
-            flavor: &flavor,
-            nics: if nics.is_empty() { &same } else { nics },
-            ssh_keys: &source.ssh_keys,
-            // The source's user data has done its work on the disk, and may do harm if it runs again.
-            user_data: "",
-            after_loss: AfterLoss {
-                recovery: source.recovery,
-                disposable: source.disposable,
-                priority: source.priority,
-            },
-            groups: &source.groups,
-            password_hash: "",
-            anti_affinity_group: "",
-            extras: &VmExtras { disks, node_label, size, launch, ..VmExtras::default() },
-        };
-        self.create_local_vms(m, source.tenant, order, None)?;
+        let mut base = self.base_of_clone(&source).spec;
+        if let Some(flavor) = flavor {
+            let size = Capacity {
+                disk_bytes: self.root_bytes(&source),
+                ..self.priced(flavor, Sizing::default(), ImageId::NONE)?.size
+            };
+            self.images.get(&source.base()).map_or(Ok(()), |image| image.must_fit(flavor, size))?;
+            (base.flavor, base.size) = self.sized_like(flavor, size);
+        }
+        // The clone begins with a blank local disk, whose checks these would fail. It gets them below, and its pool with the copy.
+        (base.hardware, base.cdroms) = Default::default();
+        (base.storage.pool, base.launch.floating_ip) = (Some(StoragePoolId::LOCAL), Some(false));
+        if !self.knows(crate::level::WHOLE_BACKUPS) {
+            base.launch.subnet = self.subnet_of(&source).filter(|_| nics.is_empty()).map(|subnet| subnet.id);
+            (base.subnets, base.node_label) = (Vec::new(), source.node_label.clone());
+            base.nics.retain(|_| nics.is_empty());
+        }
+        let own = MachineSpec { nics: nics.to_vec(), ..MachineSpec::default() };
+        self.create_vms(m, (source.tenant, name), &own.over(base), None)?;
         if let Some(made) = self.vms.get(&clone) {
             let wanted = if start { Wanted::Running } else { Wanted::Stopped };
             self.put_vm(Vm { wanted, ..self.waiting_clone(made, &source) });

@@ -9,33 +9,23 @@ use super::{
     volume::{Homes, NewRoot},
 };
 use crate::{
-    Capacity, DataDisks, Devices, DiskLimits, Hardware, Image, ImageId, Launched, Network, NetworkId, NewNic, Nic,
-    Noun, Rejection, Reply, SecurityGroupId, Sizing, State, TenantId, Vm, VmExtras, VmId, Wanted, amount::size_text,
-    level,
+    Capacity, DataDisks, Devices, DiskLimits, Hardware, Image, ImageId, LabelChange, Launched, MachineSpec, Network,
+    NetworkId, Nic, Noun, Rejection, Reply, Schedule, Sizing, State, TenantId, Thing, Vm, VmId, Wanted,
+    amount::size_text, level,
 };
 
 /// Limit the VMs that one entry creates, and the total bytes of their keys and user data. No other entry is applied meanwhile.
 pub(crate) const MOST_AT_ONCE: u64 = 1000;
 const MOST_BYTES_AT_ONCE: usize = 8 << 20;
 
-pub(super) struct Order<'a> {
-    pub name: &'a str,
-    pub image: ImageId,
-    pub flavor: &'a str,
-    pub nics: &'a [NewNic],
-    pub ssh_keys: &'a [String],
-    pub user_data: &'a str,
-    pub after_loss: AfterLoss,
-    pub groups: &'a [SecurityGroupId],
-    pub password_hash: &'a str,
-    pub anti_affinity_group: &'a str,
-    pub extras: &'a VmExtras,
-}
+impl MachineSpec {
+    pub(super) fn after_loss(&self) -> AfterLoss {
+        AfterLoss { recovery: self.recovery.unwrap_or_default(), disposable: self.disposable, priority: self.priority }
+    }
 
-impl Order<'_> {
-    fn names(&self, count: Option<u32>) -> Result<Vec<String>, Rejection> {
-        let Some(count) = count else { return Ok(vec![self.name.into()]) };
-        let data = self.user_data.len() + self.extras.launch.user_data.len();
+    fn names(&self, name: &str, count: Option<u32>) -> Result<Vec<String>, Rejection> {
+        let Some(count) = count else { return Ok(vec![name.into()]) };
+        let data = self.user_data.len() + self.launch.user_data.len();
         let bytes = data + self.ssh_keys.iter().map(String::len).sum::<usize>();
         check::between("count", count.into(), 1, MOST_AT_ONCE)?;
         let most = MOST_BYTES_AT_ONCE / bytes.max(1);
@@ -46,7 +36,7 @@ impl Order<'_> {
                 format!("at most {most} with {bytes} bytes of keys and user data"),
             ));
         }
-        Ok((1..=count).map(|number| format!("{}-{number}", self.name)).collect())
+        Ok((1..=count).map(|number| format!("{name}-{number}")).collect())
     }
 }
 
@@ -56,12 +46,12 @@ pub(super) struct Template {
     pub size: Capacity,
     priced: Priced,
     hardware: Hardware,
-    /// The order's extras, with the data disks of the image.
-    extras: VmExtras,
+    /// The spec, with the data disks of the image.
+    spec: MachineSpec,
 }
 
 /// An order that has passed all checks.
-struct Plan {
+pub(super) struct Plan {
     names: Vec<String>,
     template: Template,
     root: Option<NewRoot>,
@@ -70,69 +60,37 @@ struct Plan {
     addresses: Vec<Vec<Ipv4Addr>>,
     /// One for each VM, or none.
     floating_ips: Vec<Ipv4Addr>,
-    ssh_keys: Vec<String>,
     key_pair: String,
 }
 
 impl State {
-    /// Creates VMs of a load balancer. They hold no data, so their disks are local whatever the default pool is.
-    pub(super) fn create_local_vms(
-        &mut self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: Order,
-        count: Option<u32>,
-    ) -> Applied {
-        let mut extras = order.extras.clone();
-        extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
-        extras.launch.floating_ip.get_or_insert(false);
-        self.create_vms(m, tenant, Order { extras: &extras, ..order }, count)
-    }
-
-    /// Makes the checks of [`Self::create_local_vms`], and creates nothing.
-    pub(super) fn check_local_vms(
-        &self,
-        m: EntryContext,
-        tenant: TenantId,
-        order: Order,
-        count: Option<u32>,
-    ) -> Result<(), Rejection> {
-        let mut extras = order.extras.clone();
-        extras.storage.pool = Some(crate::StoragePoolId::LOCAL);
-        extras.launch.floating_ip.get_or_insert(false);
-        self.plan_vms(m, tenant, &Order { extras: &extras, ..order }, count).map(drop)
-    }
-
     /// Creates the VMs, after all checks have passed for all of them. Replies with the first VM.
     pub(super) fn create_vms(
         &mut self,
         m: EntryContext,
-        tenant: TenantId,
-        order: Order,
+        (tenant, name): (TenantId, &str),
+        spec: &MachineSpec,
         count: Option<u32>,
     ) -> Applied {
-        let mut plan = self.plan_vms(m, tenant, &order, count);
-        if let Some((least, most)) = order.extras.launch.least.zip(count) {
+        let mut plan = self.plan_vms(m, (tenant, name), spec, count);
+        if let Some((least, most)) = spec.launch.least.zip(count) {
             check::between("least_count", least.into(), 1, most.into())?;
-            plan = plan.or_else(|_| self.plan_as_many_as_fit(m, tenant, &order, least, most));
+            plan = plan.or_else(|_| self.plan_as_many_as_fit(m, (tenant, name), spec, least, most));
         }
-        let Plan { names, template, root, homes, addresses, floating_ips, ssh_keys, key_pair } = plan?;
-        let (first, extras) = (VmId(self.cluster().last_vm + 1), &template.extras);
-        let launch = &extras.launch;
-        let (user_data, binary_data) = match launch.user_data.is_empty() {
-            true => (order.user_data.into(), Vec::new()),
-            false => launch::text_or_bytes(&launch.user_data),
-        };
-        let batch = order.name.is_empty().then_some(first);
+        let Plan { names, mut template, root, homes, addresses, floating_ips, key_pair } = plan?;
+        let (first, launch, mut binary_data) = (VmId(self.cluster().last_vm + 1), &spec.launch, Vec::new());
+        if !launch.user_data.is_empty() {
+            (template.spec.user_data, binary_data) = launch::text_or_bytes(&launch.user_data);
+        }
+        let batch = name.is_empty().then_some(first);
         let is_public = !floating_ips.is_empty();
         let launched = Launched { batch, key_pair, metadata: launch.metadata, binary_data, is_public };
         for (number, name) in names.iter().enumerate() {
             let id = VmId(first.0 + number as u64);
-            let nics = order.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
-            let order = Order { name, ssh_keys: &ssh_keys, user_data: &user_data, ..order };
-            self.add_vm(m, tenant, order, (&template, &launched), nics);
-            self.give_storage(m, id, root, extras);
-            self.give_new_volumes(m, (tenant, id), extras, &homes);
+            let nics = spec.nics.iter().zip(&addresses).map(|(nic, ips)| self.make_nic(nic, ips[number])).collect();
+            self.add_vm(m, (tenant, name), (&template, &launched), nics);
+            self.give_storage(m, id, root, spec);
+            self.give_new_volumes(m, (tenant, id), spec, &homes);
             if let Some(ip) = floating_ips.get(number) {
                 self.put_new_floating_ip(m, tenant, *ip, Some(id), true);
             }
@@ -141,52 +99,57 @@ impl State {
     }
 
     /// Makes all checks for the VMs of an order, and finds their addresses.
-    fn plan_vms(
+    pub(super) fn plan_vms(
         &self,
         m: EntryContext,
-        tenant: TenantId,
-        order: &Order,
+        (tenant, name): (TenantId, &str),
+        spec: &MachineSpec,
         count: Option<u32>,
     ) -> Result<Plan, Rejection> {
-        let (names, launch) = (self.new_names(order, count)?, &order.extras.launch);
-        check::seed(order.ssh_keys, order.user_data)?;
-        check::anti_affinity_group(order.anti_affinity_group)?;
-        order.after_loss.check()?;
+        let (names, launch) = (self.new_names(name, spec, count)?, &spec.launch);
+        check::seed(&spec.ssh_keys, &spec.user_data)?;
+        check::anti_affinity_group(&spec.anti_affinity_group)?;
+        spec.after_loss().check()?;
         let owner = self.visible_tenant(m, tenant)?;
         for name in &names {
             self.may_name_vm(tenant, name)?;
         }
-        let mut template = self.check_template(m, tenant, order)?;
-        let (size, extras, count) = (template.size, &template.extras, names.len());
+        let mut template = self.check_template(m, tenant, spec)?;
+        let (size, whole, count) = (template.size, &template.spec, names.len());
         self.within_quota(owner, count as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
-        let (root, own_size) = self.check_storage(m, (tenant, order.name), extras, size, count as u64)?;
-        let homes = self.check_new_volumes(m, tenant, extras, size.disk_bytes, count as u64)?;
+        let (root, own_size) = self.check_storage(m, (tenant, name), whole, size, count as u64)?;
+        let homes = self.check_new_volumes(m, tenant, whole, size.disk_bytes, count as u64)?;
         template.size = own_size;
-        let chosen = self.chosen_subnet(tenant, launch, order.nics)?;
-        let addresses = self.addresses_of_cards(tenant, order.nics, chosen, count)?;
-        let networks: Vec<NetworkId> = order.nics.iter().map(|nic| nic.network).collect();
-        self.check_groups_in(tenant, order.groups, &networks)?;
+        let chosen = self.chosen_subnet(tenant, launch, &spec.nics)?;
+        let subnet = |id| self.subnets.get(id).ok_or_else(|| check::missing(Noun::Subnet, id));
+        let subnets: Vec<_> =
+            chosen.map(Ok).into_iter().chain(spec.subnets.iter().map(subnet)).collect::<Result<_, _>>()?;
+        let addresses = self.addresses_of_cards(tenant, &spec.nics, &subnets, count)?;
+        let networks: Vec<NetworkId> = spec.nics.iter().map(|nic| nic.network).collect();
+        self.check_groups_in(tenant, &spec.groups, &networks)?;
         let network = self.visible::<Network>(m, networks[0])?;
         let subnet = self.subnet_at(network.id, addresses[0][0]);
-        template.extras.node_label = self.node_label_in(subnet, &order.extras.node_label)?;
+        template.spec.node_label = self.node_label_in(subnet, &spec.node_label)?;
         let floating_ips = self.automatic_addresses(m, (network, subnet), launch.floating_ip, count)?;
-        let (ssh_keys, key_pair) = self.keys_with_pair(tenant, order.ssh_keys, launch)?;
-        Ok(Plan { names, template, root, homes, addresses, floating_ips, ssh_keys, key_pair })
+        let (ssh_keys, key_pair) = self.keys_with_pair(tenant, &spec.ssh_keys, launch)?;
+        template.spec.ssh_keys = ssh_keys;
+        self.has_room_for_labels(tenant, spec.label_bytes() * count as u64)?;
+        Ok(Plan { names, template, root, homes, addresses, floating_ips, key_pair })
     }
 
     /// Searches for the largest count that passes the checks, given that `refused` does not.
     fn plan_as_many_as_fit(
         &self,
         m: EntryContext,
-        tenant: TenantId,
-        order: &Order,
+        (tenant, name): (TenantId, &str),
+        spec: &MachineSpec,
         mut fits: u32,
         mut refused: u32,
     ) -> Result<Plan, Rejection> {
-        let mut best = self.plan_vms(m, tenant, order, Some(fits))?;
+        let mut best = self.plan_vms(m, (tenant, name), spec, Some(fits))?;
         while refused - fits > 1 {
             let middle = fits.midpoint(refused);
-            match self.plan_vms(m, tenant, order, Some(middle)) {
+            match self.plan_vms(m, (tenant, name), spec, Some(middle)) {
                 Ok(plan) => (best, fits) = (plan, middle),
                 Err(_) => refused = middle,
             }
@@ -194,40 +157,40 @@ impl State {
         Ok(best)
     }
 
-    fn new_names(&self, order: &Order, count: Option<u32>) -> Result<Vec<String>, Rejection> {
-        let names = order.names(count)?;
-        if !order.name.is_empty() || !self.knows(level::AUTOMATION) {
+    fn new_names(&self, name: &str, spec: &MachineSpec, count: Option<u32>) -> Result<Vec<String>, Rejection> {
+        let names = spec.names(name, count)?;
+        if !name.is_empty() || !self.knows(level::AUTOMATION) {
             return Ok(names);
         }
         Ok((self.cluster().last_vm + 1..).take(names.len()).map(|id| self.long_name(Noun::Vm, id)).collect())
     }
 
-    /// Checks that image, flavor, groups and extras go together.
+    /// Checks that image, flavor, groups and hardware go together.
     pub(super) fn check_template(
         &self,
         m: EntryContext,
         tenant: TenantId,
-        order: &Order,
+        spec: &MachineSpec,
     ) -> Result<Template, Rejection> {
-        let is_blank = order.image == ImageId::NONE && self.knows(level::EVERYDAY);
-        let directors = self.images.get(&order.image).filter(|it| self.cluster().director_image == Some(it.id));
+        let is_blank = spec.image == ImageId::NONE && self.knows(level::EVERYDAY);
+        let directors = self.images.get(&spec.image).filter(|it| self.cluster().director_image == Some(it.id));
         let image =
-            if is_blank { None } else { Some(directors.map_or_else(|| self.disk_image(m, tenant, order.image), Ok)?) };
-        let sizing = order.extras.size;
-        let priced = self.priced(order.flavor, sizing, order.image)?;
-        self.check_groups(tenant, order.groups)?;
+            if is_blank { None } else { Some(directors.map_or_else(|| self.disk_image(m, tenant, spec.image), Ok)?) };
+        let sizing = spec.size;
+        let priced = self.priced(&spec.flavor, sizing, spec.image)?;
+        self.check_groups(tenant, &spec.groups)?;
         let size = Capacity { disk_bytes: root_bytes(&priced, sizing, image)?, ..priced.size };
-        let isos = order.extras.cdroms.iter().map(|id| self.iso(m, tenant, *id)).collect::<Result<Vec<_>, _>>()?;
+        let isos = spec.cdroms.iter().map(|id| self.iso(m, tenant, *id)).collect::<Result<Vec<_>, _>>()?;
         let installer = isos.iter().copied().find(|iso| is_blank && iso.needs.boots != Default::default());
-        let blamed = if sizing == Sizing::default() { order.flavor } else { "" };
+        let blamed = if sizing == Sizing::default() { &spec.flavor } else { "" };
         image.or(installer).map_or(Ok(()), |image| image.must_fit(blamed, size))?;
         let parts = image.map_or(&[][..], |image| &image.parts.disks);
-        let extras = VmExtras { disks: [parts, &order.extras.disks].concat(), ..order.extras.clone() };
-        check::extras(&extras)?;
-        extras.launch.check()?;
-        self.check_disk_images(m, tenant, order.extras)?;
+        let (asked, spec) = (spec, MachineSpec { disks: [parts, &spec.disks].concat(), ..spec.clone() });
+        check::extras(&spec)?;
+        spec.launch.check()?;
+        self.check_disk_images(m, tenant, asked)?;
         self.must_be_runnable(size)?;
-        let hardware = self.new_hardware(&extras, size.vcpus, image, installer)?;
+        let hardware = self.new_hardware(&spec, size.vcpus, image, installer)?;
         let firmware = hardware.firmware.unwrap_or_default();
         if let Some(iso) = installer
             .or(isos.first().copied())
@@ -239,14 +202,14 @@ impl State {
             };
             return Err(check::invalid("cdrom", &iso.name, allowed));
         }
-        let disk_bytes = size.disk_bytes + extras.disks.iter().map(|disk| disk.bytes).sum::<u64>();
-        Ok(Template { size: Capacity { disk_bytes, ..size }, priced, hardware, extras })
+        let disk_bytes = size.disk_bytes + spec.disks.iter().map(|disk| disk.bytes).sum::<u64>();
+        Ok(Template { size: Capacity { disk_bytes, ..size }, priced, hardware, spec })
     }
 
-    fn check_disk_images(&self, m: EntryContext, tenant: TenantId, extras: &VmExtras) -> Result<(), Rejection> {
-        for (at, (name, id)) in extras.disk_images.iter().enumerate() {
-            let is_again = extras.disk_images[..at].iter().any(|(earlier, _)| earlier == name);
-            let disk = extras.disks.iter().find(|disk| disk.name == *name && !is_again);
+    fn check_disk_images(&self, m: EntryContext, tenant: TenantId, spec: &MachineSpec) -> Result<(), Rejection> {
+        for (at, (name, id)) in spec.disk_images.iter().enumerate() {
+            let is_again = spec.disk_images[..at].iter().any(|(earlier, _)| earlier == name);
+            let disk = spec.disks.iter().find(|disk| disk.name == *name && !is_again);
             let disk = disk.ok_or_else(|| check::invalid("disk", name, "a new data disk, with one image"))?;
             self.disk_image(m, tenant, *id)?.must_go_into("size", disk.bytes)?;
         }
@@ -256,8 +219,7 @@ impl State {
     fn add_vm(
         &mut self,
         m: EntryContext,
-        tenant: TenantId,
-        order: Order,
+        (tenant, name): (TenantId, &str),
         (template, launched): (&Template, &Launched),
         nics: Vec<Nic>,
     ) {
@@ -265,47 +227,56 @@ impl State {
             cluster.last_vm += 1;
             VmId(cluster.last_vm)
         });
-        let Template { size, priced, hardware, extras } = template;
-        let disks: DataDisks = extras.disks.iter().cloned().collect();
+        let Template { size, priced, hardware, spec } = template;
+        let disks: DataDisks = spec.disks.iter().cloned().collect();
         let number = |name: &String| disks.list.iter().find(|(_, disk)| disk.name == *name).map(|(number, _)| *number);
-        let disk_images = extras.disk_images.iter().filter_map(|(name, image)| Some((number(name)?, *image))).collect();
-        let cdroms = std::array::from_fn(|drive| extras.cdroms.get(drive).copied());
+        let disk_images = spec.disk_images.iter().filter_map(|(name, image)| Some((number(name)?, *image))).collect();
+        let cdroms = std::array::from_fn(|drive| spec.cdroms.get(drive).copied());
         let mut vm = Vm {
             id,
             tenant,
-            name: order.name.into(),
+            name: name.into(),
             flavor: priced.flavor.clone(),
-            image: order.image,
+            image: spec.image,
             size: *size,
             weight_milli: priced.weight_milli,
             nics,
-            ssh_keys: order.ssh_keys.to_vec(),
-            user_data: order.user_data.into(),
-            wanted: Wanted::Running,
-            recovery: order.after_loss.recovery,
-            disposable: order.after_loss.disposable,
-            priority: order.after_loss.priority,
-            reason: "waiting for a node".into(),
+            ssh_keys: spec.ssh_keys.clone(),
+            user_data: spec.user_data.clone(),
+            wanted: if spec.stopped { Wanted::Stopped } else { Wanted::Running },
+            recovery: spec.recovery.unwrap_or_default(),
+            disposable: spec.disposable,
+            priority: spec.priority,
+            reason: if spec.stopped { "" } else { "waiting for a node" }.into(),
             request: m.request,
             created_at: m.now,
             changed_at: m.now,
-            groups: order.groups.to_vec(),
-            password_hash: order.password_hash.into(),
-            anti_affinity_group: order.anti_affinity_group.into(),
+            groups: spec.groups.clone(),
+            password_hash: spec.password_hash.clone(),
+            anti_affinity_group: spec.anti_affinity_group.clone(),
             disks,
-            affinity_group: extras.affinity_group.clone(),
-            node_label: extras.node_label.clone(),
+            affinity_group: spec.affinity_group.clone(),
+            node_label: spec.node_label.clone(),
             hardware: hardware.clone(),
-            disk_limits: DiskLimits { flavor: priced.disk_limit, own: extras.disk_limit, ..DiskLimits::default() },
+            disk_limits: DiskLimits { flavor: priced.disk_limit, own: spec.disk_limit, ..DiskLimits::default() },
             included_disk_bytes: priced.included_disk_bytes,
-            devices: Devices { cdroms, boot_order: extras.boot_order.clone(), ..Devices::default() },
+            devices: Devices { cdroms, boot_order: spec.boot_order.clone(), ..Devices::default() },
             disk_images,
-            protected: extras.launch.protected,
+            protected: spec.launch.protected,
             launched: launched.clone(),
             ..Vm::default()
         };
+        vm.backups.exempt = spec.schedule == Some(Schedule::default());
+        vm.backups.set_schedule(spec.schedule.clone().unwrap_or_default());
         self.keep_scheduled(m.now, &mut vm);
         self.put_vm(vm);
+        if !spec.labels.is_empty() {
+            self.put_labels(
+                Thing::new(Noun::Vm, id.0),
+                tenant,
+                &LabelChange { set: spec.labels.clone(), ..LabelChange::default() },
+            );
+        }
     }
 }
 

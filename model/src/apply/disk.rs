@@ -25,7 +25,7 @@ impl State {
         let mut vm = old.clone();
         vm.disks.revision = m.index.max(vm.disks.revision + 1);
         match (change, old.disks.iter().position(|disk| disk.name == name)) {
-            (DiskChange::Add(_), _) if self.volumes_of(id).any(|volume| volume.name == name) => {
+            (DiskChange::Add(_), _) if self.volumes_of(id).any(|volume| volume.disk_name() == name) => {
                 return Err(super::volume::disk_exists(name, &vm.name));
             }
             (DiskChange::Add(bytes), _) => {

@@ -2,8 +2,8 @@
 
 use super::{Applied, EntryContext, check};
 use crate::{
-    Actor, Capacity, Cause, DiskLimit, Firmware, Hardware, HardwareChoice, HardwareKind, Image, ImageId, NodeId, Noun,
-    Offer, Rejection, Reply, State, Status, Survey, Vm, VmExtras, VmId, amount::size_text, level, setting,
+    Actor, Capacity, Cause, DiskLimit, Firmware, Hardware, HardwareChoice, HardwareKind, Image, ImageId, MachineSpec,
+    NodeId, Noun, Offer, Rejection, Reply, State, Status, Survey, Vm, VmId, amount::size_text, level, setting,
 };
 
 impl State {
@@ -42,7 +42,7 @@ impl State {
     /// in common. A VM with a blank disk has no `image`, and may have an `installer`.
     pub(super) fn new_hardware(
         &self,
-        extras: &VmExtras,
+        extras: &MachineSpec,
         vcpus: u64,
         image: Option<&Image>,
         installer: Option<&Image>,
@@ -127,7 +127,7 @@ impl State {
     }
 
     /// Refuses a name that no host offers, which is most likely mistyped. A cloud without hosts takes any name.
-    pub(super) fn must_be_offered(&self, choice: &HardwareChoice) -> Result<(), Rejection> {
+    pub(crate) fn must_be_offered(&self, choice: &HardwareChoice) -> Result<(), Rejection> {
         check::hardware(choice)?;
         for one in [Hardware::new(&choice.cpu_model, "", 1), Hardware::new("", &choice.machine_type, 1)] {
             let mut lacks = self.surveys.values().map(|survey| lacking(Some(&survey.offer), &one));

@@ -178,6 +178,7 @@ impl State {
             sharing: Sharing::default(),
             parts,
             of_volume: None,
+            volume_name: String::new(),
             spec: None,
             hidden: false,
         };
@@ -357,13 +358,12 @@ impl State {
         let mut image = image.clone();
         // A host reports on bytes, and only when they come or go. It says nothing of a second image with bytes that it has.
         let is_there = self.quorum().level >= crate::level::REFERENCES && self.has_bytes_of(node, &image);
-        let backup = image.backup;
         image.replicas.insert(node, if is_there { ReplicaState::Good } else { ReplicaState::Wanted });
         self.put_image(image);
         self.renumber_node(node);
         if is_there {
             self.renumber_fetchers(id);
-            backup.into_iter().for_each(|of| self.drop_superfluous_backups(m, of.vm));
+            self.drop_backups_beside(m, id);
         }
         Ok(Reply::Done)
     }

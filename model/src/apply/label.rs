@@ -171,6 +171,16 @@ impl State {
         labels: &Labels,
     ) -> Result<(), Rejection> {
         check_counts(labels)?;
+        if let Command::Vm(crate::VmCommand::Create { extras, .. }) = command
+            && first.part.is_empty()
+        {
+            let of_volumes = extras.launch.volumes.iter().map(|volume| (Noun::Volume, &volume.labels));
+            for (_, inherited) in of_volumes.chain([(Noun::Vm, &extras.labels)]).filter(|it| it.0 == first.noun) {
+                check_counts(
+                    &labels.clone().changed(&LabelChange { set: inherited.clone(), ..LabelChange::default() }),
+                )?;
+            }
+        }
         let has_title = first.part.is_empty() && !labels.title.is_empty();
         if has_title && (command.made_noun() != Some(first.noun) || command.made_count() > 1) {
             return Err(check::invalid("title", &labels.title, "left out, unless exactly one thing is created"));

@@ -147,6 +147,7 @@ impl State {
         if !self.knows(level::AUTOMATION) || self.is_or_was_director(vm) {
             return;
         }
+        self.note_last_name(vm);
         let row = DeletedVm {
             id: vm.id,
             name: vm.name.clone(),

@@ -100,6 +100,7 @@ impl State {
         }
         self.check_groups(tenant, &machine.groups)?;
         self.key_pair_of(tenant, machine)?;
+        machine.options.as_deref().map_or(Ok(()), check::extras)?;
         check::between("the bytes of user data", machine.launch.user_data.len() as u64, 0, MAX_USER_DATA_BYTES as u64)?;
         check::between("the bytes of the source", machine.source.len() as u64, 0, MachineTemplate::MOST_SOURCE_BYTES)?;
         check::between("the kinds of labelled things", machine.labels.len() as u64, 0, MOST_LABELLED)?;

@@ -16,7 +16,7 @@ impl State {
         nics: &[NewNic],
         count: usize,
     ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
-        self.addresses_of_cards(tenant, nics, None, count)
+        self.addresses_of_cards(tenant, nics, &[], count)
     }
 
     /// As `addresses_for`, with the first card in this subnet.
@@ -24,7 +24,7 @@ impl State {
         &self,
         tenant: TenantId,
         nics: &[NewNic],
-        subnet: Option<&Subnet>,
+        subnets: &[&Subnet],
         count: usize,
     ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
         check::nics(nics)?;
@@ -41,7 +41,7 @@ impl State {
             self.must_be_apart(network, nics[..number].iter().map(|earlier| earlier.network))?;
             check_rates(nic.rates)?;
             match nic.ip {
-                None => match subnet.filter(|_| number == 0) {
+                None => match subnets.iter().find(|subnet| subnet.network == nic.network) {
                     Some(subnet) => self.free_in_subnet(subnet, count),
                     None => self.free_addresses(network, count),
                 },

@@ -175,14 +175,10 @@ impl State {
                 }
                 (Some(ReplicaState::Good), true) | (Some(ReplicaState::Lost(_)) | None, _) => continue,
             };
-            let backup = image.backup;
             self.put_image(image);
             self.renumber_node(node);
             self.renumber_fetchers(id);
-            if let Some(of) = backup {
-                // An older backup may be deleted once a newer one is safe.
-                self.drop_superfluous_backups(m, of.vm);
-            }
+            self.drop_backups_beside(m, id);
         }
     }
 

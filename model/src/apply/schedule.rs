@@ -3,7 +3,7 @@
 //! A schedule backs a stopped VM up once, and not again before it has run. Old backups are removed only while the VM runs:
 //! an owner who stops a compromised VM keeps the good backups from before.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, EntryContext, check};
 use crate::{
@@ -18,7 +18,11 @@ const MOST_EVERY_MILLIS: u64 = 366 * 24 * 3_600_000;
 const MOST_KEPT: u64 = 1_000;
 
 impl Schedule {
-    pub(crate) fn check(&self) -> Result<(), Rejection> {
+    /// Checks the times and the numbers.
+    ///
+    /// # Errors
+    /// Names the first that is out of range.
+    pub fn check(&self) -> Result<(), Rejection> {
         if self.every_millis != 0 {
             check::lasts("every", self.every_millis, LEAST_EVERY_MILLIS, MOST_EVERY_MILLIS)?;
         }
@@ -43,7 +47,7 @@ impl Schedule {
         }
     }
 
-    fn is_timed_like(&self, other: &Self) -> bool {
+    pub(super) fn is_timed_like(&self, other: &Self) -> bool {
         (self.every_millis, &self.at) == (other.every_millis, &other.at)
     }
 }
@@ -121,7 +125,9 @@ impl State {
         let is_busy = vm.is_moving() || vm.backups.pending_kind().is_some();
         if vm.backups.pending_kind() == Some(CopyKind::Image) || (is_busy && is_lenient) {
             vm.backups.due_at = Some(m.now.plus_millis(LEAST_EVERY_MILLIS));
-        } else if self.is_backed_up(&vm) && !self.backups_of(id).next_back().is_some_and(Image::is_snapshot) {
+        } else if self.is_backed_up(&vm)
+            && self.backups_of(id).next_back().is_some_and(|it| !it.is_snapshot() && self.has_volumes_of(it, id))
+        {
             // A snapshot does not replace the backup, because no recovery uses a snapshot.
             vm.backups.reason.clear();
         } else if !(has_no_data && is_lenient)
@@ -148,21 +154,37 @@ impl State {
         counted.filter_map(|image| Some((image.id, image.backup?.taken_at))).collect()
     }
 
-    /// Removes the backups that the VM's schedule does not keep, if the VM runs or is suspended. Skips backups in use: as the base
-    /// of a VM, in a rehearsal, or as the parent of a backup that stays.
-    pub(super) fn drop_superfluous_backups(&mut self, m: EntryContext, id: VmId) {
-        let Some(vm) = self.vms.get(&id).filter(|vm| matches!(vm.phase, Some(Phase::Running | Phase::Suspended)))
-        else {
-            return;
-        };
-        let schedule = self.schedule_of(vm);
-        if schedule.most_kept() == 0 {
-            return;
+    /// Selects the backups that this schedule would remove now: none unless the VM runs or is suspended. Skips backups in use: as
+    /// the base of a VM, in a rehearsal, or as the parent of a backup that stays.
+    pub fn superfluous_backups(&self, vm: &Vm, schedule: &Schedule) -> BTreeSet<ImageId> {
+        if schedule.most_kept() == 0 || !matches!(vm.phase, Some(Phase::Running | Phase::Suspended)) {
+            return BTreeSet::new();
         }
-        let counted = self.counted_backups(vm, &schedule);
-        let kept = schedule.keeps(&counted);
-        let beyond: Vec<ImageId> = counted.into_iter().map(|(id, _)| id).filter(|id| !kept.contains_key(id)).collect();
-        for image in self.dispensable(&beyond) {
+        let mut beyond = schedule.drops(&self.counted_backups(vm, schedule));
+        // Later backups lack a volume that has failed, which is when the last one with it is needed.
+        for volume in self.volumes_in_backups(vm.id) {
+            let last = self.backups_of(vm.id).rev().find(|it| it.parts.has_volume(volume.id));
+            beyond.retain(|id| last.is_none_or(|last| last.id != *id));
+        }
+        self.dispensable(&beyond)
+    }
+
+    pub(super) fn drop_superfluous_backups(&mut self, m: EntryContext, id: VmId) {
+        let gone = self.vms.get(&id).map(|vm| self.superfluous_backups(vm, &self.schedule_of(vm)));
+        self.drop_backups(m, gone.unwrap_or_default());
+    }
+
+    /// Applies the retention of a backup's machine or volume, because a newer backup may be safe now.
+    pub(super) fn drop_backups_beside(&mut self, m: EntryContext, image: ImageId) {
+        match self.images.get(&image).map(|it| (it.backup, it.of_volume)) {
+            Some((Some(of), _)) => self.drop_superfluous_backups(m, of.vm),
+            Some((_, Some(of))) => self.drop_superfluous_volume_backups(m, of.volume),
+            _ => {}
+        }
+    }
+
+    pub(super) fn drop_backups(&mut self, m: EntryContext, backups: BTreeSet<ImageId>) {
+        for image in backups {
             let nodes: Vec<_> = self.images.get(&image).into_iter().flat_map(Image::keepers).collect();
             self.stop_meter(m.now, Resource::Image(image));
             self.remove_image(image);

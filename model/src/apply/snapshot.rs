@@ -96,7 +96,9 @@ impl State {
             obstacles.truncate(1);
         }
         all_at_once(obstacles).map_or(Ok(()), Err)?;
+        let (replacement, vm) = (self.check_replacement(m, vm, image)?, vm.clone());
         self.replace_disk(m, id, DiskSource::Image(copy))?;
+        self.replace_volumes(m, &vm, replacement);
         let reverted = Reverted { snapshot: copy, last_image: ImageId(self.cluster().last_image) };
         self.vms.update(&id, |vm| vm.backups.reverted = Some(reverted));
         Ok(Reply::Vm(id))

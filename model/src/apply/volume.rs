@@ -14,6 +14,7 @@ pub(super) use launch::Homes;
 pub(super) use root::NewRoot;
 
 mod attach;
+mod backup;
 mod job;
 mod launch;
 mod root;
@@ -37,6 +38,7 @@ impl State {
             C::BackUp { volume } => self.back_up_volume(m, *volume),
             C::Delete { volume } | C::Retire { volume } => self.delete_volume(m, *volume),
             C::SetEndsWithVm { volume, ends_with_vm } => self.set_ends_with_vm(m, *volume, *ends_with_vm),
+            C::SetBackups { volume, schedule, excluded } => self.set_volume_backups(m, *volume, schedule, *excluded),
             C::PlaceJob { job, node } => self.place_job(m, *job, *node),
             C::Expire { volume } => self.expire_volume(m, *volume),
         }
@@ -84,6 +86,15 @@ impl State {
             VolumeSource::Image(id) => {
                 let image = self.disk_image(m, tenant, id)?;
                 Ok((image.virtual_bytes.next_multiple_of(MIB), None))
+            }
+            VolumeSource::Part(id, number) => {
+                let part = self.disk_image(m, tenant, id)?.parts.all_disks().nth(number.into());
+                Ok((
+                    part.ok_or_else(|| check::invalid("disk", number, "a disk of the backup"))?
+                        .bytes
+                        .next_multiple_of(MIB),
+                    None,
+                ))
             }
             VolumeSource::Snapshot(id) => {
                 let row = self.volume_snapshots.get(&id).filter(|row| row.tenant == tenant && row.clone.is_none());

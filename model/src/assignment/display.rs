@@ -49,6 +49,7 @@ impl fmt::Display for DesiredVm {
         }
         if let Some(backup) = self.backup {
             write!(f, ", backup {}", backup.number)?;
+            self.volumes_to_copy().try_for_each(|it| write!(f, " with {}", it.volume))?;
             backup.parent.map_or(Ok(()), |parent| write!(f, " since {:.8}", parent.to_string()))?;
         }
         let more = [self.hardware.cpu_model.clone(), self.hardware.machine_type.clone(), self.disk_limit.to_string()];
@@ -120,6 +121,9 @@ impl fmt::Display for super::DesiredJob {
         match &self.task {
             Task::Create { from: Contents::Empty, .. } => f.write_str("create empty"),
             Task::Create { from: Contents::Image(image), .. } => write!(f, "create from {image}"),
+            Task::Create { from: Contents::Part(image, number), .. } => {
+                write!(f, "create from disk {number} of {image}")
+            }
             Task::Create { from: Contents::Base(base), .. } => write!(f, "create from {base}"),
             Task::Create { from: Contents::Snapshot(_, snapshot), .. } => write!(f, "create from {snapshot}"),
             Task::Import(image) => write!(f, "import {image}"),

@@ -66,6 +66,12 @@ impl DesiredVm {
         self.volumes.iter().find(|volume| volume.is_root())
     }
 
+    /// Iterates over the volumes beside the root that the requested backup is to have.
+    pub fn volumes_to_copy(&self) -> impl Iterator<Item = &DesiredVolume> {
+        let slots = self.backup.map_or(0, |backup| backup.slots);
+        self.volumes.iter().filter(move |volume| slots.checked_shr(volume.slot.into()).is_some_and(|it| it & 1 == 1))
+    }
+
     /// Returns whether the host needs the bytes of the machine's image. With a root volume it does so only for data disks.
     pub fn needs_image(&self) -> bool {
         let fills_a_disk = || self.disks.filled_from(&self.image.parts).any(|(_, _, filled)| filled);
@@ -96,7 +102,9 @@ impl DesiredJob {
     /// Returns the image that the host must hold before it runs the job.
     pub fn image(&self) -> Option<&DesiredImage> {
         match &self.task {
-            Task::Create { from: Contents::Image(image), .. } | Task::Import(image) => Some(image),
+            Task::Create { from: Contents::Image(image) | Contents::Part(image, _), .. } | Task::Import(image) => {
+                Some(image)
+            }
             _ => None,
         }
     }
@@ -135,6 +143,8 @@ pub enum Contents {
     Base(BaseId),
     /// Ceph: a copy of the snapshot, which needs the snapshot no more.
     Snapshot(VolumeId, VolumeSnapshotId),
+    /// As `Image`, for the disk at this place in [`crate::ImageParts::all_disks`].
+    Part(DesiredImage, u8),
 }
 
 /// A volume that was taken from a guest of this host without the host's word. The host reports it closed once that is so.

@@ -60,7 +60,7 @@ impl State {
             let client = volume.clients.iter().find(|client| is_fenced && client.placement == at);
             Some(DesiredVolume {
                 volume: volume.id,
-                name: volume.name.clone(),
+                name: volume.disk_name().into(),
                 slot: attachment.slot,
                 pool: volume.pool,
                 file_epoch: file.filter(|file| file.node == at.node).map_or(0, |file| file.epoch),
@@ -129,6 +129,9 @@ impl State {
         }
         Some(match (volume.base, self.image_of_job(job), volume.source) {
             (Some(base), ..) => Contents::Base(base),
+            (None, _, VolumeSource::Part(image, number)) => {
+                Contents::Part(self.desired_image(node, self.images.get(&image)?), number)
+            }
             (None, Some(image), _) => Contents::Image(self.desired_image(node, self.images.get(&image)?)),
             (None, None, VolumeSource::Empty) => Contents::Empty,
             (None, None, _) => self.source_snapshot(volume).map(|from| Contents::Snapshot(from.volume, from.id))?,
@@ -144,9 +147,6 @@ impl State {
             JobId::Base(id) => self.volumes_by(self.index.storage.by_base.get(&id)).find(is_made),
             JobId::File(..) => None,
         }?;
-        match volume.source {
-            VolumeSource::Image(image) => Some(image),
-            _ => self.source_snapshot(volume)?.image,
-        }
+        volume.source.image().or_else(|| self.source_snapshot(volume)?.image)
     }
 }

@@ -91,6 +91,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::Volume(M::Detach { volume, force: false }) => ("volume detach", see.row(volume, of_volume)),
         Of::Volume(M::Detach { volume, force: true }) => ("volume detach --force", see.row(volume, of_volume)),
         Of::Volume(M::Grow { volume, .. }) => ("volume grow", see.row(volume, of_volume)),
+        Of::Volume(M::SetBackups { volume, .. }) => ("backup schedule", see.row(volume, of_volume)),
         Of::Volume(M::BackUp { volume }) => ("volume backup", see.row(volume, of_volume)),
         Of::Volume(M::Delete { volume }) => ("volume delete", see.row(volume, of_volume)),
         Of::Volume(M::Snapshot { volume, .. }) => ("volume snapshot create", see.row(volume, of_volume)),

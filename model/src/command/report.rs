@@ -80,6 +80,9 @@ impl Report {
     pub fn level(&self) -> u32 {
         match self {
             Self::Vm(VmReport { ended: Some(_), .. }) => crate::level::BASIS,
+            Self::Backup(BackupReport { outcome: Ok(made), .. }) if !made.parts.volumes.is_empty() => {
+                crate::level::WHOLE_BACKUPS
+            }
             Self::Vm(_) | Self::Image(_) | Self::Backup(_) | Self::Rehearsal(_) | Self::Move(_) => 1,
             Self::Size(_) => crate::level::BILLING,
             Self::Pool(_) | Self::Job(_) | Self::Volume(_) | Self::Lifted(_) => crate::level::VOLUMES,

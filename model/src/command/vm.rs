@@ -32,7 +32,7 @@ pub enum VmCommand {
         /// Number of VMs to create, named `NAME-1` and so on. All are created or none. Their ids are consecutive, starting with the
         /// id in the reply.
         count: Option<u32>,
-        extras: Box<crate::VmExtras>,
+        extras: Box<crate::MachineSpec>,
     },
     /// Change the flavor of a VM. A running VM can only grow. The disk is not resized.
     Resize { vm: VmId, flavor: String },

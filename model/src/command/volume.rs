@@ -68,7 +68,7 @@ pub enum VolumeCommand {
         job: JobId,
         node: NodeId,
     },
-    /// Give up attaching, or call detaching overdue, after the deadline.
+    /// Give up attaching, or call detaching overdue, after the deadline. Or request the backup that is due.
     Expire {
         volume: VolumeId,
     },
@@ -80,6 +80,12 @@ pub enum VolumeCommand {
     SetEndsWithVm {
         volume: VolumeId,
         ends_with_vm: bool,
+    },
+    /// Set the volume's own backup schedule, and whether the backups of its machine leave it out.
+    SetBackups {
+        volume: VolumeId,
+        schedule: crate::Schedule,
+        excluded: bool,
     },
 }
 

@@ -51,7 +51,19 @@ fn of_copies(state: &State, image: &Image) -> Health {
             (format!("{} {are} lost", names(&lost)), format!("Bring {} back.{anew}", names(&lost)), true)
         }
         [] if there.is_empty() => {
-            ("no host has it any more".into(), "Delete it, and make or import it again.".into(), true)
+            let asked = |node: &Node| matches!(image.replicas.get(&node.id), Some(ReplicaState::Lost(_)));
+            let (why, remedy) = match state.bucket_hosts().map(asked).min() {
+                Some(false) => ("it is being looked for in the bucket", ""),
+                Some(true) => (
+                    "no host has it, or has found it in the bucket",
+                    "Check the bucket. If it is not there, delete it.",
+                ),
+                None => (
+                    "no host has it any more",
+                    "If hosts had an image_bucket, one with that bucket finds it, from feature level 3 on. Otherwise delete it, and make or import it again.",
+                ),
+            };
+            (why.into(), remedy.into(), true)
         }
         [] if !fetching.is_empty() => (format!("one is being made on {}", names(&fetching)), String::new(), false),
         [] if has_failed => (

@@ -13,7 +13,7 @@ pub(super) fn references_hold(state: &State) -> Result<(), String> {
         let mut nodes = [row.file, row.coming, row.claim.map(|claim| claim.placement)].into_iter().flatten();
         let has_source = match row.source {
             crate::VolumeSource::Empty => true,
-            crate::VolumeSource::Image(image) => state.images().contains(&image),
+            crate::VolumeSource::Image(image) | crate::VolumeSource::Part(image, _) => state.images().contains(&image),
             _ => state.source_snapshot(row).is_some(),
         };
         state.pool(row.pool).is_some()

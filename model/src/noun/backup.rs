@@ -63,9 +63,9 @@ pub struct Reverted {
 
 /// What a backup remembers of its VM, so that a restore need not ask. Hardware and firmware are in the image's needs.
 ///
-/// Networks and groups go by name, because they may have been deleted and made again. No key and no user data is kept.
+/// Networks and groups go by name, because they may have been deleted and made again. No secret is kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VmSpec {
+pub struct BackupOrigin {
     pub name: String,
     /// Empty for a free size.
     pub flavor: String,
@@ -75,9 +75,13 @@ pub struct VmSpec {
     pub groups: Vec<String>,
     pub node_label: String,
     pub recovery: Recovery,
+    /// All other settings. `None` below feature level 3.
+    pub rest: Option<crate::Inherited>,
+    /// The name under which the VM was deleted, if that is another.
+    pub last_name: String,
 }
 
-/// A network card in a [`VmSpec`].
+/// A network card in a [`BackupOrigin`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecNic {
     pub network: String,

@@ -209,6 +209,8 @@ pub struct Scaling {
     pub ssh_keys: Vec<String>,
     pub user_data: String,
     pub groups: Vec<SecurityGroupId>,
+    /// All other settings. From feature level 3 on.
+    pub options: Option<Box<crate::MachineSpec>>,
 }
 
 /// A VM behind a load balancer.

@@ -83,9 +83,27 @@ pub struct ImageParts {
     pub disks: Vec<DataDisk>,
     pub uefi_variables: bool,
     pub memory: bool,
+    pub volumes: Vec<VolumePart>,
+}
+
+/// A volume in the backup of its machine. The file has it like a data disk.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct VolumePart {
+    pub volume: crate::VolumeId,
+    pub pool: crate::StoragePoolId,
+    pub disk: DataDisk,
 }
 
 impl ImageParts {
+    /// Iterates over the data disks, then over the volumes.
+    pub fn all_disks(&self) -> impl Iterator<Item = &DataDisk> {
+        self.disks.iter().chain(self.volumes.iter().map(|part| &part.disk))
+    }
+
+    pub(crate) fn has_volume(&self, volume: crate::VolumeId) -> bool {
+        self.volumes.iter().any(|part| part.volume == volume)
+    }
+
     /// Returns whether the image has data for this disk.
     pub(crate) fn fills(&self, disk: &DataDisk) -> bool {
         self.disks.iter().any(|part| part.name == disk.name && part.bytes <= disk.bytes)

@@ -171,6 +171,8 @@ pub struct Survey {
     pub offer: Offer,
     pub problems: Vec<HostProblem>,
     pub unapplied: Vec<crate::Unapplied>,
+    /// The host has an `image_bucket`, where it also finds the copies of hosts that are gone.
+    pub has_bucket: bool,
 }
 
 impl Survey {
@@ -200,6 +202,7 @@ impl Survey {
             offer: Offer { cpu_models: names(cpu_models), machine_types: names(machine_types), uuid, ..self.offer },
             problems: self.problems.iter().take(Self::MOST_PROBLEMS).map(problem).collect(),
             unapplied: self.unapplied.iter().take(Self::MOST_UNAPPLIED).map(unapplied).collect(),
+            has_bucket: self.has_bucket,
         }
     }
 }

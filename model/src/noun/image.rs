@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupOf, Digest, ImageId, ImageNeeds, ImageParts, NodeId, Rehearsal, Rehearsed, Sharing, TenantId, Timestamp,
-    VmSpec, VolumeCopy,
+    BackupOf, BackupOrigin, Digest, ImageId, ImageNeeds, ImageParts, NewVolume, NodeId, Rehearsal, Rehearsed, Sharing,
+    TenantId, Timestamp, VolumeCopy, VolumePart, VolumeSource,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,9 +44,11 @@ pub struct Image {
     /// Set when the image is a backup of a volume, or holds a snapshot of a local one.
     pub of_volume: Option<VolumeCopy>,
     /// What the VM of a backup or a snapshot was like.
-    pub spec: Option<Box<VmSpec>>,
+    pub spec: Option<Box<BackupOrigin>>,
     /// The image is gone for its owner, and kept while a disk stands on it: a deleted backup, or the copy made for a clone.
     pub hidden: bool,
+    /// The name of the volume that the image is a backup of; empty below feature level 3.
+    pub volume_name: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +65,18 @@ impl Image {
     /// Returns whether the image is a snapshot of a VM.
     pub fn is_snapshot(&self) -> bool {
         self.backup.is_some_and(|of| of.snapshot)
+    }
+
+    /// Describes the volumes that come back from a machine's backup.
+    pub(crate) fn restored_volumes(&self) -> Vec<NewVolume> {
+        let had = self.spec.iter().flat_map(|origin| &origin.rest).flat_map(|rest| &rest.spec.launch.volumes);
+        let restored = |(number, part): (u8, &VolumePart)| NewVolume {
+            name: part.disk.name.clone(),
+            pool: Some(part.pool),
+            source: VolumeSource::Part(self.id, number),
+            ..had.clone().find(|it| it.name == part.disk.name).cloned().unwrap_or_default()
+        };
+        (0..).skip(self.parts.disks.len()).zip(&self.parts.volumes).map(restored).collect()
     }
 
     pub fn is_iso(&self) -> bool {

@@ -35,6 +35,11 @@ pub struct NewVolume {
     pub device: String,
     /// Becomes the hidden label `type`.
     pub kind: String,
+    /// What the guest calls the disk, and the volume's name if that is free. Empty: its long id.
+    pub name: String,
+    /// `None`: that of its snapshot, or of the VM's root disk.
+    pub pool: Option<crate::StoragePoolId>,
+    pub labels: std::collections::BTreeMap<String, String>,
 }
 
 /// How the metadata service answers a guest.

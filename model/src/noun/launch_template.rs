@@ -62,6 +62,8 @@ pub struct MachineTemplate {
     pub labels: BTreeMap<(Noun, String), BTreeMap<String, String>>,
     /// The template in the words of the client that wrote it, for that client to read back.
     pub source: String,
+    /// All other settings. From feature level 3 on.
+    pub options: Option<Box<crate::MachineSpec>>,
 }
 
 impl MachineTemplate {

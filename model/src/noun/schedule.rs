@@ -24,6 +24,8 @@ pub struct Schedule {
     pub retention: Retention,
     /// The zone of an earlier time of day, which the next one has again. From feature level 3 on.
     pub last_zone: Option<TimeZone>,
+    /// Likewise its weekdays.
+    pub last_weekdays: u8,
 }
 
 /// The numbers of days, weeks and months whose last backup is kept. Periods without a backup do not count.
@@ -51,6 +53,12 @@ impl Schedule {
     fn rules(&self) -> [(&'static str, u32); 4] {
         let Retention { daily, weekly, monthly } = self.retention;
         [("last", self.keep), ("daily", daily), ("weekly", weekly), ("monthly", monthly)]
+    }
+
+    /// Selects from `taken`, which is oldest first, the backups that are not kept.
+    pub(crate) fn drops<K: Ord + Copy>(&self, taken: &[(K, Timestamp)]) -> Vec<K> {
+        let kept = self.keeps(taken);
+        taken.iter().map(|(key, _)| *key).filter(|key| self.most_kept() > 0 && !kept.contains_key(key)).collect()
     }
 
     /// Selects the backups to keep from `taken`, which is oldest first. Each comes with the name of the rule that keeps it.
@@ -105,14 +113,15 @@ impl Backups {
             at: self.at.as_deref().cloned(),
             retention: self.retention,
             last_zone: self.last_zone.as_deref().cloned(),
+            last_weekdays: self.last_weekdays,
         }
     }
 
     pub(crate) fn set_schedule(
         &mut self,
-        Schedule { every_millis, keep, full_every, at, retention, last_zone }: Schedule,
+        Schedule { every_millis, keep, full_every, at, retention, last_zone, last_weekdays }: Schedule,
     ) {
-        self.last_zone = last_zone.map(Box::new);
+        (self.last_zone, self.last_weekdays) = (last_zone.map(Box::new), last_weekdays);
         (self.every_millis, self.keep, self.full_every) = (every_millis, keep, full_every);
         (self.at, self.retention) = (at.map(Box::new), retention);
     }

@@ -161,27 +161,6 @@ pub struct Vm {
     pub last_end: Option<crate::RunEnd>,
 }
 
-/// The rarer options of a new VM, as in [`Vm`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VmExtras {
-    /// Empty data disks to add after the data disks of the image.
-    pub disks: Vec<crate::DataDisk>,
-    pub affinity_group: String,
-    pub node_label: String,
-    pub hardware: crate::HardwareChoice,
-    pub disk_limit: crate::DiskLimit,
-    pub storage: crate::VmStorage,
-    /// Gives the VM a tablet and two CD drives. `cdroms` implies it.
-    pub peripherals: bool,
-    /// The ISOs in the first and the second CD drive.
-    pub cdroms: Vec<ImageId>,
-    pub boot_order: Vec<crate::BootDevice>,
-    pub size: crate::Sizing,
-    /// Disks of `disks`, by name, that begin as a copy of an image.
-    pub disk_images: Vec<(String, ImageId)>,
-    pub launch: crate::Launch,
-}
-
 /// The policy for a VM whose host is lost, or gets no more answers from a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Recovery {
@@ -267,6 +246,7 @@ pub struct Backups {
     pub exempt: bool,
     /// As [`crate::Schedule::last_zone`].
     pub last_zone: Option<Box<crate::TimeZone>>,
+    pub last_weekdays: u8,
 }
 
 impl Backups {

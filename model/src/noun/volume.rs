@@ -56,6 +56,19 @@ pub struct Volume {
     pub backup_reason: String,
     pub created_at: Timestamp,
     pub changed_at: Timestamp,
+    /// Takes the place of `name` in the guest that the volume was restored with, if that name was taken.
+    pub serial: String,
+    pub backups: VolumeBackups,
+}
+
+/// How a volume is backed up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeBackups {
+    /// The backups of its machine leave it out.
+    pub excluded: bool,
+    /// For backups of the volume alone, attached or not.
+    pub schedule: Option<Box<crate::Schedule>>,
+    pub due_at: Option<Timestamp>,
 }
 
 impl Volume {
@@ -67,6 +80,11 @@ impl Volume {
 
     pub fn vm(&self) -> Option<VmId> {
         self.attachment.map(|attachment| attachment.vm)
+    }
+
+    /// Returns the serial number that the guest sees.
+    pub fn disk_name(&self) -> &str {
+        if self.serial.is_empty() { &self.name } else { &self.serial }
     }
 
     /// Returns whether a machine boots from the volume.
@@ -97,6 +115,14 @@ pub enum VolumeSource {
     Snapshot(VolumeSnapshotId),
     /// Another volume as it is now. The copy is made by way of a snapshot, which is deleted afterwards.
     Volume(VolumeId),
+    /// Another disk of a backup than its root disk, by its place in [`crate::ImageParts::all_disks`].
+    Part(ImageId, u8),
+}
+
+impl VolumeSource {
+    pub fn image(self) -> Option<ImageId> {
+        if let Self::Image(image) | Self::Part(image, _) = self { Some(image) } else { None }
+    }
 }
 
 /// How far a volume, a snapshot or a base has come.

@@ -79,7 +79,6 @@ fn has_source(state: &State, image: &Image) -> bool {
 }
 
 fn add_copy(state: &State, telemetry: &Telemetry, now: Timestamp, image: &Image) -> Option<Command> {
-    has_source(state, image).then_some(())?;
     let parent = image.backup.and_then(|of| state.images().get(&of.parent?));
     let rank = |node: &Node| {
         let beside = parent.is_none_or(|parent| parent.keepers().any(|keeper| keeper == node.id));
@@ -91,6 +90,11 @@ fn add_copy(state: &State, telemetry: &Telemetry, now: Timestamp, image: &Image)
             Some(_) => None,
         }
     };
-    let (.., Reverse(node)) = state.nodes().values().filter_map(rank).max()?;
+    let is_awaited = || image.keepers().any(|node| !state.index.lost_nodes.contains(&node));
+    let (.., Reverse(node)) = match has_source(state, image) {
+        true => state.nodes().values().filter_map(rank).max()?,
+        false if is_awaited() => return None,
+        false => state.bucket_hosts().filter_map(rank).max()?,
+    };
     Some(Command::Image(ImageCommand::AddReplica { image: image.id, node }))
 }

@@ -58,6 +58,12 @@ impl State {
         self.surveys.get(&node).map(|survey| &survey.offer)
     }
 
+    /// Iterates over the hosts that are asked for an image without a copy. Hosts share their bucket, so a few are enough.
+    pub(crate) fn bucket_hosts(&self) -> impl Iterator<Item = &crate::Node> {
+        let has_bucket = |node: &&crate::Node| self.surveys.get(&node.id).is_some_and(|survey| survey.has_bucket);
+        self.nodes.values().filter(|node| node.state == crate::NodeState::Up).filter(has_bucket).take(3)
+    }
+
     pub(crate) fn ranked_offer_of(&self, node: NodeId) -> Option<&Ranked> {
         self.index.offers.class_of.get(&node).map(|class| &class.1)
     }

@@ -79,13 +79,13 @@ impl Index {
         let (index, id) = (&mut self.storage, row.id);
         if let Some(attachment) = row.attachment {
             list(&mut index.by_vm, Some(attachment.vm), (attachment.slot, id), adds);
-            if let Some(at) = attachment.deadline {
-                if adds {
-                    index.due.insert((at, id))
-                } else {
-                    index.due.remove(&(at, id))
-                };
-            }
+        }
+        for at in row.attachment.and_then(|it| it.deadline).into_iter().chain(row.backups.due_at) {
+            if adds {
+                index.due.insert((at, id))
+            } else {
+                index.due.remove(&(at, id))
+            };
         }
         list(&mut index.by_pool, Some(row.pool), id, adds);
         list(&mut index.by_base, row.base, id, adds);
@@ -95,7 +95,9 @@ impl Index {
             count(&mut index.reserved, file.node, row.wanted_bytes, adds);
         }
         match (row.stage, row.source) {
-            (Stage::Creating, VolumeSource::Image(image)) => list(&mut index.from_image, Some(image), id, adds),
+            (Stage::Creating, VolumeSource::Image(image) | VolumeSource::Part(image, _)) => {
+                list(&mut index.from_image, Some(image), id, adds)
+            }
             (Stage::Creating, VolumeSource::Snapshot(from)) => list(&mut index.from_snapshot, Some(from), id, adds),
             _ => {}
         }
@@ -166,7 +168,7 @@ impl State {
             let original = self.source_snapshot(row).map(|snapshot| snapshot.volume);
             self.unsettled.extend(original.into_iter().chain([row.id]).map(JobId::Volume));
             self.unsettled.extend(row.base.map(JobId::Base));
-            if let VolumeSource::Image(image) = row.source {
+            if let Some(image) = row.source.image() {
                 self.release_image(image);
             }
         }

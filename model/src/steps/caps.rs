@@ -36,7 +36,7 @@ impl Lane {
         match step {
             Step::RunJob(job) => Some(match job.task {
                 Task::Fence(_) => Self::Fences(job.pool),
-                Task::Create { from: Contents::Image(_) | Contents::Snapshot(..), .. }
+                Task::Create { from: Contents::Image(_) | Contents::Part(..) | Contents::Snapshot(..), .. }
                 | Task::Import(_)
                 | Task::Export => Self::Copies(job.pool),
                 Task::Create { from: Contents::Empty | Contents::Base(_), .. }

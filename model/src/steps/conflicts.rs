@@ -23,7 +23,7 @@ pub(super) fn conflict(
     assignment: &Assignment,
     observed: &Observed,
 ) -> Option<Conflict> {
-    let is_storage = |step: &Step| matches!(step, Step::RunJob(_));
+    let is_storage = |step: &Step| matches!(step, Step::RunJob(_) | Step::BackUp { .. });
     let has_storage = !assignment.storage.pools.is_empty() || is_storage(step) || busy.values().any(is_storage);
     if !has_storage || matches!(step, Step::RunJob(DesiredJob { task: Task::Fence(_), .. })) {
         return None;
@@ -40,18 +40,25 @@ pub(super) fn conflict(
 
 fn excludes(one: &Step, other: &Step, assignment: &Assignment, observed: &Observed) -> bool {
     let copied_by = |job| copied_by_guest(job, observed);
+    let machine = |vm: VmId| assignment.vms.iter().find(|desired| desired.vm == vm);
     match (one, other) {
         // A late write would undo what the next host saves, or make the image again after its volume is deleted.
         (Step::SaveVariables(vm), Step::Migrate { vm: going, .. } | Step::Remove(going)) => vm == going,
         // QEMU makes one copy at a time.
-        (Step::RunJob(job), Step::BackUp { vm, .. }) => copied_by(job) == Some(*vm),
+        (Step::RunJob(job), Step::BackUp { vm, .. }) => {
+            let needs_file = job.pool.is_local() || matches!(job.task, Task::Grow { .. });
+            let mut copied = machine(*vm).into_iter().flat_map(DesiredVm::volumes_to_copy);
+            copied_by(job) == Some(*vm) || (needs_file && copied.any(|it| job.id.volume() == Some(it.volume)))
+        }
         (Step::RunJob(job), Step::RunJob(other)) => copied_by(job).is_some_and(|vm| copied_by(other) == Some(vm)),
         // The job would count as the guest's Ceph client, or the guest would miss a new size.
         (Step::RunJob(job), _) => job.id.volume().is_some_and(|volume| touches(other, volume, assignment, observed)),
-        (Step::BackUp { vm, .. }, _) => {
-            let root = assignment.vms.iter().find(|desired| desired.vm == *vm).and_then(DesiredVm::root_volume);
-            root.is_some_and(|root| touches(other, root.volume, assignment, observed))
-        }
+        (Step::BackUp { vm, .. }, _) => machine(*vm).is_some_and(|desired| {
+            desired
+                .volumes_to_copy()
+                .chain(desired.root_volume())
+                .any(|it| touches(other, it.volume, assignment, observed))
+        }),
         _ => false,
     }
 }

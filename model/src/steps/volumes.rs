@@ -120,7 +120,7 @@ pub(super) fn may_depart(desired: &DesiredVm, observed: &Observed) -> bool {
 /// Returns whether a backup would neither wait for Ceph nor be taken for the guest's client.
 pub(super) fn may_back_up(desired: &DesiredVm, observed: &Observed) -> bool {
     let storage = &observed.storage;
-    desired.root_volume().is_none_or(|root| storage.works(root.pool))
+    desired.volumes_to_copy().chain(desired.root_volume()).all(|it| it.pool.is_local() || storage.works(it.pool))
         && pools::all_work(desired, observed)
         && !storage.entries(desired.vm).any(|(_, entry)| entry.lacks_client())
 }

@@ -60,6 +60,14 @@ pub fn of_level_3() -> Vec<Entry> {
         entry(901, Command::Image(ImageCommand::DropReplica { image: ImageId(1), node: NodeId(2) })),
         entry(902, Command::Node(NodeCommand::ReleaseAddresses { node: NodeId(2), generation: 9 })),
         entry(903, Command::Invoice(InvoiceCommand::DeleteCredit { tenant: TenantId(1), nano: 5 })),
+        entry(
+            904,
+            Command::Volume(model::VolumeCommand::SetBackups {
+                volume: model::VolumeId(1),
+                schedule: model::Schedule { keep: 2, ..Default::default() },
+                excluded: true,
+            }),
+        ),
     ]
 }
 
@@ -375,6 +383,7 @@ fn end() -> Vec<Command> {
         Command::Balancer(BalancerCommand::SetScaling {
             balancer: BalancerId(1),
             scaling: Some(Scaling {
+                options: None,
                 min: 1,
                 max: 4,
                 target: model::Load::CpuPercent(60),

@@ -43,7 +43,7 @@ fn survey() -> Survey {
         ..Default::default()
     };
     let problem = HostProblem { check: "inotify".into(), what: "too few".into(), remedy: "raise it".into() };
-    Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: vec![problem], unapplied: Vec::new() }
+    Survey { hypervisor: Some(HypervisorKind::Qemu), offer, problems: vec![problem], ..Survey::default() }
 }
 
 /// Raises the level, and adds a survey, a limited flavor, the cloud's hardware, and a machine that has them.
@@ -121,14 +121,14 @@ fn create_blank(iso: ImageId, disk_images: Vec<(String, ImageId)>) -> Command {
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
-        extras: Box::new(VmExtras {
+        extras: Box::new(MachineSpec {
             hardware,
             peripherals: true,
             cdroms,
             boot_order,
             size,
             disk_images,
-            ..VmExtras::default()
+            ..MachineSpec::default()
         }),
     })
 }

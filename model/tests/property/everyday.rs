@@ -116,7 +116,7 @@ fn install(state: &State, tenant: TenantId, name: String, below: &mut impl FnMut
         password_hash: String::new(),
         anti_affinity_group: String::new(),
         count: None,
-        extras: Box::new(VmExtras { cdroms, size, disks, disk_images, ..VmExtras::default() }),
+        extras: Box::new(MachineSpec { cdroms, size, disks, disk_images, ..MachineSpec::default() }),
     })
 }
 

@@ -52,7 +52,17 @@ pub fn security_group(which: usize, tenant: TenantId, name: String, group: Secur
 
 fn scaling() -> Scaling {
     let (image, flavor, user_data) = (ImageId(1), "tiny".into(), String::new());
-    Scaling { min: 1, max: 3, target: Load::CpuPercent(50), image, flavor, ssh_keys: vec![], user_data, groups: vec![] }
+    Scaling {
+        options: None,
+        min: 1,
+        max: 3,
+        target: Load::CpuPercent(50),
+        image,
+        flavor,
+        ssh_keys: vec![],
+        user_data,
+        groups: vec![],
+    }
 }
 
 /// Returns a command for load balancers.
@@ -84,11 +94,11 @@ pub fn floating_ip(which: usize, tenant: TenantId, floating_ip: FloatingIpId, vm
 }
 
 /// Gives some machines a data disk and an affinity group.
-pub fn extras(which: u8) -> model::VmExtras {
+pub fn extras(which: u8) -> model::MachineSpec {
     let disks = vec![model::DataDisk { name: "db".into(), bytes: GIB }];
     if which == 1 {
-        model::VmExtras { disks, affinity_group: "near".into(), ..Default::default() }
+        model::MachineSpec { disks, affinity_group: "near".into(), ..Default::default() }
     } else {
-        model::VmExtras { peripherals: which == 0, ..Default::default() }
+        model::MachineSpec { peripherals: which == 0, ..Default::default() }
     }
 }

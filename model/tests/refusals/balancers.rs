@@ -34,6 +34,7 @@ fn leave(now: bool) -> Command {
 
 fn scale() -> Command {
     let scaling = Some(Scaling {
+        options: None,
         min: 1,
         max: 3,
         target: Load::CpuPercent(60),

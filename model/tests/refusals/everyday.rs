@@ -38,13 +38,13 @@ pub fn make(reference: Reference, cloud: &mut Cloud) -> Option<(Command, &'stati
             (vec![references::machine("db", SECOND, None)], of_image, "machine 'db'")
         }
         Reference::Cdrom => {
-            let extras = VmExtras { cdroms: vec![SECOND], ..VmExtras::default() };
+            let extras = MachineSpec { cdroms: vec![SECOND], ..MachineSpec::default() };
             (vec![iso(), create("db", "tiny", extras)], of_image, "machine 'db'")
         }
         Reference::DataDiskImage => {
             let (disks, disk_images) =
                 (vec![DataDisk { name: "data".into(), bytes: 1 << 30 }], vec![("data".into(), SECOND)]);
-            let extras = VmExtras { disks, disk_images, ..VmExtras::default() };
+            let extras = MachineSpec { disks, disk_images, ..MachineSpec::default() };
             (vec![alpine, create("db", "tiny", extras)], of_image, "machine 'db'")
         }
         Reference::DefaultImage => (vec![alpine, default_image(SECOND)], of_image, "default-image"),
@@ -82,7 +82,7 @@ fn a_machine_keeps_its_firmware_when_that_of_its_image_changes() {
     let mut cloud = cloud_at(2);
     let change = NeedsChange { firmware: Some(Firmware::Uefi), ..NeedsChange::default() };
     cloud.done(Command::Image(ImageCommand::Set { image: ImageId(1), change }));
-    cloud.done(create("new", "tiny", VmExtras::default()));
+    cloud.done(create("new", "tiny", MachineSpec::default()));
     let firmware: Vec<Firmware> = cloud.state.vms().values().map(|vm| cloud.state.firmware_of(vm)).collect();
     assert_eq!(firmware, [Firmware::Bios, Firmware::Uefi]);
     assert_eq!(cloud.state.assignment(NODE).unwrap().vms[0].image.firmware, Firmware::Bios);
@@ -96,7 +96,7 @@ fn a_backup_remembers_its_machine_from_level_2_on() {
     let (new, ip) = (cloud.back_up(true, true).unwrap(), cloud.vm().nics[0].ip);
     cloud.done(Command::Vm(VmCommand::Delete { vm: VM, force: false }));
     cloud.report(1, cloud.epoch(), Phase::Absent).unwrap();
-    let [old, new] = [old, new].map(|id| cloud.state.spec_for(cloud.state.images().get(&id).unwrap()));
+    let [old, new] = [old, new].map(|id| cloud.state.origin_for(cloud.state.images().get(&id).unwrap()));
     let spec = new.unwrap();
     assert_eq!((old, &spec.name[..], &spec.flavor[..]), (None, "web", "tiny"));
     assert_eq!((&spec.nics[0].network[..], spec.nics[0].ip), ("lan", ip));

@@ -19,7 +19,7 @@ fn choice(cpu_model: &str) -> HardwareChoice {
     HardwareChoice { cpu_model: cpu_model.into(), machine_type: String::new(), ..Default::default() }
 }
 
-pub(super) fn create(name: &str, flavor: &str, extras: VmExtras) -> Command {
+pub(super) fn create(name: &str, flavor: &str, extras: MachineSpec) -> Command {
     Command::Vm(VmCommand::Create {
         groups: vec![],
         tenant: TenantId(1),
@@ -60,13 +60,14 @@ impl Cloud {
         cloud
     }
 
-    fn describe(&mut self, node: NodeId, survey: Survey) {
+    pub(super) fn describe(&mut self, node: NodeId, survey: Survey) {
         self.done(Command::Host(HostCommand::Describe { node, survey }));
     }
 
     /// Creates a machine that runs on this host.
     fn running(&mut self, name: &str, cpu_model: &str, node: NodeId) -> VmId {
-        let made = self.apply(create(name, "tiny", VmExtras { hardware: choice(cpu_model), ..VmExtras::default() }));
+        let made =
+            self.apply(create(name, "tiny", MachineSpec { hardware: choice(cpu_model), ..MachineSpec::default() }));
         let Ok(Reply::Vm(vm)) = made else { panic!("{made:?}") };
         self.done(Command::Vm(VmCommand::Place { vm, node }));
         self.shows(vm, Phase::Running);
@@ -158,8 +159,8 @@ fn at_level_1_nothing_of_level_2_enters_the_state() {
         "as older members say"
     );
     assert_eq!((set(setting::DISK_IOPS, 100).level(), set(setting::NIC_RATE, 100).level()), (2, 1));
-    let chosen = VmExtras { hardware: choice("Westmere"), ..VmExtras::default() };
-    assert_eq!((create("a", "tiny", chosen).level(), create("a", "tiny", VmExtras::default()).level()), (2, 1));
+    let chosen = MachineSpec { hardware: choice("Westmere"), ..MachineSpec::default() };
+    assert_eq!((create("a", "tiny", chosen).level(), create("a", "tiny", MachineSpec::default()).level()), (2, 1));
 }
 
 #[test]
@@ -193,7 +194,7 @@ fn hosts_of_another_vendor_or_hypervisor_or_without_a_ranked_model_are_no_peers(
 #[test]
 fn a_machine_that_waits_for_a_host_chooses_when_it_gets_one() {
     let mut cloud = Cloud::offering(&[]);
-    cloud.done(create("early", "standard", VmExtras::default()));
+    cloud.done(create("early", "standard", MachineSpec::default()));
     assert_eq!(cloud.hardware(VmId(2)), "auto auto");
     cloud.describe(BETA, survey(BETA, NEW));
     cloud.done(Command::Vm(VmCommand::Place { vm: VmId(2), node: BETA }));
@@ -209,11 +210,13 @@ fn the_owners_choice_comes_before_the_clouds_and_must_be_offered() {
     let mut cloud = Cloud::offering(&[NEW, OLD]);
     let refused = cloud.apply(Command::Cloud(CloudCommand::SetHardware { choice: choice("Haswel") })).unwrap_err();
     assert!(refused.to_string().starts_with("cpu_model is 'Haswel', but must be auto, or one that a node offers"));
-    assert!(cloud.apply(create("odd", "tiny", VmExtras { hardware: choice("a'b"), ..VmExtras::default() })).is_err());
+    assert!(
+        cloud.apply(create("odd", "tiny", MachineSpec { hardware: choice("a'b"), ..MachineSpec::default() })).is_err()
+    );
     cloud.done(Command::Cloud(CloudCommand::SetHardware { choice: choice("Haswell-noTSX") }));
     let made = [("a", ""), ("b", "Nehalem"), ("c", "auto")].map(|(name, model)| cloud.running(name, model, NODE));
     assert_eq!(made.map(|vm| cloud.row(vm).hardware.cpu_model.clone()), ["Haswell-noTSX", "Nehalem", "Westmere"]);
-    cloud.done(create("waits", "tiny", VmExtras::default()));
+    cloud.done(create("waits", "tiny", MachineSpec::default()));
     let refused = cloud.apply(Command::Vm(VmCommand::Place { vm: VmId(5), node: BETA })).unwrap_err();
     assert_eq!(refused.to_string(), "beta cannot take it: it does not offer the CPU model Haswell-noTSX");
 }
@@ -345,7 +348,7 @@ fn dedicated_network_nodes_gather_directors_and_gateways_and_take_no_other_machi
 #[test]
 fn a_failed_start_shows_its_cause_until_the_machine_runs() {
     let mut cloud = Cloud::offering(&[NEW, NEW]);
-    cloud.done(create("db", "tiny", VmExtras::default()));
+    cloud.done(create("db", "tiny", MachineSpec::default()));
     let vm = VmId(2);
     cloud.done(Command::Vm(VmCommand::Place { vm, node: NODE }));
     let (epoch, generation) = (cloud.index, cloud.state.assignment(NODE).unwrap().generation);

@@ -296,6 +296,7 @@ impl Scene {
 
     fn scale(&mut self) {
         let scaling = Some(Scaling {
+            options: None,
             min: 3,
             max: 4,
             target: Load::CpuPercent(60),

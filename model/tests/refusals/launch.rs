@@ -13,7 +13,7 @@ fn cloud() -> Cloud {
 }
 
 fn several(most: u32, launch: Launch) -> Command {
-    let mut command = create("", "tiny", VmExtras { launch, ..VmExtras::default() });
+    let mut command = create("", "tiny", MachineSpec { launch, ..MachineSpec::default() });
     if let Command::Vm(VmCommand::Create { count, .. }) = &mut command {
         *count = Some(most);
     }

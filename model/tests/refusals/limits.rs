@@ -44,7 +44,7 @@ fn a_new_machine_has_its_flavors_limit_and_its_own() {
     let mut cloud = Cloud::offering(&[]);
     cloud.done(flavor("slow", SMALL, 300));
     let disk_limit = DiskLimit { operations: 900, bytes: 1 << 20 };
-    cloud.done(create("db", "slow", VmExtras { disk_limit, ..VmExtras::default() }));
+    cloud.done(create("db", "slow", MachineSpec { disk_limit, ..MachineSpec::default() }));
     cloud.done(Command::Flavor(FlavorCommand::Delete { name: "slow".into() }));
     assert_eq!(cloud.state.disk_limit_of(cloud.state.vms().get(&VmId(2)).unwrap()).to_string(), "300 IOPS, 1 MiB/s");
 }
@@ -64,7 +64,7 @@ fn a_size_that_no_machine_type_runs_is_refused_from_level_2_on() {
     cloud.done(flavor("wide", wide, 0));
     cloud.done(Command::Cloud(CloudCommand::RaiseLevel { level: level::HARDWARE }));
     let resize = Command::Vm(VmCommand::Resize { vm: VM, flavor: "wide".into() });
-    for command in [flavor("a", wide, 0), flavor("b", vast, 0), create("db", "wide", VmExtras::default()), resize] {
+    for command in [flavor("a", wide, 0), flavor("b", vast, 0), create("db", "wide", MachineSpec::default()), resize] {
         assert!(cloud.apply(command).unwrap_err().to_string().ends_with("runs no larger guest"));
     }
     cloud.done(flavor("most", Capacity { vcpus: 255, memory_bytes: 1000 << 30, disk_bytes: 0 }, 0));
@@ -74,7 +74,7 @@ fn a_size_that_no_machine_type_runs_is_refused_from_level_2_on() {
 fn memory_that_nodes_keep_back_is_not_promised() {
     let mut cloud = Cloud::offering(&[]);
     cloud.done(set(setting::NODE_MEMORY_RESERVE, 1));
-    cloud.done(create("db", "standard", VmExtras::default()));
+    cloud.done(create("db", "standard", MachineSpec::default()));
     let place = Command::Vm(VmCommand::Place { vm: VmId(2), node: NodeId(2) });
     let planned = |cloud: &Cloud| plan::work(&cloud.state, &Telemetry::default(), cloud.state.now());
     assert!(!planned(&cloud).contains(&place) && cloud.apply(place.clone()).is_err());

@@ -65,7 +65,7 @@ fn shop() -> Command {
 
 fn template(image: ImageId, groups: Vec<SecurityGroupId>) -> Command {
     let (flavor, ssh_keys, user_data, target) = ("normal".into(), vec![], String::new(), Load::CpuPercent(60));
-    let scaling = Some(Scaling { min: 1, max: 2, target, image, flavor, ssh_keys, user_data, groups });
+    let scaling = Some(Scaling { options: None, min: 1, max: 2, target, image, flavor, ssh_keys, user_data, groups });
     Command::Balancer(BalancerCommand::SetScaling { balancer: LB, scaling })
 }
 

@@ -76,3 +76,22 @@ fn an_image_with_bytes_that_a_host_has_needs_no_report() {
         assert_eq!(said(&cloud, ImageId(2)), "safe: ");
     }
 }
+
+#[test]
+fn a_host_with_a_bucket_is_asked_before_a_backup_is_called_lost() {
+    let mut cloud = references::cloud_at(3);
+    let backup = cloud.back_up(true, true).unwrap();
+    cloud.done(Command::Node(NodeCommand::DeclareLost { node: NodeId(1), incarnation: 1 }));
+    cloud.done(Command::Node(NodeCommand::Remove { node: NodeId(1), force: true }));
+    let seen = |cloud: &Cloud| {
+        let planned = model::plan::plan(&cloud.state, &Default::default(), cloud.state.now());
+        let is_asked = planned.contains(&Command::Image(ImageCommand::AddReplica { image: backup, node: BETA }));
+        (is_asked, model::health::of_image(&cloud.state, cloud.state.images().get(&backup).unwrap()).reason)
+    };
+    assert_eq!(seen(&cloud), (false, "0 of 2 copies: no host has it any more".into()));
+    cloud.describe(BETA, model::Survey { has_bucket: true, ..Default::default() });
+    assert_eq!(seen(&cloud), (true, "0 of 2 copies: it is being looked for in the bucket".into()));
+    copy(&mut cloud, backup);
+    cloud.says(BETA, backup, false);
+    assert_eq!(seen(&cloud), (false, "0 of 2 copies: no host has it, or has found it in the bucket".into()));
+}

@@ -177,9 +177,21 @@ async fn back_up(
         let in_bucket = |digest| host.bucket.as_ref().is_some_and(|bucket| bucket.size_of(digest).is_some());
         let parent = parent.filter(|digest| in_bucket(*digest) || host.images.verified(*digest).is_ok());
         let parent = parent.map(|digest| Parent { digest });
-        let backup = volumes.back_up(vm, desired.root_volume(), &desired.disks, extent, parent.as_ref(), &job)?;
+        // A volume that is on its way to the guest, or from it, is no part of the machine at this moment.
+        let is_there = |it: &&model::DesiredVolume| {
+            it.state == model::AttachState::Attached && (it.file_epoch != 0 || !it.pool.is_local())
+        };
+        let mut copied: Vec<_> = desired.volumes_to_copy().filter(is_there).collect();
+        let backup = if copied.is_empty() {
+            volumes.back_up(vm, desired.root_volume(), &desired.disks, extent, parent.as_ref(), &job)?
+        } else {
+            copied.extend(desired.root_volume());
+            volumes.back_up_whole(vm, &copied, &desired.disks, &host.pools.local, &job)?
+        };
         let held = host.images.adopt(&backup.file).map_err(|error| fault(FaultKind::Transient, error))?;
-        if let Err(failed) = volumes.backed_up(vm, held.digest) {
+        if copied.is_empty()
+            && let Err(failed) = volumes.backed_up(vm, held.digest)
+        {
             tracing::warn!(%vm, error = failed.reason, "the next backup of it will be a full one");
         }
         let made = BackupMade {

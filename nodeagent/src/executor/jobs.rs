@@ -25,7 +25,7 @@ use crate::{
     host_pools::on_own_thread,
     hypervisor::{
         job::Job,
-        volumes::{Outcome, Volumes, variables_in},
+        volumes::{Outcome, Volumes, disk_in, variables_in},
     },
     pool::{BASE_SNAPSHOT, Content, Exported, Pool, Snapshot, Source, local::Local},
 };
@@ -133,6 +133,14 @@ impl<'a> Run<'a> {
             Contents::Snapshot(volume, snapshot) => {
                 create(Content::Copy(Snapshot { image: &image_name(cluster, volume), name: &snapshot.to_string() }))
             }
+            Contents::Part(image, number) => self.with_source(image, |backup| {
+                let disk = image.parts.all_disks().nth((*number).into());
+                let disk = disk.ok_or_else(|| fault(FaultKind::Permanent, "the backup has no such disk"))?;
+                let workplace = self.host.pools.local.workplace()?;
+                let (file, parents) =
+                    disk_in(backup.file, backup.parents.unwrap_or_default(), &disk.name, &workplace.folder)?;
+                create(Content::File(Source { file: &file, parents: Some(parents), ..backup }))
+            }),
             Contents::Image(image) => self.with_source(image, |source| {
                 // The variables come first, because the volume counts as whole once it has its name.
                 if image.parts.uefi_variables && !self.job.pool.is_local() && !self.pool.images()?.contains(&self.image)

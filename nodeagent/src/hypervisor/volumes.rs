@@ -11,7 +11,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -34,10 +34,12 @@ mod scan;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod whole;
 
 pub use open::partial_marker;
 pub use scan::{arrived, may_be_guest, scan, stock};
 pub use variables::variables_in;
+pub use whole::disk_in;
 
 /// A volume as a guest opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +58,15 @@ impl GuestVolume {
     pub fn is_root(&self) -> bool {
         self.slot == VolumeAttachment::ROOT
     }
+}
+
+/// A disk that is copied together with the data disks.
+pub struct DiskCopy {
+    /// A volume that the guest has open; `None` for its own root disk.
+    pub volume: Option<VolumeId>,
+    pub bytes: u64,
+    /// The new standalone qcow2 file.
+    pub to: PathBuf,
 }
 
 /// What a hypervisor does with volumes. Only [`Volumes`] calls it. No call speaks to a pool.
@@ -91,12 +102,13 @@ pub trait GuestVolumes {
     fn while_frozen(&self, vm: VmId, moment: &mut dyn FnMut()) -> Result<Consistency>;
     /// Copies an open local volume, as it is at one moment, to the new standalone qcow2 file `to`.
     fn copy_volume(&self, vm: VmId, volume: VolumeId, to: &Path, job: &Job) -> Result<Consistency>;
-    /// Copies the data disks whole into the folder `to`, each as `NAME.qcow2`. Calls `moment` once, at the time that the copies
-    /// show. Returns the disks, which may be none.
+    /// Copies the data disks whole into the folder `to`, each as `NAME.qcow2`, and `more` with them. Calls `moment` once, at the
+    /// one time that all copies show. Returns the data disks, which may be none.
     fn copy_data_disks(
         &self,
         vm: VmId,
         to: &Path,
+        more: &[DiskCopy],
         moment: &mut dyn FnMut(),
         job: &Job,
     ) -> Result<(Consistency, Vec<DataDisk>)>;

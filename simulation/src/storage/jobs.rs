@@ -74,7 +74,10 @@ impl Host {
         }
         let source = match from {
             Contents::Empty => Some(Data::default()),
-            Contents::Image(image) if !self.images.contains(&image.digest) => return Err(FaultKind::Transient),
+            Contents::Image(image) | Contents::Part(image, _) if !self.images.contains(&image.digest) => {
+                return Err(FaultKind::Transient);
+            }
+            Contents::Part(..) => Some(Data::default()),
             Contents::Image(image) => {
                 Some(Data { number: storage.number_in(image.digest), bytes: image.virtual_bytes })
             }
@@ -188,7 +191,7 @@ impl Host {
 fn kind(job: &DesiredJob) -> &'static str {
     match (&job.task, job.pool.is_local()) {
         (Task::Create { from: Contents::Empty, .. }, _) => coverage::JOB_CREATE_EMPTY,
-        (Task::Create { from: Contents::Image(_), .. }, _) => coverage::JOB_CREATE_FROM_IMAGE,
+        (Task::Create { from: Contents::Image(_) | Contents::Part(..), .. }, _) => coverage::JOB_CREATE_FROM_IMAGE,
         (Task::Create { from: Contents::Base(_), .. }, _) => coverage::JOB_CREATE_FROM_BASE,
         (Task::Create { from: Contents::Snapshot(..), .. }, _) => coverage::JOB_CREATE_FROM_SNAPSHOT,
         (Task::Import(_), _) => coverage::JOB_IMPORT,

@@ -25,6 +25,7 @@ mod outage;
 mod sizes;
 mod takeovers;
 pub mod trial;
+mod whole;
 
 /// A line on the shared cloud.
 macro_rules! shared {
@@ -86,6 +87,11 @@ pub fn seen_by_guests() -> Vec<Line> {
         ),
         shared!("A local volume, in a guest that runs", "the same", |site| inside::life(site, "local")),
         shared!("A full and an incremental backup of a root volume", "each restores its data", inside::backups),
+        shared!(
+            "A backup of a guest that counts on its root disk and two volumes, restored after all is deleted",
+            "all three are of one moment",
+            whole::one_moment
+        ),
         shared!("vm move-disk, to local and back", "the guest counts on from the same number", inside::move_disk),
         shared!("UEFI variables of a machine whose host loses power", "the guest finds them elsewhere", inside::uefi),
     ]

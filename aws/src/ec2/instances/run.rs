@@ -52,7 +52,7 @@ const ONLY_OF_A_CARD: [(&str, &str); 11] = [
 ];
 
 pub(super) async fn run(cx: &Call) -> Answer {
-    let marks = launch_templates::fill(cx).await?;
+    let (marks, options) = launch_templates::fill(cx).await?;
     let count = |name: &str| cx.number(name, 1..=i32::MAX as u64)?.ok_or_else(|| Error::missing(name));
     let (least, most) = (count("MinCount")?, count("MaxCount")?);
     if least > most.min(MOST_INSTANCES) {
@@ -70,7 +70,7 @@ pub(super) async fn run(cx: &Call) -> Answer {
     }
     let count = most.min(MOST_INSTANCES) as u32;
     vm.least_count = if least < u64::from(count) { least as u32 } else { 0 };
-    let request = proto::CreateVmsRequest { vm: Some(vm), count, tenant: cx.tenant() };
+    let request = proto::CreateVmsRequest { vm: Some(vm.or_options(options)), count, tenant: cx.tenant() };
     let made: proto::ListVmsReply = cx.change_labeled("CreateVms", request, &edits).await.map_err(recoded)?;
     if made.vms.is_empty() {
         let why = "The instances that this client token has launched are terminated. Use another token.";

@@ -65,6 +65,7 @@ pub(super) async fn machine(cx: &Call, mut data: Value) -> Result<proto::Machine
         volumes: vm.new_volumes,
         labels,
         source: data.to_string(),
+        options: None,
     })
 }
 
@@ -177,11 +178,13 @@ fn merged_items(old: Value, new: Value, is_same: impl Fn(&Value, &Value) -> bool
 }
 
 /// Takes the `LaunchTemplate` of `RunInstances`, and puts its data under the request's own parameters. Returns the tags by which
-/// clients find an instance's template.
-pub(crate) async fn fill(cx: &Call) -> Result<Vec<(String, String)>> {
-    let Some((version, _)) = super::take_chosen(cx, &cx.within("LaunchTemplate")).await? else { return Ok(Vec::new()) };
+/// clients find an instance's template, and the template's options that AWS has no parameters for.
+pub(crate) async fn fill(cx: &Call) -> Result<(Vec<(String, String)>, proto::MachineOptions)> {
+    let Some((version, _)) = super::take_chosen(cx, &cx.within("LaunchTemplate")).await? else {
+        return Ok(Default::default());
+    };
     mark_left_out_devices(cx);
-    let Value::Object(data) = data(cx, &version) else { return Ok(Vec::new()) };
+    let Value::Object(data) = data(cx, &version) else { return Ok(Default::default()) };
     for (name, old) in data {
         let new = cx.tree(&name);
         let value = match name.as_str() {
@@ -196,8 +199,9 @@ pub(crate) async fn fill(cx: &Call) -> Result<Vec<(String, String)>> {
         };
         cx.put(&name, &value);
     }
-    Ok(vec![
+    let marks = vec![
         ("aws:ec2launchtemplate:id".into(), cx.id(&LAUNCH_TEMPLATE, &version.template)),
         ("aws:ec2launchtemplate:version".into(), version.number.to_string()),
-    ])
+    ];
+    Ok((marks, version.machine.and_then(|machine| machine.options).unwrap_or_default()))
 }

@@ -75,9 +75,15 @@ pub(in crate::commands) async fn export(
     context: &Context,
 ) -> Result<(), ApiError> {
     let mut download = Download::to(file)?;
+    let is_whole_file = disk.is_empty() && download.partial.is_some();
     let asked = ExportBackupRequest { tenant: context.tenant.clone(), name, disk, offset: 0 };
     let header = context.client.export_backup(asked, |header: &_, bytes: &_| download.take(header, bytes)).await;
-    download.finish(header, context)
+    let exported = header.as_ref().ok().filter(|_| is_whole_file).map(|it| (it.backup_id.clone(), download.file(it)));
+    download.finish(header, context)?;
+    match exported {
+        Some((backup, file)) => super::record::write(backup, &file, context).await,
+        None => Ok(()),
+    }
 }
 
 fn describe(listing: &ListBackupFilesReply, with_filesystems: bool) -> String {

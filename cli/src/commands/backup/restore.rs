@@ -6,10 +6,7 @@ use api::{
 };
 use clap::{Args, Command, Id};
 
-use super::{
-    super::vm::{CreateArgs, MachineArgs, SetAsideArgs, create, follow, tell_left_behind},
-    backups,
-};
+use super::super::vm::{CreateArgs, MachineArgs, SetAsideArgs, create, follow, tell_left_behind};
 use crate::{
     context::{Context, change, read},
     moment::moment_text,
@@ -44,7 +41,7 @@ fn options_of_a_new_machine() -> Vec<Id> {
 }
 
 pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiError> {
-    let RestoreArgs { backup, name, discard_changes, set_aside, machine, .. } = args;
+    let RestoreArgs { backup, name, discard_changes, set_aside, mut machine, .. } = args;
     let image = find(&backup, context).await?;
     let is_named = image.name == backup || image.id == backup || backup.contains('/');
     let is_machine = !is_named && !image.backup_of.is_empty();
@@ -54,6 +51,7 @@ pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiE
     }
     let meant = if is_machine { image.id.clone() } else { backup };
     if let Some(name) = name {
+        machine.without.extend(machine.options.emptied());
         return create(meant, CreateArgs { name, machine: *machine }, context).await;
     }
     let before = match image.backup_of.as_str() {
@@ -63,21 +61,25 @@ pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiE
     let body = RestoreBackupRequest { tenant: context.tenant.clone(), name: meant, discard_changes };
     let vm = change!(context, restore_backup, body)?;
     tell_left_behind(before.as_ref(), &vm, context);
+    for old in before.iter().flat_map(|it| it.data_volumes()).filter(|old| vm.volumes.iter().all(|it| it.id != old.id))
+    {
+        note(context, &format!("its former volume {0} stays, detached, until 'trefoil volume delete {0}'", old.name));
+    }
+    super::tell_left_out(&vm, |it| image.volumes.iter().any(|had| had.name == it.serial), context);
     follow(vm, Goal::AtRest, &machine.wait, context).await
 }
 
-/// Finds a backup of this name; else the newest backup of a machine; else any image. A machine's name never means a
-/// snapshot, which may be another machine's.
+/// Finds a backup as the controller understands the name, or else an image that is shared with the tenant.
 async fn find(name: &str, context: &Context) -> Result<Image, ApiError> {
-    let image = match read!(context, get_image, context.named(name.into())) {
-        Ok(image) if !image.backup_of.is_empty() && !image.snapshot => return Ok(image),
-        other => other,
-    };
-    let of_machine = match backups(Some(name.into()), context).await {
-        Err(error) if ["not-found", "invalid"].contains(&&*error.code) => return image,
-        listed => listed?,
-    };
-    let newest = of_machine.into_iter().filter(|it| !it.snapshot).max_by_key(|it| it.taken_at_millis);
-    let plain = image.ok().filter(|it| !it.snapshot);
-    newest.or(plain).ok_or_else(|| ApiError::not_found(format!("{name} has no backup; a snapshot is MACHINE/NAME")))
+    match read!(context, get_backup, context.named(name.into())) {
+        Err(refusal) if refusal.code == "not-found" && refusal.detail != "no-backup" => {
+            read!(context, get_image, context.named(name.into())).map_err(|_| refusal)
+        }
+        // An older controller is asked only for a backup by its own name.
+        Err(refusal) if refusal.code == "unimplemented" => read!(context, get_image, context.named(name.into()))
+            .ok()
+            .filter(|it| !it.backup_of.is_empty())
+            .ok_or(refusal),
+        found => found,
+    }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use api::{
     error::ApiError,
     proto::{
-        BackupSchedule, GetVmRequest, ListVmsRequest, SetBackupScheduleRequest, SetVmBackupRequest, TenantRef, Vm,
-        VmBackups,
+        BackupSchedule, GetVmRequest, ListVmsRequest, ListVolumesRequest, SetBackupScheduleRequest, SetVmBackupRequest,
+        SetVolumeBackupRequest, TenantRef, Vm, VmBackups, Volume,
     },
 };
 use clap::{ArgGroup, Args};
@@ -22,18 +22,32 @@ use crate::{
     wait::note,
 };
 
+mod preview;
+
 /// The options that change a schedule.
 const CHANGES: [&str; 9] =
     ["every", "at", "zone", "weekdays", "keep", "keep_daily", "keep_weekly", "keep_monthly", "full_every"];
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("whose").args(["vm", "all"]))]
+#[command(group = ArgGroup::new("whose").args(["vm", "all", "volume"]))]
 pub struct ScheduleArgs {
     /// Name or id of the machine
     vm: Option<String>,
     /// All machines of the tenant that have no schedule of their own, also later ones
     #[arg(long)]
     all: bool,
+    /// A volume by itself, attached or not; its backups are always full ones
+    #[arg(long, conflicts_with_all = ["full_every", "follow_tenant"])]
+    volume: Option<String>,
+    /// With --volume: whether the backups of its machine leave it out
+    #[arg(long, value_name = "true|false", requires = "volume", conflicts_with_all = ["vm", "all"])]
+    exclude: Option<bool>,
+    /// Show the schedule and the backups that it would delete, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// On a terminal, do not ask before backups are deleted
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
     /// Time of day, such as 02:30
     #[arg(long, value_name = "HH:MM", value_parser = of_day, conflicts_with_all = ["every", "off"])]
     at: Option<When>,
@@ -86,14 +100,40 @@ impl ScheduleArgs {
         [self.keep, self.keep_daily, self.keep_weekly, self.keep_monthly]
     }
 
+    fn change(&self, context: &Context) -> SetBackupScheduleRequest {
+        SetBackupScheduleRequest {
+            tenant: context.tenant.clone(),
+            time_of_day: self.time_of_day().or(self.off.then(String::new)),
+            zone: self.zone.clone(),
+            weekdays: self.weekdays.clone(),
+            every_millis: self.every.map(millis),
+            keep: self.keep,
+            keep_daily: self.keep_daily,
+            keep_weekly: self.keep_weekly,
+            keep_monthly: self.keep_monthly,
+            full_every: self.full_every,
+        }
+    }
+
     fn changes(&self) -> bool {
         let when =
             self.time_of_day().is_some() || self.every.is_some() || self.zone.is_some() || self.weekdays.is_some();
-        when || self.off || self.follow_tenant || self.full_every.is_some() || self.keeps() != [None; 4]
+        when || self.exclude.is_some()
+            || self.off
+            || self.follow_tenant
+            || self.full_every.is_some()
+            || self.keeps() != [None; 4]
     }
 }
 
 pub(super) async fn run(args: ScheduleArgs, context: &Context) -> Result<(), ApiError> {
+    let is_aimed = args.vm.is_some() || args.volume.is_some() || args.all;
+    if args.changes() && is_aimed && !preview::goes_ahead(&args, context).await? {
+        return Ok(());
+    }
+    if let Some(volume) = &args.volume {
+        return of_volume(volume.clone(), &args, context).await;
+    }
     match (&args.vm, args.changes()) {
         (Some(vm), true) => set_for_machine(vm.clone(), &args, context).await,
         (Some(vm), false) => {
@@ -133,7 +173,13 @@ async fn set_for_machine(vm: String, args: &ScheduleArgs, context: &Context) -> 
     let vm = change!(context.omitting(&omitted), set_vm_backup, body)?;
     tell_deleted(&before, &vm, context).await?;
     if every.is_some_and(|every| every > 0) || args.time_of_day().is_some() {
-        tell_left_out(&vm, context);
+        tell_left_out(&vm, |it| it.in_backups, context);
+    }
+    if !args.follow_tenant && old.schedule.is_some_and(|it| it.of_tenant && is_on(&it)) {
+        note(
+            context,
+            &format!("{} has its own schedule now, and no longer follows --all; --follow-tenant undoes that", vm.name),
+        );
     }
     context.print(&vm, || sentence(&vm))
 }
@@ -144,34 +190,102 @@ async fn set_for_tenant(args: ScheduleArgs, context: &Context) -> Result<(), Api
         Format::Json => Ok(Vec::new()),
     };
     let mut gone = names().await?;
-    let body = SetBackupScheduleRequest {
-        tenant: context.tenant.clone(),
-        time_of_day: args.time_of_day().or(args.off.then(String::new)),
-        zone: args.zone,
-        weekdays: args.weekdays,
-        every_millis: args.every.map(millis),
-        keep: args.keep,
-        keep_daily: args.keep_daily,
-        keep_weekly: args.keep_weekly,
-        keep_monthly: args.keep_monthly,
-        full_every: args.full_every,
-    };
+    let body = args.change(context);
     let schedule = change!(context, set_backup_schedule, body)?;
     let left: std::collections::BTreeSet<String> = names().await?.into_iter().collect();
     gone.retain(|name| !left.contains(name));
     if !gone.is_empty() {
         note(context, &format!("deleted {}, because the schedule does not keep them", gone.join(", ")));
     }
-    let table = if context.format == Format::Table { table(&machines(context).await?) } else { String::new() };
+    let table = if context.format == Format::Table {
+        table(&machines(context).await?, &other_volumes(context).await?)
+    } else {
+        String::new()
+    };
     context.print(&schedule, || format!("all machines: {}\n\n{table}", schedule.text))
+}
+
+async fn of_volume(name: String, args: &ScheduleArgs, context: &Context) -> Result<(), ApiError> {
+    let SetBackupScheduleRequest {
+        tenant,
+        time_of_day,
+        zone,
+        weekdays,
+        every_millis,
+        keep,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
+        ..
+    } = args.change(context);
+    let volume = match args.changes() {
+        true => {
+            let excluded = args.exclude;
+            let body = SetVolumeBackupRequest {
+                tenant,
+                name,
+                time_of_day,
+                zone,
+                weekdays,
+                every_millis,
+                keep,
+                keep_daily,
+                keep_weekly,
+                keep_monthly,
+                excluded,
+            };
+            change!(context, set_volume_backup, body)?
+        }
+        false => read!(context, get_volume, context.named(name))?,
+    };
+    context.print(&volume, || volume_table(std::slice::from_ref(&volume)))
+}
+
+fn volume_table(volumes: &[Volume]) -> String {
+    let row = |it: &Volume| {
+        let machine = if it.excluded {
+            "excluded"
+        } else if it.vm.is_empty() {
+            "-"
+        } else {
+            &it.vm
+        };
+        let schedule = it.schedule.as_ref().map_or("-", |schedule| &schedule.text);
+        vec![
+            it.name.clone(),
+            machine.into(),
+            schedule.into(),
+            moment(it.backup_due_at_millis),
+            moment(it.safe_at_millis),
+        ]
+    };
+    Rows::new(&["VOLUME", "WITH MACHINE", "OWN SCHEDULE", "NEXT (UTC)", "LAST SAFE (UTC)"], volumes.iter().map(row))
+        .render(None)
+}
+
+/// Lists the volumes that no machine's schedule covers, or that have one of their own.
+async fn other_volumes(context: &Context) -> Result<Vec<Volume>, ApiError> {
+    let mut all = all_pages(async |after| {
+        let asked = ListVolumesRequest { tenant: context.tenant.clone(), limit: PAGE, after, ..Default::default() };
+        read!(context, list_volumes, asked).map(|page| (page.volumes, page.next))
+    })
+    .await?;
+    all.retain(|it| it.vm.is_empty() || it.excluded || it.schedule.is_some());
+    Ok(all)
+}
+
+fn moment(millis: u64) -> String {
+    if millis == 0 { "-".into() } else { moment_text(millis) }
 }
 
 async fn show_all(context: &Context) -> Result<(), ApiError> {
     let asked = TenantRef { tenant: context.tenant.clone() };
     let (of_tenant, machines) = (read!(context, get_backup_schedule, asked)?, machines(context).await?);
     let brief = |vm: &Vm| json!({ "id": vm.id, "name": vm.name, "backups": vm.backups });
-    let told = json!({ "tenant": of_tenant, "vms": machines.iter().map(brief).collect::<Vec<_>>() });
-    context.print(&told, || format!("all machines: {}\n\n{}", of_tenant.text, table(&machines)))
+    let volumes = other_volumes(context).await?;
+    let told =
+        json!({ "tenant": of_tenant, "volumes": volumes, "vms": machines.iter().map(brief).collect::<Vec<_>>() });
+    context.print(&told, || format!("all machines: {}\n\n{}", of_tenant.text, table(&machines, &volumes)))
 }
 
 async fn machines(context: &Context) -> Result<Vec<Vm>, ApiError> {
@@ -182,17 +296,22 @@ async fn machines(context: &Context) -> Result<Vec<Vm>, ApiError> {
     .await
 }
 
-fn table(machines: &[Vm]) -> String {
+fn table(machines: &[Vm], volumes: &[Volume]) -> String {
     let row = |vm: &Vm| {
         let backups = vm.backups.clone().unwrap_or_default();
-        let moment = |millis: u64| if millis == 0 { "-".into() } else { moment_text(millis) };
         let (schedule, due) = (schedule_of(&backups), backups.due_at_millis);
         let due = if is_on(&schedule) { moment(due) } else { "-".into() };
         let text = if schedule.of_tenant { "as all machines".into() } else { schedule.text };
-        vec![vm.name.clone(), text, due, moment(backups.safe_at_millis)]
+        let lacks = if backups.unsafe_disks.is_empty() {
+            String::new()
+        } else {
+            format!(" (no backup has {})", backups.unsafe_disks.join(", "))
+        };
+        vec![vm.name.clone(), text, due, moment(backups.safe_at_millis) + &lacks]
     };
     let rows = Rows::new(&["MACHINE", "SCHEDULE", "NEXT (UTC)", "LAST SAFE (UTC)"], machines.iter().map(row));
-    rows.of_tenants(machines.iter().map(|vm| vm.tenant.as_str())).render(None)
+    let machines = rows.of_tenants(machines.iter().map(|vm| vm.tenant.as_str())).render(None);
+    if volumes.is_empty() { machines } else { format!("{machines}\n\n{}", volume_table(volumes)) }
 }
 
 fn sentence(vm: &Vm) -> String {

@@ -63,6 +63,8 @@ pub struct ScaleArgs {
     /// Give new servers only the group 'default'
     #[arg(long, conflicts_with = "security_groups")]
     no_security_groups: bool,
+    #[command(flatten)]
+    options: Box<crate::commands::vm::OptionFlags>,
 }
 
 pub(super) async fn run(args: ScaleArgs, context: &Context) -> Result<(), ApiError> {
@@ -95,6 +97,8 @@ pub(super) async fn run(args: ScaleArgs, context: &Context) -> Result<(), ApiErr
         ssh_keys: ssh_keys(&args.ssh_keys)?,
         user_data: args.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
         security_groups: args.security_groups,
+        options: args.options.message(),
+        without: args.options.emptied(),
     };
     let lb: Balancer = change!(omitting, scale_balancer, body)?;
     if let Some(Scaling { refusal, .. }) = lb.scaling.as_ref().filter(|scaling| !scaling.refusal.is_empty()) {
@@ -105,11 +109,12 @@ pub(super) async fn run(args: ScaleArgs, context: &Context) -> Result<(), ApiErr
 }
 
 /// Returns the lines of `lb show` about autoscaling.
-pub(super) fn details(scaling: &Scaling) -> [(&'static str, String); 6] {
+pub(super) fn details(scaling: &Scaling) -> [(&'static str, String); 7] {
     [
         ("scaling", rule_text(scaling)),
         ("cannot grow", scaling.refusal.clone()),
         ("their groups", scaling.security_groups.join(", ")),
+        ("their options", scaling.options.as_ref().map(|it| it.text()).unwrap_or_default()),
         ("their keys", scaling.ssh_keys.join("\n")),
         ("their user data", user_data_text(scaling)),
         ("warning", scaling.warnings.join("\n")),

@@ -18,7 +18,15 @@ fn text(vm: &Vm) -> String {
     let choice =
         |it: &Choice| format!("{} {}{}", it.field.replace('_', " "), it.value, if it.made { " (new)" } else { "" });
     let chosen = vm.chosen.iter().map(choice).collect::<Vec<_>>().join(", ");
-    details(&[("chosen", chosen), ("open", open_text(vm)), ("log in", log_in_text(vm))], None)
+    details(
+        &[
+            ("chosen", chosen),
+            ("left out", vm.left_out.join(", ")),
+            ("open", open_text(vm)),
+            ("log in", log_in_text(vm)),
+        ],
+        None,
+    )
 }
 
 pub(super) fn log_in_text(vm: &Vm) -> String {

@@ -9,8 +9,7 @@ use api::{
 use clap::{Args, ValueEnum};
 
 use super::{
-    Hardware, POLICIES, Target, access, cdrom, guest, hardware, own_key_files, sentence, ssh_key::given_or_stored,
-    ssh_keys, table, user_data,
+    Target, access, cdrom, guest, own_key_files, sentence, ssh_key::given_or_stored, ssh_keys, table, user_data,
 };
 use crate::{
     context::{Context, change, read},
@@ -83,8 +82,6 @@ pub struct MachineArgs {
     /// Protect it from deletion
     #[arg(long)]
     protected: bool,
-    #[command(flatten)]
-    metadata: super::metadata::MetadataFlags,
     /// Public SSH key for the guest, a file of keys, or the name of a stored key; may be given several times [default: your stored
     /// keys; without any, on a terminal, ~/.ssh/id_*.pub]
     #[arg(long = "ssh-key", value_name = "KEY")]
@@ -101,26 +98,12 @@ pub struct MachineArgs {
     /// File with cloud-init user data: cloud-config, a script or multi-part, plain or compressed by gzip
     #[arg(long, value_name = "FILE")]
     user_data: Option<PathBuf>,
-    #[arg(long, default_value = "", hide_default_value = true, help = format!("{POLICIES}\n[default: restart-in-place; with --disposable, or with all disks in Ceph: available]"))]
-    recovery: String,
     /// Security groups, at most 5; they say what it lets in [default: the group 'default', if there is one]
     #[arg(long = "security-group", value_delimiter = ',', value_name = "GROUP")]
     security_groups: Vec<String>,
     /// Nothing on its disk is of value: when its node is lost, it is re-created from its image at once
     #[arg(long)]
     disposable: bool,
-    /// Priority among the tenant's machines when capacity is short, 0 to 255; the highest is placed first
-    #[arg(long, default_value_t = 0)]
-    priority: u8,
-    /// Never share a node with the tenant's other machines of this group; any name makes a group
-    #[arg(long, value_name = "NAME")]
-    anti_affinity_group: Option<String>,
-    /// Share a node with the tenant's other machines of this group; when one is migrated, the others follow
-    #[arg(long, value_name = "NAME")]
-    affinity_group: Option<String>,
-    /// Run only on nodes that an operator gave this label
-    #[arg(long, value_name = "LABEL")]
-    node_label: Option<String>,
     /// Empty disk beside the root disk: db=20G. Up to 8; Linux has it as /dev/disk/by-id/virtio-NAME
     #[arg(long = "data-disk", value_name = "NAME=SIZE", value_parser = super::disk::parse)]
     data_disks: Vec<DataDisk>,
@@ -134,9 +117,13 @@ pub struct MachineArgs {
     #[arg(long = "volume", value_name = "VOLUME", value_delimiter = ',', conflicts_with = "count")]
     volumes: Vec<String>,
     #[command(flatten)]
-    hardware: hardware::HardwareFlags,
-    #[command(flatten)]
-    limit: hardware::LimitFlags,
+    pub options: super::OptionFlags,
+    /// Do not start it
+    #[arg(long, conflicts_with = "wait_for")]
+    stopped: bool,
+    /// Settings that it does not take from a backup, such as volumes,schedule,labels
+    #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+    pub without: Vec<String>,
     /// Make a password for root, for the console; it is shown once
     #[arg(long)]
     password: bool,
@@ -199,8 +186,13 @@ pub(super) async fn clone(args: CloneArgs, context: &Context) -> Result<(), ApiE
         stopped: *stopped,
     };
     let clone = change!(context, clone_vm, body)?;
-    let clone =
-        if wait.wanted(context) { until(context, &clone, Goal::Cloned, wait).await?.unwrap_or(clone) } else { clone };
+    let clone = if wait.wanted(context) {
+        until(context, &clone, Goal::Cloned, wait)
+            .await?
+            .map_or(clone.clone(), |made| Vm { left_out: clone.left_out, ..made })
+    } else {
+        clone
+    };
     context.print(&clone, || sentence(&clone))?;
     access::tell(&clone, context);
     Ok(())
@@ -223,35 +215,26 @@ impl MachineArgs {
             subnet: text(&self.subnet),
             floating_ip: self.floating_ip,
             protected: self.protected,
-            metadata: self.metadata.options(),
             user_data: self.user_data.as_deref().map_or(Ok(String::new()), user_data)?,
-            recovery: self.recovery.clone(),
             disposable: self.disposable,
-            priority: self.priority.into(),
             security_groups: self.security_groups.clone(),
             password: self.password,
-            anti_affinity_group: text(&self.anti_affinity_group),
-            affinity_group: text(&self.affinity_group),
-            node_label: text(&self.node_label),
             data_disks: self.data_disks.clone(),
             storage_pool: text(&self.storage_pool),
             keep_root: self.keep_root,
             volumes: self.volumes.clone(),
             cdroms: self.cdroms.clone(),
             boot_order: cdrom::names(&self.boot_order),
-            hardware: self.hardware.hardware.map_or("", Hardware::name).into(),
-            firmware: self.hardware.firmware.map(|firmware| firmware.to_string()).unwrap_or_default(),
-            cpu_model: text(&self.hardware.cpu_model),
-            machine_type: text(&self.hardware.machine_type),
-            disk_iops: self.limit.disk_iops.unwrap_or(0),
-            disk_bandwidth_bytes: self.limit.disk_bandwidth.unwrap_or(0),
+            stopped: self.stopped,
+            without: self.without.clone(),
             ..CreateVmRequest::default()
-        })
+        }
+        .or_options(self.options.message().unwrap_or_default()))
     }
 
     /// Creates the machines, waits for them if that is wanted, and prints them.
     pub(super) async fn send(&self, body: CreateVmRequest, context: &Context) -> Result<(), ApiError> {
-        let goal = self.wait_for.or(self.wait.wanted(context).then_some(WaitFor::Running));
+        let goal = self.wait_for.or((self.wait.wanted(context) && !self.stopped).then_some(WaitFor::Running));
         if let Some(count) = self.count {
             let body = CreateVmsRequest { vm: Some(body), count, tenant: context.tenant.clone() };
             let mut made = change!(context, create_vms, body)?;
@@ -283,7 +266,7 @@ async fn wait(vms: &mut [Vm], goal: Option<WaitFor>, args: &WaitArgs, context: &
     let give_up = args.deadline();
     for vm in vms {
         if let Some(running) = until_deadline(context, vm, Goal::Status("running"), args, give_up).await? {
-            *vm = Vm { chosen: std::mem::take(&mut vm.chosen), ..running };
+            *vm = Vm { chosen: std::mem::take(&mut vm.chosen), left_out: std::mem::take(&mut vm.left_out), ..running };
         }
         if goal != WaitFor::Running {
             guest::until_it_answers(vm, goal == WaitFor::Boot, give_up, context).await?;

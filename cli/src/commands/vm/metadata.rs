@@ -44,6 +44,10 @@ pub struct MetadataArgs {
 }
 
 impl MetadataFlags {
+    pub(super) fn asks_for_tokens(&self) -> bool {
+        self.metadata == Some(Answers::Tokens)
+    }
+
     /// Returns the options of a new machine, if any is given.
     pub(super) fn options(&self) -> Option<MetadataOptions> {
         (self.metadata.is_some() || self.hop_limit.is_some()).then(|| MetadataOptions {

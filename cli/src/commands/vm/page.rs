@@ -203,7 +203,7 @@ fn data_loss_window(vm: &Vm) -> String {
     if vm.loses_nothing {
         return "none: all its disks are in Ceph".into();
     }
-    let window = match backups.safe_at_millis {
+    let window = match backups.safe_image_at_millis.max(backups.safe_at_millis) {
         0 => "everything: no backup of it is on another node".into(),
         at => format!("since {}, by {}", moment_text(at), backups.safe_image),
     };
@@ -212,13 +212,16 @@ fn data_loss_window(vm: &Vm) -> String {
         (Some(_), true) => Some(format!("of its data disks, {window}")),
         (Some(_), false) => None,
     };
-    let names = |local| {
-        let names: Vec<_> = vm.volumes.iter().filter(|it| it.local == local).map(|it| it.name.as_str()).collect();
-        Some(names.join(", ")).filter(|names| !names.is_empty())
-    };
-    let local = names(true).map(|names| format!("of {names}, all since the last 'volume backup'"));
-    let in_ceph = names(false).map(|names| format!("of {names}, none"));
-    [own, local, in_ceph].into_iter().flatten().collect::<Vec<_>>().join("\n")
+    let is_data_disk =
+        |name: &&String| backups.safe_image_at_millis > 0 && vm.data_disks.iter().any(|disk| disk.name == **name);
+    let disks = backups.unsafe_disks.iter().filter(is_data_disk).map(|name| format!("of {name}, everything"));
+    let local = vm.volumes.iter().filter(|it| it.local).map(|it| match it.safe_at_millis {
+        0 => format!("of {}, everything", it.name),
+        at => format!("of {}, since {}", it.name, moment_text(at)),
+    });
+    let in_ceph: Vec<_> = vm.volumes.iter().filter(|it| !it.local).map(|it| it.name.as_str()).collect();
+    let in_ceph = (!in_ceph.is_empty()).then(|| format!("of {}, none", in_ceph.join(", ")));
+    own.into_iter().chain(disks).chain(local).chain(in_ceph).collect::<Vec<_>>().join("\n")
 }
 
 /// Describes the last rehearsal. Verification proves only that a backup is whole, not that a machine boots from it.
@@ -262,6 +265,6 @@ mod tests {
         let in_ceph = Vm { volumes: vec![root.clone()], loses_nothing: true, ..plain.clone() };
         assert_eq!(data_loss_window(&in_ceph), "none: all its disks are in Ceph");
         let mixed = Vm { volumes: vec![root, logs], ..plain };
-        assert_eq!(data_loss_window(&mixed), "of logs, all since the last 'volume backup'\nof root-1, none");
+        assert_eq!(data_loss_window(&mixed), "of logs, everything\nof root-1, none");
     }
 }

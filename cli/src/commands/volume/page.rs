@@ -94,13 +94,15 @@ fn machine(volume: &Volume) -> String {
 
 fn backups(volume: &Volume) -> String {
     let newest = match volume.newest_backup.as_str() {
-        "" if volume.root => "none but those of its machine".into(),
+        "" if volume.root || volume.safe_at_millis > 0 => "none but those of its machine".into(),
         "" => "none".into(),
         name => format!("the newest is {name}"),
     };
     let now = if volume.backing_up { ", one is under way" } else { "" };
     let failed = if volume.backup_reason.is_empty() { "" } else { ", the last failed" };
-    format!("{newest}{now}{failed}{}", because(&volume.backup_reason))
+    let schedule = volume.schedule.as_ref().map(|it| format!("; {}", it.text)).unwrap_or_default();
+    let excluded = if volume.excluded { "; excluded from those of its machine" } else { "" };
+    format!("{newest}{now}{failed}{}{schedule}{excluded}", because(&volume.backup_reason))
 }
 
 #[cfg(test)]

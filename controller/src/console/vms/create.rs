@@ -39,7 +39,10 @@ impl Offer {
         let Some(tenant) = visit.tenant() else { return Ok(Self::default()) };
         let asked = match visit.asked("image") {
             "" => None,
-            image => Some(visit.read::<proto::Image>("GetImage", visit.named(image)).await?),
+            image => match visit.read::<proto::Image>("GetImage", visit.named(image)).await? {
+                backup if backup.origin.is_some() => Some(visit.read("GetBackup", visit.named(&backup.id)).await?),
+                other => Some(other),
+            },
         };
         let (all, networks, groups, volumes, pools, flavors, defaults) = tokio::try_join!(
             choices::images(visit, tenant, |image| !backups::is_backup(image)),
@@ -123,6 +126,13 @@ fn from_image(form: &Form, visit: &Visit, offer: &Offer) -> Markup {
         return html! {
             input type="hidden" name="image" value=(backup.id);
             p { "It starts from " strong { (backup.name) } " of " (time(backup.taken_at_millis)) ", with addresses of its own." }
+            @if let Some(had) = &backup.origin {
+                p { "What you leave empty, or at its default, is as its machine had it." }
+                @if !had.left_out.is_empty() { p.notice { "It will lack: " (had.left_out.join(", ")) "." } }
+                @let parts = ["volumes", "schedule", "labels"].map(|word| (word.to_owned(), word.to_owned()));
+                (form.ticks("without", "Leave out", &[], &parts, ""))
+                (form.tick("stopped", "Do not start it", false))
+            }
         };
     }
     let all: Choices = offer.images.iter().map(|row| choices::image(row, visit.tenant().unwrap_or_default())).collect();
@@ -191,7 +201,7 @@ fn network(form: &Form, offer: &Offer) -> Markup {
     html! {
         (form.choice("network", "Network", if is_remembered { "" } else { &offer.defaults.network }, networks))
         @if !offer.subnets.is_empty() {
-            (form.choice("subnet", "Subnet, in a routed network", "", or_else("The network's default one", offer.subnets.clone())))
+            (form.choice("subnet", "Subnet, in a routed network", "", or_else(if is_remembered { "As its machine had" } else { "The network's default one" }, offer.subnets.clone())))
             (form.choice("floating_ip", "Floating IP", "", [("", "As its subnet says"), ("true", "One that is deleted with it"), ("false", "None")]))
         }
         @if !offer.groups.is_empty() {
@@ -206,7 +216,10 @@ fn network(form: &Form, offer: &Offer) -> Markup {
 
 fn login(form: &Form, visit: &Visit, offer: &Offer) -> Markup {
     let stored = offer.defaults.ssh_keys.join(", ");
-    let hint = format!("Public keys, one a line, or names of stored ones. Empty: {}.", or(&stored, "none"));
+    let hint = format!(
+        "Public keys, one a line, or names of stored ones. Empty: {}.",
+        if offer.origin().is_some() { "those of its machine" } else { or(&stored, "none") }
+    );
     html! {
         (form.lines("ssh_keys", "SSH keys", &hint))
         @if stored.is_empty() {
@@ -227,7 +240,9 @@ fn disks(form: &Form, offer: &Offer) -> Markup {
         } }
         @if !offer.volumes.is_empty() { (form.ticks("volumes", "Volumes to attach", &[], &offer.volumes, "")) }
         @if offer.pools.len() > 1 {
-            (form.choice("storage_pool", "Storage pool of its root disk", pool, pools::choices(&offer.pools)))
+            @if offer.origin().is_some() {
+                (form.choice("storage_pool", "Storage pool of its root disk and volumes", "", or_else("As its machine had", pools::choices(&offer.pools))))
+            } @else { (form.choice("storage_pool", "Storage pool of its root disk", pool, pools::choices(&offer.pools))) }
             (form.choice("keep_root", "A root disk in Ceph", "", [("false", "is deleted with the machine"), ("true", "stays as a volume")]))
         }
     }
@@ -241,20 +256,35 @@ fn hardware(form: &Form, is_blank: bool) -> Markup {
             (form.choice("firmware", "Firmware", "", usual.into_iter().chain(FIRMWARE)))
             (form.choice("boot_order", "Boot order", "", BOOT_ORDERS.into_iter().take(2)))
         }
-        (form.text("cpu_model", "CPU model", "", "A model that a node offers, or host-passthrough. Empty: the cloud's choice."))
     }
 }
 
 fn placement(form: &Form) -> Markup {
-    let usual = [("", "default: available if all its disks are in Ceph, else restart-in-place")];
     html! {
         (form.text("_count", "Number of machines", "", "Several are named NAME-1, NAME-2 and so on. Empty: one."))
-        (form.text("anti_affinity_group", "Anti-affinity group", "", "A name of your choice. Machines with the same one never share a node."))
-        (form.text("affinity_group", "Affinity group", "", "A name of your choice. Machines with the same one share a node."))
-        (form.text("node_label", "Node label", "", "It runs only on nodes with this label. Empty: on any."))
-        (form.choice("recovery", "Recovery when its node is lost", "", usual.into_iter().chain(RECOVERIES)))
-        (form.text("priority", "Priority", "", PRIORITY_HINT))
+        (option_fields(form, ""))
         (form.tick("disposable", DISPOSABLE, false))
+    }
+}
+
+/// Draws the options that machines, launch templates and load balancers share. `prefix` leads to them in the request.
+pub(in crate::console) fn option_fields(form: &Form, prefix: &str) -> Markup {
+    let text = |name: &str, label, hint| form.text(&format!("{prefix}{name}"), label, "", hint);
+    let usual = [(
+        "",
+        if prefix.is_empty() {
+            "default: available if all its disks are in Ceph, else restart-in-place"
+        } else {
+            "default"
+        },
+    )];
+    html! {
+        (text("anti_affinity_group", "Anti-affinity group", "A name of your choice. Machines with the same one never share a node."))
+        (text("affinity_group", "Affinity group", "A name of your choice. Machines with the same one share a node."))
+        (text("node_label", "Node label", "It runs only on nodes with this label."))
+        (text("cpu_model", "CPU model", "A model that a node offers, or host-passthrough."))
+        (form.choice(&format!("{prefix}recovery"), "Recovery when its node is lost", "", usual.into_iter().chain(RECOVERIES)))
+        (text("priority", "Priority", PRIORITY_HINT))
     }
 }
 

@@ -42,6 +42,9 @@ pub(in crate::console) async fn page(visit: &Visit<'_>, vm: &str) -> Result<Page
 fn access(vm: &proto::Vm) -> Markup {
     let (access, backups) = (vm.access.clone().unwrap_or_default(), vm.backups.clone().unwrap_or_default());
     let safe = match backups.safe_at_millis {
+        _ if backups.safe_image_at_millis > 0 && !backups.unsafe_disks.is_empty() => {
+            format!("of {}, without {}", time(backups.safe_image_at_millis), backups.unsafe_disks.join(", "))
+        }
         0 if vm.loses_nothing => "none: its data is only in Ceph".into(),
         0 if vm.volumes.iter().any(|volume| !volume.local) => "none: its local disks are on one host only".into(),
         0 => "none: its data is on one host only".into(),
@@ -189,7 +192,7 @@ async fn recovery(visit: &Visit<'_>, vm: &proto::Vm) -> Result<Markup, ApiError>
             (image.id.clone(), format!("image {}: what the machine wrote is lost", choices::image(image, &vm.tenant).1))
         }
     };
-    let usual = match vm.backups.as_ref().map_or(0, |backups| backups.safe_at_millis) {
+    let usual = match vm.backups.as_ref().map_or(0, |backups| backups.safe_image_at_millis) {
         _ if vm.status == "lost" && vm.root_volume().is_some() => Some("Its root volume, with all its data".into()),
         0 => None,
         at => Some(format!("Its newest safe backup, of {}", time(at))),

@@ -2,14 +2,14 @@
 
 use api::{error::ApiError, proto, seed};
 use model::{
-    Command, DataDisk, DiskLimit, Image, ImageId, NetworkId, NewNic, Recovery, SecurityGroup, Sizing, State, TenantId,
-    VmCommand, VmExtras, VmSpec, level,
+    Command, DataDisk, Image, ImageId, MachineSpec, NetworkId, NewNic, Recovery, SecurityGroup, Sizing, State,
+    TenantId, level,
 };
 
-use super::defaults;
+use super::{base::Copy, defaults};
 use crate::{
     core::caller::Caller,
-    service::{cdrom, hardware, launch, nic, resolve, ssh_key, vm, volume},
+    service::{cdrom, launch, nic, options, resolve, ssh_key, volume},
 };
 
 const MIB: u64 = 1 << 20;
@@ -18,6 +18,8 @@ pub(super) struct Order {
     pub tenant: TenantId,
     /// The tenant has no network yet, and the command names none that exists.
     pub lacks_network: bool,
+    /// What the original has, and the machine will lack.
+    pub left_out: Vec<String>,
     command: Command,
 }
 
@@ -38,62 +40,62 @@ impl Order {
         password_hash: &str,
         count: Option<u32>,
     ) -> Result<Self, ApiError> {
-        let (ssh_keys, user_data) = (ssh_key::of_new_vm(state, caller, asked)?, seed::user_data(&asked.user_data)?);
-        let (flavor, hardware) = (api::former::flavor(asked).map_err(|error| error.about("template"))?, choice(asked)?);
+        let (ssh_keys, user_data) =
+            (ssh_key::given(state, caller, &asked.ssh_keys)?, seed::user_data(&asked.user_data)?);
+        let (flavor, options) =
+            (api::former::flavor(asked).map_err(|error| error.about("template"))?, options::spec(asked.options())?);
         let tenant = resolve::tenant(state, caller, &asked.tenant)?.id;
         let mut reading = Reading { state, caller, tenant, asked, refusals: Vec::new() };
         let image = reading.image();
         let cdroms: Vec<&Image> = asked.cdroms.iter().filter_map(|name| reading.usable("cdroms", name)).collect();
-        // A request that names flavor and network takes nothing from its backup, as in releases that demanded both.
-        let leaves_out = flavor.is_empty() || names_no_network(asked);
-        let spec = image.filter(|image| image.tenant == tenant && leaves_out).and_then(|image| state.spec_for(image));
-        let least = defaults::least_size(image.or(cdroms.first().copied()), hardware.kind);
-        let (flavor, size) = reading.size(flavor, least, spec.as_ref());
+        let flavor = reading.note(resolve::given(flavor, |name| resolve::flavor(state, name))).flatten();
         let launch = reading.note(launch::of_new_vm(state, caller, asked)).unwrap_or_default();
         let home = launch.subnet.and_then(|id| state.subnets().get(&id)).map(|subnet| subnet.network);
-        let (nics, groups) = (reading.nics(spec.as_ref(), home), reading.groups(spec.as_ref()));
-        let (disks, disk_images) = reading.data_disks();
-        let storage = reading.note(volume::of_new_vm(state, caller, asked)).unwrap_or_default();
-        reading.end()?;
-        let remembered = spec.as_ref().filter(|_| asked.node_label.is_empty());
-        let extras = Box::new(VmExtras {
-            disks,
-            affinity_group: asked.affinity_group.clone(),
-            node_label: remembered.map_or(&asked.node_label, |spec| &spec.node_label).clone(),
-            hardware,
-            disk_limit: DiskLimit { operations: asked.disk_iops, bytes: asked.disk_bandwidth_bytes },
-            storage,
+        let (nics, groups, (disks, disk_images)) = (reading.nics(home), reading.groups(), reading.data_disks());
+        let [vcpus, memory_bytes, disk_bytes] =
+            [asked.vcpus, asked.memory_bytes, asked.disk_bytes].map(|it| (it > 0).then_some(it));
+        let own = MachineSpec {
+            image: image.map_or(ImageId::NONE, |image| image.id),
+            flavor: flavor.map(|it| it.name.clone()).unwrap_or_default(),
+            size: Sizing { vcpus, memory_bytes, disk_bytes },
+            storage: reading.note(volume::of_new_vm(state, caller, asked)).unwrap_or_default(),
             peripherals: state.knows(level::EVERYDAY),
             cdroms: cdroms.iter().map(|image| image.id).collect(),
             boot_order: cdrom::boot_order(&asked.boot_order)?,
-            size,
-            disk_images,
-            launch,
-        });
-        let (image, lacks_network) = (image.map_or(ImageId::NONE, |image| image.id), nics.is_empty());
-        let command = Command::Vm(VmCommand::Create {
+            password_hash: password_hash.into(),
+            disposable: asked.disposable,
+            stopped: asked.stopped,
+            nics,
             groups,
-            tenant,
-            name: asked.name.clone(),
-            image,
-            flavor,
-            nics: if lacks_network { vec![NetworkId::default().into()] } else { nics },
             ssh_keys,
             user_data,
-            password_hash: password_hash.into(),
-            anti_affinity_group: asked.anti_affinity_group.clone(),
-            count,
-            recovery: match asked.recovery.as_str() {
-                "" if asked.disposable => Recovery::Available,
-                "" => spec.map_or_else(|| state.default_recovery(image, &extras), |spec| spec.recovery),
-                text => text.parse().map_err(|why| ApiError::invalid(why).about("recovery"))?,
-            },
-            extras,
-            disposable: asked.disposable,
-            priority: vm::priority(asked.priority)?,
-        });
+            disks,
+            disk_images,
+            launch,
+            ..options
+        };
+        let base =
+            image.and_then(|image| reading.note(Copy { state, caller, tenant, asked, image, own: &own }.base())?);
+        let (base, left_out) = match base {
+            Some(base) => (base.spec, base.left_out),
+            None => (reading.defaults(&own, image.or(cdroms.first().copied()))?, Vec::new()),
+        };
+        let mut spec = own.over(base);
+        if spec.nics.is_empty() && names_no_network(asked) {
+            spec.nics.extend(reading.note(defaults::network(state, tenant)).flatten().map(|it| NewNic::from(it.id)));
+        }
+        reading.end()?;
+        if let Some(flavor) = state.flavors().get(&spec.flavor) {
+            spec.size.vcpus.take_if(|it| *it == flavor.size.vcpus);
+            spec.size.memory_bytes.take_if(|it| *it == flavor.size.memory_bytes);
+        }
+        let usual = || if spec.disposable { Recovery::Available } else { state.default_recovery(spec.image, &spec) };
+        spec.recovery = Some(spec.recovery.unwrap_or_else(usual));
+        let lacks_network = spec.nics.is_empty();
+        spec.nics.extend(lacks_network.then(|| NewNic::from(NetworkId::default())));
+        let command = Command::Vm(spec.creation(tenant, asked.name.clone(), count));
         command.check()?;
-        Ok(Self { tenant, lacks_network, command })
+        Ok(Self { tenant, lacks_network, left_out, command })
     }
 
     pub fn command(self) -> Result<Command, ApiError> {
@@ -106,10 +108,6 @@ impl Order {
 
 pub(super) fn names_no_network(asked: &proto::CreateVmRequest) -> bool {
     asked.network.is_empty() && asked.nics.is_empty() && asked.subnet.is_empty()
-}
-
-fn choice(asked: &proto::CreateVmRequest) -> Result<model::HardwareChoice, ApiError> {
-    hardware::choice([&asked.cpu_model, &asked.machine_type, &asked.hardware, &asked.firmware])
 }
 
 impl<'a> Reading<'a> {
@@ -139,70 +137,47 @@ impl<'a> Reading<'a> {
         }
     }
 
-    fn size(&mut self, named: &str, least: model::Capacity, spec: Option<&VmSpec>) -> (String, Sizing) {
+    /// Returns the base of a machine without an original.
+    fn defaults(&mut self, own: &MachineSpec, boots: Option<&Image>) -> Result<MachineSpec, ApiError> {
         let (state, asked) = (self.state, self.asked);
-        let [vcpus, memory_bytes, disk_bytes] =
-            [asked.vcpus, asked.memory_bytes, asked.disk_bytes].map(|it| (it > 0).then_some(it));
-        let own = Sizing { vcpus, memory_bytes, disk_bytes };
-        if let Some(spec) = spec.filter(|_| named.is_empty()) {
-            let (flavor, had) = state.sized_like(&spec.flavor, spec.size);
-            let (vcpus, memory_bytes) = (vcpus.or(had.vcpus), memory_bytes.or(had.memory_bytes));
-            return (flavor, Sizing { vcpus, memory_bytes, disk_bytes: disk_bytes.or(had.disk_bytes) });
-        }
-        let flavor = match named {
-            "" => defaults::flavor(state, least, own),
-            name => self.note(resolve::flavor(state, name)),
-        };
-        let Some(flavor) = flavor else {
-            if named.is_empty() && (vcpus.is_none() || memory_bytes.is_none()) {
-                let why =
-                    "flavor is missing, and the cloud has none: an operator makes one with 'trefoil flavor create'";
-                self.refusals.push(ApiError::invalid(why).about("flavor"));
+        let mut base =
+            MachineSpec { ssh_keys: ssh_key::of_new_vm(state, self.caller, asked)?, ..MachineSpec::default() };
+        if api::former::flavor(asked)?.is_empty() {
+            match defaults::flavor(state, defaults::least_size(boots, own.hardware.kind), own.size) {
+                Some(flavor) => base.flavor.clone_from(&flavor.name),
+                None if own.size.vcpus.is_some() && own.size.memory_bytes.is_some() => {}
+                None => {
+                    let why =
+                        "flavor is missing, and the cloud has none: an operator makes one with 'trefoil flavor create'";
+                    self.refusals.push(ApiError::invalid(why).about("flavor"));
+                }
             }
-            return (String::new(), own);
-        };
-        let vcpus = vcpus.filter(|it| *it != flavor.size.vcpus);
-        (
-            flavor.name.clone(),
-            Sizing { vcpus, memory_bytes: memory_bytes.filter(|it| *it != flavor.size.memory_bytes), disk_bytes },
-        )
+        }
+        options::clear(&mut base, &asked.without).map(|()| base)
     }
 
-    /// Returns no card if the tenant has no network. `home` is the network of the request's subnet.
-    fn nics(&mut self, spec: Option<&VmSpec>, home: Option<NetworkId>) -> Vec<NewNic> {
+    /// Returns the cards that the request names. `home` is the network of its subnet.
+    fn nics(&mut self, home: Option<NetworkId>) -> Vec<NewNic> {
         let (state, caller, asked) = (self.state, self.caller, self.asked);
         let first =
             (!asked.network.is_empty()).then(|| proto::NewNic { network: asked.network.clone(), ..Default::default() });
-        let named: Vec<&proto::NewNic> = first.iter().chain(&asked.nics).collect();
-        match spec {
-            _ if !named.is_empty() => {
-                named.into_iter().filter_map(|nic| self.note(nic::new_nic(state, caller, &asked.tenant, nic))).collect()
-            }
-            _ if !asked.subnet.is_empty() => home.into_iter().map(Into::into).collect(),
-            Some(spec) => {
-                let card = |had: &model::SpecNic| {
-                    let found = resolve::owned::<model::Network>(state, caller, &asked.tenant, &had.network);
-                    let network = self.note(found.map_err(|refusal| remembered(refusal, "network")))?.id;
-                    Some(NewNic { network, ip: None, rates: had.rates })
-                };
-                spec.nics.iter().filter_map(card).collect()
-            }
-            None => {
-                self.note(defaults::network(state, self.tenant)).flatten().map(|it| it.id.into()).into_iter().collect()
-            }
+        if first.is_none() && asked.nics.is_empty() {
+            return home.into_iter().map(Into::into).collect();
         }
+        first
+            .iter()
+            .chain(&asked.nics)
+            .filter_map(|nic| self.note(nic::new_nic(state, caller, &asked.tenant, nic)))
+            .collect()
     }
 
-    fn groups(&mut self, spec: Option<&VmSpec>) -> Vec<model::SecurityGroupId> {
+    fn groups(&mut self) -> Vec<model::SecurityGroupId> {
         let (state, caller, asked) = (self.state, self.caller, self.asked);
-        let spec = spec.filter(|_| asked.security_groups.is_empty());
-        let group = |name: &String| {
-            let found = resolve::id::<SecurityGroup>(state, caller, &asked.tenant, name);
-            self.note(
-                found.map_err(|refusal| if spec.is_some() { remembered(refusal, "security_groups") } else { refusal }),
-            )
-        };
-        spec.map_or(&asked.security_groups, |spec| &spec.groups).iter().filter_map(group).collect()
+        asked
+            .security_groups
+            .iter()
+            .filter_map(|name| self.note(resolve::id::<SecurityGroup>(state, caller, &asked.tenant, name)))
+            .collect()
     }
 
     fn data_disks(&mut self) -> (Vec<DataDisk>, Vec<(String, ImageId)>) {
@@ -216,9 +191,4 @@ impl<'a> Reading<'a> {
         }
         (disks, images)
     }
-}
-
-/// Says that a wrong name comes from the backup, and not from the request.
-fn remembered(refusal: ApiError, field: &str) -> ApiError {
-    ApiError::new(&refusal.code, format!("{refusal}, but the backup's machine had it: name another")).about(field)
 }

@@ -53,6 +53,15 @@ impl Table {
         if let ("CreateVms", Some(inner)) = (call, path.strip_prefix("vm.")) {
             return self.rule("CreateVm", inner);
         }
+        let is_in = |outer: &str| path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        match call {
+            "ScaleBalancer" if is_in("options") => return Some(Means("as it is")),
+            "PreviewBackupSchedule" if is_in("change") => return Some(Means("as it is")),
+            "CreateLaunchTemplate" | "AddTemplateVersion" if is_in("machine.options") => {
+                return Some(Means("left to the launch"));
+            }
+            _ => {}
+        }
         let rows = || self.0.iter().filter(|(_, fields, _)| lists(fields, path));
         let own = rows().find(|(calls, ..)| lists(calls, call));
         own.or_else(|| rows().find(|(calls, ..)| calls.is_empty())).map(|(.., rule)| rule.clone())
@@ -171,6 +180,17 @@ fn backups() -> Vec<Row> {
     let schedule = "every_millis time_of_day zone weekdays keep keep_daily keep_weekly keep_monthly full_every";
     vec![
         ("SetVmBackup SetBackupSchedule", schedule, Kept),
+        (
+            "SetVolumeBackup",
+            "every_millis time_of_day zone weekdays keep keep_daily keep_weekly keep_monthly excluded",
+            Kept,
+        ),
+        ("PreviewBackupSchedule", "vm volume", Means("the tenant's schedule")),
+        ("PreviewBackupSchedule", "follow_tenant", Means("no")),
+        ("CreateVolume", "disk", Means("the root disk")),
+        ("CreateVm", "stopped", Means("no")),
+        ("CreateVm ScaleBalancer", "without", Means("none")),
+        ("CreateVm", "like record", Means("the machine of the backup, if the image is one")),
         ("SetVmBackup", "follow_tenant", Means("no")),
         ("ListBackupFiles", "path", Means("the top folder")),
         ("ListBackupFiles", "limit", Means("1,000 entries")),

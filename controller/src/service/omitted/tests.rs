@@ -56,6 +56,7 @@ fn a_call_that_sets_something_takes_no_absent_value_for_zero() {
         "from_millis",
         "expected_version",
         "follow_tenant",
+        "without",
     ];
     // No machine has a size of 0, so there it can only mean "as it is".
     let is_size = |call: &str, field: &Field| call == "ResizeVm" && ["vcpus", "memory_bytes"].contains(&&*field.path);
@@ -63,7 +64,10 @@ fn a_call_that_sets_something_takes_no_absent_value_for_zero() {
         let sets =
             call.starts_with("Set") || route(call).is_some_and(|it| it.starts_with("PUT") || it.starts_with("PATCH"));
         assert!(
-            !sets || is_size(call, field) || selectors.contains(&&*field.path),
+            !sets
+                || is_size(call, field)
+                || field.rule == Some(Rule::Means("as it is"))
+                || selectors.contains(&&*field.path),
             "{call} would set {} to zero",
             field.path
         );

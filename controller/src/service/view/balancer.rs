@@ -103,6 +103,7 @@ fn scaling(state: &State, row: &Balancer, rule: &Scaling) -> proto::Scaling {
         flavor: rule.flavor.clone(),
         security_groups: groups.map(|group| group.name.clone()).collect(),
         user_data_bytes: rule.user_data.len() as u64,
+        options: rule.options.as_deref().map(crate::service::options::shown),
         ..Default::default()
     }
 }

@@ -211,11 +211,13 @@ fn backups(state: &State, vm: &Vm) -> proto::VmBackups {
         answered: vm.backups.answered,
         reason: vm.backups.reason.clone(),
         due_at_millis: vm.backups.due_at.unwrap_or_default().0,
-        safe_at_millis: safe.and_then(|image| image.backup).map_or(0, |of| of.taken_at.0),
+        safe_at_millis: state.safe_at(vm).unwrap_or_default().0,
+        unsafe_disks: state.unsafe_disks(vm),
+        safe_image_at_millis: safe.and_then(|image| image.backup).map_or(0, |of| of.taken_at.0),
         safe_image: safe.map(|image| image.name.clone()).unwrap_or_default(),
         restored_from: vm.restored_from.map(name).unwrap_or_default(),
         rehearsed_image: tried.map(|(_, image)| image.name.clone()).unwrap_or_default(),
-        rehearsed: tried.map(|(last, _)| rehearsed(last)),
+        rehearsed: tried.map(|(last, image)| rehearsed(last, image)),
     }
 }
 

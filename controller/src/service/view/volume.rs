@@ -34,12 +34,16 @@ pub(crate) fn volume(state: &State, telemetry: &Telemetry, volume: &Volume, sees
         vm_id: vm.map(|id| id.to_string()).unwrap_or_default(),
         root: volume.is_root(),
         ends_with_vm: ends_with_vm(state, volume),
-        device: if has_device { format!("/dev/disk/by-id/virtio-{}", volume.name) } else { String::new() },
+        device: if has_device { format!("/dev/disk/by-id/virtio-{}", volume.disk_name()) } else { String::new() },
         node: volume.file.map(|file| node_name(state, file.node)).unwrap_or_default(),
         progress: progress(state, telemetry, volume.id),
         settled: state.is_settled(volume),
         snapshots: u32::try_from(listed_snapshots(state, volume.id).count()).unwrap_or(u32::MAX),
         backing_up: volume.backs_up,
+        schedule: volume.backups.schedule.as_ref().map(|it| super::schedule(it, false)),
+        backup_due_at_millis: volume.backups.due_at.unwrap_or_default().0,
+        excluded: volume.backups.excluded,
+        safe_at_millis: state.volume_safe_at(volume).unwrap_or_default().0,
         backup_reason: volume.backup_reason.clone(),
         newest_backup: state.backups_of_volume(volume.id).next_back().map(|it| it.name.clone()).unwrap_or_default(),
         ceph_image: if shows_ceph { model::image_name(&state.cluster().id, volume.id) } else { String::new() },
@@ -59,6 +63,9 @@ pub(super) fn of_vm(state: &State, volume: &Volume) -> proto::VmVolume {
         root: volume.is_root(),
         ends_with_vm: ends_with_vm(state, volume),
         local: volume.pool.is_local(),
+        in_backups: volume.is_root() || (!volume.backups.excluded && state.knows(model::level::WHOLE_BACKUPS)),
+        safe_at_millis: state.volume_safe_at(volume).unwrap_or_default().0,
+        serial: volume.disk_name().into(),
     }
 }
 
@@ -118,7 +125,9 @@ fn ends_with_vm(state: &State, volume: &Volume) -> bool {
 fn source(state: &State, volume: &Volume) -> String {
     match volume.source {
         VolumeSource::Empty => String::new(),
-        VolumeSource::Image(id) => format!("image {}", image_name(state, id, volume.tenant)),
+        VolumeSource::Image(id) | VolumeSource::Part(id, _) => {
+            format!("image {}", image_name(state, id, volume.tenant))
+        }
         VolumeSource::Snapshot(id) => {
             format!("snapshot {}", state.volume_snapshots().get(&id).map_or(id.to_string(), |row| row.name.clone()))
         }

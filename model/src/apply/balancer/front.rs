@@ -9,7 +9,7 @@ use super::{MOST_PORTS, MOST_SERVERS};
 use crate::{
     Balancer, BalancerId, FloatingIp, Forwarding, Front, GroupListener, LabelChange, Listener, Network, NetworkId,
     NewFront, Noun, Outside, Rejection, Reply, SecurityGroupId, State, Subnet, TargetGroup, TargetGroupId, TenantId,
-    Thing, VmExtras, VmId,
+    Thing, VmId,
     apply::{Applied, EntryContext, check},
 };
 
@@ -37,26 +37,21 @@ impl State {
             [first, ..] => self.free_in_subnet(first, 2)?[1],
         };
         let public = self.public_address_for(m, own, front)?;
-        let in_subnet = |at: usize| {
-            let mut extras = VmExtras::default();
-            extras.launch.subnet = front.subnets.get(at).copied();
-            extras
-        };
-        let (first, second) = (in_subnet(0), in_subnet(1));
-        let (image, vm_name, nics) = (self.director_image()?, format!("lb-{name}"), [network.into()]);
-        let order = |name, extras| {
-            let group = if pair { vm_name.as_str() } else { "" };
-            super::director_order((name, group), (image, flavor), &nics, &front.groups, extras)
-        };
+        let (image, vm_name) = (self.director_image()?, format!("lb-{name}"));
+        let [first, second] = [0, 1].map(|at| {
+            let mut spec = super::director_spec(super::machine_in(network, image, flavor), &vm_name, pair);
+            (spec.groups, spec.launch.subnet) = (front.groups.clone(), front.subnets.get(at).copied());
+            spec
+        });
         let (director, names) = (VmId(self.cluster().last_vm + 1), [1, 2].map(|number| format!("{vm_name}-{number}")));
         if front.subnets.len() > 1 {
             // Check for both before either is made. The first check covers their names and the quota.
-            self.check_local_vms(m, tenant, order(&vm_name, &first), Some(2))?;
-            self.check_local_vms(m, tenant, order(&names[1], &second), None)?;
-            self.create_local_vms(m, tenant, order(&names[0], &first), None)?;
-            self.create_local_vms(m, tenant, order(&names[1], &second), None)?;
+            self.plan_vms(m, (tenant, &vm_name), &first, Some(2))?;
+            self.plan_vms(m, (tenant, &names[1]), &second, None)?;
+            self.create_vms(m, (tenant, &names[0]), &first, None)?;
+            self.create_vms(m, (tenant, &names[1]), &second, None)?;
         } else {
-            self.create_local_vms(m, tenant, order(&vm_name, &first), pair.then_some(2))?;
+            self.create_vms(m, (tenant, &vm_name), &first, pair.then_some(2))?;
         }
         match (front.floating_ip.and_then(|id| self.floating_ips.get(&id)), public) {
             (Some(row), _) => self.put_floating_ip(FloatingIp { vm: Some(director), epoch: m.index, ..row.clone() }),

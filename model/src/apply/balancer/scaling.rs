@@ -4,26 +4,20 @@ use std::collections::BTreeSet;
 
 use super::MOST_SERVERS;
 use crate::{
-    Actor, Balancer, BalancerId, Cause, Load, NewNic, Noun, Recovery, Rejection, Reply, Role, Scaling, Server, State,
-    Vm, VmExtras, VmId,
-    apply::{Applied, EntryContext, check, create, vm},
+    Actor, Balancer, BalancerId, Cause, Load, MachineSpec, Noun, Recovery, Rejection, Reply, Role, Scaling, Server,
+    State, Vm, VmId,
+    apply::{Applied, EntryContext, check},
 };
 
 impl Scaling {
-    fn order<'a>(&'a self, name: &'a str, nics: &'a [NewNic], extras: &'a VmExtras) -> create::Order<'a> {
-        create::Order {
-            name,
-            image: self.image,
-            flavor: &self.flavor,
-            nics,
-            ssh_keys: &self.ssh_keys,
-            user_data: &self.user_data,
-            after_loss: vm::AfterLoss { recovery: Recovery::Available, disposable: true, priority: 0 },
-            groups: &self.groups,
-            password_hash: "",
-            anti_affinity_group: "",
-            extras,
-        }
+    fn spec(&self, network: crate::NetworkId) -> MachineSpec {
+        let Self { image, flavor, ssh_keys, user_data, groups, options, min: _, max: _, target: _ } = self.clone();
+        options.unwrap_or_default().over(MachineSpec {
+            ssh_keys,
+            user_data,
+            groups,
+            ..super::machine_in(network, image, &flavor)
+        })
     }
 }
 
@@ -66,12 +60,12 @@ impl State {
             actor: &actor,
             request: Default::default(),
         };
-        let (name, nics, extras) = (self.server_name(row), [row.network.into()], VmExtras::default());
+        let (name, spec) = (self.server_name(row), scaling.spec(row.network));
         self.may_name_vm(row.tenant, &name)?;
-        let size = self.check_template(m, row.tenant, &scaling.order(&name, &nics, &extras))?.size;
+        let size = self.check_template(m, row.tenant, &spec)?.size;
         if needs_room {
             self.within_quota(self.visible_tenant(m, row.tenant)?, 1, size)?;
-            self.addresses_for(row.tenant, &nics, 1)?;
+            self.addresses_for(row.tenant, &spec.nics, 1)?;
         }
         Ok(())
     }
@@ -105,6 +99,7 @@ impl State {
             check::ssh_keys(&scaling.ssh_keys)?;
             check::ssh_keys_together(&scaling.ssh_keys)?;
             check::user_data(&scaling.user_data)?;
+            scaling.options.as_deref().map_or(Ok(()), check::extras)?;
             self.check_groups(row.tenant, &scaling.groups)?;
             if !self.flavors.contains(&scaling.flavor) {
                 return Err(check::missing(Noun::Flavor, &scaling.flavor));
@@ -118,11 +113,11 @@ impl State {
     pub(super) fn grow_balancer(&mut self, m: EntryContext, id: BalancerId, present: u16, by: u16) -> Applied {
         let mut row = self.visible::<Balancer>(m, id)?.clone();
         let scaling = rule_to_grow(&row, present, by)?.clone();
-        let (nics, extras) = ([row.network.into()], VmExtras::default());
+        let spec = scaling.spec(row.network);
         for _ in 0..by {
             let name = self.server_name(&row);
             // Keep the servers that were created before a refusal: the load balancer grows as far as there is room.
-            match self.create_local_vms(m, row.tenant, scaling.order(&name, &nics, &extras), None) {
+            match self.create_vms(m, (row.tenant, &name), &spec, None) {
                 Ok(Reply::Vm(vm)) => drop(row.servers.insert(vm, Server { weight: 1, leaves_at: None, made: true })),
                 Ok(_) => {}
                 Err(refusal) if row.staying() == usize::from(present) => return Err(refusal),

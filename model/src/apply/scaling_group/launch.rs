@@ -3,23 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Actor, Command, GroupMember, ImageId, LabelChange, LabelTarget, Labels, Launch, LaunchTemplate, MachineTemplate,
-    MemberStage, Noun, Recovery, Rejection, Reply, Role, ScalingGroup, Sizing, State, StoragePoolId, SubnetId, Thing,
-    VmCommand, VmExtras, VmId,
-    apply::{EntryContext, check, create::Order, vm::AfterLoss},
+    Actor, Command, GroupMember, ImageId, LabelChange, LabelTarget, Labels, Launch, LaunchTemplate, MachineSpec,
+    MachineTemplate, MemberStage, Noun, Rejection, Reply, Role, ScalingGroup, Sizing, State, SubnetId, Thing, VmId,
+    apply::{EntryContext, check},
 };
 
 impl MachineTemplate {
     fn needed_image(&self) -> Result<ImageId, Rejection> {
         let incomplete = || check::invalid("launch template", "incomplete", "one with an image and a flavor");
         self.image.filter(|_| !self.flavor.is_empty()).ok_or_else(incomplete)
-    }
-
-    /// A machine without volumes holds no data: it has a local disk, and is made anew when its host is lost.
-    fn after_loss(&self) -> AfterLoss {
-        let disposable = self.launch.volumes.is_empty();
-        let recovery = if disposable { Recovery::Available } else { Recovery::default() };
-        AfterLoss { recovery, disposable, priority: 0 }
     }
 }
 
@@ -32,22 +24,9 @@ impl State {
         template: &LaunchTemplate,
     ) -> Result<(), Rejection> {
         let machine = &self.version_of(template, row.version)?.1.machine;
-        let (actor, extras) = (member_of(row), self.extras_of(row, machine, row.subnets.first().copied())?);
-        let order = Order {
-            name: "",
-            image: machine.needed_image()?,
-            flavor: &machine.flavor,
-            nics: &[row.network.into()],
-            ssh_keys: &[],
-            user_data: "",
-            after_loss: machine.after_loss(),
-            groups: &machine.groups,
-            password_hash: "",
-            anti_affinity_group: "",
-            extras: &extras,
-        };
+        let (actor, spec) = (member_of(row), self.spec_of_member(row, machine, row.subnets.first().copied())?);
         self.check_groups_in(row.tenant, &machine.groups, &[row.network])?;
-        self.check_template(EntryContext { actor: &actor, ..m }, row.tenant, &order).map(drop)
+        self.check_template(EntryContext { actor: &actor, ..m }, row.tenant, &spec).map(drop)
     }
 
     /// Creates a machine in the emptiest subnet that takes it.
@@ -81,20 +60,37 @@ impl State {
         }
     }
 
-    fn extras_of(
+    fn spec_of_member(
         &self,
         row: &ScalingGroup,
         machine: &MachineTemplate,
         subnet: Option<SubnetId>,
-    ) -> Result<VmExtras, Rejection> {
+    ) -> Result<MachineSpec, Rejection> {
         let key_pair = self.key_pair_of(row.tenant, machine)?.map(|pair| pair.id);
-        let mut extras = VmExtras {
-            launch: Launch { subnet, key_pair, ..machine.launch.clone() },
-            size: Sizing { disk_bytes: machine.disk_bytes, ..Sizing::default() },
-            ..VmExtras::default()
-        };
-        extras.storage.pool = machine.after_loss().disposable.then_some(StoragePoolId::LOCAL);
-        Ok(extras)
+        let image = machine.needed_image()?;
+        let MachineTemplate {
+            flavor,
+            disk_bytes,
+            groups,
+            launch,
+            options,
+            image: _,
+            key_pair: _,
+            labels: _,
+            source: _,
+        } = machine.clone();
+        // A machine without volumes holds no data.
+        let base = if launch.volumes.is_empty() { MachineSpec::disposable() } else { MachineSpec::default() };
+        let (launch, size) = (Launch { subnet, key_pair, ..launch }, Sizing { disk_bytes, ..Sizing::default() });
+        Ok(options.unwrap_or_default().over(MachineSpec {
+            image,
+            flavor,
+            size,
+            groups,
+            launch,
+            nics: vec![row.network.into()],
+            ..base
+        }))
     }
 
     fn creation(
@@ -104,26 +100,11 @@ impl State {
         machine: &MachineTemplate,
         subnet: Option<SubnetId>,
     ) -> Result<Command, Rejection> {
-        let AfterLoss { recovery, disposable, priority } = machine.after_loss();
+        machine.needed_image()?;
         let name = format!("{}-{}", row.name, self.cluster().last_vm + 1);
         let is_named = !self.is_long_name(Noun::ScalingGroup, &row.name) && self.may_name_vm(row.tenant, &name).is_ok();
-        let create = Command::Vm(VmCommand::Create {
-            tenant: row.tenant,
-            name: if is_named { name } else { String::new() },
-            image: machine.needed_image()?,
-            flavor: machine.flavor.clone(),
-            nics: vec![row.network.into()],
-            ssh_keys: Vec::new(),
-            user_data: String::new(),
-            recovery,
-            disposable,
-            priority,
-            password_hash: String::new(),
-            anti_affinity_group: String::new(),
-            count: None,
-            extras: Box::new(self.extras_of(row, machine, subnet)?),
-            groups: machine.groups.clone(),
-        });
+        let name = if is_named { name } else { String::new() };
+        let create = Command::Vm(self.spec_of_member(row, machine, subnet)?.creation(row.tenant, name, None));
         let mut labels = machine.labels.clone();
         self.add_labels_of_group(row, version, labels.entry((Noun::Vm, String::new())).or_default());
         Ok(labels.into_iter().fold(create, |command, ((noun, part), set)| {

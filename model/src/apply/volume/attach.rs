@@ -75,7 +75,9 @@ impl State {
         let volume = self.free_volume(tenant, id)?;
         self.directs_nothing(vm)?;
         must_stay(vm)?;
-        if vm.disks.iter().any(|disk| disk.name == volume.name) {
+        if vm.disks.iter().any(|disk| disk.name == volume.name)
+            || self.volumes_of(to).any(|it| it.serial == volume.name)
+        {
             return Err(disk_exists(&volume.name, &vm.name));
         }
         let is_free = |slot: &u8| self.volumes_of(to).all(|other| other.attachment.is_none_or(|it| it.slot != *slot));
@@ -194,6 +196,10 @@ impl State {
 
     pub(super) fn expire_volume(&mut self, m: EntryContext, id: VolumeId) -> Applied {
         let mut row = self.visible::<Volume>(m, id)?.clone();
+        if row.backups.due_at.is_some_and(|at| at <= m.now) {
+            self.back_up_due_volume(m, row);
+            return Ok(Reply::Done);
+        }
         let late = row.attachment.filter(|it| it.deadline.is_some_and(|deadline| deadline <= m.now));
         let mut attachment = late.ok_or_else(|| Rejection::Stale(format!("{id} is within its deadline")))?;
         let limit = self.setting(setting::CHANGE_DEADLINE);

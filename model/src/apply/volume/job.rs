@@ -99,6 +99,7 @@ impl State {
             }
             (Work::BackUp, Exported(made)) => {
                 self.keep_copy(m, &row, at.node, made, None)?;
+                self.drop_superfluous_volume_backups(m, row.id);
                 (row.backs_up, row.backup_reason) = (false, String::new());
             }
             (Work::Pack, Exported(made)) => {
@@ -191,6 +192,7 @@ impl State {
             sharing: Default::default(),
             parts: Default::default(),
             spec: None,
+            volume_name: if self.knows(crate::level::WHOLE_BACKUPS) { of.name.clone() } else { String::new() },
             hidden: false,
             of_volume: Some(VolumeCopy {
                 volume: of.id,

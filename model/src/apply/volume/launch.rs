@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{attach, check_size};
 use crate::{
-    LabelChange, Labels, NewVolume, Noun, Rejection, State, StoragePoolId, TenantId, Thing, VmExtras, VmId, Volume,
+    LabelChange, Labels, MachineSpec, NewVolume, Noun, Rejection, State, StoragePoolId, TenantId, Thing, VmId, Volume,
     VolumeAttachment, VolumeSource,
     apply::{EntryContext, check},
     setting,
@@ -19,7 +19,7 @@ impl State {
         &self,
         m: EntryContext,
         tenant: TenantId,
-        extras: &VmExtras,
+        extras: &MachineSpec,
         disk_bytes: u64,
         count: u64,
     ) -> Result<Homes, Rejection> {
@@ -63,7 +63,7 @@ impl State {
         let (least, home) = self.check_source(m, tenant, volume.source)?;
         let bytes = volume.bytes.unwrap_or(least);
         check_size(bytes, least, "its source has")?;
-        Ok((self.known_pool(home.unwrap_or(usual))?.id, bytes))
+        Ok((self.known_pool(home.or(volume.pool).unwrap_or(usual))?.id, bytes))
     }
 
     /// Makes the volumes that [`Self::check_new_volumes`] has checked.
@@ -71,15 +71,26 @@ impl State {
         &mut self,
         m: EntryContext,
         (tenant, vm): (TenantId, VmId),
-        extras: &VmExtras,
+        extras: &MachineSpec,
         homes: &[(StoragePoolId, u64)],
     ) {
-        let slots = (1..=Volume::MOST_ATTACHED).skip(extras.storage.volumes.len());
+        let taken: Vec<u8> = self.volumes_of(vm).filter_map(|it| Some(it.attachment?.slot)).collect();
+        let slots = (1..=Volume::MOST_ATTACHED).filter(|slot| !taken.contains(slot));
         for ((slot, volume), (pool, bytes)) in slots.zip(&extras.launch.volumes).zip(homes) {
             let row = self.new_volume(m, tenant, *pool, *bytes, volume.source);
             let (id, ends_with_vm) = (row.id.0, volume.ends_with_vm);
             let attachment = Some(VolumeAttachment { ends_with_vm, ..VolumeAttachment::settled(m, vm, slot) });
-            self.put_volume(Volume { name: self.long_name(Noun::Volume, id), attachment, ..row });
+            let is_free = |name: &String| {
+                !volume.name.is_empty()
+                    && check::volume_name(name).is_ok()
+                    && !self.is_long_name(Noun::Volume, name)
+                    && name.parse::<crate::VolumeId>().is_err()
+                    && self.named::<Volume>(tenant, name).is_none()
+            };
+            let name = [volume.name.clone(), format!("{}-{id}", volume.name)].into_iter().find(is_free);
+            let name = name.unwrap_or_else(|| self.long_name(Noun::Volume, id));
+            let serial = if name == volume.name { String::new() } else { volume.name.clone() };
+            self.put_volume(Volume { name, serial, attachment, ..row });
             self.put_labels(Thing::new(Noun::Volume, id), tenant, &volume.labels());
         }
     }
@@ -88,7 +99,7 @@ impl State {
 impl NewVolume {
     fn labels(&self) -> LabelChange {
         let given = [("device", &self.device), ("type", &self.kind)].into_iter().filter(|(_, value)| !value.is_empty());
-        let set = given.map(|(key, value)| (format!("{}{key}", Labels::HIDDEN), value.clone())).collect();
-        LabelChange { set, ..LabelChange::default() }
+        let set = given.map(|(key, value)| (format!("{}{key}", Labels::HIDDEN), value.clone()));
+        LabelChange { set: set.chain(self.labels.clone()).collect(), ..LabelChange::default() }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{MIB, attach, check_size};
 use crate::{
-    Actor, AttachState, Capacity, Cause, Image, ImageId, Noun, Phase, Recovery, Rejection, Reply, Stage, State, Status,
-    StoragePoolId, TenantId, Vm, VmExtras, VmId, Volume, VolumeAttachment, VolumeSource,
+    Actor, AttachState, Capacity, Cause, Image, ImageId, MachineSpec, Noun, Phase, Recovery, Rejection, Reply, Stage,
+    State, Status, StoragePoolId, TenantId, Vm, VmId, Volume, VolumeAttachment, VolumeSource,
     apply::{Applied, EntryContext, check, snapshot::must_not_be_copied},
     setting,
 };
@@ -22,7 +22,7 @@ impl State {
         &self,
         m: EntryContext,
         (tenant, name): (TenantId, &str),
-        extras: &VmExtras,
+        extras: &MachineSpec,
         size: Capacity,
         count: u64,
     ) -> Result<(Option<NewRoot>, Capacity), Rejection> {
@@ -85,7 +85,7 @@ impl State {
         m: EntryContext,
         id: VmId,
         root: Option<NewRoot>,
-        extras: &VmExtras,
+        extras: &MachineSpec,
     ) {
         if let Some((root, vm)) = root.and_then(|root| Some((root, self.vms.get(&id)?))) {
             self.add_root(m, (vm.tenant, id), root, vm.image);

@@ -90,6 +90,9 @@ impl State {
             (Some(it), _) if it.state == AttachState::Detaching && host.is_none() => row.attachment = None,
             (Some(_), _) => {}
         }
+        if row.attachment.is_none() {
+            row.serial.clear();
+        }
         row.claim.take_if(|claim| !self.nodes.contains(&claim.placement.node));
         let owner = row.vm();
         let has_right = |client: &Client| Some(client.vm) == owner && [host, other].contains(&Some(client.placement));
@@ -108,7 +111,7 @@ impl State {
             (row.stage, row.reason) = (Stage::Failed, format!("its source could not be copied: {}", from.reason));
         }
         if matches!(row.stage, Stage::Failed | Stage::Deleting) {
-            (row.backs_up, row.wanted_bytes) = (false, row.bytes);
+            (row.backs_up, row.backups.due_at, row.wanted_bytes) = (false, None, row.bytes);
         }
         for snapshot in self.snapshots_of(row.id).cloned().collect::<Vec<_>>() {
             let is_made = |id| self.volumes.get(&id).is_some_and(|clone| clone.stage == Stage::Creating);
@@ -172,7 +175,7 @@ impl State {
 
     fn has_source(&self, row: &Volume) -> bool {
         match row.source {
-            VolumeSource::Empty | VolumeSource::Image(_) => {
+            VolumeSource::Empty | VolumeSource::Image(_) | VolumeSource::Part(..) => {
                 row.base.is_none_or(|id| self.bases.get(&id).is_some_and(|base| base.stage == Stage::Ready))
             }
             VolumeSource::Snapshot(_) | VolumeSource::Volume(_) => {

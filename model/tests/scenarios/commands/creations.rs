@@ -66,7 +66,7 @@ impl Story {
             password_hash: String::new(),
             anti_affinity_group: String::new(),
             count: line.values.contains_key("count").then_some(line.number("count", 0)? as u32),
-            extras: Box::new(VmExtras { storage: self.vm_storage(line)?, ..self.extras(line)? }),
+            extras: Box::new(MachineSpec { storage: self.vm_storage(line)?, ..self.extras(line)? }),
         }))
     }
 }

@@ -42,6 +42,7 @@ impl Line<'_> {
             keep: count("keep")?,
             full_every: 0,
             last_zone: None,
+            last_weekdays: 0,
             at: minute.map(|minute| TimeOfDay { minute, weekdays, zone }),
             retention: Retention { daily: count("daily")?, weekly: count("weekly")?, monthly: count("monthly")? },
         };
@@ -120,10 +121,10 @@ impl Story {
     }
 
     /// Reads `cdroms=acme/installer hardware=windows firmware=uefi vcpus=2 memory=3 disk=20 drives` of a new machine.
-    pub(super) fn extras(&self, line: &Line) -> Result<VmExtras, String> {
+    pub(super) fn extras(&self, line: &Line) -> Result<MachineSpec, String> {
         let cdroms = line.list("cdroms").map(|path| self.image(path)).collect::<Result<_, _>>()?;
         let (hardware, size, peripherals) = (line.hardware()?, line.sizing()?, line.has("drives"));
-        Ok(VmExtras { hardware, size, cdroms, peripherals, ..VmExtras::default() })
+        Ok(MachineSpec { hardware, size, cdroms, peripherals, ..MachineSpec::default() })
     }
 
     /// `iso acme/installer bios uefi hardware=windows`: an ISO on the first node, and the firmware that boots it.

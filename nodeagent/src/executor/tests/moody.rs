@@ -267,6 +267,7 @@ impl GuestVolumes for Moody {
             }
             Mood::Panics => panic!("a mistake in the hypervisor's code"),
             Mood::Good
+            | Mood::Frozen(_)
             | Mood::Unreachable
             | Mood::Starting(_)
             | Mood::ScanHangs
@@ -312,10 +313,11 @@ impl GuestVolumes for Moody {
         &self,
         vm: VmId,
         to: &Path,
+        more: &[crate::hypervisor::volumes::DiskCopy],
         moment: &mut dyn FnMut(),
         job: &Job,
     ) -> Hyper<(Consistency, Vec<DataDisk>)> {
-        self.inner.copy_data_disks(vm, to, moment, job)
+        self.inner.copy_data_disks(vm, to, more, moment, job)
     }
 }
 

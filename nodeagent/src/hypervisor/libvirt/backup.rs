@@ -130,6 +130,7 @@ impl Draft {
                 disks: data.iter().cloned().collect(),
                 uefi_variables: has_parts && uefi_variables(&root).exists(),
                 memory: extent == Extent::DisksAndMemory,
+                volumes: Vec::new(),
             },
             folder,
             user,
@@ -338,7 +339,7 @@ mod tests {
         assert!(save(guest, user, &job).unwrap_err().to_string().ends_with(": 'log' is data-2.qcow2"));
         make(&root, 1 << 20, user).unwrap();
         let saved = save(guest, user, &job).unwrap();
-        assert_eq!(saved.parts, ImageParts { disks: vec![log], uefi_variables: true, memory: false });
+        assert_eq!(saved.parts, ImageParts { disks: vec![log], uefi_variables: true, ..Default::default() });
         assert_eq!(Draft::begin(guest, Extent::RootDisk, record.disks, user).unwrap().parts, ImageParts::default());
     }
 }

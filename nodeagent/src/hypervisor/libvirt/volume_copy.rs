@@ -1,4 +1,4 @@
-//! Copies some of a guest's disks, whole: one local volume, or the data disks beside a root volume. These copies make no
+//! Copies some of a guest's disks, whole: one local volume, or the data disks with others. These copies make no
 //! checkpoint, so the machine's own increments go on.
 
 use std::{
@@ -15,6 +15,7 @@ use super::{
         domain_xml::{DISKS, copy_xml},
         guest_dir::{data_disk, failed, remove_tree},
         job::Job,
+        volumes::DiskCopy,
     },
     Libvirt, backup, domain_job, fs_freeze,
     handle::Handle,
@@ -32,20 +33,30 @@ pub fn data_disks(
     h: &Libvirt,
     vm: VmId,
     to: &Path,
+    more: &[DiskCopy],
     moment: &mut dyn FnMut(),
     job: &Job,
 ) -> Result<(Consistency, Vec<DataDisk>)> {
     backup::clear(h, vm)?;
     let domain = h.domain(vm)?.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
     let (disks, root) = (backup::recorded_disks(&h.dirs.dir(vm))?, h.dirs.paths(vm).disk);
-    let files: Vec<_> = disks.iter().map(|disk| to.join(parts::name_of(disk))).collect();
+    let files: Vec<_> =
+        disks.iter().map(|disk| to.join(parts::name_of(disk))).chain(more.iter().map(|it| it.to.clone())).collect();
     let consistency = drafted(h, vm, &files, job, |copies, user| {
         if domain.seen()?.is_on() {
-            return push(h, vm, &domain, &DISKS[1..], copies, moment, job);
+            let target = |it: &DiskCopy| it.volume.map_or(Ok(DISKS[0].into()), |id| volumes::target_of(&domain, id));
+            let others = more.iter().map(target).collect::<Result<Vec<String>>>()?;
+            let targets: Vec<_> =
+                DISKS[1..=disks.list.len()].iter().copied().chain(others.iter().map(String::as_str)).collect();
+            return push(h, vm, &domain, &targets, copies, moment, job);
+        }
+        if more.iter().any(|it| it.volume.is_some()) {
+            return Err(HypervisorError::Transient("the guest went off".into()));
         }
         moment();
-        let mut pairs = disks.list.iter().zip(copies);
-        pairs.try_for_each(|((number, _), copy)| backup::convert(&data_disk(&root, *number), copy, user, job))?;
+        let sources =
+            disks.list.iter().map(|(number, _)| data_disk(&root, *number)).chain(more.iter().map(|_| root.clone()));
+        sources.zip(copies).try_for_each(|(disk, copy)| backup::convert(&disk, copy, user, job))?;
         Ok(Consistency::Off)
     })?;
     Ok((consistency, disks.iter().cloned().collect()))

@@ -22,7 +22,7 @@ use super::{
         migration::Destination,
         qcow2,
         volume_xml::{Disk, alias, disk_xml, disks, secret_xml, with_volumes},
-        volumes::{GuestVolume, GuestVolumes},
+        volumes::{DiskCopy, GuestVolume, GuestVolumes},
     },
     Libvirt, Record, Seen,
     domain_job::GLANCE,
@@ -132,10 +132,11 @@ impl GuestVolumes for Libvirt {
         &self,
         vm: VmId,
         to: &Path,
+        more: &[DiskCopy],
         moment: &mut dyn FnMut(),
         job: &Job,
     ) -> Result<(Consistency, Vec<DataDisk>)> {
-        volume_copy::data_disks(self, vm, to, moment, job)
+        volume_copy::data_disks(self, vm, to, more, moment, job)
     }
 }
 

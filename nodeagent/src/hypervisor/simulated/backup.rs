@@ -61,7 +61,7 @@ fn write(file: &Path, guest: &SimGuest, parent: Option<Digest>, parts: &ImagePar
 
 fn parts(guest: &SimGuest, extent: Extent) -> ImageParts {
     let disks = guest.disks.iter().filter(|_| extent != Extent::RootDisk).cloned().collect();
-    ImageParts { disks, uefi_variables: false, memory: extent == Extent::DisksAndMemory }
+    ImageParts { disks, uefi_variables: false, memory: extent == Extent::DisksAndMemory, volumes: Vec::new() }
 }
 
 /// Removes what an earlier backup left.

@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use super::{
     super::{
         GuestPower, GuestSpec, HypervisorError, Result,
-        guest_dir::{GuestDirs, failed},
+        guest_dir::{GuestDirs, failed, write_whole},
         job::Job,
         migration::Destination,
-        volumes::{GuestVolume, GuestVolumes},
+        volumes::{DiskCopy, GuestVolume, GuestVolumes},
     },
     START_MILLIS, Simulated,
-    backup::BACKUP_MILLIS,
+    backup::{BACKUP_MILLIS, image},
     effect::Effect,
     migration, not_running, now_nanos, offer,
     record::{Power, SimGuest},
@@ -263,18 +263,33 @@ impl GuestVolumes for Simulated {
         })
     }
 
-    /// A simulated data disk has no content, so there is no file to make.
     fn copy_data_disks(
         &self,
         vm: VmId,
-        _to: &Path,
+        to: &Path,
+        more: &[DiskCopy],
         moment: &mut dyn FnMut(),
         job: &Job,
     ) -> Result<(Consistency, Vec<DataDisk>)> {
-        let disks = self.look()?.guests.get(&vm).map(|guest| guest.disks.iter().cloned().collect());
-        let disks = disks.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
+        let guest = self.look()?.guests.get(&vm).cloned();
+        let guest = guest.ok_or_else(|| HypervisorError::Transient(format!("{vm} is not on this host")))?;
         let consistency = self.while_frozen(vm, moment)?;
+        for disk in guest.disks.iter() {
+            write_whole(
+                &to.join(format!("{}.qcow2", disk.name)),
+                &image(&SimGuest { disk_bytes: disk.bytes, ..guest.clone() }, None),
+            )?;
+        }
+        for DiskCopy { volume, bytes, to } in more {
+            match volume {
+                None => write_whole(to, &image(&guest, None))?,
+                Some(id) => self.with_volume(vm, *id, |_, open| match &open.place {
+                    Place::File(path) => file::copy(path, to).map_err(|e| failed("copy", path, e)),
+                    Place::Pool(disk, _) => write_whole(to, &disk.copy(*bytes).map_err(unopened)?),
+                })?,
+            }
+        }
         self.work(job, 1 << 20, BACKUP_MILLIS)?;
-        Ok((consistency, disks))
+        Ok((consistency, guest.disks.iter().cloned().collect()))
     }
 }

@@ -87,6 +87,16 @@ impl Volumes<'_> {
         Ok(())
     }
 
+    /// Returns the guest's state, and refuses one that is moving.
+    pub(super) fn power_at_rest(&self, vm: VmId) -> Outcome<Option<GuestPower>> {
+        match self.hypervisor.power(vm)? {
+            Some(GuestPower::Arriving | GuestPower::Arrived | GuestPower::Off(OffReason::Moved)) => {
+                Err(transient(format!("{vm} is moving between hosts")))
+            }
+            power => Ok(power),
+        }
+    }
+
     fn back_up_root(
         &self,
         vm: VmId,
@@ -96,17 +106,13 @@ impl Volumes<'_> {
         parent: Option<&Parent>,
         job: &Job,
     ) -> Outcome<Backup> {
-        let power = self.hypervisor.power(vm)?;
-        if matches!(power, Some(GuestPower::Arriving | GuestPower::Arrived | GuestPower::Off(OffReason::Moved))) {
-            return Err(transient(format!("{vm} is moving between hosts")));
-        }
+        let power = self.power_at_rest(vm)?;
         if extent == Extent::DisksAndMemory {
             return Err(transient("the memory of a machine with volumes cannot be saved".into()));
         }
         self.dirs().amend_volumes(vm, |record| record.begun = None)?;
         self.tidy(vm, root, None)?;
-        // A name never returns, so a snapshot that a record names always has the same content.
-        let name = format!("{SNAPSHOTS}{}", SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_nanos()));
+        let name = snapshot_name();
         let (pool, image) = (self.pool(root.pool)?, self.image(root.volume, root.pool, 0));
         let snapshot = Snapshot { image: &image, name: &name };
         let has_chain = extent == Extent::Disks && !has_data_disks && self.dirs().volumes(vm)?.root.is_some();
@@ -119,7 +125,7 @@ impl Volumes<'_> {
             let take = || Ok(pool.snapshot(snapshot)?);
             let ((), (consistency, disks)) = once(take, |moment| match power {
                 _ if has_data_disks && extent == Extent::Disks => {
-                    Ok(self.hypervisor.copy_data_disks(vm, folder, moment, job)?)
+                    Ok(self.hypervisor.copy_data_disks(vm, folder, &[], moment, job)?)
                 }
                 Some(_) => Ok((self.hypervisor.while_frozen(vm, moment)?, Vec::new())),
                 None => {
@@ -133,7 +139,7 @@ impl Volumes<'_> {
             let exported = pool.export(snapshot, since, file, job)?;
             archive::append(file, folder)?;
             job.must_end().map_or(Ok(()), |why| Err(transient(why.into())))?;
-            let parts = ImageParts { disks, uefi_variables: variables.is_some(), memory: false };
+            let parts = ImageParts { disks, uefi_variables: variables.is_some(), ..ImageParts::default() };
             described(file, consistency, exported.parent, parts)
         });
         if made.is_ok() && has_chain {
@@ -145,7 +151,7 @@ impl Volumes<'_> {
     }
 
     /// Tidies after the backup that has taken the snapshot `own`. A failure does not spoil that backup.
-    fn tidy_after(&self, vm: VmId, root: Root, own: &str) {
+    pub(super) fn tidy_after(&self, vm: VmId, root: Root, own: &str) {
         if let Err(fault) = self.tidy(vm, root, Some(own)) {
             tracing::warn!(%vm, reason = fault.reason, "the snapshot of a backup stays until the next backup");
         }
@@ -153,7 +159,7 @@ impl Volumes<'_> {
 
     /// Deletes the snapshots of backups up to `last`, but for the one that the next increment starts from. Later ones belong to a
     /// host that got the machine meanwhile, and so may all if `last` is gone.
-    fn tidy(&self, vm: VmId, root: Root, last: Option<&str>) -> Outcome<()> {
+    pub(super) fn tidy(&self, vm: VmId, root: Root, last: Option<&str>) -> Outcome<()> {
         let kept = self.dirs().volumes(vm)?.since.map(|(snapshot, _)| snapshot);
         let (pool, image) = (self.pool(root.pool)?, self.image(root.volume, root.pool, 0));
         let mut names = pool.info(&image)?.map(|info| info.snapshots).unwrap_or_default();
@@ -167,7 +173,7 @@ impl Volumes<'_> {
     }
 
     /// Gives `work` the path of a new file, and an empty folder for parts. Only the file of a success is left.
-    fn in_scratch<T>(&self, name: &str, work: impl FnOnce(&Path, &Path) -> Outcome<T>) -> Outcome<T> {
+    pub(super) fn in_scratch<T>(&self, name: &str, work: impl FnOnce(&Path, &Path) -> Outcome<T>) -> Outcome<T> {
         let parts = self.dirs().exports().join(name);
         let file = parts.with_extension("qcow2");
         remove_tree(&parts).and(remove_file(&file))?;
@@ -179,6 +185,11 @@ impl Volumes<'_> {
         }
         made
     }
+}
+
+/// A name never returns, so a snapshot that a record names always has the same content.
+pub(super) fn snapshot_name() -> String {
+    format!("{SNAPSHOTS}{}", SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_nanos()))
 }
 
 /// Hands `moment` to a hypervisor's call, and returns the results of both.
@@ -195,7 +206,12 @@ fn once<T, U>(
     Ok((result.unwrap_or_else(|| Err(transient("the hypervisor made no copy".into())))?, called))
 }
 
-fn described(file: &Path, consistency: Consistency, parent: Option<Digest>, parts: ImageParts) -> Outcome<Backup> {
+pub(super) fn described(
+    file: &Path,
+    consistency: Consistency,
+    parent: Option<Digest>,
+    parts: ImageParts,
+) -> Outcome<Backup> {
     let size_bytes = fs::metadata(file).map_err(|e| failed("look at", file, e))?.len();
     let virtual_bytes = qcow2::virtual_bytes(file).map_err(|e| failed("read", file, e))?;
     Ok(Backup { file: file.into(), size_bytes, virtual_bytes, consistency, parent, parts })

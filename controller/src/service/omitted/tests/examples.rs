@@ -134,7 +134,22 @@ fn schedules() -> Vec<Example> {
     };
     let by_interval =
         |hours: u64, keep: u32| json!({ "every_millis": hours * 3_600_000, "keep": keep, "full_every": keep });
+    let of_volume = |pair| Example {
+        call: "SetVolumeBackup",
+        setup: vec![("CreateVolume", json!({ "tenant": "acme", "name": "v#", "size_bytes": 1 << 20 }))],
+        target: json!({ "tenant": "acme", "name": "v#" }),
+        seen: |state| {
+            let it = &state.volumes().values().last().unwrap().backups;
+            format!("{:?}", (it.excluded, &it.schedule))
+        },
+        ..of_tenant(pair)
+    };
     vec![
+        of_volume(days()),
+        of_volume((
+            json!({ "every_millis": 3_600_000, "keep": 2, "excluded": true }),
+            json!({ "every_millis": 0, "keep": 0, "excluded": false }),
+        )),
         Example {
             call: "SetVmBackup",
             setup: vec![new_vm()],

@@ -1,0 +1,47 @@
+//! The settings of an exported machine, in a file beside its disks. So the export of a full backup keeps that backup's digest.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use api::error::ApiError;
+use serde_json::Value;
+
+use crate::{
+    context::{Context, read, unless},
+    wait::note,
+};
+
+fn beside(export: &Path) -> PathBuf {
+    export.with_added_extension("json")
+}
+
+pub(super) async fn write(backup: String, export: &Path, context: &Context) -> Result<(), ApiError> {
+    let image = unless("unimplemented", read!(context, get_backup, context.named(backup)))?;
+    let Some(origin) = image.and_then(|image| image.origin) else { return Ok(()) };
+    let file = beside(export);
+    // The record of an earlier export of this name is replaced, and no other file.
+    if file.exists() && !read_beside(export).is_ok_and(|record| record.is_some()) {
+        note(context, &format!("the machine's settings are not exported, because {} is another file", file.display()));
+        return Ok(());
+    }
+    let written = fs::write(&file, format!("{:#}\n", serde_json::json!(origin)));
+    written.map_err(|error| ApiError::new("failed", format!("cannot write {}: {error}", file.display())))?;
+    note(context, &format!("the machine's settings are in {}; keep it beside the export", file.display()));
+    Ok(())
+}
+
+/// Returns the record that lies beside an export. JSON without one is another program's file.
+pub(in crate::commands) fn read_beside(export: &Path) -> Result<Option<String>, ApiError> {
+    let file = beside(export);
+    if !file.is_file() {
+        return Ok(None);
+    }
+    let refused = |why: String| {
+        ApiError::invalid(format!("{} cannot be read: {why}; move it away to import only the disks", file.display()))
+    };
+    let text = api::text::read(&file).map_err(|error| refused(error.to_string()))?;
+    let origin: Value = serde_json::from_str(&text).map_err(|error| refused(error.to_string()))?;
+    Ok(origin["record"].as_str().map(str::to_owned))
+}

@@ -1,0 +1,61 @@
+//! Says which backups a change of a schedule deletes, before it is made.
+
+use std::io::{IsTerminal, stdin};
+
+use api::{error::ApiError, proto::PreviewBackupScheduleRequest};
+
+use super::ScheduleArgs;
+use crate::{
+    context::{Context, read},
+    output::printable,
+    wait::note,
+};
+
+/// Limits the names in a sentence. JSON has more.
+const MOST_NAMED: usize = 20;
+
+/// Returns false after a dry run. A person is asked before backups are deleted; a script is not.
+pub(super) async fn goes_ahead(args: &ScheduleArgs, context: &Context) -> Result<bool, ApiError> {
+    let asks = !args.yes && context.is_watched() && stdin().is_terminal();
+    if !args.dry_run && !asks && args.volume.is_none() {
+        return Ok(true);
+    }
+    let asked = PreviewBackupScheduleRequest {
+        tenant: context.tenant.clone(),
+        vm: args.vm.clone().unwrap_or_default(),
+        volume: args.volume.clone().unwrap_or_default(),
+        follow_tenant: args.follow_tenant,
+        change: Some(args.change(context)),
+    };
+    let preview = match read!(context, preview_backup_schedule, asked) {
+        Err(error) if error.code == "unimplemented" && !args.dry_run => return Ok(true),
+        answer => answer?,
+    };
+    let names = match preview.deleted.len() {
+        0 => "no backup".into(),
+        1..=MOST_NAMED => preview.deleted.join(", "),
+        _ => format!(
+            "{} and {} more",
+            preview.deleted[..MOST_NAMED].join(", "),
+            preview.deleted_count - MOST_NAMED as u64
+        ),
+    };
+    if args.dry_run {
+        let text = preview.schedule.as_ref().map_or("", |schedule| &schedule.text);
+        return context
+            .print(&preview, || format!("the schedule would be: {text}\nit would now delete {names}"))
+            .map(|()| false);
+    }
+    if preview.deleted.is_empty() {
+        return Ok(true);
+    }
+    if !asks {
+        note(context, &format!("this deletes {names}"));
+        return Ok(true);
+    }
+    eprint!("This deletes {}. Go on? [y/N] ", printable(&names));
+    match stdin().lines().next() {
+        Some(Ok(answer)) if ["y", "yes"].contains(&&*answer.trim().to_lowercase()) => Ok(true),
+        _ => Err(ApiError::new("failed", "the schedule is unchanged")),
+    }
+}

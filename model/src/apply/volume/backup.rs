@@ -1,0 +1,112 @@
+//! The backup schedule of a volume, and the volumes of a machine that is restored in place (ADR 0121).
+
+use std::collections::BTreeSet;
+
+use super::attach;
+use crate::{
+    Image, ImageId, MachineSpec, Placement, Rejection, Reply, Schedule, Stage, State, StoragePoolId, Vm, Volume,
+    VolumeBackups, VolumeId,
+    apply::{Applied, EntryContext, check},
+    safety::Safety,
+};
+
+/// The volumes that take the place of a machine's.
+pub(in crate::apply) struct Replacement {
+    spec: MachineSpec,
+    homes: super::Homes,
+    former: Vec<Volume>,
+    placement: Option<Placement>,
+}
+
+impl State {
+    pub(super) fn set_volume_backups(
+        &mut self,
+        m: EntryContext,
+        id: VolumeId,
+        schedule: &Schedule,
+        excluded: bool,
+    ) -> Applied {
+        schedule.check()?;
+        let row = self.visible::<Volume>(m, id)?;
+        if excluded && row.is_root() {
+            return Err(check::invalid(
+                "excluded",
+                true,
+                "false for a root volume, which each backup of its machine has",
+            ));
+        }
+        let is_timed_alike = row.backups.schedule.as_ref().is_some_and(|old| old.is_timed_like(schedule));
+        let due_at = if is_timed_alike { row.backups.due_at } else { schedule.next_after(m.now) };
+        let schedule = (*schedule != Schedule::default()).then(|| Box::new(schedule.clone()));
+        self.put_volume(Volume { backups: VolumeBackups { excluded, schedule, due_at }, ..row.clone() });
+        self.drop_superfluous_volume_backups(m, id);
+        Ok(Reply::Volume(id))
+    }
+
+    /// Requests the backup that is due. One that the volume's creation or a migration holds up is made a minute later.
+    pub(super) fn back_up_due_volume(&mut self, m: EntryContext, mut row: Volume) {
+        row.backups.due_at = row.backups.schedule.as_ref().and_then(|schedule| schedule.next_after(m.now));
+        match self.has_room_for_image(row.tenant, 1) {
+            _ if self.ready_volume(m, row.id).is_err() => row.backups.due_at = Some(m.now.plus_millis(60_000)),
+            Ok(()) => row.backs_up = true,
+            Err(refusal) => row.backup_reason = refusal.to_string(),
+        }
+        self.put_volume(row);
+    }
+
+    /// Selects the volume's own backups that this schedule would remove now. Only safe ones count, unless the cloud has one node.
+    pub fn superfluous_volume_backups(&self, volume: VolumeId, schedule: &Schedule) -> BTreeSet<ImageId> {
+        let counted =
+            self.backups_of_volume(volume).filter(|it| self.nodes.len() == 1 || self.safety(it) == Safety::Safe);
+        self.dispensable(&schedule.drops(&counted.map(|it| (it.id, it.created_at)).collect::<Vec<_>>()))
+    }
+
+    pub(in crate::apply) fn drop_superfluous_volume_backups(&mut self, m: EntryContext, id: VolumeId) {
+        if let Some(schedule) = self.volumes.get(&id).and_then(|row| row.backups.schedule.as_ref()) {
+            self.drop_backups(m, self.superfluous_volume_backups(id, schedule));
+        }
+    }
+
+    /// Checks that the VM can get the volumes of its backup, each in place of the one that its guest knows by that name.
+    pub(in crate::apply) fn check_replacement(
+        &self,
+        m: EntryContext,
+        vm: &Vm,
+        backup: &Image,
+    ) -> Result<Replacement, Rejection> {
+        let mut spec = MachineSpec::default();
+        spec.launch.volumes = backup.restored_volumes();
+        let is_restored = |name: &str| spec.launch.volumes.iter().any(|it| it.name == name);
+        let (former, staying): (Vec<_>, Vec<_>) =
+            self.data_volumes(vm.id).cloned().partition(|it| is_restored(it.disk_name()));
+        if let Some(disk) = vm.disks.iter().find(|disk| is_restored(&disk.name)) {
+            return Err(attach::disk_exists(&disk.name, &vm.name));
+        }
+        (spec.storage.pool, spec.storage.volumes) =
+            (Some(self.root_pool(vm)), staying.iter().map(|it| it.id).collect());
+        for volume in &mut spec.launch.volumes {
+            volume.pool.take_if(|pool| self.pool(*pool).is_none_or(|it| it.closed));
+        }
+        // The other disks are made anew too, beside their former ones.
+        spec.disks = vm.disks.iter().cloned().collect();
+        let homes = self.check_new_volumes(m, vm.tenant, &spec, self.root_bytes(vm) + vm.disks.bytes(), 1)?;
+        self.has_room_for_labels(vm.tenant, spec.label_bytes())?;
+        if let Some(host) = vm.placement.filter(|at| !homes.is_empty() && !self.index.lost_nodes.contains(&at.node)) {
+            homes.iter().try_for_each(|(pool, _)| self.must_reach(host.node, *pool))?;
+            self.has_room_on(host.node, homes.iter().filter(|it| it.0 == StoragePoolId::LOCAL).map(|it| it.1).sum())?;
+        }
+        Ok(Replacement { spec, homes, former, placement: vm.placement })
+    }
+
+    /// No volume is rolled back: the former ones stay, detached.
+    pub(in crate::apply) fn replace_volumes(&mut self, m: EntryContext, vm: &Vm, replacement: Replacement) {
+        for mut old in replacement.former {
+            old.take_away(replacement.placement);
+            if old.stage == Stage::Ready {
+                old.reason = format!("it was a volume of {} before that was restored", vm.name);
+            }
+            self.put_volume(old);
+        }
+        self.give_new_volumes(m, (vm.tenant, vm.id), &replacement.spec, &replacement.homes);
+    }
+}
