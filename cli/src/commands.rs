@@ -1,53 +1,13 @@
 //! Lists the nouns and runs their commands, one file per noun. Most commands make at most one change, under one request id.
 
-pub mod access_key;
-#[cfg(feature = "agent")]
-pub mod agent;
-pub mod alert;
-pub mod audit;
-pub mod authority;
-pub mod backup;
-pub mod bill;
-#[cfg(feature = "controller")]
-pub mod controller;
-#[cfg(any(feature = "controller", feature = "agent"))]
-pub mod doctor;
-pub mod flavor;
-pub mod floating_ip;
+pub mod balancing;
 pub mod former;
-pub mod gateway;
-pub mod image;
-pub mod invoice;
-pub mod key_pair;
-pub mod label;
-pub mod launch_template;
-pub mod lb;
-pub mod login;
-pub mod network;
-pub mod node;
-pub mod parameter;
-pub mod price;
-pub mod quarantine;
+pub mod machines;
+pub mod networks;
 pub mod quorum;
-pub mod recovery;
-pub mod route_table;
-pub mod scaling_group;
-pub mod security_group;
-pub mod setting;
-#[cfg(all(feature = "controller", feature = "agent"))]
-pub mod setup;
-pub mod snapshot;
-pub mod ssh_key;
-pub mod stats;
-pub mod storage_pool;
-pub mod subnet;
-pub mod target_group;
+pub mod storage;
 pub mod task;
-pub mod tenant;
-pub mod token;
-pub mod user;
-pub mod vm;
-pub mod volume;
+pub mod tenants;
 pub mod watch;
 
 use api::error::ApiError;
@@ -59,112 +19,112 @@ use crate::{arguments::Global, context::Context, output::Format};
 pub enum Command {
     /// Virtual machines
     #[command(subcommand)]
-    Vm(vm::VmCommand),
+    Vm(machines::vm::VmCommand),
     /// Disks that outlive a machine, and can be attached while it runs
     #[command(subcommand)]
-    Volume(volume::VolumeCommand),
+    Volume(storage::volume::VolumeCommand),
     /// Where volumes are stored: on the nodes, or in Ceph
     #[command(subcommand)]
-    StoragePool(storage_pool::StoragePoolCommand),
+    StoragePool(storage::storage_pool::StoragePoolCommand),
     /// Backups of machines, and restores from them
     #[command(subcommand)]
-    Backup(backup::BackupCommand),
+    Backup(storage::backup::BackupCommand),
     /// Named copies of a machine's disk, to which the machine can be reverted
     #[command(subcommand)]
-    Snapshot(snapshot::SnapshotCommand),
+    Snapshot(storage::snapshot::SnapshotCommand),
     /// Disk images and ISOs
     #[command(subcommand)]
-    Image(image::ImageCommand),
+    Image(storage::image::ImageCommand),
     /// Your public SSH keys, which your new machines get
     #[command(subcommand)]
-    SshKey(ssh_key::SshKeyCommand),
+    SshKey(tenants::ssh_key::SshKeyCommand),
     /// Keys for Terraform, Ansible, Packer and the AWS CLI
     #[command(subcommand)]
-    AccessKey(access_key::AccessKeyCommand),
+    AccessKey(tenants::access_key::AccessKeyCommand),
     /// Public SSH keys of a whole tenant, which machines get by name
     #[command(subcommand)]
-    KeyPair(key_pair::KeyPairCommand),
+    KeyPair(tenants::key_pair::KeyPairCommand),
     /// Keys and values on machines, networks and other things
     #[command(subcommand)]
-    Label(label::LabelCommand),
+    Label(tenants::label::LabelCommand),
     /// Work that is under way
     #[command(subcommand)]
     Task(task::TaskCommand),
     /// Tenant networks
     #[command(subcommand)]
-    Network(network::NetworkCommand),
+    Network(networks::network::NetworkCommand),
     /// Parts of a routed network's range, each with its own way out
     #[command(subcommand)]
-    Subnet(subnet::SubnetCommand),
+    Subnet(networks::subnet::SubnetCommand),
     /// The default routes of subnets
     #[command(subcommand)]
-    RouteTable(route_table::RouteTableCommand),
+    RouteTable(networks::route_table::RouteTableCommand),
     /// Load balancers: one address for several machines
     #[command(subcommand)]
-    Lb(lb::LbCommand),
+    Lb(balancing::lb::LbCommand),
     /// Servers with their health check, to which a port of a load balancer leads
     #[command(subcommand)]
-    TargetGroup(target_group::TargetGroupCommand),
+    TargetGroup(balancing::target_group::TargetGroupCommand),
     /// Descriptions of new machines, in numbered versions, for scaling groups
     #[command(subcommand)]
-    LaunchTemplate(launch_template::LaunchTemplateCommand),
+    LaunchTemplate(balancing::launch_template::LaunchTemplateCommand),
     /// Groups of like machines that the cloud creates, replaces and deletes
     #[command(subcommand)]
-    ScalingGroup(scaling_group::ScalingGroupCommand),
+    ScalingGroup(balancing::scaling_group::ScalingGroupCommand),
     /// Rules for the traffic that machines let in
     #[command(subcommand)]
-    SecurityGroup(security_group::SecurityGroupCommand),
+    SecurityGroup(networks::security_group::SecurityGroupCommand),
     /// Addresses that make machines reachable from outside
     #[command(subcommand)]
-    FloatingIp(floating_ip::FloatingIpCommand),
+    FloatingIp(networks::floating_ip::FloatingIpCommand),
     /// The ways out of networks: hosts that route for them, internet gateways and NAT gateways
     #[command(subcommand)]
-    Gateway(gateway::GatewayCommand),
+    Gateway(networks::gateway::GatewayCommand),
     /// Hosts that run machines
     #[command(subcommand)]
-    Node(node::NodeCommand),
+    Node(quorum::node::NodeCommand),
     /// Machine sizes: CPUs, memory and disk
     #[command(subcommand)]
-    Flavor(flavor::FlavorCommand),
+    Flavor(machines::flavor::FlavorCommand),
     /// Customers and their quotas
     #[command(subcommand)]
-    Tenant(tenant::TenantCommand),
+    Tenant(tenants::tenant::TenantCommand),
     /// Users and their roles
     #[command(subcommand)]
-    User(user::UserCommand),
+    User(tenants::user::UserCommand),
     /// Tokens with fewer rights or an expiry time
     #[command(subcommand)]
-    Token(token::TokenCommand),
+    Token(tenants::token::TokenCommand),
     /// Signs in through the web console, for twelve hours; the session is saved in the configuration file
     #[command(after_help = "Example:\n  trefoil login https://cloud.example.org:7443")]
-    Login(login::LoginArgs),
+    Login(tenants::login::LoginArgs),
     /// Who changed what, and when
     #[command(subcommand)]
-    Audit(audit::AuditCommand),
+    Audit(tenants::audit::AuditCommand),
     /// Problems that need a person's attention now
     #[command(subcommand)]
-    Alert(alert::AlertCommand),
+    Alert(quorum::alert::AlertCommand),
     /// Small key-value pairs of a tenant, with compare-and-set
     #[command(subcommand)]
-    Parameter(parameter::ParameterCommand),
+    Parameter(tenants::parameter::ParameterCommand),
     /// Bills of tenants
     #[command(subcommand)]
-    Bill(bill::BillCommand),
+    Bill(tenants::bill::BillCommand),
     /// Invoices (closed billing periods) and credits
     #[command(subcommand)]
-    Invoice(invoice::InvoiceCommand),
+    Invoice(tenants::invoice::InvoiceCommand),
     /// The price book
     #[command(subcommand)]
-    Price(price::PriceCommand),
+    Price(tenants::price::PriceCommand),
     /// Settings that operators can change while the cloud runs
     #[command(subcommand)]
-    Setting(setting::SettingCommand),
+    Setting(quorum::setting::SettingCommand),
     /// Lost nodes, waiting machines and automatic recovery
     #[command(subcommand)]
-    Recovery(recovery::RecoveryCommand),
+    Recovery(machines::recovery::RecoveryCommand),
     /// Disks that nodes set aside, because their machines were re-created elsewhere or were unknown
     #[command(subcommand)]
-    Quarantine(quarantine::QuarantineCommand),
+    Quarantine(machines::quarantine::QuarantineCommand),
     /// Prints one line per change until interrupted
     #[command(after_help = watch::EXAMPLE)]
     Watch(watch::WatchArgs),
@@ -173,25 +133,25 @@ pub enum Command {
     Quorum(quorum::QuorumCommand),
     /// The certificate authority of controllers and hosts
     #[command(subcommand)]
-    Authority(authority::AuthorityCommand),
+    Authority(quorum::authority::AuthorityCommand),
     /// Makes this machine a controller and a host: of a new cloud, or with --join of an existing one (root)
     ///
     /// It asks nothing. After a failure, run the same command again: it does only what is still missing.
     #[cfg(all(feature = "controller", feature = "agent"))]
-    #[command(after_help = setup::EXAMPLES)]
-    Setup(setup::SetupArgs),
+    #[command(after_help = quorum::setup::EXAMPLES)]
+    Setup(quorum::setup::SetupArgs),
     /// Checks that this machine is fit to be a controller and a host, and says what to fix
     #[cfg(any(feature = "controller", feature = "agent"))]
     #[command(after_help = "Examples:\n  trefoil doctor --agent\n  trefoil doctor --guest")]
-    Doctor(doctor::DoctorArgs),
+    Doctor(quorum::doctor::DoctorArgs),
     /// Sets up or runs a controller on this machine
     #[cfg(feature = "controller")]
     #[command(subcommand)]
-    Controller(controller::ControllerCommand),
+    Controller(quorum::controller::ControllerCommand),
     /// Sets up or runs the agent of this host
     #[cfg(feature = "agent")]
     #[command(subcommand)]
-    Agent(Box<agent::AgentCommand>),
+    Agent(Box<quorum::agent::AgentCommand>),
     #[command(flatten)]
     Former(former::FormerCommand),
 }
@@ -226,56 +186,56 @@ impl Command {
 pub async fn run(command: Command, global: &Global, format: Format) -> Result<(), ApiError> {
     let context = || Context::new(global, format);
     match command {
-        Command::Vm(command) => vm::run(command, &context()?).await,
-        Command::Volume(command) => volume::run(command, &context()?).await,
-        Command::StoragePool(command) => storage_pool::run(command, &context()?).await,
+        Command::Vm(command) => machines::vm::run(command, &context()?).await,
+        Command::Volume(command) => storage::volume::run(command, &context()?).await,
+        Command::StoragePool(command) => storage::storage_pool::run(command, &context()?).await,
         // The catalogue is a file of the client, so it needs no cloud.
-        Command::Image(image::ImageCommand::Catalogue(args)) => image::catalogue::list(&args, format),
-        Command::SshKey(command) => ssh_key::run(command, &context()?).await,
-        Command::AccessKey(command) => access_key::run(command, &context()?, global).await,
-        Command::KeyPair(command) => key_pair::run(command, &context()?).await,
-        Command::Label(command) => label::run(command, &context()?).await,
+        Command::Image(storage::image::ImageCommand::Catalogue(args)) => storage::image::catalogue::list(&args, format),
+        Command::SshKey(command) => tenants::ssh_key::run(command, &context()?).await,
+        Command::AccessKey(command) => tenants::access_key::run(command, &context()?, global).await,
+        Command::KeyPair(command) => tenants::key_pair::run(command, &context()?).await,
+        Command::Label(command) => tenants::label::run(command, &context()?).await,
         Command::Task(command) => task::run(command, &context()?).await,
-        Command::Image(command) => image::run(command, &context()?).await,
-        Command::Network(command) => network::run(command, &context()?).await,
-        Command::Subnet(command) => subnet::run(command, &context()?).await,
-        Command::RouteTable(command) => route_table::run(command, &context()?).await,
-        Command::Lb(command) => lb::run(command, &context()?).await,
-        Command::TargetGroup(command) => target_group::run(command, &context()?).await,
-        Command::LaunchTemplate(command) => launch_template::run(command, &context()?).await,
-        Command::ScalingGroup(command) => scaling_group::run(command, &context()?).await,
-        Command::SecurityGroup(command) => security_group::run(command, &context()?).await,
-        Command::Gateway(command) => gateway::run(command, &context()?).await,
-        Command::FloatingIp(command) => floating_ip::run(command, &context()?).await,
-        Command::Node(command) => node::run(command, &context()?).await,
-        Command::Flavor(command) => flavor::run(command, &context()?).await,
-        Command::Tenant(command) => tenant::run(command, &context()?).await,
-        Command::User(command) => user::run(command, &context()?).await,
-        Command::Token(command) => token::run(command, &context()?).await,
-        Command::Login(args) => login::run(&args, global, format).await,
-        Command::Alert(command) => alert::run(command, &context()?).await,
-        Command::Audit(command) => audit::run(command, &context()?).await,
-        Command::Invoice(command) => invoice::run(command, &context()?).await,
-        Command::Parameter(command) => parameter::run(command, &context()?).await,
-        Command::Bill(command) => bill::run(command, &context()?).await,
-        Command::Price(command) => price::run(command, &context()?).await,
-        Command::Setting(command) => setting::run(command, &context()?).await,
-        Command::Backup(command) => backup::run(command, &context()?).await,
-        Command::Snapshot(command) => snapshot::run(command, &context()?).await,
-        Command::Recovery(command) => recovery::run(command, &context()?).await,
-        Command::Quarantine(command) => quarantine::run(command, &context()?).await,
+        Command::Image(command) => storage::image::run(command, &context()?).await,
+        Command::Network(command) => networks::network::run(command, &context()?).await,
+        Command::Subnet(command) => networks::subnet::run(command, &context()?).await,
+        Command::RouteTable(command) => networks::route_table::run(command, &context()?).await,
+        Command::Lb(command) => balancing::lb::run(command, &context()?).await,
+        Command::TargetGroup(command) => balancing::target_group::run(command, &context()?).await,
+        Command::LaunchTemplate(command) => balancing::launch_template::run(command, &context()?).await,
+        Command::ScalingGroup(command) => balancing::scaling_group::run(command, &context()?).await,
+        Command::SecurityGroup(command) => networks::security_group::run(command, &context()?).await,
+        Command::Gateway(command) => networks::gateway::run(command, &context()?).await,
+        Command::FloatingIp(command) => networks::floating_ip::run(command, &context()?).await,
+        Command::Node(command) => quorum::node::run(command, &context()?).await,
+        Command::Flavor(command) => machines::flavor::run(command, &context()?).await,
+        Command::Tenant(command) => tenants::tenant::run(command, &context()?).await,
+        Command::User(command) => tenants::user::run(command, &context()?).await,
+        Command::Token(command) => tenants::token::run(command, &context()?).await,
+        Command::Login(args) => tenants::login::run(&args, global, format).await,
+        Command::Alert(command) => quorum::alert::run(command, &context()?).await,
+        Command::Audit(command) => tenants::audit::run(command, &context()?).await,
+        Command::Invoice(command) => tenants::invoice::run(command, &context()?).await,
+        Command::Parameter(command) => tenants::parameter::run(command, &context()?).await,
+        Command::Bill(command) => tenants::bill::run(command, &context()?).await,
+        Command::Price(command) => tenants::price::run(command, &context()?).await,
+        Command::Setting(command) => quorum::setting::run(command, &context()?).await,
+        Command::Backup(command) => storage::backup::run(command, &context()?).await,
+        Command::Snapshot(command) => storage::snapshot::run(command, &context()?).await,
+        Command::Recovery(command) => machines::recovery::run(command, &context()?).await,
+        Command::Quarantine(command) => machines::quarantine::run(command, &context()?).await,
         Command::Watch(args) => watch::run(args, &context()?).await,
-        Command::Authority(command) => authority::run(command, &context()?).await,
+        Command::Authority(command) => quorum::authority::run(command, &context()?).await,
         Command::Quorum(command) => quorum::run(command, global, format).await,
         Command::Former(command) => former::run(command, &context()?).await,
         #[cfg(any(feature = "controller", feature = "agent"))]
-        Command::Doctor(args) => doctor::run(&args, context, format).await,
+        Command::Doctor(args) => quorum::doctor::run(&args, context, format).await,
         #[cfg(all(feature = "controller", feature = "agent"))]
-        Command::Setup(args) => setup::run(&args, format).await.map_err(local),
+        Command::Setup(args) => quorum::setup::run(&args, format).await.map_err(local),
         #[cfg(feature = "controller")]
-        Command::Controller(command) => controller::run(command, format).await.map_err(local),
+        Command::Controller(command) => quorum::controller::run(command, format).await.map_err(local),
         #[cfg(feature = "agent")]
-        Command::Agent(command) => agent::run(*command, format).await.map_err(local),
+        Command::Agent(command) => quorum::agent::run(*command, format).await.map_err(local),
     }
 }
 

@@ -20,7 +20,7 @@ use prometheus_client::{
 use crate::{
     core::Core,
     service::{
-        alert::{each_health, each_row, of_cloud},
+        quorum::alert::{each_health, each_row, of_cloud},
         usable_nodes,
     },
 };

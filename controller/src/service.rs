@@ -9,70 +9,27 @@ use prost::Message;
 
 use crate::core::{Core, Flow, Make, caller::Caller};
 
-mod access_key;
-pub(crate) mod alert;
-mod audit;
-mod backup_files;
-mod balancer;
-mod bill;
+mod balancing;
 mod call;
-mod cdrom;
-mod create;
-mod disk;
-mod fetch;
-mod floating;
 mod former;
-mod gateway;
 mod grpc;
-mod guest;
-mod hardware;
-mod history;
-mod image;
 #[cfg(test)]
 mod instructions;
-mod invitation;
-mod invoice;
-mod key_pair;
-pub(crate) mod label;
-mod launch;
-mod launch_template;
 #[cfg(test)]
 mod linearizable;
-mod network;
-mod nic;
-mod node;
+pub(crate) mod machines;
+mod networks;
 pub(crate) mod omitted;
-mod operator;
-mod options;
 mod page;
-mod parameter;
-mod password;
-mod pending_image;
-mod pool;
-mod quarantine;
-mod quorum;
-mod recovery;
+pub(crate) mod quorum;
 mod refusal;
-mod rehearsal;
-mod reservation;
 mod resolve;
 mod revision;
-mod route_table;
-mod scaling_group;
-mod schedule;
-mod security;
-mod snapshot;
-mod ssh_key;
-pub(crate) mod stats;
-mod subnet;
-mod target_group;
+mod storage;
 mod task;
-mod user;
+pub(crate) mod tenants;
 mod view;
-mod vm;
-mod volume;
 mod watch;
-mod zone;
 
 pub(crate) use revision::takes_revision;
 
@@ -219,7 +176,7 @@ impl Service {
         let make = |state: &State| {
             let command = command(state)?;
             expected.check(state, &sender.actor, &command)?;
-            label::attach(state, caller, command, labels)
+            tenants::label::attach(state, caller, command, labels)
         };
         let changed = match omitted.amends {
             true => Box::pin(self.core.amend(&sender, id, &make)).await,

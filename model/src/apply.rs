@@ -9,61 +9,17 @@ use crate::{
     TenantId, Timestamp, VmCommand, level,
 };
 
-mod access_key;
-mod backup;
-mod balancer;
-mod chain;
+mod balancing;
 pub(crate) mod check;
-mod clone;
-mod create;
-mod devices;
-mod disk;
-mod floating;
-mod gateway;
-mod hardware;
-mod image;
-mod internet_gateway;
-mod invoice;
-mod key_pair;
-mod label;
-mod launch;
-mod launch_template;
-mod meter;
-mod migration;
-mod nat_gateway;
-mod network;
-mod nic;
-mod node;
-mod operator;
-mod outage;
+mod machines;
+mod networks;
 mod owned;
-mod parameter;
-mod pending_image;
-mod placement;
-mod pool;
 mod quorum;
-mod rebuild;
-mod recovery;
-mod rehearsal;
-mod report;
-mod resize;
-mod route_table;
-mod routed;
-mod scaling_group;
-mod schedule;
-mod security;
-mod set_aside;
-mod snapshot;
-mod ssh_key;
-mod subnet;
-mod target_group;
-mod upload;
-mod user;
-mod vm;
-mod volume;
+mod storage;
+mod tenants;
 
 pub use check::{MAX_USER_DATA_BYTES, ssh_keys};
-pub(crate) use create::MOST_AT_ONCE;
+pub(crate) use machines::create::MOST_AT_ONCE;
 
 /// The result of an entry: a reply or a refusal.
 pub type Applied = Result<Reply, Rejection>;
@@ -186,7 +142,8 @@ impl State {
             C::SetGroups { vm, groups } => self.set_vm_groups(m, *vm, groups),
             C::SetPower { vm, wanted, stop_grace_millis } => self.choose_power(m, *vm, *wanted, *stop_grace_millis),
             C::SetRecovery { vm, recovery, disposable, priority } => {
-                let after_loss = vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
+                let after_loss =
+                    machines::vm::AfterLoss { recovery: *recovery, disposable: *disposable, priority: *priority };
                 self.set_vm_recovery(m, *vm, after_loss)
             }
             C::ReplaceDisk { vm, from } => self.recover_on_request(m, *vm, *from),
@@ -263,13 +220,17 @@ impl State {
             C::EndRehearsal { image } => self.end_rehearsal(m, *image),
             C::ReserveUpload { tenant, request, name, size_bytes, digest, nodes, resumable } => {
                 let (request, size_bytes, digest, resumable) = (*request, *size_bytes, *digest, *resumable);
-                self.reserve_upload(m, *tenant, upload::Asked { request, name, size_bytes, digest, nodes, resumable })
+                self.reserve_upload(
+                    m,
+                    *tenant,
+                    storage::upload::Asked { request, name, size_bytes, digest, nodes, resumable },
+                )
             }
             C::AbortUpload { tenant, name } => self.abort_upload(m, *tenant, name),
             C::Share { image, add, remove, all } => self.share_image(m, *image, add, remove, *all),
             C::EndUpload { request } => self.end_upload(m, *request),
             C::Import { tenant, name, format, size_bytes, virtual_bytes, digest, replicas, needs, parts } => {
-                let file = image::File {
+                let file = storage::image::File {
                     format: *format,
                     size_bytes: *size_bytes,
                     virtual_bytes: *virtual_bytes,
@@ -366,7 +327,7 @@ impl State {
             C::Rebuild { epoch, controller, name, address, operator } => self.rebuild(
                 m,
                 *epoch,
-                rebuild::Founder { id: *controller, name, address, operator: operator.as_ref() },
+                quorum::rebuild::Founder { id: *controller, name, address, operator: operator.as_ref() },
             ),
         }
     }
@@ -375,7 +336,7 @@ impl State {
         use HostCommand as C;
         match command {
             C::Attach { node, address, underlay, hypervisor, capacity, bridges, wiring, mtu, level } => {
-                let host = node::Host {
+                let host = quorum::node::Host {
                     address,
                     underlay: *underlay,
                     hypervisor: *hypervisor,

@@ -133,7 +133,7 @@ fn what_cannot_be_meant_is_refused() {
 #[test]
 fn a_priority_that_is_left_out_is_not_set_to_the_lowest() {
     let priority = |line: &str| match noun(line) {
-        Noun::Vm(commands::vm::VmCommand::Recovery { priority, .. }) => priority,
+        Noun::Vm(commands::machines::vm::VmCommand::Recovery { priority, .. }) => priority,
         other => panic!("{other:?} is no recovery"),
     };
     assert_eq!(priority("trefoil vm recovery web none"), None);

@@ -10,8 +10,8 @@ use api::{
 use clap::Subcommand;
 
 use super::{
-    flavor::{self, FlavorCommand},
-    parameter::{self, ParameterCommand},
+    machines::flavor::{self, FlavorCommand},
+    tenants::parameter::{self, ParameterCommand},
 };
 use crate::{
     context::{Context, list, read},

@@ -12,9 +12,9 @@ use api::{
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
-use super::authority::Recovery;
+use super::quorum::authority::Recovery;
 #[cfg(feature = "controller")]
-use super::authority::Root;
+use super::quorum::authority::Root;
 use crate::{
     arguments::Global,
     context::{Context, change, read},
@@ -22,6 +22,19 @@ use crate::{
     output::{Format, Rows, details},
     quantity::duration,
 };
+
+#[cfg(feature = "agent")]
+pub mod agent;
+pub mod alert;
+pub mod authority;
+#[cfg(feature = "controller")]
+pub mod controller;
+#[cfg(any(feature = "controller", feature = "agent"))]
+pub mod doctor;
+pub mod node;
+pub mod setting;
+#[cfg(all(feature = "controller", feature = "agent"))]
+pub mod setup;
 
 mod backup;
 pub(super) mod endpoints;
@@ -74,7 +87,7 @@ pub enum QuorumCommand {
         #[arg(long, value_name = "RANKS", value_delimiter = ',')]
         compare: Vec<recover::Rank>,
         #[command(flatten)]
-        overrides: super::controller::OverrideArgs,
+        overrides: super::quorum::controller::OverrideArgs,
     },
     /// Moves the cloud's time forward to the controllers' clocks, however far that is (operators)
     ///

@@ -16,7 +16,7 @@ use prometheus_client::{
 use super::Labels;
 use crate::{
     core::Core,
-    service::{alert::each_row, stats::present_use},
+    service::{machines::stats::present_use, quorum::alert::each_row},
 };
 
 /// Reads the query of `/metrics`.

@@ -7,7 +7,7 @@ use api::{
 };
 use prost::Message;
 
-use super::{Service, call::Call, parameter};
+use super::{Service, call::Call, tenants::parameter};
 
 impl Service {
     pub(super) async fn tag_set(&self, call: Call<proto::SetTagRequest>) -> Result<proto::Tag, ApiError> {

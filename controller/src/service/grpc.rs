@@ -7,8 +7,15 @@ use model::{Command, State};
 use prost::Message;
 
 use super::{
-    Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service, balancer, bill, call::Call, cdrom, disk, floating, hardware,
-    image, invoice, network, nic, node, operator, parameter, pool, security, snapshot, ssh_key, user, view, vm, volume,
+    Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service,
+    balancing::balancer,
+    call::Call,
+    machines::{cdrom, disk, hardware, nic, vm},
+    networks::{floating, network, security},
+    quorum::{node, operator},
+    storage::{image, pool, snapshot, volume},
+    tenants::{bill, invoice, parameter, ssh_key, user},
+    view,
 };
 use crate::{
     auth::gate::Gate,
@@ -104,7 +111,7 @@ calls! { |it, call|
     get_vm_defaults(GetVmDefaultsRequest) -> VmDefaults = it.vm_defaults(call).await;
     clone_vm(CloneVmRequest) -> Vm = it.vm_clone(call).await;
     get_vm(GetVmRequest) -> Vm = it.vm_get(call).await;
-    set_vm_options(SetVmOptionsRequest) -> Vm = it.change_vm("SetVmOptions", call, super::launch::set_options).await;
+    set_vm_options(SetVmOptionsRequest) -> Vm = it.change_vm("SetVmOptions", call, super::machines::launch::set_options).await;
     get_vm_user_data(VmRef) -> VmUserData = it.vm_user_data(call).await;
     list_deleted_vms(ListRequest) -> ListVmsReply = it.deleted_vm_list(call).await;
     list_vms(ListVmsRequest) -> ListVmsReply = it.vm_list(call).await;
@@ -181,40 +188,40 @@ calls! { |it, call|
     delete_empty_network(NamedRef) -> Done = it.do_change("DeleteEmptyNetwork", call, network::delete_empty).await;
     list_zones(ListRequest) -> ListZonesReply = it.zone_list(call).await;
     create_subnet(CreateSubnetRequest) -> Subnet =
-        it.changed("CreateSubnet", call, super::subnet::create, super::subnet::view).await;
+        it.changed("CreateSubnet", call, super::networks::subnet::create, super::networks::subnet::view).await;
     list_subnets(ListRequest) -> ListSubnetsReply = it.subnet_list(call).await;
-    get_subnet(NamedRef) -> Subnet = it.one_of(call, super::subnet::view).await;
+    get_subnet(NamedRef) -> Subnet = it.one_of(call, super::networks::subnet::view).await;
     set_subnet(SetSubnetRequest) -> Subnet =
-        it.changed("SetSubnet", call, super::subnet::set, super::subnet::view).await;
-    delete_subnet(NamedRef) -> Done = it.do_change("DeleteSubnet", call, super::subnet::delete).await;
+        it.changed("SetSubnet", call, super::networks::subnet::set, super::networks::subnet::view).await;
+    delete_subnet(NamedRef) -> Done = it.do_change("DeleteSubnet", call, super::networks::subnet::delete).await;
     create_route_table(CreateRouteTableRequest) -> RouteTable =
-        it.changed("CreateRouteTable", call, super::route_table::create, super::route_table::view).await;
+        it.changed("CreateRouteTable", call, super::networks::route_table::create, super::networks::route_table::view).await;
     list_route_tables(ListRequest) -> ListRouteTablesReply = it.route_table_list(call).await;
-    get_route_table(NamedRef) -> RouteTable = it.one_of(call, super::route_table::view).await;
+    get_route_table(NamedRef) -> RouteTable = it.one_of(call, super::networks::route_table::view).await;
     create_route(CreateRouteRequest) -> RouteTable =
-        it.changed("CreateRoute", call, super::route_table::create_route, super::route_table::view).await;
+        it.changed("CreateRoute", call, super::networks::route_table::create_route, super::networks::route_table::view).await;
     delete_route(NamedRef) -> RouteTable =
-        it.changed("DeleteRoute", call, super::route_table::delete_route, super::route_table::view).await;
+        it.changed("DeleteRoute", call, super::networks::route_table::delete_route, super::networks::route_table::view).await;
     associate_route_table(AssociateRouteTableRequest) -> RouteTableAssociation = it.route_table_associate(call).await;
     disassociate_route_table(DisassociateRouteTableRequest) -> Subnet =
-        it.changed("DisassociateRouteTable", call, super::route_table::disassociate, super::subnet::view).await;
-    delete_route_table(NamedRef) -> Done = it.do_change("DeleteRouteTable", call, super::route_table::delete).await;
+        it.changed("DisassociateRouteTable", call, super::networks::route_table::disassociate, super::networks::subnet::view).await;
+    delete_route_table(NamedRef) -> Done = it.do_change("DeleteRouteTable", call, super::networks::route_table::delete).await;
     create_internet_gateway(InternetGatewayRequest) -> InternetGateway =
-        it.changed("CreateInternetGateway", call, super::gateway::internet::create, super::gateway::internet::view).await;
+        it.changed("CreateInternetGateway", call, super::networks::gateway::internet::create, super::networks::gateway::internet::view).await;
     list_internet_gateways(ListRequest) -> ListInternetGatewaysReply = it.internet_gateway_list(call).await;
-    get_internet_gateway(NamedRef) -> InternetGateway = it.one_of(call, super::gateway::internet::view).await;
+    get_internet_gateway(NamedRef) -> InternetGateway = it.one_of(call, super::networks::gateway::internet::view).await;
     attach_internet_gateway(InternetGatewayRequest) -> InternetGateway =
-        it.changed("AttachInternetGateway", call, super::gateway::internet::attach, super::gateway::internet::view).await;
+        it.changed("AttachInternetGateway", call, super::networks::gateway::internet::attach, super::networks::gateway::internet::view).await;
     detach_internet_gateway(InternetGatewayRequest) -> InternetGateway =
-        it.changed("DetachInternetGateway", call, super::gateway::internet::detach, super::gateway::internet::view).await;
+        it.changed("DetachInternetGateway", call, super::networks::gateway::internet::detach, super::networks::gateway::internet::view).await;
     delete_internet_gateway(NamedRef) -> Done =
-        it.do_change("DeleteInternetGateway", call, super::gateway::internet::delete).await;
+        it.do_change("DeleteInternetGateway", call, super::networks::gateway::internet::delete).await;
     create_nat_gateway(CreateNatGatewayRequest) -> NatGateway =
-        it.changed("CreateNatGateway", call, super::gateway::nat::create, super::gateway::nat::view).await;
+        it.changed("CreateNatGateway", call, super::networks::gateway::nat::create, super::networks::gateway::nat::view).await;
     list_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list(call).await;
     list_deleted_nat_gateways(ListRequest) -> ListNatGatewaysReply = it.nat_gateway_list_deleted(call).await;
-    get_nat_gateway(NamedRef) -> NatGateway = it.one_of(call, super::gateway::nat::view).await;
-    delete_nat_gateway(NamedRef) -> Done = it.do_change("DeleteNatGateway", call, super::gateway::nat::delete).await;
+    get_nat_gateway(NamedRef) -> NatGateway = it.one_of(call, super::networks::gateway::nat::view).await;
+    delete_nat_gateway(NamedRef) -> Done = it.do_change("DeleteNatGateway", call, super::networks::gateway::nat::delete).await;
 
     create_balancer(BalancerRequest) -> Balancer = it.balancer_create(call).await;
     set_balancer(BalancerRequest) -> Balancer = it.balancer_set(call).await;
@@ -223,29 +230,29 @@ calls! { |it, call|
     scale_balancer(ScaleBalancerRequest) -> Balancer = it.balancer_scale(call).await;
     grow_balancer(GrowBalancerRequest) -> Balancer = it.balancer_grow(call).await;
     create_launch_template(LaunchTemplateRequest) -> LaunchTemplate =
-        it.changed("CreateLaunchTemplate", call, super::launch_template::create, super::launch_template::shown).await;
+        it.changed("CreateLaunchTemplate", call, super::balancing::launch_template::create, super::balancing::launch_template::shown).await;
     list_launch_templates(ListRequest) -> ListLaunchTemplatesReply = it.launch_template_list(call).await;
-    get_launch_template(NamedRef) -> LaunchTemplate = it.one_of(call, super::launch_template::shown).await;
+    get_launch_template(NamedRef) -> LaunchTemplate = it.one_of(call, super::balancing::launch_template::shown).await;
     delete_launch_template(NamedRef) -> Done =
-        it.do_change("DeleteLaunchTemplate", call, super::launch_template::delete).await;
+        it.do_change("DeleteLaunchTemplate", call, super::balancing::launch_template::delete).await;
     add_template_version(LaunchTemplateRequest) -> TemplateVersion = it.template_version_add(call).await;
     list_template_versions(ListTemplateVersionsRequest) -> ListTemplateVersionsReply =
         it.template_version_list(call).await;
     get_template_version(TemplateVersionRef) -> TemplateVersion = it.template_version_get(call).await;
     set_default_template_version(SetDefaultTemplateVersionRequest) -> LaunchTemplate =
-        it.changed("SetDefaultTemplateVersion", call, super::launch_template::set_default, super::launch_template::shown).await;
+        it.changed("SetDefaultTemplateVersion", call, super::balancing::launch_template::set_default, super::balancing::launch_template::shown).await;
     delete_template_versions(DeleteTemplateVersionsRequest) -> LaunchTemplate =
-        it.changed("DeleteTemplateVersions", call, super::launch_template::delete_versions, super::launch_template::shown).await;
+        it.changed("DeleteTemplateVersions", call, super::balancing::launch_template::delete_versions, super::balancing::launch_template::shown).await;
     create_scaling_group(ScalingGroupRequest) -> ScalingGroup =
-        it.changed("CreateScalingGroup", call, super::scaling_group::create, super::scaling_group::shown).await;
+        it.changed("CreateScalingGroup", call, super::balancing::scaling_group::create, super::balancing::scaling_group::shown).await;
     list_scaling_groups(ListRequest) -> ListScalingGroupsReply = it.scaling_group_list(call).await;
-    get_scaling_group(NamedRef) -> ScalingGroup = it.one_of(call, super::scaling_group::shown).await;
+    get_scaling_group(NamedRef) -> ScalingGroup = it.one_of(call, super::balancing::scaling_group::shown).await;
     change_scaling_group(ScalingGroupRequest) -> ScalingGroup =
-        it.changed("ChangeScalingGroup", call, super::scaling_group::change, super::scaling_group::shown).await;
+        it.changed("ChangeScalingGroup", call, super::balancing::scaling_group::change, super::balancing::scaling_group::shown).await;
     remove_group_members(RemoveGroupMembersRequest) -> ScalingGroup =
-        it.changed("RemoveGroupMembers", call, super::scaling_group::remove_members, super::scaling_group::shown).await;
+        it.changed("RemoveGroupMembers", call, super::balancing::scaling_group::remove_members, super::balancing::scaling_group::shown).await;
     delete_scaling_group(DeleteScalingGroupRequest) -> Done =
-        it.do_change("DeleteScalingGroup", call, super::scaling_group::delete).await;
+        it.do_change("DeleteScalingGroup", call, super::balancing::scaling_group::delete).await;
     list_balancers(ListRequest) -> ListBalancersReply = it.balancer_list(call).await;
     get_balancer(NamedRef) -> Balancer = it.balancer_get(call).await;
     delete_balancer(NamedRef) -> Done = it.do_change("DeleteBalancer", call, balancer::delete).await;
@@ -260,16 +267,16 @@ calls! { |it, call|
     delete_listener(ListenerRequest) -> Balancer =
         it.changed("DeleteListener", call, balancer::front::stop, super::view::balancer).await;
     create_target_group(TargetGroupRequest) -> TargetGroup =
-        it.changed("CreateTargetGroup", call, super::target_group::create, super::target_group::shown).await;
+        it.changed("CreateTargetGroup", call, super::balancing::target_group::create, super::balancing::target_group::shown).await;
     set_target_group(TargetGroupRequest) -> TargetGroup =
-        it.changed("SetTargetGroup", call, super::target_group::set, super::target_group::shown).await;
+        it.changed("SetTargetGroup", call, super::balancing::target_group::set, super::balancing::target_group::shown).await;
     add_targets(TargetsRequest) -> TargetGroup =
-        it.changed("AddTargets", call, super::target_group::add, super::target_group::shown).await;
+        it.changed("AddTargets", call, super::balancing::target_group::add, super::balancing::target_group::shown).await;
     remove_targets(TargetsRequest) -> TargetGroup =
-        it.changed("RemoveTargets", call, super::target_group::remove, super::target_group::shown).await;
+        it.changed("RemoveTargets", call, super::balancing::target_group::remove, super::balancing::target_group::shown).await;
     list_target_groups(ListRequest) -> ListTargetGroupsReply = it.target_group_list(call).await;
     get_target_group(NamedRef) -> TargetGroup = it.target_group_get(call).await;
-    delete_target_group(NamedRef) -> Done = it.do_change("DeleteTargetGroup", call, super::target_group::delete).await;
+    delete_target_group(NamedRef) -> Done = it.do_change("DeleteTargetGroup", call, super::balancing::target_group::delete).await;
     create_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_create(call).await;
     set_security_group(SecurityGroupRequest) -> SecurityGroup = it.security_group_set(call).await;
     list_security_groups(ListRequest) -> ListSecurityGroupsReply = it.security_group_list(call).await;
@@ -293,7 +300,7 @@ calls! { |it, call|
     release_floating_ip(NamedRef) -> Done = it.do_change("ReleaseFloatingIp", call, floating::release).await;
     list_gateways(ListRequest) -> ListGatewaysReply = it.gateway_list(call).await;
     set_gateway(SetGatewayRequest) -> Gateway = it.gateway_set(call).await;
-    set_uplink(SetUplinkRequest) -> Done = it.do_change("SetUplink", call, super::gateway::set_uplink).await;
+    set_uplink(SetUplinkRequest) -> Done = it.do_change("SetUplink", call, super::networks::gateway::set_uplink).await;
     get_floating_pool(ListRequest) -> FloatingPool = it.floating_pool_get(call).await;
     set_floating_pool(FloatingPool) -> Done = it.do_change("SetFloatingPool", call, floating::set_pool).await;
 
@@ -316,13 +323,13 @@ calls! { |it, call|
     read_backup_file(ReadBackupFileRequest) -> Flow<Download> = it.backup_file_read(call).await;
     export_backup(ExportBackupRequest) -> Flow<Download> = it.backup_export(call).await;
 
-    change_labels(ChangeLabelsRequest) -> Done = it.do_change("ChangeLabels", call, super::label::change).await;
+    change_labels(ChangeLabelsRequest) -> Done = it.do_change("ChangeLabels", call, super::tenants::label::change).await;
     list_labels(ListLabelsRequest) -> ListLabelsReply = it.label_list(call).await;
     create_key_pair(CreateKeyPairRequest) -> KeyPair =
-        it.changed("CreateKeyPair", call, super::key_pair::create, super::key_pair::view).await;
+        it.changed("CreateKeyPair", call, super::tenants::key_pair::create, super::tenants::key_pair::view).await;
     list_key_pairs(ListRequest) -> ListKeyPairsReply = it.key_pair_list(call).await;
-    get_key_pair(NamedRef) -> KeyPair = it.one_of(call, super::key_pair::view).await;
-    delete_key_pair(NamedRef) -> Done = it.do_change("DeleteKeyPair", call, super::key_pair::delete).await;
+    get_key_pair(NamedRef) -> KeyPair = it.one_of(call, super::tenants::key_pair::view).await;
+    delete_key_pair(NamedRef) -> Done = it.do_change("DeleteKeyPair", call, super::tenants::key_pair::delete).await;
 
     set_parameter(SetParameterRequest) -> Parameter = it.parameter_set(call).await;
     get_parameter(GetParameterRequest) -> Parameter = it.parameter_get(call).await;
@@ -366,7 +373,7 @@ calls! { |it, call|
     add_ssh_key(AddSshKeyRequest) -> SshKey = it.ssh_key_add(call).await;
     create_access_key(CreateAccessKeyRequest) -> NewAccessKey = it.access_key_create(call).await;
     list_access_keys(TenantRef) -> ListAccessKeysReply = it.access_key_list(call).await;
-    delete_access_key(AccessKeyRef) -> Done = it.do_change("DeleteAccessKey", call, super::access_key::delete).await;
+    delete_access_key(AccessKeyRef) -> Done = it.do_change("DeleteAccessKey", call, super::tenants::access_key::delete).await;
     list_ssh_keys(Done) -> ListSshKeysReply = it.ssh_key_list(call).await;
     delete_ssh_key(SshKeyRef) -> Done = it.do_change("DeleteSshKey", call, ssh_key::delete).await;
     create_flavor(Flavor) -> Flavor = it.flavor_create(call).await;

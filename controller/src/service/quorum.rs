@@ -15,6 +15,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{Flow, Service, call::Call};
 use crate::core::{Sender, authority, caller::Caller, half_done};
 
+pub(crate) mod alert;
+pub(super) mod invitation;
+pub(super) mod node;
+pub(super) mod operator;
+
 /// Pieces of a backup that are buffered for the network.
 const PIECES_AHEAD: usize = 4;
 
@@ -50,7 +55,7 @@ impl Service {
         &self,
         _: Call<proto::QuorumStatusRequest>,
     ) -> Result<proto::QuorumStatusReply, ApiError> {
-        let super::alert::Surveyed { status, survey, joined } = super::alert::survey(&self.core).await;
+        let super::quorum::alert::Surveyed { status, survey, joined } = super::quorum::alert::survey(&self.core).await;
         let (cluster, names, epoch, level) = self.core.replica.read(|state| {
             let names: std::collections::BTreeMap<_, _> =
                 state.controllers().values().map(|controller| (controller.id, controller.name.clone())).collect();

@@ -61,7 +61,7 @@ pub(crate) fn with_choices(state: &State, error: ApiError) -> ApiError {
     match error.subject.as_deref().filter(|_| error.code == "not-found") {
         Some(subject) if subject.word == Noun::Flavor.word() => flavor(state, &subject.value).err().unwrap_or(error),
         Some(subject) if subject.word == Noun::Setting.word() => {
-            let texts = super::hardware::settings(state).into_iter().map(|setting| setting.name);
+            let texts = super::machines::hardware::settings(state).into_iter().map(|setting| setting.name);
             unknown(
                 Noun::Setting,
                 &subject.value,

@@ -84,7 +84,7 @@ pub(crate) fn floating_ip(state: &State, telemetry: &Telemetry, row: &FloatingIp
     let node = health::answering(state, owner);
     proto::FloatingIp {
         revision: state.revision(row),
-        labels: super::label::view(state, row),
+        labels: super::tenants::label::view(state, row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
         address: row.ip.to_string(),
@@ -128,7 +128,7 @@ pub(crate) fn network(state: &State, network: &Network) -> proto::Network {
     let (first, last) = network.addresses();
     proto::Network {
         revision: state.revision(network),
-        labels: super::label::view(state, network),
+        labels: super::tenants::label::view(state, network),
         id: network.id.to_string(),
         tenant: tenant_name(state, network.tenant),
         name: network.name.clone(),
@@ -173,7 +173,7 @@ pub(crate) fn image(state: &State, image: &Image) -> proto::Image {
     let taken = image.backup.map(|of| (of.taken_at, of.consistency)).or(of_volume);
     proto::Image {
         revision: state.revision(image),
-        labels: super::label::view(state, image),
+        labels: super::tenants::label::view(state, image),
         safety: safety.word().into(),
         status: "ready".into(),
         tenant_id: image.tenant.to_string(),

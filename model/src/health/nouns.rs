@@ -2,8 +2,10 @@
 
 use std::ops::Bound;
 
-use super::{Health, of_balancer, of_floating_ip, of_gateway, of_image, of_network};
-use super::{of_loaded_node, of_pool, of_tenant, of_vm, of_volume};
+use super::{
+    Health, of_balancer, of_floating_ip, of_gateway, of_image, of_loaded_node, of_network, of_pool, of_tenant, of_vm,
+    of_volume,
+};
 use crate::{Balancer, FloatingIp, Image, Network, NodeId, Owned, State, StoragePoolId, Telemetry, TenantId, Volume};
 
 /// One thing with its health.

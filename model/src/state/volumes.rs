@@ -1,6 +1,6 @@
 //! Stores volumes, snapshots, bases and jobs with their indexes, and tells the hosts that a change concerns.
 //!
-//! Every change marks what depends on it as unsettled. `apply` settles those rows before the entry ends (`apply/volume/settle.rs`).
+//! Every change marks what depends on it as unsettled. `apply` settles those rows before the entry ends (`apply/storage/volume/settle.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

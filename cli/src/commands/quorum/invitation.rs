@@ -12,7 +12,7 @@ use api::{
 use serde::Serialize;
 
 use crate::{
-    commands::token::millis,
+    commands::tenants::token::millis,
     config::Config,
     context::{Context, change, read},
 };

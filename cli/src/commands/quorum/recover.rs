@@ -12,8 +12,8 @@ use serde_json::json;
 
 use crate::{
     commands::{
-        authority::{Root, new_key},
         become_owner,
+        quorum::authority::{Root, new_key},
     },
     config::ConfigFile,
     moment::moment_text,

@@ -4,7 +4,7 @@ use api::proto;
 use model::{Balancer, Front, GroupListener, Load, Scaling, Server, State, Telemetry, Vm, VmId, health::of_balancer};
 
 use super::{health, image_name, node_name, tenant_name};
-use crate::service::target_group::called;
+use crate::service::balancing::target_group::called;
 
 /// Shows the load balancer without its directors' reports.
 pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
@@ -74,7 +74,7 @@ pub(crate) fn balancer(state: &State, row: &Balancer) -> proto::Balancer {
         network_id: row.network.to_string(),
         created_at_millis: row.created_at.0,
         security_group_ids: directors.first().iter().flat_map(|vm| &vm.groups).map(ToString::to_string).collect(),
-        labels: crate::service::label::view(state, row),
+        labels: crate::service::tenants::label::view(state, row),
     }
 }
 
@@ -103,7 +103,7 @@ fn scaling(state: &State, row: &Balancer, rule: &Scaling) -> proto::Scaling {
         flavor: rule.flavor.clone(),
         security_groups: groups.map(|group| group.name.clone()).collect(),
         user_data_bytes: rule.user_data.len() as u64,
-        options: rule.options.as_deref().map(crate::service::options::shown),
+        options: rule.options.as_deref().map(crate::service::machines::options::shown),
         ..Default::default()
     }
 }

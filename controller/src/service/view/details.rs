@@ -4,7 +4,7 @@ use api::proto;
 use model::{DeletedVm, ImageId, Labels, Launched, Nic, State, TenantId, Thing, Vm, VmId, Volume, Wanted};
 
 use super::{image_name, tenant_name};
-use crate::service::label;
+use crate::service::tenants::label;
 
 pub(super) fn details(state: &State, vm: &Vm) -> proto::VmDetails {
     let (subnet, floating) = (state.subnet_of(vm), state.floating_ip_of(vm.id));

@@ -104,7 +104,7 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         login_name: state.needs_of(vm).login,
         protected: vm.protected,
         made_by: state.maker_of(vm.id).map(|row| row.name.clone()).unwrap_or_default(),
-        set_aside: crate::service::quarantine::former_disks(state, vm),
+        set_aside: crate::service::machines::quarantine::former_disks(state, vm),
         anti_affinity_group: vm.anti_affinity_group.clone(),
         affinity_group: vm.affinity_group.clone(),
         node_label: vm.node_label.clone(),
@@ -114,7 +114,7 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
         move_failures: vm.move_failure.as_ref().map_or(0, |failure| failure.count),
         cloned_from: vm.copy_of.and_then(|id| state.vms().get(&id)).map(|it| it.name.clone()).unwrap_or_default(),
         details: Some(super::details::details(state, vm)),
-        labels: crate::service::label::view(state, vm),
+        labels: crate::service::tenants::label::view(state, vm),
         ..hardware(state, vm)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn volume(state: &State, telemetry: &Telemetry, volume: &Volume, sees
     let has_device = vm.is_some() && !volume.is_root();
     proto::Volume {
         revision: state.revision(volume),
-        labels: crate::service::label::view(state, volume),
+        labels: crate::service::tenants::label::view(state, volume),
         id: volume.id.to_string(),
         tenant: tenant_name(state, volume.tenant),
         name: volume.name.clone(),
@@ -89,7 +89,7 @@ pub(crate) fn volume_snapshot(state: &State, telemetry: &Telemetry, row: &Volume
     let waits = volume.filter(|_| matches!(row.stage, Stage::Creating | Stage::Deleting));
     proto::VolumeSnapshot {
         revision: state.revision(row),
-        labels: crate::service::label::view(state, row),
+        labels: crate::service::tenants::label::view(state, row),
         id: row.id.to_string(),
         tenant: tenant_name(state, row.tenant),
         name: row.name.clone(),

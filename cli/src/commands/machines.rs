@@ -1,0 +1,7 @@
+//! Machines: how they are made, changed, moved and recovered.
+
+pub mod flavor;
+pub mod quarantine;
+pub mod recovery;
+pub mod stats;
+pub mod vm;

@@ -1,0 +1,439 @@
+//! `trefoil vm`: machines, from creation to deletion.
+
+use std::time::Duration;
+
+use api::{
+    error::ApiError,
+    proto::{
+        GetVmRequest, MigrateVmRequest, RebootVmRequest, RecoverVmRequest, SetVmPowerRequest, SetVmRecoveryRequest,
+        SetVmRequest, SetVmSecurityGroupsRequest, Vm, VmRef,
+    },
+};
+use clap::{Args, Subcommand};
+
+use crate::{
+    context::{Context, change, read},
+    quantity::duration,
+    wait::{Goal, WaitArgs, until},
+};
+
+pub(in crate::commands) use cloud_init::user_data;
+pub(in crate::commands) use create::{CreateArgs, MachineArgs, create};
+pub(in crate::commands) use hardware::{Hardware, LimitFlags};
+use lines::{sentence, table};
+pub(in crate::commands) use options::OptionFlags;
+use page::describe;
+pub(in crate::commands) use root::tell_left_behind;
+pub(in crate::commands) use set_aside::SetAsideArgs;
+pub(in crate::commands) use ssh_key::{own_key_files, ssh_keys};
+
+mod access;
+mod cdrom;
+mod cloud_init;
+mod console;
+mod create;
+mod delete;
+mod disk;
+mod explain;
+mod guest;
+mod hardware;
+mod import;
+mod lines;
+mod list;
+mod metadata;
+mod nic;
+mod options;
+mod page;
+mod root;
+mod set_aside;
+mod ssh_key;
+
+const POLICIES: &str = "\
+What becomes of it when its node is lost:
+- restart-in-place: waits for its node with its disk, and is started again
+- none: the same, but stays off when it went down with its node
+- available: re-created elsewhere from its newest backup; may go on for a time on a node that is only cut off
+- exclusive: the same, but never two copies: a node that is cut off pauses it when its lease ends
+With all its disks in Ceph, the last two start it elsewhere with every flushed write, and need no backup.
+Otherwise they wait as well without a backup on another node, unless the machine is disposable.";
+
+#[derive(Debug, Subcommand)]
+pub enum VmCommand {
+    /// Creates and starts a machine
+    ///
+    /// Only its name is needed. It ends by saying what was chosen, how to log in, and what is open.
+    #[command(after_help = "Examples:\n  trefoil vm create web\n  \
+        trefoil vm create db --image debian-13 --cpus 4 --memory 8G --disk 100G --network blue\n  \
+        trefoil vm create fresh --cdrom netinst --disk 20G")]
+    Create {
+        /// Image that its disk is created from [default: the only image, or the setting default-image; with --cdrom a blank disk]
+        #[arg(long)]
+        image: Option<String>,
+        #[command(flatten)]
+        args: Box<CreateArgs>,
+    },
+    /// Makes a machine like a running or stopped one, with copies of its disks, and addresses of its own
+    #[command(after_help = "Example:\n  trefoil vm clone web web-test")]
+    Clone(create::CloneArgs),
+    /// Creates a machine from an export of VMware or VirtualBox, with its CPUs, memory, firmware, disks and cards
+    ///
+    /// Its disks are uploaded as images first. Options replace what the export says. After a break, the same command goes on.
+    #[command(
+        after_help = "Examples:\n  trefoil vm import shop.ova\n  trefoil vm import export/db.ovf --name db --network blue"
+    )]
+    Import(Box<import::ImportArgs>),
+    /// Lists machines
+    #[command(after_help = "Example:\n  trefoil vm list --status failed")]
+    List(list::ListArgs),
+    /// Shows one machine, and what its guest agent says
+    #[command(after_help = "Example:\n  trefoil vm show web --output json")]
+    Show(Target),
+    /// Shows a machine's use over time, and names its bottleneck
+    #[command(after_help = "Examples:\n  trefoil vm stats web\n  trefoil vm stats web --period day")]
+    Stats(super::stats::StatsArgs),
+    /// Lists the running machines that use most
+    #[command(after_help = "Examples:\n  trefoil vm top\n  trefoil vm top --sort disk --limit 5")]
+    Top(super::stats::TopArgs),
+    /// Shows for each node whether the machine could go there, and why not (operators)
+    #[command(after_help = "Example:\n  trefoil vm explain web")]
+    Explain(Target),
+    /// Lists the changes that users, planners and hosts made to a machine, newest first; also works for a deleted machine
+    #[command(after_help = "Example:\n  trefoil vm history web")]
+    History(Target),
+    /// Deletes a machine and its disks
+    ///
+    /// Its data disks go with it, and so do former disks that its node has set aside. A root volume goes too, unless it was created
+    /// with --keep-root or has snapshots. It leaves its load balancers. Its other volumes, backups, snapshots and floating IP stay,
+    /// except those that were made to end with it.
+    #[command(after_help = "Example:\n  trefoil vm delete web")]
+    Delete(delete::DeleteArgs),
+    /// Deletes the former disks of a machine, which reverts and recoveries have set aside, and frees their quota
+    #[command(after_help = "Example:\n  trefoil vm delete-set-aside web")]
+    DeleteSetAside(Target),
+    /// Freezes a machine; its memory is kept
+    #[command(after_help = "Example:\n  trefoil vm suspend web")]
+    Suspend(Change),
+    /// Resumes a suspended machine
+    #[command(after_help = "Example:\n  trefoil vm resume web")]
+    Resume(Change),
+    /// Shuts a machine down; switches it off when it does not shut down in time
+    #[command(after_help = "Example:\n  trefoil vm stop web --grace 2m")]
+    Stop {
+        #[command(flatten)]
+        change: Change,
+        /// Time to shut down before it is switched off; 0 switches it off at once
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = api::defaults::text(api::defaults::GRACE_MILLIS))]
+        grace: Duration,
+    },
+    /// Starts a stopped machine on its disk, or retries a failed one
+    #[command(after_help = "Example:\n  trefoil vm start web")]
+    Start(Change),
+    /// Shuts a machine down and starts it again; resets it when it does not shut down
+    #[command(after_help = "Example:\n  trefoil vm reboot web\n  trefoil vm reboot web --hard")]
+    Reboot {
+        #[command(flatten)]
+        change: Change,
+        /// Time to shut down before it is reset
+        #[arg(long, value_name = "TIME", value_parser = duration, default_value = api::defaults::text(api::defaults::GRACE_MILLIS))]
+        grace: Duration,
+        /// Reset it at once; data that is not yet on its disk is lost
+        #[arg(long, conflicts_with = "grace")]
+        hard: bool,
+    },
+    /// Migrates a machine to another node: live while it runs, or its disk while it is stopped (operators)
+    #[command(after_help = "A machine stays as it is: one that runs goes on there, one that is stopped stays so.\n\
+                            Its local volumes go with it, and those in Ceph are not copied.\n\n\
+                            Example:\n  trefoil vm migrate web\n  trefoil vm migrate web --to node-2 --wait")]
+    Migrate(MigrateArgs),
+    /// Sets what happens to a machine when its node is lost
+    #[command(after_help = "Example:\n  trefoil vm recovery web exclusive --priority 10")]
+    Recovery {
+        #[command(flatten)]
+        target: Target,
+        #[arg(help = POLICIES)]
+        recovery: String,
+        /// Priority among the tenant's machines when capacity is short, 0 to 255; the highest is placed first [default: unchanged]
+        #[arg(long)]
+        priority: Option<u8>,
+        /// true: nothing on its disk is of value, and it is re-created from its image [default: unchanged]
+        #[arg(long, value_name = "BOOL")]
+        disposable: Option<bool>,
+    },
+    /// Renames a machine, protects it from deletion, or grows its root disk
+    #[command(after_help = "Example:\n  trefoil vm set web --name shop --protected true --disk 40GiB")]
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// New name; other machines resolve it at once, and the guest learns it at its next start
+        #[arg(long, required_unless_present_any = ["protected", "disk"])]
+        name: Option<String>,
+        /// true: it cannot be deleted, not even with --force
+        #[arg(long, value_name = "BOOL")]
+        protected: Option<bool>,
+        /// Larger size of its root disk; only while it is stopped, unless that is a volume
+        #[arg(long, value_name = "SIZE", value_parser = crate::quantity::size)]
+        disk: Option<u64>,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Moves the root disk of a stopped machine to another storage pool: from its node into Ceph, back, or between pools
+    ///
+    /// The disk goes by way of a full backup, which stays. Disks that the machine had on its node are set aside, and count against
+    /// the quota until 'vm delete-set-aside'.
+    #[command(after_help = "Example:\n  trefoil vm move-disk web fast")]
+    MoveDisk(root::MoveArgs),
+    /// Gives a machine the vCPUs and the memory of another flavor, or a free size; a running one can only grow
+    ///
+    /// What a running machine cannot take comes at its next start, and is billed from then on.
+    #[command(after_help = "Examples:\n  trefoil vm resize web normal\n  trefoil vm resize web --memory 6G")]
+    Resize(guest::ResizeArgs),
+    /// Limits the bandwidth of a machine's network card, in and out; takes effect at once
+    #[command(after_help = "Example:\n  trefoil vm rate web --out 100M")]
+    Rate(nic::RateArgs),
+    /// Limits the operations and the bytes a second of a machine's disks; takes effect at once
+    ///
+    /// A limit that is left out stays. A stricter one of the flavor, of the cloud's settings or of an operator stays in force.
+    #[command(after_help = "Example:\n  trefoil vm disk-limit web --disk-iops 200 --disk-bandwidth none")]
+    DiskLimit(hardware::LimitArgs),
+    /// Gives a stopped machine another kind of hardware, firmware, CPU model or machine type
+    ///
+    /// It also gets the I/O thread and the card queues of its present size.
+    #[command(
+        after_help = "Examples:\n  trefoil vm hardware web --hardware compatible\n  trefoil vm hardware web --cpu-model auto --machine-type auto"
+    )]
+    Hardware(hardware::HardwareArgs),
+    /// Puts an ISO into a CD drive of a machine, or takes it out; also while the machine runs
+    #[command(subcommand)]
+    Cdrom(cdrom::CdromCommand),
+    /// Sets whether a machine tries its disk or its CD first, from its next start on
+    #[command(after_help = "Example:\n  trefoil vm boot-order web cdrom,disk")]
+    BootOrder(cdrom::BootOrderArgs),
+    /// Gives a machine another network card, also while it runs
+    #[command(after_help = "Example:\n  trefoil vm add-nic web data,ip=10.1.0.9")]
+    AddNic(nic::AddArgs),
+    /// Takes a network card from a machine, also while it runs; the first card stays
+    ///
+    /// Its address is free when the guest has let go of the card. A guest that does not within a minute keeps it.
+    #[command(after_help = "Example:\n  trefoil vm remove-nic web data")]
+    RemoveNic(nic::RemoveArgs),
+    #[command(flatten)]
+    Disk(disk::DiskCommand),
+    /// Gives a machine other SSH keys or user data, from its next start on
+    ///
+    /// cloud-init then sets the guest up as at a first boot: it runs the user data again, and makes new SSH host keys.
+    #[command(after_help = "Example:\n  trefoil vm cloud-init web --ssh-key ~/.ssh/id_ed25519.pub")]
+    CloudInit(cloud_init::CloudInitArgs),
+    /// Prints a machine's user data, as its guest gets it
+    #[command(after_help = "Example:\n  trefoil vm user-data web")]
+    UserData(Target),
+    /// Shows or sets how the metadata service answers a machine; takes effect at once
+    #[command(after_help = "Example:\n  trefoil vm metadata web --metadata tokens --hop-limit 2")]
+    Metadata(metadata::MetadataArgs),
+    /// Sets a machine's security groups, which say what it lets in
+    #[command(after_help = "Example:\n  trefoil vm security-groups web http ssh")]
+    SecurityGroups {
+        #[command(flatten)]
+        target: Target,
+        /// Names or ids, at most 5; they replace the present ones
+        #[arg(required_unless_present = "default", value_delimiter = ',')]
+        groups: Vec<String>,
+        /// Only the group 'default', if there is one
+        #[arg(long, conflicts_with = "groups")]
+        default: bool,
+    },
+    /// Gives up a machine's disk that is lost or still waited for, and re-creates the machine from a backup or from its image
+    ///
+    /// For a machine whose node is lost or was removed; also for one that is stopped or failed: its node then sets the present
+    /// disk aside. That disk counts against the quota; a node keeps three of a machine, and deletes the oldest for a fourth.
+    ///
+    /// A machine on a lost node keeps its root volume with all its data, unless --from-image is given. Otherwise it gets a new root
+    /// volume, and the old one stays, detached.
+    #[command(
+        after_help = "Examples:\n  trefoil vm recover web\n  trefoil vm recover web --from-image\n  trefoil vm recover web --from-image backup-vm-3-12"
+    )]
+    Recover {
+        #[command(flatten)]
+        target: Target,
+        /// Image or backup to use instead of the newest safe backup; without a name: the machine's original image, and all data
+        /// that it wrote is lost
+        #[arg(long, value_name = "IMAGE", num_args = 0..=1, default_missing_value = "")]
+        from_image: Option<String>,
+        #[command(flatten)]
+        set_aside: SetAsideArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Connects the terminal to a machine's serial console; Ctrl-] leaves it
+    ///
+    /// Input from a pipe is typed, and the command ends two seconds after the end of the input.
+    #[command(after_help = "Examples:\n  trefoil vm console web\n  trefoil vm console web --log --bytes 4096")]
+    Console(console::ConsoleArgs),
+    /// Makes a new password for a user of a running machine, and shows it once; needs the QEMU guest agent in the machine
+    #[command(after_help = "Example:\n  trefoil vm set-password web --user debian")]
+    SetPassword {
+        #[command(flatten)]
+        target: Target,
+        /// User in the guest
+        #[arg(long, default_value = api::defaults::PASSWORD_USER)]
+        user: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Name or id
+    vm: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Change {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct MigrateArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Destination node, name or id [default: the least loaded node with room]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Live migration only: refused when the machine is stopped
+    #[arg(long, conflicts_with_all = ["offline", "cancel"])]
+    live: bool,
+    /// Offline migration only: refused when the machine runs
+    #[arg(long, conflicts_with = "cancel")]
+    offline: bool,
+    /// Cancel the migration
+    #[arg(long, conflicts_with = "to")]
+    cancel: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(command: VmCommand, context: &Context) -> Result<(), ApiError> {
+    match command {
+        VmCommand::Create { image, args } => create::new(image.unwrap_or_default(), *args, context).await,
+        VmCommand::Clone(args) => create::clone(args, context).await,
+        VmCommand::Import(args) => import::run(*args, context).await,
+        VmCommand::Stats(args) => super::stats::of_vm(args, context).await,
+        VmCommand::Top(args) => super::stats::top(args, context).await,
+        VmCommand::Cdrom(command) => cdrom::run(command, context).await,
+        VmCommand::BootOrder(args) => cdrom::boot_order(args, context).await,
+        VmCommand::Disk(command) => disk::run(command, context).await,
+        VmCommand::CloudInit(args) => cloud_init::run(args, context).await,
+        VmCommand::UserData(target) => metadata::user_data(target.vm, context).await,
+        VmCommand::Metadata(args) => metadata::run(args, context).await,
+        VmCommand::List(args) => list::run(args, context).await,
+        VmCommand::Show(target) => guest::show(target.vm, context).await,
+        VmCommand::History(target) => crate::commands::tenants::audit::history(target.vm, context).await,
+        VmCommand::Explain(target) => explain::explain(target.vm, context).await,
+        VmCommand::Delete(args) => delete::run(args, context).await,
+        VmCommand::DeleteSetAside(target) => set_aside::delete(target.vm, context).await,
+        VmCommand::Suspend(change) => power(change, "suspended", Duration::ZERO, context).await,
+        VmCommand::Resume(change) | VmCommand::Start(change) => power(change, "running", Duration::ZERO, context).await,
+        VmCommand::Stop { change, grace } => power(change, "stopped", grace, context).await,
+        VmCommand::Reboot { change, grace, hard } => {
+            reboot(change, if hard { Duration::ZERO } else { grace }, context).await
+        }
+        VmCommand::Migrate(args) => migrate(args, context).await,
+        VmCommand::Recovery { target, recovery, priority, disposable } => {
+            let (tenant, vm, priority) = (context.tenant.clone(), target.vm, priority.map(u32::from));
+            let body = SetVmRecoveryRequest { tenant, vm, recovery, priority, disposable };
+            let vm = change!(context, set_vm_recovery, body)?;
+            context.print(&vm, || describe(&vm))
+        }
+        VmCommand::Set { target, name, protected, disk: disk_bytes, wait } => {
+            let body = SetVmRequest { tenant: context.tenant.clone(), vm: target.vm, name, protected, disk_bytes };
+            let vm = root::until_grown(change!(context, set_vm, body)?, disk_bytes, &wait, context).await?;
+            context.print(&vm, || describe(&vm))
+        }
+        VmCommand::MoveDisk(args) => root::move_disk(args, context).await,
+        VmCommand::Resize(args) => guest::resize(args, context).await,
+        VmCommand::SecurityGroups { target, groups, default: _ } => {
+            let (tenant, vm) = (context.tenant.clone(), target.vm);
+            let body = SetVmSecurityGroupsRequest { tenant, vm, security_groups: groups };
+            let vm = change!(context, set_vm_security_groups, body)?;
+            context.print(&vm, || describe(&vm))
+        }
+        VmCommand::Recover { target, from_image, set_aside, wait } => {
+            recover(target.vm, from_image, &set_aside, &wait, context).await
+        }
+        VmCommand::Rate(args) => nic::rate(args, context).await,
+        VmCommand::DiskLimit(args) => hardware::limit(args, context).await,
+        VmCommand::Hardware(args) => hardware::set(args, context).await,
+        VmCommand::AddNic(args) => nic::add(args, context).await,
+        VmCommand::RemoveNic(args) => nic::remove(args, context).await,
+        VmCommand::Console(args) => console::run(args, context).await,
+        VmCommand::SetPassword { target, user } => guest::set_password(target.vm, user, context).await,
+    }
+}
+
+async fn get(vm: String, stale: bool, context: &Context) -> Result<Vm, ApiError> {
+    read!(context, get_vm, GetVmRequest { tenant: context.tenant.clone(), vm, stale })
+}
+
+async fn power(args: Change, wanted: &'static str, grace: Duration, context: &Context) -> Result<(), ApiError> {
+    let body = SetVmPowerRequest {
+        tenant: context.tenant.clone(),
+        vm: args.target.vm,
+        wanted: wanted.into(),
+        grace_millis: millis(grace),
+    };
+    let vm = change!(context, set_vm_power, body)?;
+    follow(vm, Goal::Status(wanted), &args.wait, context).await
+}
+
+async fn recover(
+    vm: String,
+    from_image: Option<String>,
+    set_aside: &SetAsideArgs,
+    wait: &WaitArgs,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let before = set_aside.announce_for(&vm, context).await?;
+    let with_flag = |error: ApiError| match error.detail.as_str() {
+        "no-backup" => ApiError { message: format!("{error}: --from-image does that"), ..error },
+        _ => error,
+    };
+    let body = RecoverVmRequest { tenant: context.tenant.clone(), vm, from_image };
+    let vm = change!(context, recover_vm, body).map_err(with_flag)?;
+    tell_left_behind(before.as_ref(), &vm, context);
+    follow(vm, Goal::AtRest, wait, context).await
+}
+
+async fn reboot(args: Change, grace: Duration, context: &Context) -> Result<(), ApiError> {
+    let (tenant, vm, grace_millis) = (context.tenant.clone(), args.target.vm, millis(grace));
+    let vm = change!(context, reboot_vm, RebootVmRequest { tenant, vm, grace_millis })?;
+    follow(vm, Goal::Status("running"), &args.wait, context).await
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+async fn migrate(args: MigrateArgs, context: &Context) -> Result<(), ApiError> {
+    let (tenant, vm) = (context.tenant.clone(), args.target.vm);
+    if args.cancel {
+        let vm = change!(context, cancel_migration, VmRef { tenant, vm })?;
+        return context.print(&vm, || sentence(&vm));
+    }
+    let manner = [(args.live, "live"), (args.offline, "offline")].into_iter().find(|(wanted, _)| *wanted);
+    let (to, manner) = (args.to.unwrap_or_default(), manner.map_or("", |(_, manner)| manner).into());
+    let vm = change!(context, migrate_vm, MigrateVmRequest { tenant, vm, to, manner })?;
+    let epoch = vm.migration.as_ref().map_or(vm.epoch, |migration| migration.epoch);
+    follow(vm, Goal::Moved(epoch), &args.wait, context).await
+}
+
+/// Waits until the machine reaches `goal`, if the user wants to wait. Then prints the machine.
+pub(in crate::commands) async fn follow(
+    vm: Vm,
+    goal: Goal,
+    wait: &WaitArgs,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let vm = if wait.wanted(context) { until(context, &vm, goal, wait).await?.unwrap_or(vm) } else { vm };
+    context.print(&vm, || sentence(&vm))
+}

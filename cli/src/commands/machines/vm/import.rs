@@ -1,0 +1,311 @@
+//! `trefoil vm import`: makes one machine of another hypervisor's export (ADR 0104).
+//!
+//! ```text
+//! read the descriptor ─► check names and sizes ─► upload each disk as an image ─► make missing networks ─► create the machine
+//! ```
+//! Each step finds what an earlier run has made, so after a break the same command goes on.
+
+use std::path::PathBuf;
+
+use api::{
+    Firmware,
+    client::new_request_id,
+    error::ApiError,
+    proto::{
+        CreateNetworkRequest, CreateVmRequest, DataDisk, Flavor, GetVmDefaultsRequest, Image, ImageNeeds, NewNic,
+        SetImageRequest,
+    },
+};
+use clap::Args;
+
+use super::{Hardware, MachineArgs, get};
+use crate::{
+    commands::storage::image::{
+        import::{header, must_be_plain, name_of, own_image, plain_name, upload},
+        progress::Progress,
+    },
+    context::{Context, list, read, step},
+    image_file::{Appliance, Prepared, Source, VendorDigest, ovf::Descriptor},
+    quantity::size_text,
+    wait::note,
+};
+
+/// Limits a derived name, so that `-disk9` still fits into the 63 characters of an image's name.
+const MOST_NAME_BYTES: usize = 57;
+/// A machine has a root disk and at most eight data disks, and at most eight cards.
+const MOST_DISKS: usize = 9;
+const MOST_CARDS: usize = 8;
+const MIB: u64 = 1 << 20;
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// File or URL of an OVA or of an exported backup with data disks, or an .ovf file with its disks beside it
+    file: PathBuf,
+    /// Name of the machine [default: the one in the export]
+    #[arg(long)]
+    name: Option<String>,
+    /// Digest that the vendor published, sha256:... or sha512:...; a file with another digest is refused
+    #[arg(long, value_name = "DIGEST")]
+    digest: Option<VendorDigest>,
+    /// Which of its disks boots, counted from 1
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    boot_disk: usize,
+    #[command(flatten)]
+    machine: MachineArgs,
+}
+
+pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
+    let mut body = args.machine.request(context).await?;
+    let (source, progress) = (Source { vendor: args.digest.as_ref(), ..Source::at(&args.file) }, Progress::bar());
+    let appliance = Appliance::open(source, &|step| progress.show(step))?;
+    let machine = appliance.descriptor();
+    must_fit(machine, args.boot_disk, &body).map_err(|reason| source.refusal(&reason))?;
+    let derived = [Some(machine.name.clone()), name_of(&args.file)].into_iter().flatten();
+    let name = args.name.clone().or_else(|| derived.filter_map(|it| plain_name(&it, "", MOST_NAME_BYTES)).next());
+    body.name = name.ok_or_else(|| source.refusal("has no name; give --name"))?;
+    must_be_possible(&body, context).await?;
+    choose_size(machine, &mut body, context).await?;
+
+    let root = appliance.disk(args.boot_disk - 1, &|step| progress.show(step))?;
+    let needs = needs(machine, &root, &body).map_err(|reason| source.refusal(&reason))?;
+    let chosen = format!("hardware {}, firmware {}", needs.hardware, needs.firmware);
+    let root = image_of(root, body.name.clone(), needs, &progress, context).await?;
+    let context = &context.for_tenant(&root.tenant);
+    let mut disks = Vec::new();
+    for index in (0..machine.disks.len()).filter(|index| *index != args.boot_disk - 1) {
+        let (name, disk) = (appliance.disk_name(index), appliance.disk(index, &|step| progress.show(step))?);
+        let image = image_of(disk, format!("{}-{name}", body.name), ImageNeeds::default(), &progress, context).await?;
+        disks.push(DataDisk { name, size_bytes: image.virtual_bytes.next_multiple_of(MIB), image: image.name });
+    }
+    drop(progress);
+    let copied: Vec<String> = disks.iter().map(|disk| disk.image.clone()).collect();
+    for (bytes, number) in machine.empty_disks.iter().flatten().zip(machine.disks.len() + 1..) {
+        disks.push(DataDisk {
+            name: format!("disk{number}"),
+            size_bytes: bytes.next_multiple_of(MIB),
+            image: String::new(),
+        });
+    }
+    body.data_disks.splice(0..0, disks);
+    if body.flavor.is_empty() && body.disk_bytes == 0 && body.vcpus + body.memory_bytes > 0 {
+        body.disk_bytes = root.virtual_bytes.next_multiple_of(MIB);
+    }
+    note(context, &format!("its root disk is the image {}: {chosen}", root.name));
+    if !copied.is_empty() {
+        note(context, &format!("once it runs, it no longer needs the images of its data disks: {}", copied.join(", ")));
+    }
+    if let Some(what) = appliance.left_out() {
+        note(context, &format!("the backup {what}"));
+    }
+    if machine.has_tpm {
+        note(context, "the contents of its TPM are not in the export: an encrypted disk asks for its recovery key");
+    }
+    let body = CreateVmRequest { tenant: root.tenant, image: root.id, firmware: String::new(), ..body };
+    create(body, &machine.cards, &args.machine, context).await
+}
+
+/// Creates the machine with the networks of its cards. If it is refused, those that were made for it are deleted again.
+async fn create(
+    mut body: CreateVmRequest,
+    cards: &[String],
+    args: &MachineArgs,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let mut made = Vec::new();
+    let created = async {
+        if body.nics.is_empty() && cards.len() > 1 {
+            body.nics = make_networks(cards, &mut made, context).await?;
+        }
+        args.send(body, context).await
+    };
+    let Err(error) = created.await else { return Ok(()) };
+    for network in made {
+        // This is refused when the machine exists, and only the wait for it has failed.
+        drop(step!(context, delete_network, context.named(network)));
+    }
+    Err(ApiError { message: format!("{error}; the uploaded images stay for another try"), ..error })
+}
+
+/// Refuses an export that no machine can be like. An error continues a sentence that begins with the file's name.
+fn must_fit(machine: &Descriptor, boot_disk: usize, body: &CreateVmRequest) -> Result<(), String> {
+    let disks = machine.disks.len() + machine.empty_disks.len() + body.data_disks.len();
+    if disks > MOST_DISKS {
+        return Err(format!("would have {disks} disks, but a machine has at most {MOST_DISKS}"));
+    }
+    if !(1..=machine.disks.len()).contains(&boot_disk) {
+        return Err(format!("has {} disks with data, so --boot-disk cannot be {boot_disk}", machine.disks.len()));
+    }
+    if machine.empty_disks.iter().any(|bytes| bytes.is_none_or(|bytes| bytes.checked_next_multiple_of(MIB).is_none())) {
+        return Err("has an empty disk of no known size; write the size into its descriptor".into());
+    }
+    if machine.cards.len() > MOST_CARDS && body.nics.is_empty() {
+        return Err(format!(
+            "has {} cards, but a machine has at most {MOST_CARDS}; give --network",
+            machine.cards.len()
+        ));
+    }
+    match &machine.unknown_memory {
+        Some(said) if body.flavor.is_empty() && body.memory_bytes == 0 => {
+            Err(format!("asks for {said:?} of memory, which is no known size; give --memory"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Finds the usual causes of a refusal before the upload, which may take hours.
+async fn must_be_possible(body: &CreateVmRequest, context: &Context) -> Result<(), ApiError> {
+    let name = &body.name;
+    must_be_plain(name, "-", MOST_NAME_BYTES)?;
+    if !context.may_repeat && get(name.clone(), false, context).await.is_ok() {
+        return Err(ApiError::new("already-exists", format!("vm '{name}' exists already; give another --name")));
+    }
+    for nic in &body.nics {
+        read!(context, get_network, context.named(nic.network.clone()))?;
+    }
+    for group in &body.security_groups {
+        read!(context, get_security_group, context.named(group.clone()))?;
+    }
+    Ok(())
+}
+
+/// Gives the request the export's CPUs and memory, or the smallest flavor that has them if the cloud allows no free sizes.
+async fn choose_size(machine: &Descriptor, body: &mut CreateVmRequest, context: &Context) -> Result<(), ApiError> {
+    let flavors = read!(context, list_flavors, context.page(String::new()))?.flavors;
+    let names = || flavors.iter().map(|flavor| flavor.name.as_str()).collect::<Vec<_>>().join(", ");
+    if !body.flavor.is_empty() {
+        let missing =
+            || ApiError::not_found(format!("flavor '{}' does not exist (there are: {})", body.flavor, names()));
+        return flavors.iter().any(|flavor| flavor.name == body.flavor).then_some(()).ok_or_else(missing);
+    }
+    let or = |given, exported| if given == 0 { exported } else { given };
+    let (vcpus, memory_bytes) = (or(body.vcpus, machine.vcpus), or(body.memory_bytes, machine.memory_bytes));
+    // An operator's first upload makes the tenant, so this call may have none to answer for yet.
+    let defaults =
+        read!(context, get_vm_defaults, GetVmDefaultsRequest { tenant: body.tenant.clone(), image: String::new() });
+    if defaults.ok().is_none_or(|defaults| defaults.free_sizes) {
+        (body.vcpus, body.memory_bytes) = (vcpus, memory_bytes);
+        return Ok(());
+    }
+    let fitting = flavors.iter().filter(|it| it.vcpus >= vcpus && it.memory_bytes >= memory_bytes);
+    let Some(Flavor { name, .. }) = fitting.min_by_key(|it| (it.weight_milli, it.memory_bytes, it.vcpus)) else {
+        let size = format!("{vcpus} vCPUs and {} of memory", size_text(memory_bytes));
+        return Err(ApiError::invalid(format!(
+            "no flavor has {size}; give a smaller --flavor (there are: {})",
+            names()
+        )));
+    };
+    (body.flavor, body.vcpus, body.memory_bytes) = (name.clone(), 0, 0);
+    Ok(())
+}
+
+/// Chooses firmware and hardware that the exported system can boot on. An error continues a sentence as in [`must_fit`].
+fn needs(machine: &Descriptor, root: &Prepared, body: &CreateVmRequest) -> Result<ImageNeeds, String> {
+    let firmware = body.firmware.parse().ok().or(machine.firmware).or(root.firmware).unwrap_or_default();
+    let hardware = if body.hardware.is_empty() { hardware_for(machine, firmware).name() } else { &body.hardware };
+    if hardware == Hardware::Windows.name() && firmware == Firmware::Bios {
+        return Err("boots by BIOS, but the hardware 'windows' has UEFI; give --hardware compatible".into());
+    }
+    Ok(ImageNeeds { firmware: firmware.to_string(), hardware: hardware.into(), ..ImageNeeds::default() })
+}
+
+fn hardware_for(machine: &Descriptor, firmware: Firmware) -> Hardware {
+    if firmware == Firmware::Uefi && (machine.is_windows || machine.has_tpm) {
+        Hardware::Windows
+    } else if machine.has_only_virtio {
+        Hardware::Virtio
+    } else {
+        Hardware::Compatible
+    }
+}
+
+/// Uploads a disk, unless an earlier run has.
+async fn image_of(
+    disk: Prepared,
+    name: String,
+    needs: ImageNeeds,
+    progress: &Progress,
+    context: &Context,
+) -> Result<Image, ApiError> {
+    let header = header(&disk.path(), disk.found, name, needs.clone(), progress, context)?;
+    match own_image(&header.name, context).await? {
+        None => upload(&disk.path(), header, new_request_id(), progress, context).await,
+        Some(image) if image.digest != header.digest => {
+            let message = format!("image '{}' exists already, and is another disk; give another --name", image.name);
+            Err(ApiError::new("already-exists", message))
+        }
+        Some(image) if needs.hardware.is_empty() => Ok(image),
+        Some(image) => {
+            let (hardware, firmware) = (Some(needs.hardware), Some(needs.firmware));
+            let body =
+                SetImageRequest { tenant: image.tenant, name: image.id, hardware, firmware, ..Default::default() };
+            step!(context, set_image, body)
+        }
+    }
+}
+
+/// Returns a card in the tenant's network of each name, and creates the networks that are missing. `made` gets their ids.
+async fn make_networks(cards: &[String], made: &mut Vec<String>, context: &Context) -> Result<Vec<NewNic>, ApiError> {
+    let mut networks = list!(context, list_networks, networks).networks;
+    let names = network_names(cards);
+    for name in &names {
+        if networks.iter().any(|network| network.name == *name) {
+            continue;
+        }
+        let ranges: Vec<&str> = networks.iter().map(|network| network.range.as_str()).collect();
+        let range = free_range(&ranges)
+            .ok_or_else(|| ApiError::invalid(format!("no range is free for '{name}'; give --network")))?;
+        let body =
+            CreateNetworkRequest { tenant: context.tenant.clone(), name: name.clone(), range, ..Default::default() };
+        let network = step!(context, create_network, body)?;
+        note(context, &format!("created the network {name}, {}", network.range));
+        made.push(network.id.clone());
+        networks.push(network);
+    }
+    Ok(names.into_iter().map(|network| NewNic { network, ..NewNic::default() }).collect())
+}
+
+/// Names each card's network as the export does. A machine has one card in a network, so a second one gets its number.
+fn network_names(cards: &[String]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for (card, number) in cards.iter().zip(1..) {
+        let name = plain_name(card, "", MOST_NAME_BYTES).unwrap_or_else(|| "imported".into());
+        names.push(if names.contains(&name) { format!("{name}-{number}") } else { name });
+    }
+    names
+}
+
+/// Returns a /24 that overlaps none of `taken`.
+fn free_range(taken: &[&str]) -> Option<String> {
+    let covers = |range: &str, address: u32| {
+        let (first, prefix) = range.split_once('/')?;
+        let host_bits = 32 - prefix.parse::<u32>().ok()?.clamp(1, 24);
+        Some(first.parse::<std::net::Ipv4Addr>().ok()?.to_bits() >> host_bits == address >> host_bits)
+    };
+    let mut candidates = (1..=255).map(|third| [10, 0, third, 0]).chain((1..=255).map(|third| [172, 16, third, 0]));
+    let free = candidates.find(|it| !taken.iter().any(|range| covers(range, u32::from_be_bytes(*it)) == Some(true)))?;
+    Some(format!("{}/24", std::net::Ipv4Addr::from(free)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hardware_is_what_the_system_has_drivers_and_firmware_for() {
+        let of = |is_windows, has_only_virtio, firmware| {
+            hardware_for(&Descriptor { is_windows, has_only_virtio, ..Descriptor::default() }, firmware)
+        };
+        assert_eq!(of(true, false, Firmware::Uefi), Hardware::Windows);
+        assert_eq!(of(true, false, Firmware::Bios), Hardware::Compatible);
+        assert_eq!(of(false, false, Firmware::Uefi), Hardware::Compatible);
+        assert_eq!(of(false, true, Firmware::Uefi), Hardware::Virtio);
+    }
+
+    #[test]
+    fn each_card_gets_a_network_and_a_range_of_its_own() {
+        let cards = ["VM Network", "", "VM Network"].map(String::from);
+        assert_eq!(network_names(&cards), ["vm-network", "imported", "vm-network-3"]);
+        assert_eq!(free_range(&["10.0.0.0/23", "10.0.2.128/25"]).unwrap(), "10.0.3.0/24");
+        assert_eq!(free_range(&["10.0.0.0/8"]).unwrap(), "172.16.1.0/24");
+    }
+}

@@ -1,0 +1,122 @@
+//! A machine's root disk in a storage pool: moves it, follows its growth, and says when it is replaced.
+
+use api::{
+    error::ApiError,
+    proto::{MoveVmDiskRequest, Vm},
+};
+use clap::Args;
+
+use super::{SetAsideArgs, Target, get};
+use crate::{
+    commands::storage::volume,
+    context::{Context, change},
+    quantity::size_text,
+    wait::{Goal, WaitArgs, note, until},
+};
+
+#[derive(Debug, Args)]
+pub struct MoveArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Storage pool; 'local' is the machine's node
+    pool: String,
+    #[command(flatten)]
+    set_aside: SetAsideArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub(super) async fn move_disk(args: MoveArgs, context: &Context) -> Result<(), ApiError> {
+    let before = args.set_aside.announce_for(&args.target.vm, context).await?;
+    let body =
+        MoveVmDiskRequest { tenant: context.tenant.clone(), vm: args.target.vm, storage_pool: args.pool.clone() };
+    let asked = change!(context, move_vm_disk, body)?;
+    if args.pool == "local" && before.as_ref().and_then(Vm::root_volume).is_some_and(|root| !root.ends_with_vm) {
+        note(context, "--keep-root ends here: from now on its root disk is deleted with it, also after a move back");
+    }
+    // A backup that equals the disks makes the machine change its pool at once.
+    let is_switched = before.as_ref().is_some_and(|before| before.storage_pool != asked.storage_pool);
+    let to = match asked.moves_disk_to.as_str() {
+        "" if is_switched => asked.storage_pool.clone(),
+        "" => args.pool,
+        to => to.into(),
+    };
+    if !args.wait.wanted(context) {
+        return context.print(&asked, || format!("the root disk of {} is being moved to {to}", asked.name));
+    }
+    let vm = until(context, &asked, Goal::DiskMoved, &args.wait).await?.unwrap_or(asked);
+    if let Some(why) = failure(&vm, &to) {
+        return Err(ApiError::new("failed", why));
+    }
+    if let Some(before) = &before {
+        tell_consequences(before, &vm, context);
+    }
+    context.print(&vm, || format!("the root disk of {} is in {}", vm.name, vm.storage_pool))
+}
+
+fn tell_consequences(before: &Vm, now: &Vm, context: &Context) {
+    let name = &now.name;
+    if before.set_aside != now.set_aside {
+        note(context, &format!("its former disks are set aside: 'trefoil vm delete-set-aside {name}' frees them"));
+    }
+    if before.root_volume().is_some_and(|root| !root.ends_with_vm) {
+        tell_left_behind(Some(before), now, context);
+    }
+    if before.recovery != now.recovery {
+        let why = if now.loses_nothing { "all its disks are in Ceph" } else { "its disk is lost with its node" };
+        note(context, &format!("its recovery is now {}, because {why}", now.recovery));
+    } else if now.loses_nothing && !["available", "exclusive"].contains(&now.recovery.as_str()) {
+        note(context, &format!("it still waits for a lost node: 'trefoil vm recovery {name} available' changes that"));
+    }
+}
+
+/// Says why the disk is not in the pool `to`.
+fn failure(vm: &Vm, to: &str) -> Option<String> {
+    let reason = vm.backups.as_ref().map_or("", |backups| &backups.reason);
+    let reason = if reason.is_empty() { "the move was given up" } else { reason };
+    (vm.storage_pool != to).then(|| format!("the root disk of {} is still in {}: {reason}", vm.name, vm.storage_pool))
+}
+
+/// Follows a root volume that was asked to grow to `bytes`. A machine's own disk has its new size at once.
+pub(super) async fn until_grown(
+    vm: Vm,
+    bytes: Option<u64>,
+    wait: &WaitArgs,
+    context: &Context,
+) -> Result<Vm, ApiError> {
+    let Some((root, bytes)) = vm.root_volume().zip(bytes).filter(|(root, bytes)| root.size_bytes < *bytes) else {
+        return Ok(vm);
+    };
+    if !wait.wanted(context) {
+        note(context, &format!("its root volume {} is growing to {}", root.name, size_text(bytes)));
+        return Ok(vm);
+    }
+    volume::until(context, &root.id, volume::Goal::Grown(bytes), wait, wait.deadline()).await?;
+    get(vm.id, false, context).await
+}
+
+/// Says that a root volume which the machine no longer has is still there, and still billed.
+pub(in crate::commands) fn tell_left_behind(before: Option<&Vm>, now: &Vm, context: &Context) {
+    let is_replaced = |id: &str| now.root_volume().is_none_or(|root| root.id != id);
+    if let Some(old) = before.and_then(Vm::root_volume).filter(|old| old.status == "attached" && is_replaced(&old.id)) {
+        note(
+            context,
+            &format!("its former root volume stays, detached: 'trefoil volume delete {}' frees it", old.name),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::proto::VmBackups;
+
+    use super::*;
+
+    #[test]
+    fn a_disk_that_stays_in_its_pool_was_not_moved() {
+        let backups = Some(VmBackups { reason: "no space".into(), ..VmBackups::default() });
+        let vm = Vm { name: "web".into(), storage_pool: "local".into(), backups, ..Vm::default() };
+        assert_eq!(failure(&vm, "fast").unwrap(), "the root disk of web is still in local: no space");
+        assert_eq!(failure(&vm, "local"), None);
+    }
+}

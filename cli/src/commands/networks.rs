@@ -1,0 +1,8 @@
+//! Networks, their addresses, routes and rules.
+
+pub mod floating_ip;
+pub mod gateway;
+pub mod network;
+pub mod route_table;
+pub mod security_group;
+pub mod subnet;

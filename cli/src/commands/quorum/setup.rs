@@ -1,0 +1,230 @@
+//! `trefoil setup`: takes a machine from installed packages to a controller and a host (ADR 0083).
+//!
+//! Each step first looks whether it is done, on this machine or in the cloud. So the command continues after a failure, and
+//! changes nothing after a success. The steps use the single commands and the public API.
+//!
+//! `machine` reads what is installed, `address` chooses the address, `founding` creates a cloud, `access` gives root a client,
+//! `roles` joins as controller and as host, `units` starts the services, `turn` orders machines that join at the same time.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    net::IpAddr,
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use api::{
+    error::ApiError,
+    proto::{GetParameterRequest, QuorumStatusRequest, SetParameterRequest, ShareImageRequest},
+};
+use clap::{Args, ValueEnum};
+use nix::unistd::Uid;
+
+use super::{controller::TimingChoice, doctor, endpoints, invitation};
+use crate::{
+    commands::{storage::image::packaged, text_or_file},
+    config::{Config, OF_THE_MACHINE},
+    context::{Context, list, read, step, unless},
+    output::Format,
+    quantity::duration,
+};
+use machine::{DATA, Machine};
+use report::Report;
+
+mod access;
+mod address;
+mod founding;
+mod machine;
+mod program;
+mod report;
+mod roles;
+mod turn;
+mod units;
+
+pub const EXAMPLES: &str = "Examples:\n  trefoil setup\n  trefoil setup --join trefoil-setup-...\n  \
+                            trefoil setup --join @invitation --no-controller -- --watchdog /dev/watchdog";
+/// Validity of the join command that the first machine prints.
+const INVITATION: Duration = Duration::from_secs(3600);
+/// The parameter that records that the packaged images were imported. An image that an operator deletes then stays deleted.
+const IMPORTED: &str = "images-imported";
+
+#[derive(Debug, Args)]
+pub struct SetupArgs {
+    /// Join the cloud that printed this token, or @FILE; its first three machines become controllers, and all become hosts
+    #[arg(long, value_name = "TOKEN")]
+    join: Option<String>,
+    /// IP address at which the other machines reach this one [default: that of the default route; with --join, that of the route
+    /// to the controllers]
+    #[arg(long, value_name = "IP")]
+    address: Option<IpAddr>,
+    /// Name of this machine in the cloud [default: the host name, up to its first dot]
+    #[arg(long)]
+    name: Option<String>,
+    /// Make this machine only a host
+    #[arg(long, conflicts_with = "no_host")]
+    no_controller: bool,
+    /// Make this machine only a controller
+    #[arg(long)]
+    no_host: bool,
+    /// Give root an operator's client also if this machine becomes only a host
+    #[arg(long)]
+    keep_access: bool,
+    /// Election timeouts to use; the same on all controllers
+    #[arg(long, value_enum, default_value = "lan")]
+    timing: TimingChoice,
+    /// Go on although a check of 'trefoil doctor' finds something that is needed missing
+    #[arg(long)]
+    force: bool,
+    /// Time limit of each wait, such as for the host to come up
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "5m")]
+    timeout: Duration,
+    /// Further options of 'trefoil agent join', such as --watchdog, --underlay or --memory
+    #[arg(last = true, value_name = "HOST OPTIONS", conflicts_with = "no_host")]
+    host_options: Vec<String>,
+}
+
+impl SetupArgs {
+    fn timing(&self) -> String {
+        self.timing.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}
+
+/// # Errors
+/// The failure of the first step that cannot be done.
+pub async fn run(args: &SetupArgs, format: Format) -> Result<()> {
+    let text = args.join.as_deref().map(text_or_file).transpose()?;
+    let invitation = text.as_deref().map(invitation::decode).transpose()?;
+    ensure!(Uid::effective().is_root(), ApiError::forbidden("'trefoil setup' needs root"));
+    units::must_be_installed()?;
+    let _alone = lock()?;
+    let mut report = Report::default();
+    let done = set_up(args, invitation.as_ref(), format, &mut report).await;
+    if done.is_err() && founding::unshown().is_some() {
+        eprintln!("The recovery key is not lost: 'trefoil setup' prints it when it succeeds.");
+    }
+    done?;
+    // Unlike other output, this must not be dropped when nobody reads it: the recovery key is deleted next.
+    let text = if format == Format::Json { serde_json::to_string_pretty(&report)? } else { report.text() };
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{text}").and_then(|()| out.flush()).context("cannot write the output")?;
+    if report.recovery_key.is_some() { founding::forget() } else { Ok(()) }
+}
+
+async fn set_up(args: &SetupArgs, invitation: Option<&Config>, format: Format, report: &mut Report) -> Result<()> {
+    let before = Machine::read()?;
+    let founds = invitation.is_none() && before.cluster().is_none();
+    let needs_join = "--no-controller needs --join: the first machine of a cloud is a controller";
+    ensure!(!(founds && args.no_controller), ApiError::invalid(needs_join));
+    // Without --join a host stays a host, whatever the cloud lacks.
+    let may_control = !args.no_controller && (founds || invitation.is_some());
+    examine(may_control || before.controller.is_some(), args, format, report)?;
+    if founds {
+        let address = address::choose(args.address, &[], report)?;
+        founding::found(&before.name(args.name.as_deref())?, address, &args.timing(), report)?;
+    }
+    let machine = Machine::read()?;
+    if machine.controller.is_some() {
+        units::start_controller(report)?;
+    }
+    let access = access::obtain(&machine, invitation, args.name.as_deref(), format, report).await?;
+    let (context, name) = (&access.context, access.name.clone());
+    let joins = roles::Joins { args, machine: &machine, name: &name, context };
+    if machine.controller.is_none() && may_control && joins.controller(report).await? {
+        units::start_controller(report)?;
+    }
+    let controller = Machine::read()?.controller;
+    if let Some(controller) = &controller {
+        joins.until_it_votes(controller).await?;
+    }
+    report.has_client = controller.is_some() || args.keep_access || !access.is_borrowed();
+    if report.has_client {
+        access.keep(report).await?;
+    }
+    if let Some(controller) = controller {
+        units::start(&["trefoil-backup.timer"], report)?;
+        report.console = units::console(&controller.advertise)?;
+        report.controller = Some(format!("controller-{}", controller.id));
+    }
+    if report.has_client {
+        if endpoints::save(Path::new(OF_THE_MACHINE)).await?.1 {
+            report.did(format!("wrote the controllers' addresses into {OF_THE_MACHINE}"));
+        }
+        units::start(&["trefoil-endpoints"], report)?;
+    }
+    if machine.host.is_none() && !args.no_host {
+        joins.host(report).await?;
+    }
+    if let Some(host) = Machine::read()?.host {
+        units::start(&["trefoil-guard", "trefoil-agent"], report)?;
+        joins.until_it_is_up(&host.node).await?;
+        import_images(&name, args.timeout, context, report).await?;
+        report.node = Some(host.node);
+    }
+    report.describe(name, read!(context, quorum_status, QuorumStatusRequest {})?);
+    if let Some(made) = founding::unshown().filter(|made| made.cluster == report.cluster) {
+        let timing = if args.timing() == "lan" { String::new() } else { format!(" --timing {}", args.timing()) };
+        report.join_command = Some(invitation::issue(INVITATION, context).await?.command + &timing);
+        report.recovery_key = Some(made.recovery_key);
+    }
+    Ok(())
+}
+
+/// Keeps a second `setup` off this machine until the result is dropped.
+fn lock() -> Result<File> {
+    let folder =
+        fs::create_dir_all(DATA).and_then(|()| File::open(DATA)).with_context(|| format!("cannot open {DATA}"))?;
+    ensure!(folder.try_lock().is_ok(), ApiError::new("in-use", "another 'trefoil setup' runs on this machine"));
+    Ok(folder)
+}
+
+/// Runs `doctor`. Stops only for what the services cannot work without; the other findings become warnings.
+fn examine(controller: bool, args: &SetupArgs, format: Format, report: &mut Report) -> Result<()> {
+    eprintln!("checking this machine");
+    report.checks = doctor::of_machine(controller, !args.no_host, Path::new(DATA));
+    let mut words = args.host_options.iter().flat_map(|option| option.splitn(2, '='));
+    if let Some(device) = words.position(|word| word == "--watchdog").and_then(|_| words.next()) {
+        doctor::with_watchdog(&mut report.checks, Path::new(device));
+    }
+    let needed: Vec<_> = report.checks.iter().filter(|check| check.stops_setup()).map(|check| check.name).collect();
+    if needed.is_empty() || args.force {
+        return Ok(());
+    }
+    doctor::print(&report.checks, format)?;
+    let message = format!("these checks are bad: {}; mend them and run this again, or add --force", needed.join(", "));
+    Err(ApiError::new("failed", message).into())
+}
+
+/// Imports the packaged images, once in the life of a cloud. It needs a host that is up.
+async fn import_images(name: &str, patience: Duration, context: &Context, report: &mut Report) -> Result<()> {
+    let own = context.for_tenant(packaged::TENANT);
+    let marker = GetParameterRequest { tenant: own.tenant.clone(), key: IMPORTED.into(), stale: false };
+    let is_done = async || unless("not-found", read!(own, get_parameter, marker.clone())).map(|found| found.is_some());
+    if is_done().await? {
+        return Ok(());
+    }
+    let (Some(small), Some(_)) = (packaged::file(packaged::SMALL), packaged::file(packaged::DIRECTOR)) else {
+        report.warnings.push("No images were imported: only the package trefoil-host brings them.".into());
+        return Ok(());
+    };
+    let import = async {
+        if is_done().await? {
+            return Ok(());
+        }
+        eprintln!("importing the packaged images");
+        // A cloud with load balancers has an image for them, which its operator chose.
+        if list!(context, list_balancers, balancers).balancers.is_empty() {
+            let image = packaged::set_director(context).await?;
+            report.did(format!("imported {}/{}, the image of load balancers", own.tenant, image.name));
+        }
+        let name = packaged::import(&small, packaged::SMALL, &own).await?.name;
+        let tenant = own.tenant.clone();
+        step!(own, share_image, ShareImageRequest { tenant, name, all: Some(true), ..Default::default() })?;
+        let (tenant, key) = (own.tenant.clone(), IMPORTED.into());
+        step!(own, set_parameter, SetParameterRequest { tenant, key, value: "yes".into(), expected_version: None })?;
+        report.did(format!("imported {}/{}, which all tenants may boot", own.tenant, packaged::SMALL));
+        Ok(())
+    };
+    turn::during("images", name, patience, context, import).await
+}

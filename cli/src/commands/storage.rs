@@ -1,0 +1,7 @@
+//! Images, volumes and backups.
+
+pub mod backup;
+pub mod image;
+pub mod snapshot;
+pub mod storage_pool;
+pub mod volume;

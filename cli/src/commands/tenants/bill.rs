@@ -1,0 +1,126 @@
+//! `trefoil bill`: what a tenant's use costs, line by line.
+
+use api::{
+    error::ApiError,
+    proto::{Bill, BillLine, Credit, GetBillRequest, ListBillsReply},
+};
+use clap::Subcommand;
+
+use crate::{
+    context::{Context, all_pages, read},
+    moment::{moment, moment_text},
+    output::{self, Rows},
+    quantity::{duration_text, nano_text, weight_text},
+};
+
+#[derive(Debug, Subcommand)]
+pub enum BillCommand {
+    /// Shows a tenant's use since its last invoice; lines that are still running count up to now
+    #[command(after_help = "Example:\n  trefoil bill show --tenant acme --from 2026-11-01 --to 2026-12-01")]
+    Show {
+        /// Start time, UTC [default: the beginning]
+        #[arg(long, value_name = "TIME", value_parser = moment, default_value = "0", hide_default_value = true)]
+        from: u64,
+        /// End time, UTC [default: now]
+        #[arg(long, value_name = "TIME", value_parser = moment, default_value = "0", hide_default_value = true)]
+        to: u64,
+    },
+    /// Lists what each tenant has used since its last invoice (operators)
+    #[command(after_help = "Example:\n  trefoil bill list")]
+    List,
+}
+
+pub async fn run(command: BillCommand, context: &Context) -> Result<(), ApiError> {
+    let BillCommand::Show { from, to } = command else { return list(context).await };
+    let tenant = context.tenant.clone();
+    let body = GetBillRequest { tenant, from_millis: from, to_millis: to, stale: context.stale };
+    let bill = read!(context, get_bill, body)?;
+    output::label(context.format, bill.read_at.as_ref());
+    context.print(&bill, || describe(&bill))
+}
+
+async fn list(context: &Context) -> Result<(), ApiError> {
+    let bills = all_pages(async |after| {
+        let page = read!(context, list_bills, context.page(after))?;
+        Ok((page.bills, page.next))
+    });
+    let reply = ListBillsReply { bills: bills.await?, next: String::new() };
+    let row = |bill: &Bill| {
+        let since =
+            if bill.closed_until_millis == 0 { "the start".into() } else { moment_text(bill.closed_until_millis) };
+        let credits = bill.credits.iter().fold(0, |sum: u64, credit| sum.saturating_add(credit.nano));
+        vec![bill.tenant.clone(), since, nano_text(bill.total_nano), nano_text(credits), bill.currency.clone()]
+    };
+    let header = &["TENANT", "SINCE", ">TOTAL", ">CREDITS", "CURRENCY"];
+    context.print(&reply, || Rows::new(header, reply.bills.iter().map(row)).render(None))
+}
+
+fn describe(bill: &Bill) -> String {
+    let total = format!("total {} {}", nano_text(bill.total_nano), bill.currency);
+    let mut text = format!("{}\n\n{}{}", table(&bill.lines), total.trim_end(), credits(&bill.credits));
+    if bill.closed_until_millis > 0 {
+        text += &format!("\nuse before {} is in 'trefoil invoice list'", moment_text(bill.closed_until_millis));
+    }
+    text
+}
+
+/// Formats the credits, one per line. Each line starts with a line break.
+pub(super) fn credits(credits: &[Credit]) -> String {
+    credits.iter().map(|credit| format!("\ncredit {}: {}", nano_text(credit.nano), credit.reason)).collect()
+}
+
+pub(in crate::commands) fn table(lines: &[BillLine]) -> String {
+    let row = |line: &BillLine| {
+        vec![
+            line.resource.clone(),
+            line.name.clone(),
+            line.status.clone(),
+            weight_text(line.weight()),
+            moment_text(line.from_millis),
+            if line.open { "still running".into() } else { moment_text(line.to_millis) },
+            an_hour(line),
+            duration_text(line.millis),
+            nano_text(line.nano),
+        ]
+    };
+    let header = &["RESOURCE", "NAME", "STATUS", ">WEIGHT", "FROM", "TO", ">AN HOUR", ">TIME", ">AMOUNT"];
+    Rows::new(header, lines.iter().map(row)).render(None)
+}
+
+/// Returns the hourly price of a line, its weight included; the average when the price changed in between.
+fn an_hour(line: &BillLine) -> String {
+    let millis = u128::from(line.millis).max(1);
+    let nano = line.exact.parse().unwrap_or(0u128) / 1000 / millis;
+    nano_text(u64::try_from(nano).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bill_ends_with_its_total() {
+        let line = BillLine {
+            resource: "vm-1".into(),
+            name: "web".into(),
+            status: "running".into(),
+            weight_milli: 1500,
+            weight_nano: 0,
+            from_millis: 1_700_000_000_000,
+            to_millis: 1_700_000_065_000,
+            open: true,
+            nano: 2_500_000,
+            millis: 65_000,
+            exact: (1500_u128 * 100_000_000 * 65_000).to_string(),
+        };
+        let bill = Bill { lines: vec![line], total_nano: 2_500_001, ..Bill::default() };
+        let text = describe(&bill);
+        assert!(
+            text.contains(
+                "vm-1      web   running     1.5  2023-11-14 22:13:20  still running     0.15  1m 5s  0.0025"
+            ),
+            "{text}"
+        );
+        assert!(text.ends_with("\n\ntotal 0.002500001"), "{text}");
+    }
+}

@@ -1,0 +1,116 @@
+//! Converts scaling groups to messages.
+
+use api::proto;
+use model::{
+    ActivityEnd, GroupMember, LaunchTemplate, MemberStage, Network, Owned, ScalingActivity, ScalingGroup, State,
+    Subnet, SubnetId, TargetGroup, VmId,
+    health::{Grade, Health},
+};
+
+use crate::service::{balancing::launch_template::called, tenants::label, view};
+
+pub(in crate::service) fn shown(state: &State, row: &ScalingGroup) -> proto::ScalingGroup {
+    let target_groups = row.target_groups.iter().map(|id| part::<TargetGroup>(state, *id));
+    proto::ScalingGroup {
+        revision: state.revision(row),
+        id: row.id.to_string(),
+        tenant: view::tenant_name(state, row.tenant),
+        name: row.name.clone(),
+        template: Some(part::<LaunchTemplate>(state, row.template)),
+        version: row.version.to_string(),
+        min: row.min,
+        max: row.max,
+        desired: row.desired,
+        network: Some(part::<Network>(state, row.network)),
+        subnets: row
+            .subnets
+            .iter()
+            .map(|id| proto::GroupPart { zone: zone(state, *id), ..part::<Subnet>(state, *id) })
+            .collect(),
+        target_groups: target_groups.filter(|group| !group.name.is_empty()).collect(),
+        replaces_unhealthy: row.replaces_unhealthy,
+        grace_millis: row.grace_millis,
+        warmup_millis: row.warmup_millis,
+        cooldown_millis: row.cooldown_millis,
+        protects_new: row.protects_new,
+        removal: row.removal.iter().map(ToString::to_string).collect(),
+        policy: row.policy.clone().map(|it| proto::CpuPolicy {
+            name: it.name,
+            cpu_permille: it.cpu_permille,
+            only_grows: it.only_grows,
+            paused: it.paused,
+            warmup_millis: it.warmup_millis,
+        }),
+        passed_on: row.passed_on.iter().cloned().collect(),
+        members: row.members.iter().map(|(id, it)| member(state, *id, it)).collect(),
+        activities: row.activities.iter().rev().map(|it| activity(state, it)).collect(),
+        deleting: row.deleting,
+        health: view::health(health(state, row)),
+        created_at_millis: row.created_at.0,
+        labels: label::view(state, row),
+    }
+}
+
+fn part<T: Owned>(state: &State, id: T::Id) -> proto::GroupPart {
+    let name = T::table(state).get(&id).map(|row| called(state, row)).unwrap_or_default();
+    proto::GroupPart { id: id.to_string(), name, zone: String::new() }
+}
+
+fn zone(state: &State, id: SubnetId) -> String {
+    state.subnets().get(&id).map(|subnet| subnet.zone.clone()).unwrap_or_default()
+}
+
+fn member(state: &State, id: VmId, member: &GroupMember) -> proto::GroupMember {
+    let vm = state.vms().get(&id);
+    proto::GroupMember {
+        id: id.to_string(),
+        name: vm.map(|vm| vm.name.clone()).unwrap_or_default(),
+        stage: member.stage.to_string(),
+        protected: member.protected,
+        template: Some(part::<LaunchTemplate>(state, member.template)),
+        version: member.version,
+        flavor: vm.map(|vm| vm.flavor.clone()).unwrap_or_default(),
+        image_id: vm.map(|vm| vm.image.to_string()).unwrap_or_default(),
+        zone: member.subnet.map(|subnet| zone(state, subnet)).unwrap_or_default(),
+    }
+}
+
+fn activity(state: &State, it: &ScalingActivity) -> proto::ScalingActivity {
+    let waits_for = || it.vm.and_then(|vm| state.vms().get(&vm)).map(|vm| vm.reason.clone()).unwrap_or_default();
+    let (word, reason) = match it.end.as_ref().map(|(_, end)| end) {
+        None => ("under-way", waits_for()),
+        Some(ActivityEnd::Done) => ("done", String::new()),
+        Some(ActivityEnd::Cancelled) => ("cancelled", String::new()),
+        Some(ActivityEnd::Failed(reason)) => ("failed", reason.clone()),
+    };
+    proto::ScalingActivity {
+        number: it.number,
+        kind: if it.is_launch { "launch" } else { "delete" }.into(),
+        vm: it.vm.map(|vm| vm.to_string()).unwrap_or_default(),
+        cause: it.cause.clone(),
+        state: word.into(),
+        reason,
+        started_at_millis: it.started_at.0,
+        ended_at_millis: it.end.as_ref().map_or(0, |(at, _)| at.0),
+    }
+}
+
+fn health(state: &State, row: &ScalingGroup) -> Health {
+    let runs = |id: &VmId| state.vms().get(id).is_some_and(model::Vm::keeps_running);
+    let serving = row.members.iter().filter(|(id, it)| it.stage == MemberStage::InService && runs(id)).count();
+    let (desired, mut remedy) = (row.desired as usize, String::new());
+    let count = format!("{serving} of {desired} machines are in service");
+    let (grade, reason) = match row.halted() {
+        _ if row.deleting => (Grade::Changing, "it is being deleted".into()),
+        Some(why) if serving < desired => {
+            remedy = format!("Mend the cause; then 'trefoil scaling-group set {}' lets it try again.", row.name);
+            (if serving == 0 { Grade::Down } else { Grade::Degraded }, format!("{count}, and it has halted: {why}"))
+        }
+        _ if serving < desired || row.members.values().any(|it| it.stage != MemberStage::InService) => {
+            (Grade::Changing, count)
+        }
+        _ if serving == 0 => (Grade::Off, "its size is 0".into()),
+        _ => (Grade::Ok, String::new()),
+    };
+    Health { grade, reason, remedy, ..Health::default() }
+}

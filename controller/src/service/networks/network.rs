@@ -1,0 +1,122 @@
+//! Tenant networks.
+
+use api::{error::ApiError, proto};
+use model::{
+    Attachment, Cidr, Command, HostBridge, Network, NetworkCommand, Outside, Range6, Request, State, TenantId, reserved,
+};
+
+use crate::{
+    core::caller::Caller,
+    service::{Service, call::Call, resolve, view},
+};
+
+impl Service {
+    pub(in crate::service) async fn network_create(
+        &self,
+        call: Call<proto::CreateNetworkRequest>,
+    ) -> Result<proto::Network, ApiError> {
+        self.changed("CreateNetwork", call, create, view::network).await
+    }
+
+    /// Creates the tenant's default network if it lacks one. Returns a warning if that is refused, and else an empty text.
+    pub(in crate::service) async fn ensure_default_network(&self, caller: &Caller, tenant: TenantId) -> String {
+        let warning =
+            |why: &dyn std::fmt::Display| format!("no default VPC was made, so instances need a subnet: {why}");
+        match self
+            .core
+            .replica
+            .read(|state| (state.default_network(tenant).is_some(), state.cluster().floating_pool.is_empty()))
+        {
+            (true, _) => return String::new(),
+            (false, true) => return warning(&model::Rejection::NoFloatingPool),
+            (false, false) => {}
+        }
+        let request = Request { id: api::client::new_request_id(), body: [0; 16], token: caller.fingerprint };
+        let command = |_: &State| Ok(Command::Network(NetworkCommand::CreateDefault { tenant }));
+        self.core
+            .change(&caller.sender(), request, &command)
+            .await
+            .err()
+            .map_or_else(String::new, |error| warning(&error.message))
+    }
+
+    pub(in crate::service) async fn network_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListNetworksReply, ApiError> {
+        let (networks, next, read_at) = self.page_of(call, view::network).await?;
+        Ok(proto::ListNetworksReply { networks, next, read_at: Some(read_at) })
+    }
+}
+
+fn create(state: &State, caller: &Caller, body: &proto::CreateNetworkRequest) -> Result<Command, ApiError> {
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
+    let range = reserved::range(&body.range)?;
+    let outside = match &body.bridge {
+        Some(_) if body.isolated => return Err(ApiError::invalid("a network is either isolated or on a bridge")),
+        Some(bridge) => Outside::Bridge(host_bridge(bridge, range)?),
+        None if body.isolated => Outside::Isolated,
+        None => Outside::Nat,
+    };
+    let range6 = match body.range6.as_str() {
+        "" => None,
+        "auto" => Some(Range6::local(&format!("{} {tenant} {}", state.cluster().id, body.name))),
+        text => Some(reserved::range6(text)?),
+    };
+    Ok(Command::Network(NetworkCommand::Create { tenant, name: body.name.clone(), range, outside, range6 }))
+}
+
+pub(in crate::service) fn create_routed(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CreateRoutedNetworkRequest,
+) -> Result<Command, ApiError> {
+    let (tenant, range) = (resolve::tenant(state, caller, &body.tenant)?.id, reserved::range(&body.range)?);
+    Ok(Command::Network(NetworkCommand::CreateRouted { tenant, name: body.name.clone(), range }))
+}
+
+pub(in crate::service) fn create_default(
+    state: &State,
+    caller: &Caller,
+    body: &proto::TenantRef,
+) -> Result<Command, ApiError> {
+    Ok(Command::Network(NetworkCommand::CreateDefault { tenant: resolve::tenant(state, caller, &body.tenant)?.id }))
+}
+
+pub(in crate::service) fn delete_empty(
+    state: &State,
+    caller: &Caller,
+    body: &proto::NamedRef,
+) -> Result<Command, ApiError> {
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
+    Ok(Command::Network(NetworkCommand::DeleteEmpty { network }))
+}
+
+fn host_bridge(body: &proto::HostBridge, range: Cidr) -> Result<HostBridge, ApiError> {
+    let refuse = |id, allowed| ApiError::must_be("vlan", id, allowed);
+    let attachment = match (body.physical, body.vlan) {
+        (false, None) => Attachment::Bridge,
+        (false, Some(id)) => return Err(refuse(id, "left out for a bridge")),
+        (true, None) => Attachment::Flat,
+        (true, Some(id)) => Attachment::Vlan(id.try_into().map_err(|_| refuse(id, "1 to 4094"))?),
+    };
+    let pool = match body.external_dhcp {
+        false => super::floating::range(&body.pool),
+        true if body.pool.is_empty() => Some((range.gateway(), (u32::from(range.broadcast()) - 1).into())),
+        true => {
+            return Err(ApiError::must_be("pool", &body.pool, "left out with external DHCP"));
+        }
+    };
+    let pool = pool.ok_or_else(|| {
+        let allowed = "the first and the last address for machines, such as 192.0.2.100-192.0.2.199";
+        ApiError::must_be("pool", &body.pool, allowed)
+    })?;
+    let router = Some(&body.router).filter(|router| !router.is_empty()).map(|router| router.parse()).transpose();
+    let router = router.map_err(|_| ApiError::must_be("router", &body.router, "an IPv4 address"))?;
+    Ok(HostBridge { device: body.device.clone(), router, pool, attachment, external_dhcp: body.external_dhcp })
+}
+
+pub(in crate::service) fn delete(state: &State, caller: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    let network = resolve::id::<Network>(state, caller, &body.tenant, &body.name)?;
+    Ok(Command::Network(NetworkCommand::Delete { network }))
+}

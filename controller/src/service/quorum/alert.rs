@@ -1,0 +1,149 @@
+//! Gathers the health of the quorum and of all that the state holds, for alerts and metrics.
+
+use std::{collections::BTreeMap, ops::Bound, time::Duration};
+
+use api::{error::ApiError, proto, tls};
+use futures::future::join_all;
+use model::{
+    Controller, Owned, State, TenantId,
+    alert::{self, Alert},
+    health::{Health, NOUNS, QuorumSurvey, SurveyedMember, Walk},
+};
+use raft::{MemberStatus, QuorumStatus, Role};
+use tokio::time::timeout;
+
+use crate::{
+    core::Core,
+    service::{Service, call::Call, resolve},
+};
+
+/// Limits the alerts of one kind in a response, because nobody reads more.
+const MOST_OF_A_KIND: u64 = 50;
+/// Rows visited in one step, during which no entry is applied and no heartbeat is noted.
+const AT_ONCE: usize = 1024;
+/// Time for a handshake with a controller that has joined: two of the longest round trips, twice over.
+const JOINED_ANSWERS: Duration = Duration::from_millis(500);
+
+impl Service {
+    pub(in crate::service) async fn alert_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListAlertsReply, ApiError> {
+        let Call { caller, body, .. } = call;
+        let tenant = match body.tenant.as_str() {
+            "" if caller.sees_all() => None,
+            tenant => Some(self.core.replica.read(|state| resolve::tenant(state, &caller, tenant).map(|row| row.id))?),
+        };
+        let (mut reply, mut counts) = (proto::ListAlertsReply::default(), BTreeMap::new());
+        let mut add = |Alert { kind, id, what, remedy }| {
+            let count = counts.entry(kind).or_insert(0);
+            *count += 1;
+            if *count > MOST_OF_A_KIND {
+                reply.more += 1;
+            } else {
+                reply.alerts.push(proto::Alert { kind: kind.into(), id, what, remedy });
+            }
+        };
+        if caller.sees_all() {
+            of_cloud(&self.core).await.0.into_iter().for_each(&mut add);
+        }
+        // A user who sees all tenants gets the alerts of hosts and pools also when asking for one tenant.
+        let whose = |noun| tenant.filter(|_| !["node", "storage-pool"].contains(&noun) || !caller.sees_all());
+        each_health(&self.core, whose, |_, health| health.alerts.into_iter().for_each(&mut add)).await;
+        Ok(reply)
+    }
+}
+
+/// Returns the alerts about the quorum and the cloud as a whole, and the health of each controller. Queries the other controllers.
+pub(crate) async fn of_cloud(core: &Core) -> (Vec<Alert>, Vec<Health>) {
+    let Surveyed { survey, joined, .. } = survey(core).await;
+    let members = survey.members.iter().map(|member| survey.of_member(member));
+    let controllers: Vec<_> = members.chain(joined.into_iter().map(|(_, health)| health)).collect();
+    let mut alerts = survey.alerts();
+    alerts.extend(core.outranked.borrow().clone());
+    let own = survey.members.iter().find(|it| it.id == core.replica.id());
+    if let Some((own, edited)) = own.zip(core.advertise.as_ref()).filter(|(own, edited)| own.address != **edited) {
+        let what = format!("{} is called at {}, but its controller.toml says {edited}.", own.id, own.address);
+        let remedy = "Undo that edit. To move a controller, see docs/operating/accidents.md.";
+        alerts.push(Alert::new("controller-unreachable", what, remedy));
+    }
+    if core.is_trial {
+        let what = "This is a trial restore. It reaches no host, so all are silent, and shows the cloud as it was at the backup.";
+        alerts.push(Alert::new("trial", what, "Stop it and delete its directory when you have seen enough."));
+    }
+    alerts.extend(controllers.iter().flat_map(|health| health.alerts.clone()));
+    alerts.extend(core.replica.read(alert::of_cloud));
+    (alerts, controllers)
+}
+
+pub(in crate::service) struct Surveyed {
+    pub status: QuorumStatus,
+    /// Its members are those of `status`, in the same order.
+    pub survey: QuorumSurvey,
+    /// The controllers that have joined and are no members.
+    pub joined: Vec<(Controller, Health)>,
+}
+
+/// Asks all controllers, for about a second at most.
+pub(in crate::service) async fn survey(core: &Core) -> Surveyed {
+    let members = core.replica.members();
+    let waits = |row: &&Controller| !row.removed && !members.contains_key(&row.id);
+    let rows: Vec<_> = core.replica.read(|state| state.controllers().values().filter(waits).cloned().collect());
+    let any = tls::client_tls(&core.credentials);
+    let answers = join_all(rows.iter().map(|row| timeout(JOINED_ANSWERS, tls::reach(&row.address, &any))));
+    let (status, answers) = tokio::join!(core.replica.survey(), answers);
+    let member = |it: &MemberStatus| SurveyedMember {
+        id: it.id,
+        address: it.address.clone(),
+        votes: it.role != Role::Learner,
+        clock: it.clock,
+        findings: it.findings.clone(),
+    };
+    let survey = QuorumSurvey {
+        members: status.members.iter().map(member).collect(),
+        time: status.time,
+        states_differ: !status.hashes_agree,
+        went_back: core.replica.rollback().proof().map(Into::into),
+        former: core.former.borrow().clone(),
+    };
+    let judged = rows.into_iter().zip(answers).map(|(row, answer)| {
+        let answer = answer.unwrap_or_else(|late| Err(late.into()));
+        let health = survey.of_joined(&row, answer.map(|holder| holder.name).map_err(|error| error.to_string()));
+        (row, health)
+    });
+    Surveyed { joined: judged.collect(), status, survey }
+}
+
+/// Visits the health of every thing, with its noun, in steps, so that entries are applied in between. `whose` may limit a noun to
+/// one tenant.
+pub(crate) async fn each_health(
+    core: &Core,
+    whose: impl Fn(&'static str) -> Option<TenantId>,
+    mut visit: impl FnMut(&'static str, Health),
+) {
+    for nouns in &NOUNS {
+        let (tenant, mut next) = (whose(nouns.noun), Some(0));
+        while let Some(after) = next {
+            next = core.replica.read(|state| {
+                core.with_telemetry(|telemetry| {
+                    let walk = Walk { state, telemetry, tenant, after, most: AT_ONCE };
+                    (nouns.step)(&walk, &mut |seen| visit(nouns.noun, seen.health))
+                })
+            });
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Visits all rows of a kind in steps, so that entries are applied in between.
+pub(crate) async fn each_row<T: Owned>(core: &Core, mut visit: impl FnMut(&State, &T)) {
+    let mut step = |state: &State, after: T::Id| {
+        let rows = T::table(state).range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, row)| row);
+        rows.filter(|row| row.is_there()).take(AT_ONCE).inspect(|row| visit(state, row)).last().map(T::id)
+    };
+    let mut after = T::Id::default();
+    while let Some(last) = core.replica.read(|state| step(state, after)) {
+        after = last;
+        tokio::task::yield_now().await;
+    }
+}

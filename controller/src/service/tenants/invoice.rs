@@ -1,0 +1,162 @@
+//! Invoices and credits.
+
+use api::{error::ApiError, invoice::decimal, proto};
+use model::{
+    Command, Digest, Invoice, InvoiceCommand, Reply, Seller, State, Timestamp, archive::Key, bill::BillLine, format,
+};
+
+use super::bill;
+use crate::{
+    core::{Core, Freshness, caller::Caller},
+    service::{Service, call::Call, resolve},
+};
+
+/// Limits a list to what fits into one message.
+const MOST_LISTED: usize = 10_000;
+
+impl Service {
+    pub(in crate::service) async fn seller_set(&self, call: Call<proto::Seller>) -> Result<proto::Done, ApiError> {
+        let make = |state: &State, _: &Caller, body: &proto::Seller| {
+            let first = || Seller { name: String::new(), currency: String::new(), decimals: api::defaults::DECIMALS };
+            let (old, omitted) = (state.cluster().seller.clone().unwrap_or_else(first), &call.omitted);
+            let currency = omitted.given("currency", body.currency.clone()).unwrap_or_else(|| old.currency.clone());
+            // Decimals that an operator has chosen stay.
+            let usual = if old.decimals == api::defaults::DECIMALS && currency != old.currency {
+                decimals_of(&currency)
+            } else {
+                old.decimals
+            };
+            let seller = Seller {
+                name: omitted.given("name", body.name.clone()).unwrap_or(old.name),
+                currency,
+                decimals: omitted.given("decimals", body.decimals).unwrap_or(usual),
+            };
+            Ok(Command::Invoice(InvoiceCommand::SetSeller { seller }))
+        };
+        self.change("SetSeller", &call, make).await.map(|_| proto::Done {})
+    }
+
+    pub(in crate::service) async fn seller_get(&self, _: Call<proto::Done>) -> Result<proto::Seller, ApiError> {
+        let (seller, _) = self.core.read(Freshness::Linearizable, |state| state.cluster().seller.clone()).await?;
+        let unset = || ApiError::not_found("there is no seller yet: an operator sets one with trefoil invoice seller");
+        let Seller { name, currency, decimals } = seller.ok_or_else(unset)?;
+        Ok(proto::Seller { name, currency, decimals })
+    }
+
+    pub(in crate::service) async fn invoice_close(
+        &self,
+        call: Call<proto::CloseInvoiceRequest>,
+    ) -> Result<proto::Invoice, ApiError> {
+        let make = |state: &State, caller: &Caller, body: &proto::CloseInvoiceRequest| {
+            let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
+            bill::plausible_time("until_millis", body.until_millis.unwrap_or(0))?;
+            Ok(Command::Invoice(InvoiceCommand::Close { tenant, until: body.until_millis.map(Timestamp) }))
+        };
+        let (_, index, reply) = self.change("CloseInvoice", &call, make).await?;
+        self.core.applied(index).await?;
+        let closed = self.core.replica.read(|state| {
+            let Reply::Invoice(tenant, id) = reply else { return None };
+            state.invoices_of(tenant).rfind(|invoice| invoice.id == id).map(|invoice| head(state, invoice))
+        });
+        closed.ok_or_else(|| ApiError::internal(format!("closing an invoice replied {reply:?}")))
+    }
+
+    pub(in crate::service) async fn invoice_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListInvoicesReply, ApiError> {
+        let look = |state: &State| {
+            let rows = visible(state, &call.caller, &call.body.tenant)?;
+            let newest = &rows[rows.len().saturating_sub(MOST_LISTED)..];
+            Ok(proto::ListInvoicesReply { invoices: newest.iter().map(|row| head(state, row)).collect() })
+        };
+        self.core.read(Freshness::Linearizable, look).await?.0
+    }
+
+    /// Returns an invoice with its lines, after checking them against the digest that the quorum agreed on.
+    pub(in crate::service) async fn invoice_get(
+        &self,
+        call: Call<proto::NamedRef>,
+    ) -> Result<proto::Invoice, ApiError> {
+        let Call { caller, body, .. } = call;
+        let look = |state: &State| {
+            let id = body.name.parse();
+            let found = visible(state, &caller, &body.tenant)?.into_iter().find(|invoice| id == Ok(invoice.id));
+            let found = found.ok_or_else(|| {
+                ApiError::not_found(format!("invoice '{}' does not exist", body.name))
+                    .with_subject("invoice", &body.name)
+            })?;
+            Ok::<_, ApiError>((head(state, found), found.id, found.digest))
+        };
+        let (found, at) = self.core.read(body.stale.into(), look).await?;
+        let (head, invoice, digest) = found?;
+        let read = move |core: &Core| {
+            let (mut lines, mut part) = (Vec::new(), 0);
+            while let Some(more) = core.archived::<Vec<BillLine>>(Key::InvoiceLines { invoice, part })? {
+                lines.extend(more);
+                part += 1;
+            }
+            if Digest::of(&format::encode(&lines)) != digest {
+                return Err(ApiError::new("damaged", format!("the lines of {invoice} are damaged on this controller")));
+            }
+            Ok(proto::Invoice { lines: lines.into_iter().map(bill::line).collect(), ..head })
+        };
+        self.on_disk(&caller, at.index, read).await
+    }
+}
+
+/// Returns the decimals of a currency's minor unit, by ISO 4217.
+fn decimals_of(currency: &str) -> u32 {
+    match currency {
+        "BIF" | "CLP" | "DJF" | "GNF" | "ISK" | "JPY" | "KMF" | "KRW" | "PYG" | "RWF" | "UGX" | "VND" | "VUV"
+        | "XAF" | "XOF" | "XPF" => 0,
+        "BHD" | "IQD" | "JOD" | "KWD" | "LYD" | "OMR" | "TND" => 3,
+        _ => api::defaults::DECIMALS,
+    }
+}
+
+/// Returns the invoices of one tenant, or of all, oldest first.
+fn visible<'a>(state: &'a State, caller: &Caller, tenant: &str) -> Result<Vec<&'a Invoice>, ApiError> {
+    if !(tenant.is_empty() && caller.sees_all()) {
+        return Ok(state.invoices_of(resolve::customer(state, caller, tenant)?.0).collect());
+    }
+    let mut all: Vec<&Invoice> = state.invoices().values().collect();
+    all.sort_by_key(|invoice| invoice.id);
+    Ok(all)
+}
+
+fn head(state: &State, invoice: &Invoice) -> proto::Invoice {
+    let Seller { name, currency, decimals } = invoice.seller.clone();
+    proto::Invoice {
+        id: invoice.id.to_string(),
+        tenant: invoice.tenant_name.clone(),
+        tenant_id: invoice.tenant.to_string(),
+        cloud: state.cluster().id.clone(),
+        seller: Some(proto::Seller { name, currency, decimals }),
+        from_millis: invoice.from.0,
+        to_millis: invoice.to.0,
+        closed_at_millis: invoice.closed_at.0,
+        lines: Vec::new(),
+        credits: invoice.credits.iter().map(bill::credit).collect(),
+        exact: invoice.exact.to_string(),
+        payable: decimal(invoice.payable_nano(), 9, decimals),
+    }
+}
+
+pub(in crate::service) fn credit(
+    state: &State,
+    caller: &Caller,
+    body: &proto::CreateCreditRequest,
+) -> Result<Command, ApiError> {
+    let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
+    Ok(Command::Invoice(InvoiceCommand::Credit { tenant, nano: body.nano, reason: body.reason.clone() }))
+}
+
+pub(in crate::service) fn delete_credit(
+    state: &State,
+    caller: &Caller,
+    body: &proto::DeleteCreditRequest,
+) -> Result<Command, ApiError> {
+    let (tenant, _) = resolve::customer(state, caller, &body.tenant)?;
+    Ok(Command::Invoice(InvoiceCommand::DeleteCredit { tenant, nano: body.nano }))
+}

@@ -1,0 +1,228 @@
+//! Users, tokens, and sessions of the web console.
+
+use api::{error::ApiError, proto, token};
+use model::{Command, Digest, Reply, Role, Scope, State, User, UserCommand};
+use prost::Message;
+
+use crate::{
+    core::{
+        Freshness,
+        caller::{self, Caller},
+    },
+    service::{Service, call::Call, resolve, view},
+};
+
+impl Service {
+    pub(in crate::service) async fn user_create(
+        &self,
+        call: Call<proto::CreateUserRequest>,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let body = &call.body;
+        let make = |state: &State, token| {
+            let role = role(state, &call.caller, body)?;
+            Ok(UserCommand::Create { name: body.name.clone(), role, token, valid_millis: body.valid_millis })
+        };
+        self.issue("CreateUser", &call, &body.name, make).await
+    }
+
+    pub(in crate::service) async fn token_create(
+        &self,
+        call: Call<proto::CreateTokenRequest>,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let body = &call.body;
+        let wrong = || ApiError::must_be("scope", &body.scope, "all, read, metrics or link");
+        let scope = Scope::ALL.into_iter().find(|scope| scope.to_string() == body.scope).ok_or_else(wrong)?;
+        if scope == Scope::Metrics {
+            call.caller.must_see_all()?;
+        }
+        let make = |_: &State, token| {
+            Ok(UserCommand::CreateToken { name: body.name.clone(), scope, token, valid_millis: body.valid_millis })
+        };
+        self.issue("CreateToken", &call, &body.name, make).await
+    }
+
+    pub(in crate::service) async fn token_renew(
+        &self,
+        call: Call<proto::RenewTokenRequest>,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let name = &call.body.name;
+        let make = |state: &State, token| match call.caller.token.strip_suffix("~old") {
+            // A second renewal would invalidate the caller's own secret at once.
+            Some(own) if own == name => Err(ApiError::new(
+                "precondition",
+                format!("token '{name}' was renewed already: use its new secret, or create another token"),
+            )),
+            _ if would_shorten(state, &call.caller, name) => Err(ApiError::new(
+                "precondition",
+                format!(
+                    "token '{}' ends before '{name}', which would then end with it: renew it with itself",
+                    call.caller.token
+                ),
+            )),
+            _ => Ok(UserCommand::RenewToken { name: name.clone(), token }),
+        };
+        self.issue("RenewToken", &call, name, make).await
+    }
+
+    pub(in crate::service) async fn session_begin(
+        &self,
+        call: Call<proto::Done>,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let by = call.token()?;
+        self.issue("SignIn", &call, &call.caller.name, |_, token| Ok(UserCommand::SignIn { by, token })).await
+    }
+
+    /// Runs a command that makes a token, and returns the token. A retry returns the same one.
+    pub(in crate::service) async fn issue<B: Message>(
+        &self,
+        method: &str,
+        call: &Call<B>,
+        name: &str,
+        command: impl Fn(&State, Digest) -> Result<UserCommand, ApiError> + Sync,
+    ) -> Result<proto::CreateUserReply, ApiError> {
+        let secret = call.secret("trefoil user token of one request, version 2")?;
+        let make = |state: &State, _: &Caller, _: &B| command(state, Digest::of(&secret)).map(Command::User);
+        let (_, at, reply) = self.change(method, call, make).await?;
+        let Reply::Token(index) = reply else {
+            return Err(ApiError::internal(format!("a user's command replied {reply:?}")));
+        };
+        self.core.applied(at).await?;
+        let digest = Digest::of(&secret).given_at(index);
+        let end = |state: &State| {
+            let users = [name, &call.caller.name].into_iter().filter_map(|name| state.users().get(name));
+            users.flat_map(|user| &user.tokens).find(|token| token.digest == digest)?.expires_at
+        };
+        let expires_at_millis = self.core.replica.read(end).unwrap_or_default().0;
+        Ok(proto::CreateUserReply { name: name.into(), token: token::user_token(secret, index), expires_at_millis })
+    }
+
+    /// Lists the caller, and the users that the caller manages or audits.
+    pub(in crate::service) async fn user_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListUsersReply, ApiError> {
+        let caller = call.caller;
+        let visible = |user: &&User| is_visible(&caller, user);
+        let look = |state: &State| {
+            if !call.body.tenant.is_empty() {
+                resolve::tenant(state, &caller, &call.body.tenant)?;
+            }
+            let users = state.users().values().filter(visible).map(|user| shown(state, &caller, user)).collect();
+            Ok(proto::ListUsersReply { users })
+        };
+        self.core.read(Freshness::Linearizable, look).await?.0
+    }
+
+    /// Answers from this replica, so that the web console works without a majority.
+    pub(in crate::service) fn caller_get(&self, call: &Call<proto::Done>) -> Result<proto::User, ApiError> {
+        let caller = &call.caller;
+        let user =
+            self.core.replica.read(|state| state.users().get(&caller.name).map(|user| shown(state, caller, user)));
+        Ok(proto::User { role: caller.role.to_string(), ..user.ok_or_else(caller::refused)? })
+    }
+}
+
+/// Returns whether the caller's token ends before another that it asks to renew. That might be the last lasting one of the cloud.
+fn would_shorten(state: &State, caller: &Caller, name: &str) -> bool {
+    let Some(user) = state.users().get(&caller.name).filter(|_| state.knows(model::level::BASIS)) else { return false };
+    let limit = user.token_with(caller.fingerprint).filter(|own| own.name != name).and_then(model::Token::horizon);
+    let renewed = user.tokens.iter().find(|token| token.name == name);
+    limit.zip(renewed).is_some_and(|(limit, token)| token.expires_at.is_none_or(|end| end > limit))
+}
+
+pub(super) fn is_visible(caller: &Caller, user: &User) -> bool {
+    // In an earlier state, a user of another tenant may have had the caller's name.
+    let is_self = user.name == caller.name && user.role.tenant() == caller.role.tenant();
+    caller.sees_all() || caller.role.manages(user.role) || is_self
+}
+
+fn role(state: &State, caller: &Caller, body: &proto::CreateUserRequest) -> Result<Role, ApiError> {
+    let tenant = || resolve::tenant(state, caller, &body.tenant).map(|tenant| tenant.id);
+    match body.role.as_str() {
+        role @ ("operator" | "auditor") if !body.tenant.is_empty() => {
+            Err(ApiError::must_be("tenant", &body.tenant, format!("empty for an {role}")))
+        }
+        "operator" => Ok(Role::Operator),
+        "auditor" => Ok(Role::Auditor),
+        "admin" => tenant().map(Role::Admin),
+        "member" => tenant().map(Role::Member),
+        "reader" => tenant().map(Role::Reader),
+        "scaler" => tenant().map(Role::Scaler),
+        other => Err(ApiError::must_be("role", other, "operator, auditor, admin, member, reader or scaler")),
+    }
+}
+
+fn shown(state: &State, caller: &Caller, user: &User) -> proto::User {
+    let token = |token: &model::Token| proto::Token {
+        name: token.name.clone(),
+        scope: token.scope.to_string(),
+        created_at_millis: token.created_at.0,
+        expires_at_millis: token.expires_at.unwrap_or_default().0,
+        in_use: user.name == caller.name && token.name == caller.token,
+        made_by: token.origin.made_by.clone(),
+    };
+    proto::User {
+        name: user.name.clone(),
+        role: user.role.to_string(),
+        tenant: user.role.tenant().map(|tenant| view::tenant_name(state, tenant)).unwrap_or_default(),
+        expires_at_millis: user.expires_at.unwrap_or_default().0,
+        tokens: user.tokens.iter().map(token).collect(),
+    }
+}
+
+pub(in crate::service) fn delete(_: &State, _: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    Ok(Command::User(UserCommand::Delete { name: body.name.clone() }))
+}
+
+/// Deletes a token. A token with a restricted scope may delete only itself.
+pub(in crate::service) fn delete_token(
+    _: &State,
+    caller: &Caller,
+    body: &proto::TokenRef,
+) -> Result<Command, ApiError> {
+    if caller.scope != Scope::All && body.name != caller.token {
+        return Err(caller.forbidden());
+    }
+    let user = if body.user.is_empty() { &caller.name } else { &body.user };
+    Ok(Command::User(UserCommand::DeleteToken { user: user.clone(), name: body.name.clone() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::RequestId;
+
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_secret_is_shown_again_to_who_asked_for_it_and_to_nobody_who_knows_the_request() {
+        let cloud = Fixture::new().await;
+        let service = Service { core: cloud.core.clone() };
+        let user =
+            |name: &str| proto::CreateUserRequest { name: name.into(), role: "operator".into(), ..Default::default() };
+        let ann = service
+            .user_create(Call::of(cloud.call(&cloud.token, RequestId(1), user("ann")).await).unwrap())
+            .await
+            .unwrap()
+            .token;
+        let made = service
+            .user_create(Call::of(cloud.call(&cloud.token, RequestId(2), user("bob")).await).unwrap())
+            .await
+            .unwrap();
+        let again = service
+            .user_create(Call::of(cloud.call(&cloud.token, RequestId(2), user("bob")).await).unwrap())
+            .await
+            .unwrap();
+        assert_eq!(again.token, made.token);
+        let other = service
+            .user_create(Call::of(cloud.call(&ann, RequestId(2), user("bob")).await).unwrap())
+            .await
+            .unwrap_err();
+        assert_eq!(other.code, "request-reused");
+
+        let late = cloud.call(&ann, RequestId(3), user("eve")).await;
+        cloud.operator(Command::User(UserCommand::Delete { name: "ann".into() })).await;
+        let refused = Call::of(late).err().map(|error| error.code);
+        assert_eq!(refused.as_deref(), Some("unauthenticated"), "it came after her end");
+    }
+}

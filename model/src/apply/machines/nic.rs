@@ -1,0 +1,230 @@
+//! Network cards: their addresses, and their rate limits.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use crate::{
+    Cause, DeviceChange, Mac, Network, NetworkId, NewNic, Nic, Noun, Rates, Rejection, Reply, State, Status, Subnet,
+    TenantId, Vm, VmId,
+    apply::{Applied, EntryContext, check, networks::network::overlap},
+    level,
+    placement::Need,
+};
+
+impl State {
+    /// Checks the network cards of `count` new VMs. Returns `count` addresses for each card.
+    pub(in crate::apply) fn addresses_for(
+        &self,
+        tenant: TenantId,
+        nics: &[NewNic],
+        count: usize,
+    ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
+        self.addresses_of_cards(tenant, nics, &[], count)
+    }
+
+    /// As `addresses_for`, with the first card in this subnet.
+    pub(super) fn addresses_of_cards(
+        &self,
+        tenant: TenantId,
+        nics: &[NewNic],
+        subnets: &[&Subnet],
+        count: usize,
+    ) -> Result<Vec<Vec<Ipv4Addr>>, Rejection> {
+        check::nics(nics)?;
+        let addresses = |(number, nic): (usize, &NewNic)| {
+            let network = self.networks.get(&nic.network).filter(|network| network.tenant == tenant);
+            let network = network.ok_or_else(|| check::missing(Noun::Network, nic.network))?;
+            if nics[..number].iter().any(|earlier| earlier.network == nic.network) {
+                return Err(check::invalid(
+                    "network",
+                    &network.name,
+                    "named once: a machine has one card in a network",
+                ));
+            }
+            self.must_be_apart(network, nics[..number].iter().map(|earlier| earlier.network))?;
+            check_rates(nic.rates)?;
+            match nic.ip {
+                None => match subnets.iter().find(|subnet| subnet.network == nic.network) {
+                    Some(subnet) => self.free_in_subnet(subnet, count),
+                    None => self.free_addresses(network, count),
+                },
+                Some(_) if count > 1 => Err(check::invalid("count", count, "1 when an address is given")),
+                Some(ip) => self.check_free(network, ip).map(|()| vec![ip]),
+            }
+        };
+        nics.iter().enumerate().map(addresses).collect()
+    }
+
+    /// Refuses a card whose network overlaps that of another card. Only routed networks of a tenant can overlap.
+    fn must_be_apart(&self, network: &Network, others: impl Iterator<Item = NetworkId>) -> Result<(), Rejection> {
+        let ends = |it: &Network| (it.range.first, it.range.broadcast());
+        let clashes = |other: &&Network| {
+            (network.routed.is_some() || other.routed.is_some()) && overlap(ends(network), ends(other))
+        };
+        match others.filter_map(|id| self.networks.get(&id)).find(clashes) {
+            Some(other) => {
+                let allowed = format!("one whose range does not overlap that of network '{}'", other.name);
+                Err(check::invalid("network", &network.name, allowed))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn make_nic(&mut self, nic: &NewNic, ip: Ipv4Addr) -> Nic {
+        let mac = self.cluster_mut(|cluster| {
+            cluster.last_mac += 1;
+            minted_mac(cluster.last_mac)
+        });
+        Nic { network: nic.network, mac, ip, rates: nic.rates, slot: 0 }
+    }
+
+    pub(in crate::apply) fn add_nic(&mut self, m: EntryContext, id: VmId, nic: &NewNic) -> Applied {
+        let mut vm = self.pluggable_vm(m, id, "cards")?;
+        let network = self.visible::<Network>(m, nic.network)?;
+        if vm.nics.iter().any(|old| old.network == nic.network) {
+            return Err(check::invalid(
+                "network",
+                &network.name,
+                format!("one in which '{}' has no card yet", vm.name),
+            ));
+        }
+        self.must_be_apart(network, vm.nics.iter().map(|old| old.network))?;
+        check::between("nics", vm.nics.len() as u64 + 1, 1, Nic::MOST as u64)?;
+        let ip = self.addresses_for(vm.tenant, std::slice::from_ref(nic), 1)?[0][0];
+        if let Some(node) = vm.placement.and_then(|placement| self.nodes.get(&placement.node)) {
+            let mut need = Need { mtu: network.mtu, ..Need::default() };
+            need.bridges[0] = network.outside.bridge();
+            // Ignore checks that fail for every VM, such as a cordon: this VM is on the host already.
+            let anyway = self.failed_checks(node, Need::default());
+            if let Some(failed) = self.failed_checks(node, need).into_iter().find(|it| !anyway.contains(it)) {
+                return Err(Rejection::NoRoom { node: node.name.clone(), reason: failed.reason });
+            }
+        }
+        let is_free = |slot: &u8| vm.nics.iter().enumerate().all(|(at, nic)| Nic::slot_of(nic.slot, at) != *slot);
+        let slot = (1..Nic::MOST as u8).find(is_free).filter(|slot| usize::from(*slot) != vm.nics.len());
+        let nic = Nic { slot: slot.unwrap_or(0), ..self.make_nic(nic, ip) };
+        vm.nics.push(nic);
+        self.change_devices(m, vm, DeviceChange::AddCard(nic.mac));
+        self.renumber_members(nic.network);
+        Ok(Reply::Vm(id))
+    }
+
+    pub(in crate::apply) fn remove_nic(&mut self, m: EntryContext, id: VmId, network: NetworkId) -> Applied {
+        let mut vm = self.pluggable_vm(m, id, "cards")?;
+        let name = &self.visible::<Network>(m, network)?.name;
+        // The first card has the default route and the floating IP, and the guest knows it by its MAC address.
+        let Some(at @ 1..) = vm.nics.iter().position(|nic| nic.network == network) else {
+            return Err(check::invalid(
+                "network",
+                name,
+                format!("a network of machine '{}', and not its first", vm.name),
+            ));
+        };
+        if let Some(group) = self.target_groups_of(id).find(|group| group.network == network) {
+            return Err(check::in_use(Noun::Vm, &vm.name, format!("target group '{}' uses that card", group.name)));
+        }
+        if let Some(balancer) = self.balancers_of(id).find(|balancer| balancer.network == network) {
+            return Err(check::in_use(Noun::Vm, &vm.name, format!("load balancer '{}' uses that card", balancer.name)));
+        }
+        let mac = vm.nics[at].mac;
+        vm.devices.pending.retain(|change| *change != DeviceChange::AddCard(mac));
+        self.change_devices(m, vm, DeviceChange::RemoveCard(mac));
+        Ok(Reply::Vm(id))
+    }
+
+    /// Takes a card out of a VM's row, which frees its address. Returns its network.
+    pub(super) fn drop_card(&self, vm: &mut Vm, mac: Mac) -> Option<NetworkId> {
+        let at = vm.nics.iter().position(|nic| nic.mac == mac)?;
+        // Later cards keep their places on the bus, or the guest would take them for other ones.
+        for (at, nic) in vm.nics.iter_mut().enumerate().skip(at).filter(|_| self.knows(level::EVERYDAY)) {
+            nic.slot = Nic::slot_of(nic.slot, at);
+        }
+        Some(vm.nics.remove(at).network)
+    }
+
+    /// Returns the VM if it is stopped, so that its devices may change. `devices` names them for the refusal.
+    pub(super) fn stopped_vm(&self, m: EntryContext, id: VmId, devices: &str) -> Result<&Vm, Rejection> {
+        let vm = self.owned_vm(m, id)?;
+        self.directs_nothing(vm)?;
+        if vm.placement.is_some() && vm.status() != Status::Stopped {
+            let (name, status) = (&vm.name, vm.status());
+            return Err(Cause::NotStopped
+                .unless_lost(status, format!("{name} is {status}; {devices} can be changed while it is stopped")));
+        }
+        Ok(vm)
+    }
+
+    pub(in crate::apply) fn set_rates(
+        &mut self,
+        m: EntryContext,
+        id: VmId,
+        network: NetworkId,
+        in_mbit: Option<u32>,
+        out_mbit: Option<u32>,
+    ) -> Applied {
+        let mut vm = self.owned_vm(m, id)?.clone();
+        let name = &self.visible::<Network>(m, network)?.name;
+        let Some(Nic { rates, .. }) = vm.nics.iter_mut().find(|nic| nic.network == network) else {
+            return Err(check::invalid("network", name, format!("a network of machine '{}'", vm.name)));
+        };
+        *rates = Rates { in_mbit: in_mbit.unwrap_or(rates.in_mbit), out_mbit: out_mbit.unwrap_or(rates.out_mbit) };
+        check_rates(*rates)?;
+        vm.request = m.request;
+        self.put_vm(vm);
+        Ok(Reply::Vm(id))
+    }
+
+    fn check_free(&self, network: &Network, ip: Ipv4Addr) -> Result<(), Rejection> {
+        if network.routed.is_some() {
+            return self.check_free_in_subnet(network, ip).map(drop);
+        }
+        let (first, last) = network.addresses();
+        let held = self.index.addresses.get(&network.id).is_some_and(|used| used.contains_key(&ip.into()));
+        if held || !(first..=last).contains(&ip) {
+            return Err(check::invalid(
+                "ip",
+                ip,
+                format!("{} network '{}', {first} to {last}", Rejection::FREE_ADDRESS, network.name),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the lowest free addresses.
+    pub(in crate::apply) fn free_addresses(&self, network: &Network, count: usize) -> Result<Vec<Ipv4Addr>, Rejection> {
+        if network.routed.is_some() {
+            return self.free_in_routed(network, count);
+        }
+        let (first, last) = network.addresses();
+        let (first, last) = (u32::from(first), u32::from(last));
+        let none = BTreeMap::new();
+        let used = self.index.addresses.get(&network.id).unwrap_or(&none);
+        // Fast path: if the used addresses have no gap, skip them all at once. That holds in a network from which nothing was
+        // deleted.
+        let dense = used.last_key_value().filter(|(last, _)| (**last - first) as usize + 1 == used.len());
+        let from = dense.map_or(first, |(last, _)| *last + 1);
+        let mut used = used.range(from..).map(|(address, _)| *address).peekable();
+        let free = (from..=last).filter(|address| used.next_if_eq(address).is_none());
+        let free: Vec<Ipv4Addr> = free.take(count).map(Into::into).collect();
+        let name = &network.name;
+        match free.len() {
+            0 => Err(Rejection::NoAddress { network: format!("network '{name}'") }),
+            left if left < count => Err(check::invalid(
+                "count",
+                count,
+                format!("at most {left}{} network '{name}'", Rejection::FREE_ADDRESSES),
+            )),
+            _ => Ok(free),
+        }
+    }
+}
+
+/// Makes a MAC address from a counter, so that none is given twice. `02` marks it as locally administered and unicast.
+fn minted_mac(number: u32) -> Mac {
+    let [a, b, c, d] = number.to_be_bytes();
+    Mac([0x02, 0x54, a, b, c, d])
+}
+
+fn check_rates(rates: Rates) -> Result<(), Rejection> {
+    check::between("rate_in_mbit", rates.in_mbit.into(), 0, Rates::MOST_MBIT)?;
+    check::between("rate_out_mbit", rates.out_mbit.into(), 0, Rates::MOST_MBIT)
+}

@@ -1,0 +1,128 @@
+//! Planners' proposals about VMs. Everything that a planner assumed is checked again here.
+
+use crate::{
+    NodeId, Noun, Phase, Placement, Rejection, Reply, State, Status, VmId, Wanted,
+    apply::{Applied, EntryContext, check},
+    placement::Planned,
+    setting,
+};
+
+impl State {
+    pub(in crate::apply) fn place_vm(&mut self, m: EntryContext, id: VmId, node: NodeId) -> Applied {
+        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        if !vm.wants_host() {
+            return Err(Rejection::Stale(format!("{id} does not wait for a node")));
+        }
+        if let Some(why) = self.may_be_elsewhere(id) {
+            return Err(Rejection::RecoveryPaused(why));
+        }
+        let host = self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
+        self.may_hold(host, self.need(vm), &Planned::default())?;
+        let mut vm = vm.clone();
+        vm.placement = Some(Placement { node, epoch: m.index });
+        self.settle_hardware(&mut vm.hardware, node);
+        vm.started_on = None;
+        vm.phase = None;
+        vm.existed = false;
+        vm.backups.answered = vm.backups.asked;
+        vm.rebooted = vm.reboots;
+        vm.reason.clear();
+        vm.deadline = Some(m.now.plus_millis(self.setting(setting::CREATE_DEADLINE)));
+        vm.changed_at = m.now;
+        self.cluster_mut(|cluster| cluster.last_served = vm.tenant);
+        self.put_vm(vm);
+        Ok(Reply::Node(node))
+    }
+
+    pub(in crate::apply) fn defer_vm(&mut self, id: VmId, reason: &str) -> Applied {
+        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        if !vm.wants_host() {
+            return Err(Rejection::Stale(format!("{id} does not wait for a node")));
+        }
+        let mut vm = vm.clone();
+        vm.reason = reason.into();
+        self.put_vm(vm);
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::apply) fn retry_vm(&mut self, m: EntryContext, id: VmId) -> Applied {
+        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        if vm.retry_at.is_none_or(|at| at > m.now) {
+            return Err(Rejection::Stale(format!("{id} is not due for another try")));
+        }
+        let mut vm = vm.clone();
+        vm.retry_at = None;
+        vm.changed_at = m.now;
+        self.restart_transition(m.now, vm);
+        Ok(Reply::Done)
+    }
+
+    pub(in crate::apply) fn expire_vm(&mut self, m: EntryContext, id: VmId) -> Applied {
+        let vm = self.vms.get(&id).ok_or_else(|| check::missing(Noun::Vm, id))?;
+        if vm.deadline.is_none_or(|deadline| deadline > m.now) {
+            return Err(Rejection::Stale(format!("{id} is within its deadline")));
+        }
+        let mut vm = vm.clone();
+        let late = m.now.millis_since(vm.changed_at) / 1000;
+        if vm.wanted == Wanted::Deleted {
+            vm.ghost = true;
+            vm.deadline = None;
+            vm.reason = "its host has not said that it is gone".into();
+            self.put_vm(vm);
+            return Ok(Reply::Done);
+        }
+        let host = vm.placement.and_then(|placement| self.nodes.get(&placement.node));
+        let waits = matches!(vm.status(), Status::Creating | Status::Starting) && self.awaited_volume(&vm).is_some();
+        let waits = waits || (vm.waits_for_copy() && self.knows(crate::level::AUTOMATION));
+        if waits || (!vm.is_moving() && host.is_some_and(|node| node.shut_down)) {
+            // Extend the deadline while the VM waits for a volume or a copy, or its host is in a planned shutdown.
+            vm.deadline = Some(m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE)));
+            self.put_vm(vm);
+            return Ok(Reply::Done);
+        }
+        if vm.is_moving() && self.hand_over_may_be_unknown(&vm) {
+            vm.deadline = Some(m.now.plus_millis(self.setting(setting::CHANGE_DEADLINE)));
+            self.put_vm(vm);
+            return Ok(Reply::Done);
+        }
+        if vm.is_moving() {
+            let why = format!("it was not done within {late} s");
+            self.fail_move(m.now, &mut vm, &why);
+            self.put_vm(vm);
+            return Ok(Reply::Done);
+        }
+        let doing = match vm.status() {
+            Status::Creating => "creation",
+            Status::Starting => "the start",
+            Status::Stopping => "the stop",
+            Status::Suspending => "suspending",
+            Status::Resuming => "resuming",
+            Status::Rebooting => "the reboot",
+            Status::Pending
+            | Status::Running
+            | Status::Suspended
+            | Status::Stopped
+            | Status::Migrating
+            | Status::Deleting
+            | Status::Failed
+            | Status::Lost
+            | Status::Interrupted => {
+                vm.deadline = None;
+                self.put_vm(vm);
+                return Ok(Reply::Done);
+            }
+        };
+        if vm.phase == Some(Phase::Running) {
+            // The guest still runs, only the change failed. It goes on being charged as running.
+            vm.reason = format!("{doing} did not succeed within {late} s");
+            vm.wanted = Wanted::Running;
+            vm.rebooted = vm.reboots;
+            vm.deadline = None;
+            vm.changed_at = m.now;
+            self.put_vm(vm);
+        } else {
+            self.fail_vm(m, vm, &format!("{doing} did not succeed within {late} s"), true, false);
+        }
+        Ok(Reply::Done)
+    }
+}

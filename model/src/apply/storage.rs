@@ -1,0 +1,12 @@
+//! Images, volumes and backups.
+
+pub(super) mod backup;
+pub(super) mod chain;
+pub(super) mod image;
+pub(super) mod pending_image;
+pub(super) mod pool;
+pub(super) mod rehearsal;
+pub(super) mod schedule;
+pub(super) mod snapshot;
+pub(super) mod upload;
+pub(super) mod volume;
