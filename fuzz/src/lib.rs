@@ -23,7 +23,7 @@ mod text;
 mod cli {
     pub mod image_file;
 }
-#[path = "../../nodeagent/src/hypervisor"]
+#[path = "../../nodeagent/src"]
 #[allow(dead_code, reason = "only the parsers are called")]
 mod nodeagent {
     pub mod qcow2;

@@ -15,6 +15,11 @@ use model::{
 };
 
 use crate::lease::Permit;
+pub use crate::{
+    confinement,
+    error::{HypervisorError, Result},
+    job, qcow2,
+};
 use access::GuestAccess;
 use devices::{GuestDevices, Media};
 use job::Job;
@@ -25,7 +30,6 @@ use volumes::GuestVolumes;
 pub mod access;
 pub mod archive;
 pub mod capabilities;
-pub mod confinement;
 #[cfg(test)]
 pub mod contract;
 pub mod devices;
@@ -34,13 +38,11 @@ pub mod firmware_state;
 pub mod frozen;
 pub mod growth;
 pub mod guest_dir;
-pub mod job;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
 pub mod local_xml;
 pub mod migration;
 pub mod moved_xml;
-pub mod qcow2;
 pub mod qemu_process;
 pub mod quarantine;
 pub mod rehearsal;
@@ -187,21 +189,6 @@ pub struct Backup {
     pub parent: Option<Digest>,
     pub parts: ImageParts,
 }
-
-#[derive(Debug, thiserror::Error)]
-pub enum HypervisorError {
-    /// The hypervisor's daemon is unreachable at the moment. The state of the guests is unknown.
-    #[error("the hypervisor cannot be reached: {0}")]
-    Unreachable(String),
-    /// Trying again, here or elsewhere, may help.
-    #[error("{0}")]
-    Transient(String),
-    /// Every further attempt will fail the same way.
-    #[error("{0}")]
-    Permanent(String),
-}
-
-pub type Result<T> = std::result::Result<T, HypervisorError>;
 
 pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {
     /// Returns the kind of hypervisor, detected by a trial boot.

@@ -13,7 +13,7 @@ use std::{
 pub use model::ClientAddress as Client;
 use model::{Digest, ImageFormat};
 
-use crate::hypervisor::job::Job;
+use crate::job::Job;
 pub use rbd::{Key, Monitor, RbdAccess};
 pub use source::Source;
 

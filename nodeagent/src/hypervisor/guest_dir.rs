@@ -24,6 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{HypervisorError, Result, access::ConsoleOutput, confinement, domain_xml::DomainPaths, tpm};
 use crate::durable;
+pub(super) use crate::files::{failed, names, remove_file, remove_tree};
 
 /// Maximum size of a console log, because a guest can write to it for ever. Beyond this size the older part is dropped.
 const MAX_CONSOLE_BYTES: u64 = 4 << 20;
@@ -236,17 +237,6 @@ pub(super) fn write_whole(path: &Path, bytes: &[u8]) -> Result<()> {
     write().map_err(|e| failed("write", path, e))
 }
 
-pub(super) fn failed(what: &str, path: &Path, error: io::Error) -> HypervisorError {
-    HypervisorError::Transient(format!("cannot {what} {}: {error}", path.display()))
-}
-
-pub(super) fn names(dir: &Path) -> Result<Vec<String>> {
-    let list = || -> io::Result<_> {
-        fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    };
-    list().map_err(|e| failed("list", dir, e))
-}
-
 fn older(console: &Path) -> PathBuf {
     console.with_extension("log.older")
 }
@@ -254,20 +244,6 @@ fn older(console: &Path) -> PathBuf {
 fn rename(from: &Path, to: &Path) -> Result<()> {
     match fs::rename(from, to) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("move", from, e)),
-        _ => Ok(()),
-    }
-}
-
-pub(super) fn remove_file(file: &Path) -> Result<()> {
-    match fs::remove_file(file) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", file, e)),
-        _ => Ok(()),
-    }
-}
-
-pub(super) fn remove_tree(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir, e)),
         _ => Ok(()),
     }
 }

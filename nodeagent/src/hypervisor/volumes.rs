@@ -36,7 +36,6 @@ mod tests;
 mod variables;
 mod whole;
 
-pub use open::partial_marker;
 pub use scan::{arrived, may_be_guest, scan, stock};
 pub use variables::variables_in;
 pub use whole::disk_in;

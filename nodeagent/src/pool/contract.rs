@@ -10,7 +10,7 @@ use std::{
 use model::{Digest, ImageFormat};
 
 use super::{PoolError::*, *};
-use crate::hypervisor::{confinement::User, qcow2};
+use crate::{confinement::User, qcow2};
 
 pub const MIB: u64 = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -22,7 +22,7 @@ use super::{
     Access, Client, Content, Exported, ImageInfo, Pool, PoolError, Result, Since, Snapshot, Source, Space, check_job,
     check_name, checked_size, draft_name, draft_of,
 };
-use crate::hypervisor::{self, confinement::User, job::Job, qcow2, volumes::partial_marker};
+use crate::{confinement::User, error, job::Job, qcow2};
 pub use workplace::Workplace;
 use workplace::Workplaces;
 
@@ -68,7 +68,7 @@ impl Local {
     }
 
     /// Lets `users` choose who runs `qemu-img` for a [`Workplace`], by its folder.
-    pub fn with_users(mut self, users: impl Fn(&Path) -> hypervisor::Result<User> + Send + Sync + 'static) -> Self {
+    pub fn with_users(mut self, users: impl Fn(&Path) -> error::Result<User> + Send + Sync + 'static) -> Self {
         self.workplaces.users = Box::new(users);
         self
     }
@@ -158,6 +158,12 @@ impl Local {
     fn sync(&self) -> Result<()> {
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed("sync", &self.dir))
     }
+}
+
+/// Returns the file that lies beside a local volume's file while a migration may not have filled it. Only a rebuilt quorum needs
+/// to be told; the volume has its final name from the start, because it must outlast its guest as soon as it is handed over.
+pub fn partial_marker(file: &Path) -> PathBuf {
+    file.with_extension("partial")
 }
 
 impl Pool for Local {

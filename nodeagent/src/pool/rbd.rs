@@ -17,7 +17,7 @@ use super::{
     Access, Client, Content, Exported, ImageInfo, POOLS, Pool, PoolError, PoolSpec, Result, Safeguards, Since,
     Snapshot, Source, Space, check_name, checked_size,
 };
-use crate::hypervisor::job::Job;
+use crate::job::Job;
 use files::Files;
 pub use files::{Key, Monitor};
 use session::Session;

@@ -22,7 +22,7 @@ use super::{
     Access, BASE_SNAPSHOT, Client, Content, Exported, ImageInfo, Pool, PoolError, Result, Since, Snapshot, Source,
     Space, check_job, check_name, check_small, checked_size,
 };
-use crate::hypervisor::job::Job;
+use crate::job::Job;
 pub use disk::{Disk, Written};
 use log::{Data, Event, Image, State};
 

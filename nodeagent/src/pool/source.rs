@@ -11,7 +11,7 @@ use model::{Digest, ImageFormat};
 use serde_json::{Value, json};
 
 use super::{PoolError, Result, rbd::tool::path_of};
-use crate::hypervisor::{confinement::User, qcow2};
+use crate::{confinement::User, qcow2};
 
 /// An image or a backup chain in this host's store, or the disk of a guest that is off.
 #[derive(Clone, Copy, Debug)]

@@ -21,17 +21,11 @@ use super::{
 };
 use crate::{
     durable,
-    pool::{Access, Content, PoolError},
+    pool::{Access, Content, PoolError, local::partial_marker},
 };
 
 /// An empty file is made in a tenth of a second.
 const CREATE_LIMIT: Duration = Duration::from_secs(60);
-
-/// Returns the file that lies beside a local volume's file while a migration may not have filled it. Only a rebuilt quorum needs
-/// to be told; the volume has its final name from the start, because it must outlast its guest as soon as it is handed over.
-pub fn partial_marker(file: &Path) -> PathBuf {
-    file.with_extension("partial")
-}
 
 impl Volumes<'_> {
     /// Starts a guest with its volumes, and holds it if one is in Ceph. Returns `Done::Missing` for a volume that is gone.

@@ -12,7 +12,7 @@ use super::{
     PoolError, Result, failed,
     workplace::pool_error,
 };
-use crate::hypervisor::{
+use crate::{
     confinement::{User, give},
     job::Job,
 };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::super::simulated::file;
-use crate::hypervisor::qcow2::virtual_bytes;
+use crate::qcow2::virtual_bytes;
 
 /// Makes a volume with the number of `source`, or with 0.
 pub fn make(to: &Path, bytes: u64, source: Option<&Path>) -> io::Result<()> {

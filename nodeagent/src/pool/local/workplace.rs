@@ -10,9 +10,9 @@ use std::{
 };
 
 use super::{PoolError, Result, failed};
-use crate::hypervisor::{
-    self, HypervisorError,
+use crate::{
     confinement::{User, make_folder},
+    error::{self, HypervisorError},
 };
 
 /// The hypervisor empties this folder when the agent starts.
@@ -20,7 +20,7 @@ const EXPORTS: &str = "exports";
 /// Takes the place of root on a host that has no user for guests.
 const NOBODY: User = User { uid: 65534, gid: 65534 };
 
-type Users = dyn Fn(&Path) -> hypervisor::Result<User> + Send + Sync;
+type Users = dyn Fn(&Path) -> error::Result<User> + Send + Sync;
 
 pub(super) struct Workplaces {
     dir: PathBuf,

@@ -20,7 +20,7 @@ use super::{
     session::{Session, unless},
     tool::{Tool, in_memory, path_of},
 };
-use crate::hypervisor::confinement::User;
+use crate::confinement::User;
 
 /// The object map makes it quick to delete and export a large image that is mostly empty, and it needs the exclusive lock.
 const FEATURES: &str = "--image-feature=layering,exclusive-lock,object-map,fast-diff,deep-flatten";

@@ -15,7 +15,7 @@ use super::{
     probe,
     tool::{Cut, Ended, Tool, in_memory, path_of},
 };
-use crate::hypervisor::job::Job;
+use crate::job::Job;
 
 /// A program gives up after this long without an answer. A busy Ceph answers within a few seconds.
 const PATIENCE_SECONDS: u64 = 20;

@@ -18,7 +18,7 @@ use super::{
     },
     *,
 };
-use crate::hypervisor::confinement::User;
+use crate::confinement::User;
 
 struct Real {
     ceph: Ceph,

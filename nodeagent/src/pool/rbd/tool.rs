@@ -21,7 +21,7 @@ use rustix::{
     process::{Signal, getpid, getppid, set_parent_process_death_signal},
 };
 
-use crate::hypervisor::{confinement::User, job::Job};
+use crate::{confinement::User, job::Job};
 
 /// Time between two looks at a program. The quickest of them takes ten times as long.
 const GLANCE: Duration = Duration::from_millis(10);

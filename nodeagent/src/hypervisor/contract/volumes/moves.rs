@@ -5,11 +5,8 @@ use std::fs;
 use model::{DesiredVolume, VolumeId};
 
 use super::{CEPH, LOCAL, Side, wait};
-use crate::hypervisor::{
-    GuestPower, GuestSpec, OffReason, Result,
-    migration::Destination,
-    volumes::{partial_marker, stock},
-};
+use crate::hypervisor::{GuestPower, GuestSpec, OffReason, Result, migration::Destination, volumes::stock};
+use crate::pool::local::partial_marker;
 
 const MOVED: Option<GuestPower> = Some(GuestPower::Off(OffReason::Moved));
 

@@ -21,10 +21,9 @@ use std::{
 
 use nix::unistd::{getegid, geteuid};
 
-use super::{
-    HypervisorError, Result,
-    devices::DRIVES,
-    guest_dir::{failed, names, remove_file},
+use crate::{
+    error::{HypervisorError, Result},
+    files::{failed, names, remove_file},
     qcow2,
 };
 
@@ -216,7 +215,10 @@ pub fn link_bases(folder: &Path, images: &[PathBuf]) -> Result<Vec<PathBuf>> {
 }
 
 /// As [`link_bases`], for the images in the guest's CD drives.
-pub fn link_discs(folder: &Path, discs: &[Option<PathBuf>; DRIVES]) -> Result<[Option<PathBuf>; DRIVES]> {
+pub fn link_discs<const DRIVES: usize>(
+    folder: &Path,
+    discs: &[Option<PathBuf>; DRIVES],
+) -> Result<[Option<PathBuf>; DRIVES]> {
     let mut links = discs.clone();
     for link in links.iter_mut().flatten() {
         *link = link_into(&folder.join(DISCS), std::slice::from_ref(link))?.remove(0);
