@@ -44,7 +44,7 @@ use crate::{
     data::DataService,
     executor::Executor,
     guard::supervisor::{GuardProgram, Supervisor},
-    host::Host,
+    host::{Host, Shutdown},
     host_pools::HostPools,
     hypervisor::{
         Hypervisor,
@@ -59,7 +59,7 @@ use crate::{
     outbox::Outbox,
     relay::{self, Arrivals},
     session::{Heard, Introduction, Session},
-    shutdown::{self, Shutdown},
+    shutdown,
     summary::Period,
     trust::{self, Trust},
     view::View,

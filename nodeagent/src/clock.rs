@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use model::Timestamp;
@@ -18,6 +18,12 @@ pub fn boottime_nanos() -> u64 {
 
 pub fn boottime_millis() -> u64 {
     boottime_nanos() / 1_000_000
+}
+
+/// Returns CLOCK_MONOTONIC, by which the effects of simulated hosts are ordered.
+pub(crate) fn monotonic_nanos() -> u64 {
+    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default();
+    now.as_nanos() as u64
 }
 
 /// Returns the date of the host's wall clock; a clock before 1970 counts as 1970.

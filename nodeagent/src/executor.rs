@@ -32,10 +32,10 @@ use tokio::{
 use crate::{
     clock,
     host::Host,
-    host_pools::Probes,
     hypervisor::{HypervisorError, job::Job},
     journal::Journal,
     outbox::Outbox,
+    pool_probes::Probes,
 };
 use act::act;
 use heard::Heard;

@@ -1,18 +1,26 @@
 //! Bundles the host's components that the executor acts on and the data server reads from.
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::IpAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use model::NodeId;
 use storage::images::ImageStore;
+use tokio::sync::watch;
 
 use crate::{
+    arrivals::Arrivals,
     host_pools::HostPools,
     hypervisor::Hypervisor,
     images::{bucket::Bucket, pipeline::Pipelines},
     lease::Leases,
     network::Network,
-    relay::Arrivals,
-    shutdown::Shutdown,
+    outbox::Outbox,
     trust::Trust,
     view::View,
 };
@@ -37,4 +45,26 @@ pub struct Host {
     /// The incoming migrations that this host expects.
     pub arrivals: Arrivals,
     pub shutdown: Shutdown,
+}
+
+/// The state of a planned shutdown, which `shutdown` carries out.
+#[derive(Default)]
+pub struct Shutdown {
+    pub(crate) outbox: Arc<Outbox>,
+    /// Shell command that reboots the host; `None` where there is none.
+    pub(crate) reboot: Option<String>,
+    pub(crate) begun: AtomicBool,
+    /// Reason why the host was not rebooted after all.
+    pub(crate) failure: watch::Sender<Option<String>>,
+}
+
+impl Shutdown {
+    pub fn new(outbox: Arc<Outbox>, reboot: Option<String>) -> Self {
+        Self { outbox, reboot, ..Self::default() }
+    }
+
+    /// Returns whether a shutdown has begun. From then on, this agent starts or resumes no guest.
+    pub fn has_begun(&self) -> bool {
+        self.begun.load(Ordering::SeqCst)
+    }
 }

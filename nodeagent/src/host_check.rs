@@ -4,10 +4,9 @@
 
 use model::HostProblem;
 
-use crate::network::linux::unannounced;
+use crate::network::linux::{inotify, unannounced};
 
 mod firewall;
-pub(crate) mod inotify;
 
 /// Returns the problems of the calling thread's network namespace. It runs a few programs, and waits for them. Only root sees
 /// firewalls, and only the agent's own process knows whether floating IPs are announced.

@@ -20,16 +20,13 @@ use crate::{
     lease::Leases,
     pool::{Pool, PoolSpec, Pools, Result, Safeguards, local::Local},
 };
-pub(crate) use probe::Probes;
-
-mod probe;
 
 /// Time that a simulated host takes before and after a job when `delay_permille` is 1000.
 const JOB_MILLIS: u64 = 50;
 
 type Find = dyn Fn(&PoolSpec) -> Arc<dyn Pool> + Send + Sync;
 /// How full a pool is, or why this host cannot use it.
-type Found = std::result::Result<Fill, String>;
+pub(crate) type Found = std::result::Result<Fill, String>;
 
 pub struct HostPools {
     pub local: Arc<Local>,
@@ -37,13 +34,13 @@ pub struct HostPools {
     pub(crate) job_delay: Duration,
     find: Box<Find>,
     probed: Mutex<BTreeMap<StoragePoolId, Probed>>,
-    news: Notify,
+    pub(crate) news: Notify,
 }
 
-struct Probed {
-    pool: DesiredPool,
+pub(crate) struct Probed {
+    pub pool: DesiredPool,
     /// `None` until the first probe has ended.
-    found: Option<Found>,
+    pub found: Option<Found>,
 }
 
 impl HostPools {
@@ -107,7 +104,7 @@ impl HostPools {
         self.news.notified().await;
     }
 
-    fn probed(&self) -> MutexGuard<'_, BTreeMap<StoragePoolId, Probed>> {
+    pub(crate) fn probed(&self) -> MutexGuard<'_, BTreeMap<StoragePoolId, Probed>> {
         // Entries are replaced whole, so a panic elsewhere does not spoil them.
         self.probed.lock().unwrap_or_else(PoisonError::into_inner)
     }

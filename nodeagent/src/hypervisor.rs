@@ -166,7 +166,7 @@ pub struct GuestUsage {
     pub rx_bytes: u64,
     pub tx_bytes: u64,
     /// What the graphs are made of.
-    pub counters: crate::stats::Counters,
+    pub counters: crate::counters::Counters,
 }
 
 /// A backup that can be the parent of an increment. It is in this host's store or bucket, with its whole chain.

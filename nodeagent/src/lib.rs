@@ -9,13 +9,16 @@
 //! `network` and `pool` act on the host; each has a real and a simulated implementation behind one trait.
 
 pub mod agent;
+pub mod arrivals;
 mod attachment;
 pub mod beat;
 pub mod clock;
 pub mod confinement;
+pub mod counters;
 pub mod data;
 mod director;
 pub mod durable;
+mod effect_log;
 mod error;
 pub mod executor;
 mod files;
@@ -35,6 +38,7 @@ mod metadata;
 pub mod network;
 pub mod outbox;
 pub mod pool;
+mod pool_probes;
 pub mod qcow2;
 pub mod relay;
 pub mod session;

@@ -11,10 +11,7 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -26,12 +23,12 @@ use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{UnixListener, UnixStream},
     process::Command,
-    sync::{mpsc, watch},
+    sync::mpsc,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
-use crate::{host::Host, hypervisor::Hypervisor, outbox::Outbox};
+use crate::{host::Host, hypervisor::Hypervisor};
 
 /// Time for the quorum to record that the host goes down, and later the final state of its machines. Without a quorum the host goes
 /// down anyway.
@@ -41,27 +38,6 @@ const PLUG_LIMIT: Duration = Duration::from_secs(60);
 const PRESS_AGAIN: Duration = Duration::from_millis(PRESS_AGAIN_MILLIS);
 const GLANCE: Duration = Duration::from_millis(100);
 const SOCKET: &str = "shutdown.sock";
-
-#[derive(Default)]
-pub struct Shutdown {
-    outbox: Arc<Outbox>,
-    /// Shell command that reboots the host; `None` where there is none.
-    reboot: Option<String>,
-    begun: AtomicBool,
-    /// Reason why the host was not rebooted after all.
-    failure: watch::Sender<Option<String>>,
-}
-
-impl Shutdown {
-    pub fn new(outbox: Arc<Outbox>, reboot: Option<String>) -> Self {
-        Self { outbox, reboot, ..Self::default() }
-    }
-
-    /// Returns whether a shutdown has begun. From then on, this agent starts or resumes no guest.
-    pub fn has_begun(&self) -> bool {
-        self.begun.load(Ordering::SeqCst)
-    }
-}
 
 /// Shuts the guests down on a request through the local socket. Returns if a requested reboot of the host failed, so that the next
 /// agent starts the machines again.

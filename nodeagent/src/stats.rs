@@ -6,11 +6,7 @@
 //!
 //! The differences are taken here, where a counter begins anew: a controller never sees a reboot or a migration in the numbers.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use model::{
@@ -23,45 +19,16 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use crate::{host::Host, hypervisor::GuestUsage};
-pub use counters::{Card, Counters, Disks, Vcpu};
-pub use proc::{cpu_ticks, vcpus_of};
-
-mod counters;
-mod proc;
+use crate::{
+    counters::{Counters, proc},
+    host::Host,
+    hypervisor::GuestUsage,
+};
 
 /// Guests are measured twice for each sample, because the status in the heartbeats is sent that often.
 const LOOK_MILLIS: u64 = SAMPLE_MILLIS / 2;
-/// Limits the samples that wait: two rounds of far more machines than a host runs.
-const MOST_WAITING: usize = 16_000;
-/// One heartbeat more is sent in a tick for this many waiting samples, so that a large host's round ends before its next.
-const WAITING_FOR_A_BEAT: usize = 100;
 
 type Assigned = watch::Receiver<Option<Arc<Assignment>>>;
-
-/// The samples that wait for a heartbeat.
-#[derive(Default)]
-pub struct Queue(Mutex<VecDeque<Sample>>);
-
-impl Queue {
-    /// Takes the samples for one tick, a list for each heartbeat.
-    pub fn take(&self) -> Vec<Vec<Sample>> {
-        let mut waiting = self.lock();
-        (0..waiting.len().div_ceil(WAITING_FOR_A_BEAT)).map(|_| api::beat::take_samples(&mut waiting)).collect()
-    }
-
-    fn push(&self, sample: Sample) {
-        let mut waiting = self.lock();
-        if waiting.len() >= MOST_WAITING {
-            waiting.pop_front();
-        }
-        waiting.push_back(sample);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Measures for as long as it is polled. The host is measured apart, because a stuck guest may block the guests' round for half a
 /// minute. A simulated host has no kernel of its own, and tells only what its status has.
@@ -153,6 +120,7 @@ fn ticks(millis: u64) -> Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counters::Queue;
 
     #[test]
     fn a_large_hosts_round_is_sent_before_its_next() {

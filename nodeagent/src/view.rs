@@ -20,7 +20,7 @@ use crate::{
 #[derive(Default)]
 pub struct View {
     seen: Mutex<Seen>,
-    pub samples: crate::stats::Queue,
+    pub samples: crate::counters::Queue,
     pub attachment: Arc<crate::attachment::Attachment>,
 }
 

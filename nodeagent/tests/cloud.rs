@@ -105,7 +105,7 @@ impl Member {
         let hypervisor = Arc::new(host.open());
         let leases = Arc::new(nodeagent::lease::Leases::open(&host.agent_dir()).unwrap());
         let agent = Arc::new(nodeagent::host::Host {
-            shutdown: nodeagent::shutdown::Shutdown::default(),
+            shutdown: nodeagent::host::Shutdown::default(),
             cluster: CLUSTER.into(),
             node,
             trust: Trust::open(&host.agent_dir(), identity).unwrap(),

@@ -22,13 +22,13 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::{
+    host::Shutdown,
     hypervisor::{
         GuestPower, Hypervisor, OffReason,
         simulated::{Simulated, SimulatedConfig},
     },
     lease::Leases,
     network::{Network, contract, simulated::SimulatedNetwork},
-    shutdown::Shutdown,
     trust::Trust,
     view::View,
 };

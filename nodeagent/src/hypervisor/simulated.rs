@@ -15,7 +15,6 @@ use std::{
 };
 
 use model::{Capacity, Digest, DiskLimit, HypervisorKind, Offer, VmId, telemetry::NodeStatus};
-use nix::time::{ClockId, clock_gettime};
 
 use super::{
     Backup, Guest, GuestSpec, GuestUsage, Hypervisor, HypervisorError, OffReason, Parent, Result,
@@ -26,13 +25,17 @@ use super::{
     qcow2,
     rehearsal::{Rehearsal, Rehearsed},
 };
-use crate::{clock, lease::Permit};
+use crate::{
+    clock::{self, monotonic_nanos as now_nanos},
+    effect_log::EffectLog,
+    lease::Permit,
+};
 
 mod access;
 mod backup;
 mod control;
 mod devices;
-pub(crate) mod effect;
+mod effect;
 mod inside;
 mod leased;
 mod migration;
@@ -44,7 +47,7 @@ mod rehearsal;
 mod volumes;
 mod writes;
 
-use effect::{Effect, EffectLog};
+use effect::Effect;
 use record::{Power, SimGuest};
 
 /// Duration of each step when `delay_permille` is 1000, as measured with libvirt and software emulation on a busy host.
@@ -444,12 +447,6 @@ impl Hypervisor for Simulated {
 
 fn not_running(vm: VmId) -> HypervisorError {
     HypervisorError::Transient(format!("{vm} is not running here"))
-}
-
-/// CLOCK_MONOTONIC: one clock for all processes of a machine, never set back.
-fn now_nanos() -> u64 {
-    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default();
-    now.as_nanos() as u64
 }
 
 /// SplitMix64's output function.

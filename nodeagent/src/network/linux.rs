@@ -51,6 +51,7 @@ mod firewall;
 mod format0;
 mod gateway;
 mod ingress;
+pub(crate) mod inotify;
 mod kernel;
 mod name_servers;
 mod namespace;

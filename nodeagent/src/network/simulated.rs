@@ -6,7 +6,7 @@ use model::{DesiredNetwork, NetworkId, Wiring};
 use tokio::net::TcpListener;
 
 use super::{Network, ObservedNetwork, Pending, vxlan_overhead};
-use crate::hypervisor::simulated::effect::EffectLog;
+use crate::effect_log::EffectLog;
 
 /// Usual MTU of Ethernet.
 const UNDERLAY_MTU: u32 = 1500;

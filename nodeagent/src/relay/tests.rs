@@ -1,8 +1,17 @@
 //! Tests which guests the relay accepts, and that it passes bytes on unchanged.
 
+use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt};
+
 use api::tls::{CertificateAuthority, RecoveryKey};
+use model::{NodeId, VmId};
 
 use super::*;
+use crate::{
+    arrivals::LOOK_EVERY,
+    confinement::User,
+    hypervisor::{GuestSpec, migration::Destination},
+    trust::Trust,
+};
 
 /// Describes the guest of these tests. Only its owner and its placement matter here.
 pub fn spec() -> GuestSpec {
@@ -70,28 +79,6 @@ fn the_door_is_open_to_the_source_of_an_expected_guest_alone() {
     assert_eq!(ApiError::from(closed).code, "not-found");
     assert!(arrivals.socket(VmId(1), RelayChannel::Control).is_err(), "no libvirtd here");
     assert!(arrivals.socket(VmId(1), RelayChannel::Unspecified).is_err());
-}
-
-#[test]
-fn a_uri_says_which_socket_libvirtd_has() {
-    for (uri, socket) in [
-        ("qemu:///system", Some("/run/libvirt/libvirt-sock")),
-        ("qemu+unix:///system?socket=/x/sock", Some("/x/sock")),
-        ("qemu+unix:///system?mode=direct&socket=/x/sock", Some("/x/sock")),
-        ("qemu+tls://host/system", None),
-        ("test:///default", None),
-    ] {
-        assert_eq!(control_socket(uri), socket.map(PathBuf::from), "{uri}");
-    }
-    assert!(socket_dir("demo").to_string_lossy().len() < 60, "a socket's path is short");
-}
-
-#[test]
-fn the_modular_daemon_is_used_where_it_listens_unless_a_socket_is_named() {
-    let (there, missing) = (Path::new("/"), Path::new("/no/such/socket"));
-    assert_eq!(present_socket(Path::new(LIBVIRTD), there), there);
-    assert_eq!(present_socket(Path::new(LIBVIRTD), missing), Path::new(LIBVIRTD));
-    assert_eq!(present_socket(Path::new("/x/sock"), there), Path::new("/x/sock"));
 }
 
 #[tokio::test]

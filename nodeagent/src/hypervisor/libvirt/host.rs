@@ -84,7 +84,7 @@ pub fn disk(dir: &Path) -> Result<(u64, u64)> {
 }
 
 fn parse_cpu(stat: &str) -> Option<CpuTicks> {
-    crate::stats::cpu_ticks(stat).map(|(busy, total)| CpuTicks { busy, total })
+    crate::counters::cpu_ticks(stat).map(|(busy, total)| CpuTicks { busy, total })
 }
 
 fn parse_memory(meminfo: &str) -> Option<(u64, u64)> {

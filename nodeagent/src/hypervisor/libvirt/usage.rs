@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     clock,
-    stats::{Card, Counters, Disks, Vcpu, vcpus_of},
+    counters::{Card, Counters, Disks, Vcpu, vcpus_of},
 };
 
 /// More than the figures that libvirt has of a disk.

@@ -4,12 +4,6 @@
 //! single append. A guest holds the addresses in its start line until it stops. Lines are in the order of writing, but the
 //! effects are ordered by their timestamps.
 
-use std::{
-    fs::OpenOptions,
-    io::{self, Write},
-    path::PathBuf,
-};
-
 use serde::Serialize;
 use serde_json::json;
 
@@ -17,6 +11,7 @@ use super::{
     now_nanos,
     record::{Power, SimGuest, Why},
 };
+use crate::effect_log::EffectLog;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -34,12 +29,6 @@ pub enum Effect {
     Stall,
 }
 
-#[derive(Default)]
-pub struct EffectLog {
-    path: Option<PathBuf>,
-    host: String,
-}
-
 #[derive(Serialize)]
 struct Line<'a> {
     /// CLOCK_MONOTONIC, when the effect took place.
@@ -55,10 +44,6 @@ struct Line<'a> {
 }
 
 impl EffectLog {
-    pub fn new(path: Option<PathBuf>, host: String) -> Self {
-        Self { path, host }
-    }
-
     /// Logs an effect that takes place now.
     pub fn append(&self, guest: &SimGuest, effect: Effect) {
         self.append_at(now_nanos(), guest, effect);
@@ -74,28 +59,11 @@ impl EffectLog {
         self.write(Line { time_ns, host: &self.host, vm, epoch, effect, why, macs });
     }
 
-    /// Logs that the host answers for a floating IP from now on.
-    pub fn claim(&self, address: std::net::Ipv4Addr, epoch: u64) {
-        let (time, host) = (now_nanos(), &self.host);
-        self.write(json!({ "time_ns": time, "host": host, "effect": "claim", "address": address, "epoch": epoch }));
-    }
-
     /// Logs that a guest was told that this write is on its volume.
     pub fn wrote(&self, guest: &SimGuest, volume: model::VolumeId, number: u64) {
         self.write(json!({
             "time_ns": now_nanos(), "host": self.host, "vm": guest.vm.to_string(), "epoch": guest.epoch,
             "effect": "write", "volume": volume.to_string(), "number": number,
         }));
-    }
-
-    fn write(&self, line: impl Serialize) {
-        let Some(path) = &self.path else { return };
-        let write = || -> io::Result<()> {
-            let text = serde_json::to_string(&line)? + "\n";
-            OpenOptions::new().create(true).append(true).open(path)?.write_all(text.as_bytes())
-        };
-        if let Err(e) = write() {
-            tracing::error!(error = %e, "the effect log has a gap");
-        }
     }
 }

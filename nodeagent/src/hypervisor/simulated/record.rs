@@ -211,7 +211,7 @@ impl SimGuest {
             disk_used_bytes,
             rx_bytes: 0,
             tx_bytes: 0,
-            counters: crate::stats::Counters::simulated(self.vcpus, on_millis * BUSY_PERMILLE * 1000),
+            counters: crate::counters::Counters::simulated(self.vcpus, on_millis * BUSY_PERMILLE * 1000),
         }
     }
 }

@@ -33,9 +33,9 @@ use super::{
     super::{CloudTag, Result},
     Names, RUN_DIR, failed,
     gateway::{self, INSIDE, Inside},
+    inotify,
     name_servers::resolvers,
 };
-use crate::host_check::inotify;
 
 pub mod views;
 

@@ -6,6 +6,11 @@ use model::{
 };
 
 use crate::clock;
+pub use proc::{cpu_ticks, vcpus_of};
+pub use queue::Queue;
+
+pub(crate) mod proc;
+mod queue;
 
 /// What a guest has used since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,7 +59,7 @@ impl Counters {
         Self { at_millis, vcpus, memory_available_bytes: None, disks, cards: Some(Vec::new()) }
     }
 
-    pub(super) fn since(&self, before: &Self) -> Sample {
+    pub(crate) fn since(&self, before: &Self) -> Sample {
         let span_millis = self.at_millis.saturating_sub(before.at_millis);
         let mut values = Values::default();
         if self.vcpus.len() == before.vcpus.len() {
@@ -92,7 +97,7 @@ impl Counters {
 }
 
 impl Disks {
-    pub(super) fn add_rates(&self, before: &Self, values: &mut Values) {
+    fn add_rates(&self, before: &Self, values: &mut Values) {
         let span_millis = self.at_millis.saturating_sub(before.at_millis);
         let directions = [
             (Metric::DiskRead, Metric::DiskReads, Metric::DiskReadLatency),
@@ -108,12 +113,12 @@ impl Disks {
     }
 }
 
-pub(super) fn per_second(before: u64, now: u64, span_millis: u64) -> Option<u64> {
+fn per_second(before: u64, now: u64, span_millis: u64) -> Option<u64> {
     now.checked_sub(before)?.saturating_mul(1000).checked_div(span_millis)
 }
 
 /// Returns the part of `whole` by which a counter has risen. The kernel adds a wait only when it ends, so it may exceed the whole.
-pub(super) fn permille(before: u64, now: u64, whole: u64) -> Option<u64> {
+fn permille(before: u64, now: u64, whole: u64) -> Option<u64> {
     Some(per_second(before, now, whole)?.min(1000))
 }
 

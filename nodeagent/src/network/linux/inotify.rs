@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path};
 use model::HostProblem;
 use nix::unistd::Uid;
 
-use crate::network::linux::dhcp_configurations;
+use super::dhcp_configurations;
 
 const LIMIT: &str = "/proc/sys/fs/inotify/max_user_instances";
 /// The limit that `packaging/sysctl/60-trefoil.conf` sets.
@@ -63,7 +63,7 @@ mod tests {
         assert_eq!(judge(102, 128), None);
         assert!(judge(103, 128).unwrap().remedy.contains("max_user_instances=8192 "));
         assert!(judge(8000, 8192).unwrap().remedy.contains("max_user_instances=16384 "));
-        let shipped = include_str!("../../../packaging/sysctl/60-trefoil.conf");
+        let shipped = include_str!("../../../../packaging/sysctl/60-trefoil.conf");
         assert!(shipped.contains(&format!("\nfs.inotify.max_user_instances = {SHIPPED}\n")));
     }
 }

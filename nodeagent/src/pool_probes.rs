@@ -9,9 +9,9 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Found, Probed, on_own_thread};
 use crate::{
     host::Host,
+    host_pools::{Found, Probed, on_own_thread},
     known_pools,
     pool::{PoolError, Result, Space},
 };

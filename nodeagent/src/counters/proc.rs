@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use model::telemetry::{Metric, Sample, Values};
 
-use super::counters::{Disks, Vcpu, per_second, permille};
+use super::{Disks, Vcpu, per_second, permille};
 use crate::clock;
 
 /// `/proc/diskstats` counts in sectors of this size, whatever the device has.
@@ -30,7 +30,7 @@ pub fn vcpus_of(pid: u32) -> Option<Vec<Vcpu>> {
 
 /// The counters of a host. What its kernel does not have is `None`.
 #[derive(Default)]
-pub(super) struct Kernel {
+pub(crate) struct Kernel {
     at_millis: u64,
     /// Busy ticks, and all ticks.
     cpu: Option<(u64, u64)>,
