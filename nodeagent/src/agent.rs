@@ -324,7 +324,7 @@ pub async fn run_in(
     parts.spawn(crate::stats::keep(host.clone(), assigned.clone(), is_real));
     parts.spawn(crate::uplink::watch(host.clone()));
     parts.spawn(bound_consoles(host.clone()));
-    parts.spawn(upkeep::run(host.clone()));
+    parts.spawn(upkeep::run(host.images.clone(), host.bucket.clone()));
     match config.hypervisor {
         HypervisorChoice::Libvirt { guard, .. } => {
             parts.spawn(crate::freezer::run(host.clone(), assigned));

@@ -17,7 +17,7 @@ use crate::{
     arrivals::Arrivals,
     host_pools::HostPools,
     hypervisor::Hypervisor,
-    images::{bucket::Bucket, pipeline::Pipelines},
+    images::{Fetcher, bucket::Bucket, pipeline::Pipelines},
     lease::Leases,
     network::Network,
     outbox::Outbox,
@@ -45,6 +45,13 @@ pub struct Host {
     /// The incoming migrations that this host expects.
     pub arrivals: Arrivals,
     pub shutdown: Shutdown,
+}
+
+impl Host {
+    pub fn fetcher(&self) -> Fetcher<'_> {
+        let Self { node, trust, images, pipelines, bucket, .. } = self;
+        Fetcher { node: *node, trust, images, pipelines, bucket: bucket.as_ref() }
+    }
 }
 
 /// The state of a planned shutdown, which `shutdown` carries out.

@@ -22,8 +22,9 @@ use storage::images::{Begun, ImageError, ImageStore, Incoming};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-use crate::{host::Host, trust::Trust};
+use crate::trust::Trust;
 use bucket::Bucket;
+use pipeline::Pipelines;
 
 pub mod bucket;
 pub mod pipeline;
@@ -59,17 +60,27 @@ impl TransferError {
     }
 }
 
+/// The parts of a host that getting an image needs.
+#[derive(Clone, Copy)]
+pub struct Fetcher<'a> {
+    pub node: NodeId,
+    pub trust: &'a Arc<Trust>,
+    pub images: &'a ImageStore,
+    pub pipelines: &'a Pipelines,
+    pub bucket: Option<&'a Arc<Bucket>>,
+}
+
 /// Gets an image from the first source that delivers it. Tries this host's bucket, the hosts ahead in a pipeline, the holders, and
 /// other hosts' folders in the bucket.
 ///
 /// # Errors
 /// That of the holders.
 pub async fn obtain(
-    host: &Host,
+    host: Fetcher<'_>,
     desired: &DesiredImage,
     progress: impl Fn(u64) + Clone + Send + Sync + 'static,
 ) -> Result<PathBuf, TransferError> {
-    let (store, digest) = (&host.images, desired.digest);
+    let (store, digest) = (host.images, desired.digest);
     if let Some(file) = restore(host, digest, progress.clone()).await {
         return Ok(file);
     }
@@ -78,17 +89,17 @@ pub async fn obtain(
         offer.send_replace(done);
         progress(done);
     };
-    if let Some(ahead) = host.pipelines.join(&host.trust, desired).await.filter(|ahead| !ahead.is_empty()) {
+    if let Some(ahead) = host.pipelines.join(host.trust, desired).await.filter(|ahead| !ahead.is_empty()) {
         let piped = DesiredImage { sources: [ahead, desired.sources.clone()].concat(), ..desired.clone() };
-        match fetch(store, &host.trust, &piped, progress.clone()).await {
+        match fetch(store, host.trust, &piped, progress.clone()).await {
             Ok(file) => return Ok(file),
             // Corrupt bytes from a host ahead in the pipeline are detected only at the end, so the fetch is retried with only the
             // holders.
             Err(error) => tracing::warn!(%digest, %error, "an image did not come through its pipeline"),
         }
     }
-    let fetched = fetch(store, &host.trust, desired, progress.clone()).await;
-    if let (Err(TransferError::NoSource | TransferError::Sources(_)), Some(bucket)) = (&fetched, &host.bucket) {
+    let fetched = fetch(store, host.trust, desired, progress.clone()).await;
+    if let (Err(TransferError::NoSource | TransferError::Sources(_)), Some(bucket)) = (&fetched, host.bucket) {
         let hosts =
             bucket.hosts().await.inspect_err(|error| tracing::error!(%error, "the bucket of images cannot be used"));
         for node in hosts.unwrap_or_default() {
@@ -101,9 +112,9 @@ pub async fn obtain(
 }
 
 /// Downloads this host's replica to a local file, if the replica is in its bucket.
-async fn restore(host: &Host, digest: Digest, progress: impl Fn(u64) + Send + 'static) -> Option<PathBuf> {
-    let bucket = host.bucket.as_ref()?;
-    let restored = download(&host.images, bucket, host.node, digest, bucket.size_of(digest)?, progress).await;
+async fn restore(host: Fetcher<'_>, digest: Digest, progress: impl Fn(u64) + Send + 'static) -> Option<PathBuf> {
+    let bucket = host.bucket?;
+    let restored = download(host.images, bucket, host.node, digest, bucket.size_of(digest)?, progress).await;
     if let Err(error) = &restored {
         tracing::warn!(%digest, %error, "an image did not come from the bucket");
         bucket.doubt(digest);

@@ -262,7 +262,7 @@ fn check_lease(host: &Host, assignment: &Assignment, step: &Step) -> Result<(), 
 async fn fetch(host: &Host, image: DesiredImage) -> Result<(), Fault> {
     let (view, digest, size) = (host.view.clone(), image.digest, image.size_bytes);
     let progress = move |done| view.set_fetched(digest, done, size);
-    let fetched = images::obtain(host, &image, progress).await;
+    let fetched = images::obtain(host.fetcher(), &image, progress).await;
     host.view.end_fetch(digest);
     let kind = |error: &TransferError| if error.is_passing() { FaultKind::NotNow } else { FaultKind::Transient };
     let file = fetched.map_err(|error| fault(kind(&error), error))?;

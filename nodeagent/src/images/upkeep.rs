@@ -9,7 +9,7 @@ use tokio::{
     time::{interval, sleep},
 };
 
-use crate::host::Host;
+use super::bucket::Bucket;
 
 /// Deletes partial transfers that nobody has resumed for this long.
 const SWEEP_IDLE: Duration = Duration::from_secs(3600);
@@ -18,14 +18,14 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 pub(super) const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Runs the background work for as long as it is polled.
-pub(crate) async fn run(host: Arc<Host>) -> Result<()> {
+pub(crate) async fn run(images: ImageStore, bucket: Option<Arc<Bucket>>) -> Result<()> {
     let bucket = async {
-        if let Some(bucket) = &host.bucket {
-            tokio::join!(bucket.keep(&host.images), bucket.watch());
+        if let Some(bucket) = &bucket {
+            tokio::join!(bucket.keep(&images), bucket.watch());
         }
         Ok(())
     };
-    tokio::try_join!(sweep(host.images.clone()), scrub(&host.images), bucket).map(drop)
+    tokio::try_join!(sweep(images.clone()), scrub(&images), bucket).map(drop)
 }
 
 async fn sweep(store: ImageStore) -> Result<()> {

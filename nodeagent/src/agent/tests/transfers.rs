@@ -105,7 +105,7 @@ async fn a_host_passes_on_what_it_has_of_an_image_and_cannot_spoil_it() {
                 got.wait_for(|got| *got == done).await.expect("the bytes come from the host ahead");
             }
         };
-        let fetch = obtain(&second, &desired, move |done| progress.send_modify(|got| *got = done));
+        let fetch = obtain(second.fetcher(), &desired, move |done| progress.send_modify(|got| *got = done));
         assert!(std::fs::read(tokio::join!(fetch, first_breaks_off).0.unwrap()).unwrap() == bytes);
     }
 }
