@@ -18,9 +18,9 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
-    action::Service,
     error::{Error, Result},
     params::Params,
+    shape::Model,
 };
 
 /// Time for which native calls are repeated during an election. The clients wait at least 25 s.
@@ -43,7 +43,7 @@ macro_rules! all {
                 let page: api::proto::$Reply = $cx.read($method, request.clone()).await?;
                 rows.extend(page.$rows);
                 if page.next.is_empty() {
-                    return Ok::<_, $crate::Error>(rows);
+                    return Ok::<_, $crate::error::Error>(rows);
                 }
                 request.after = page.next;
             }
@@ -55,7 +55,7 @@ macro_rules! all {
 pub(crate) struct Call {
     pub cloud: Arc<dyn Cloud>,
     pub key: Key,
-    pub service: &'static Service,
+    pub model: &'static Model,
     pub action: &'static str,
     /// The header `Host`.
     pub host: String,
@@ -80,7 +80,7 @@ impl Deref for Call {
 impl Call {
     pub fn new(
         (cloud, key): (Arc<dyn Cloud>, Key),
-        (service, action): (&'static Service, &'static str),
+        (model, action): (&'static Model, &'static str),
         params: Params,
         [host, invocation]: [String; 2],
     ) -> Result<Self> {
@@ -89,7 +89,7 @@ impl Call {
             return Err(Error::invalid("ClientToken", token, format!("at most {MOST_TOKEN_CHARS} characters")));
         }
         let (changes, deadline) = (Mutex::default(), Instant::now() + PATIENCE);
-        Ok(Self { cloud, key, service, action, host, params, is_dry_run, client_token, invocation, changes, deadline })
+        Ok(Self { cloud, key, model, action, host, params, is_dry_run, client_token, invocation, changes, deadline })
     }
 
     pub fn tenant(&self) -> String {

@@ -9,10 +9,11 @@ use api::{
 use futures::future::BoxFuture;
 
 use crate::{
-    action::{Protocol, SERVICES, Service},
     call::Call,
     error::{Error, Result, shown},
     form,
+    services::{self, SERVICES},
+    shape::Protocol,
     signature::{Authorization, header},
     xml,
 };
@@ -25,7 +26,7 @@ pub fn answer(cloud: Arc<dyn Cloud>, request: Request) -> BoxFuture<'static, Res
     Box::pin(async move {
         let (id, text) = (new_request_id().to_string(), header(&request, "authorization"));
         let authorization = Authorization::parse(&text);
-        let service = authorization.as_ref().ok().and_then(|authorization| Service::named(authorization.service));
+        let service = authorization.as_ref().ok().and_then(|authorization| services::named(authorization.service));
         let other = if header(&request, "x-amz-target").is_empty() { Protocol::Query } else { Protocol::Json };
         let protocol = service.map_or(other, |service| service.protocol);
         let signed =
@@ -66,7 +67,7 @@ fn authenticate(request: &Request, authorization: &Authorization) -> Result<()> 
 
 async fn run(cloud: Arc<dyn Cloud>, request: &Request, authorization: &Authorization<'_>, id: &str) -> Result<String> {
     let (key, body, target) = (request.key.clone()?, request.body.clone()?, header(request, "x-amz-target"));
-    let service = Service::named(authorization.service).ok_or_else(|| {
+    let service = services::named(authorization.service).ok_or_else(|| {
         let mut pairs = body.split(|byte| *byte == b'&');
         let action = pairs.find_map(|pair| pair.strip_prefix(b"Action=")).map(String::from_utf8_lossy);
         form::unknown_action(authorization.service, action.as_deref().unwrap_or(&target))
@@ -79,7 +80,7 @@ async fn run(cloud: Arc<dyn Cloud>, request: &Request, authorization: &Authoriza
     }
     let invocation = Some(header(request, "amz-sdk-invocation-id")).filter(|id| !id.is_empty());
     let headers = [header(request, "host"), invocation.unwrap_or_else(|| id.into())];
-    let call = Call::new((cloud, key), (service, action.name), params, headers)?;
+    let call = Call::new((cloud, key), (&service.model, action.name), params, headers)?;
     let answer = (action.handler)(&call).await.and_then(|answer| call.may_go_on().map(|()| answer));
     let text = answer.and_then(|answer| xml::answer(service, action.name, &answer, id));
     text.map_err(|mut error| {

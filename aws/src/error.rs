@@ -2,7 +2,7 @@
 
 use api::error::{ApiError, FLOATING_IPS};
 
-use crate::{action::Protocol, ids};
+use crate::{kinds, shape::Protocol};
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 /// What a handler returns: the members of its action's output.
@@ -106,7 +106,7 @@ impl From<ApiError> for Error {
         let subject = error.subject_word();
         let code = match (error.code.as_str(), noun) {
             _ if error.is_retryable() => "RequestLimitExceeded",
-            ("not-found", _) => ids::missing_code(noun),
+            ("not-found", _) => kinds::missing_code(noun),
             ("already-exists", "security-group") => "InvalidGroup.Duplicate",
             ("already-exists", "key-pair") => "InvalidKeyPair.Duplicate",
             ("already-exists", "image") => "InvalidAMIName.Duplicate",

@@ -140,7 +140,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::action::Service;
 
     #[test]
     fn patterns_have_stars_question_marks_and_escapes() {
@@ -160,7 +159,7 @@ mod tests {
         let passes = |name: &str, value: &str| {
             let params = Params::of(&json!({ "Filters": [{ "Name": name, "Values": ["none", value] }] }));
             let filters =
-                take(&params, &Service::named("ec2").unwrap().model, "InternetGateway", &[("is-own", "_Own")]);
+                take(&params, &crate::services::named("ec2").unwrap().model, "InternetGateway", &[("is-own", "_Own")]);
             filters.ok().map(|filters| filters[0].passes(&row))
         };
         let found = [("attachment.vpc-id", "vpc-?"), ("tag:b", "2"), ("tag-key", "a"), ("isOwn", "True")];

@@ -7,10 +7,10 @@ use percent_encoding::percent_decode;
 use serde_json::Value;
 
 use crate::{
-    action::{Action, Protocol, Service},
+    action::{Action, Service},
     error::{Error, Result, shown},
     params::{Leaves, Params, item, joined},
-    shape::Model,
+    shape::{Model, Protocol},
 };
 
 const MOST_PARAMETERS: usize = 4000;
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     fn of(service: &str, body: &str) -> Result<Value, &'static str> {
-        let read = read(Service::named(service).unwrap(), "", body.as_bytes());
+        let read = read(crate::services::named(service).unwrap(), "", body.as_bytes());
         read.map(|(_, params)| params.tree("")).map_err(|error| error.code)
     }
 

@@ -20,11 +20,13 @@ mod error;
 mod filter;
 mod form;
 mod ids;
+mod kinds;
 mod listing;
 #[cfg(test)]
 mod manual;
 mod params;
 mod prelude;
+mod services;
 mod shape;
 mod signature;
 mod ssm;
@@ -32,4 +34,3 @@ mod sts;
 mod xml;
 
 pub use endpoint::{answer, parse};
-pub(crate) use error::Error;

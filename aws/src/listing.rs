@@ -37,7 +37,7 @@ struct Named {
 impl Call {
     /// Takes the filters and the page of a request for rows of this shape.
     pub fn listing(&self, shape: &str, key: &'static str, aliases: &[(&str, &str)]) -> Result<Listing> {
-        let model = &*self.service.model;
+        let model = self.model;
         let mut limit = None;
         for name in ["MaxResults", "PageSize", "MaxRecords"] {
             limit = limit.or(self.number(name, 1..=MOST_ROWS)?);

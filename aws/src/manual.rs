@@ -1,6 +1,6 @@
 //! Generates the manual's table of actions, and holds the page and the models to the lists of handlers.
 
-use crate::action::SERVICES;
+use crate::services::SERVICES;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/aws-actions.md");
 

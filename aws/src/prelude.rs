@@ -4,10 +4,10 @@ pub(crate) use api::proto;
 pub(crate) use serde_json::{Value, json};
 
 pub(crate) use crate::{
-    Error,
     action::Action,
     call::Call,
-    error::{Answer, Recode, Result},
+    error::{Answer, Error, Recode, Result},
     ids::*,
+    kinds::*,
     params::Params,
 };

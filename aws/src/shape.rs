@@ -4,6 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+/// How requests and answers are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Ec2,
+    Query,
+    Json,
+}
+
 #[derive(Deserialize)]
 pub(crate) struct Model {
     pub actions: BTreeMap<String, Operation>,

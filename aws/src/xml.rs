@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use crate::{
-    action::{Protocol, Service},
+    action::Service,
     clock,
     error::{Error, Result},
     params::written,
-    shape::Model,
+    shape::{Model, Protocol},
 };
 
 const HEAD: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_users_text_stays_text() {
-        let ec2 = Service::named("ec2").unwrap();
+        let ec2 = crate::services::named("ec2").unwrap();
         let tags = json!({ "Tags": [{ "Key": "</key>&\r\0", "Value": null, "_Hidden": 1 }] });
         let text = answer(ec2, "DescribeTags", &tags, "r").unwrap();
         assert!(text.contains("<tagSet><item><key>&lt;/key&gt;&amp;&#13;\u{fffd}</key></item></tagSet>"), "{text}");

@@ -180,7 +180,7 @@ async fn describe(cx: &Call) -> Answer {
     }
     let aliases = [("tag-key", "Key"), ("tag-value", "Value")];
     let filters = Params::of(&json!({ "Filters": filters }));
-    let filters = crate::filter::take(&filters, &cx.service.model, "TagDescription", &aliases)?;
+    let filters = crate::filter::take(&filters, cx.model, "TagDescription", &aliases)?;
     let list = cx.listing("TagDescription", "_Position", &[])?;
     let things = all!(cx, "ListLabels", ListLabelsReply, things, proto::ListLabelsRequest::default())?;
     let mut rows = Vec::new();
