@@ -35,10 +35,23 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The modules of `controller/src`, lowest first. Each may import only those before it, so no two form a cycle.
-const CONTROLLER: [&str; 13] = [
-    "config", "threads", "core", "setup", "auth", "hosts", "leader", "listen", "service", "metrics", "http", "console",
-    "run",
+/// The modules of three crates, lowest first. Each may import only those before it, so no two form a cycle.
+const CONTROLLER: &[&str] = &["config threads core setup auth hosts leader listen service metrics http console run"];
+const AWS: &[&str] = &[
+    "clock shape kinds error params signature",
+    "call ids action",
+    "form xml filter listing prelude",
+    "ec2 elb autoscaling sts ssm",
+    "services endpoint",
+];
+const NODEAGENT: &[&str] = &[
+    "clock durable error files job qcow2 confinement counters effect_log",
+    "membership trust lease attachment journal outbox director",
+    "network pool hypervisor images",
+    "host_check known_pools host_pools arrivals view beat guard",
+    "host",
+    "pool_probes stats survey uplink freezer metadata shutdown relay data session executor",
+    "agent",
 ];
 
 /// External crates that `model` may use. None of them may block, do I/O or use randomness. The clock of `time` is banned by a lint.
@@ -93,15 +106,17 @@ fn crates_import_only_what_the_picture_allows() {
 }
 
 #[test]
-fn the_controllers_folders_import_only_those_below_them() {
-    let folder = root().join("controller/src");
-    let mut found = BTreeSet::new();
-    scan(file_tokens(&folder.join("lib.rs")), &folder, &[], &mut found);
-    assert!(found.contains(&("run".to_owned(), "core".to_owned())), "the scan finds no imports");
-    let rank = |module: &str| CONTROLLER.iter().position(|known| *known == module);
-    let is_allowed = |from: &str, to: &str| rank(from).zip(rank(to)).is_some_and(|(from, to)| to <= from);
-    let wrong: Vec<_> = found.iter().filter(|(from, to)| !is_allowed(from, to)).collect();
-    assert!(wrong.is_empty(), "the first of each pair may not import the second: {wrong:?}");
+fn modules_import_only_those_below_them() {
+    for (name, layers) in [("controller", CONTROLLER), ("aws", AWS), ("nodeagent", NODEAGENT)] {
+        let modules: Vec<&str> = layers.iter().flat_map(|layer| layer.split(' ')).collect();
+        let (folder, mut found) = (root().join(name).join("src"), BTreeSet::new());
+        scan(file_tokens(&folder.join("lib.rs")), &folder, &[], &mut found);
+        assert!(found.len() > modules.len(), "the scan misses imports of {name}");
+        let rank = |module: &str| modules.iter().position(|known| *known == module);
+        let is_allowed = |from: &str, to: &str| rank(from).zip(rank(to)).is_some_and(|(from, to)| to <= from);
+        let wrong: Vec<_> = found.iter().filter(|(from, to)| !is_allowed(from, to)).collect();
+        assert!(wrong.is_empty(), "in {name}, the first of each pair may not import the second: {wrong:?}");
+    }
 }
 
 #[test]
