@@ -25,7 +25,6 @@ mod foreign;
 mod iso;
 mod ova;
 pub mod ovf;
-pub(crate) mod partitions;
 mod prepare;
 mod qcow2;
 mod qemu_img;
@@ -153,7 +152,7 @@ fn judge(
     match asked {
         Some(ImageFormat::Qcow2) => Err("is not a qcow2 image".into()),
         Some(ImageFormat::Iso) => Err("is not an ISO image".into()),
-        None if !partitions::has_boot_sector(head) => {
+        None if !diskfiles::has_boot_sector(head) => {
             Err("is of no known format and has no boot sector; if it is a raw disk, say --format raw".into())
         }
         None | Some(ImageFormat::Raw) => raw(size_bytes),
@@ -165,6 +164,11 @@ fn raw(size_bytes: u64) -> Result<ImageFile, String> {
         return Err(format!("has {size_bytes} bytes, but a disk is 512 to {MAX_VIRTUAL_BYTES} in whole sectors"));
     }
     Ok(ImageFile { format: ImageFormat::Raw, size_bytes, virtual_bytes: size_bytes })
+}
+
+/// Reads a little-endian number of up to eight bytes.
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 /// Fills the buffer unless the file ends before.

@@ -6,6 +6,8 @@
 //! ```
 //! Every byte that is parsed here may be a tenant's. So it all runs in a process that has no rights and no files, and that
 //! asks the agent for each range of bytes. Deliberately not here: where a backup is kept, and who may read it.
+//!
+//! The client checks an image before its upload with [`Layout`] and [`qcow2_end`], in its own process.
 
 #![deny(unsafe_code)]
 
@@ -31,6 +33,9 @@ mod ntfs;
 mod xfs;
 
 use serde::{Deserialize, Serialize};
+
+pub use partitions::{Layout, has_boot_sector};
+pub use qcow2::qcow2_end;
 
 /// Why something cannot be read. Each text is a sentence for the person who asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

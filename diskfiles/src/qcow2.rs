@@ -2,7 +2,7 @@
 //!
 //! The caller gives the chain. No name in a header is followed.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, collections::BTreeSet};
 
 use miniz_oxide::inflate::{TINFLStatus, decompress_slice_iter_to_slice};
 
@@ -18,7 +18,9 @@ const COMPRESSED: u64 = 1 << 62;
 const ZERO: u64 = 1;
 /// The incompatible feature that changes nothing for a reader: refcounts may be out of date.
 const DIRTY: u64 = 1;
-/// Largest L1 table that QEMU opens.
+/// The incompatible feature by which an L2 entry has a second word: a map of the cluster's 32 parts.
+const SUBCLUSTERS: u64 = 1 << 4;
+/// Largest L1 table that QEMU opens. Its refcount tables are smaller.
 const MOST_L1_BYTES: u64 = 32 << 20;
 /// Limits a disk to 256 TiB, so that the tables of its export fit in memory.
 const MOST_DISK_BYTES: u64 = 1 << 48;
@@ -46,6 +48,39 @@ enum Place {
     At(u64),
     /// In the cluster that this L2 entry describes.
     Compressed(u64),
+}
+
+/// Returns the offset behind the last byte that a qcow2 file's tables refer to. A file that ends before it is cut off.
+///
+/// # Errors
+/// When the header or a table is damaged, or cannot be read.
+pub fn qcow2_end(file: &Device) -> Result<u64> {
+    let (head, features) = header(file)?;
+    let (cluster_bits, mut end) = (big(&head, 20, 4), 0);
+    let (cluster, entry_bytes) = (1 << cluster_bits, if features & SUBCLUSTERS == 0 { 8 } else { 16 });
+    let what_is_there = |at, bytes| {
+        let table = file.window(at, bytes);
+        table.bytes(0, table.size().min(MOST_L1_BYTES))
+    };
+    let l1 = (big(&head, 40, 8), big(&head, 36, 4) * 8, true);
+    let refcounts = (big(&head, 48, 8), big(&head, 56, 4) * cluster, false);
+    for (at, bytes, is_l1) in [l1, refcounts] {
+        end = at.saturating_add(bytes).max(end);
+        // Tables that are distinct and aligned do not overlap, so no entries can make this read more than the file has.
+        let tables: BTreeSet<u64> =
+            what_is_there(at, bytes)?.chunks_exact(8).map(|it| big(it, 0, 8) & OFFSET).collect();
+        for table in tables.into_iter().filter(|table| *table != 0) {
+            if !table.is_multiple_of(cluster) {
+                return Err(Error::Unreadable(format!("its table at byte {table} does not begin with a cluster")));
+            }
+            end = end.max(table + cluster);
+            if is_l1 {
+                let entries = what_is_there(table, cluster)?;
+                end = entries.chunks_exact(entry_bytes).map(|it| end_of_cluster(it, cluster_bits)).fold(end, u64::max);
+            }
+        }
+    }
+    Ok(end)
 }
 
 impl Chain {
@@ -97,16 +132,14 @@ impl Blocks for Chain {
 
 impl Layer {
     fn open(file: Device) -> Result<Self> {
-        let head = file.bytes(0, 80).ok().filter(|head| head.starts_with(MAGIC));
-        let head = head.ok_or_else(|| damaged("the header of its disk"))?;
-        let features = if big(&head, 4, 4) == 2 { 0 } else { big(&head, 72, 8) };
+        let (head, features) = header(&file)?;
         if features & !DIRTY != 0 || big(&head, 32, 4) != 0 {
             let forms = "zstd, subclusters, encryption or a data file";
             return Err(Error::Unreadable(format!("its disk is qcow2 with {forms}; back up a machine made from it")));
         }
         let (cluster_bits, size, l1_bytes) = (big(&head, 20, 4), big(&head, 24, 8), big(&head, 36, 4) * 8);
         let l1 = file.window(big(&head, 40, 8), l1_bytes);
-        if !(9..=21).contains(&cluster_bits) || size > MOST_DISK_BYTES || l1_bytes > MOST_L1_BYTES.min(l1.size()) {
+        if size > MOST_DISK_BYTES || l1_bytes > MOST_L1_BYTES.min(l1.size()) {
             return Err(damaged("the header of its disk"));
         }
         Ok(Self { file, size, cluster_bits, l1, table: RefCell::new(None) })
@@ -134,12 +167,7 @@ impl Layer {
         if table.is_empty() {
             return Ok((Place::Below, most));
         }
-        let place_of = |offset: u64| match big(table, (offset % span / cluster * 8) as usize, 8) {
-            entry if entry & COMPRESSED != 0 => Place::Compressed(entry),
-            entry if entry & ZERO != 0 => Place::Zeros,
-            entry if entry & OFFSET == 0 => Place::Below,
-            entry => Place::At((entry & OFFSET) + offset % cluster),
-        };
+        let place_of = |offset: u64| Place::of(big(table, (offset % span / cluster * 8) as usize, 8), offset % cluster);
         let (place, mut length) = (place_of(offset), cluster - offset % cluster);
         let goes_on = |length: u64| match place {
             Place::At(at) => place_of(offset + length) == Place::At(at + length),
@@ -170,16 +198,50 @@ impl Layer {
         if stored.is_empty() { Ok(()) } else { self.file.read(at, stored) }
     }
 
-    /// Unpacks a cluster. Its entry holds the file offset, and the number of further sectors.
     fn unpack(&self, entry: u64) -> Result<Vec<u8>> {
-        let bits = 62 - (self.cluster_bits - 8);
-        let (at, more) = (entry & ((1 << bits) - 1), (entry & (COMPRESSED - 1)) >> bits);
-        let packed = self.file.window(at, (more + 1) * 512 - at % 512);
+        let (at, last_sector) = compressed(entry, self.cluster_bits);
+        let packed = self.file.window(at, last_sector + 512 - at);
         let (packed, mut cluster) = (packed.bytes(0, packed.size())?, vec![0; self.cluster() as usize]);
         match decompress_slice_iter_to_slice(&mut cluster, [&packed[..]].into_iter(), false, true) {
             Ok(length) if length == cluster.len() => Ok(cluster),
             Err(TINFLStatus::HasMoreOutput) => Ok(cluster),
             _ => Err(damaged("a compressed cluster of its disk")),
         }
+    }
+}
+
+impl Place {
+    /// Reads an L2 entry, for the byte at `within` its cluster.
+    fn of(entry: u64, within: u64) -> Self {
+        match entry {
+            _ if entry & COMPRESSED != 0 => Self::Compressed(entry),
+            _ if entry & ZERO != 0 => Self::Zeros,
+            _ if entry & OFFSET == 0 => Self::Below,
+            _ => Self::At((entry & OFFSET) + within),
+        }
+    }
+}
+
+/// Returns a header whose size of clusters is valid, and its incompatible features.
+fn header(file: &Device) -> Result<(Vec<u8>, u64)> {
+    let head = file.bytes(0, 80).ok().filter(|head| head.starts_with(MAGIC) && (9..=21).contains(&big(head, 20, 4)));
+    let head = head.ok_or_else(|| damaged("the header of its disk"))?;
+    let features = if big(&head, 4, 4) == 2 { 0 } else { big(&head, 72, 8) };
+    Ok((head, features))
+}
+
+/// Returns the file offsets of a compressed cluster and of its last sector, which may be only partly in the file.
+fn compressed(entry: u64, cluster_bits: u64) -> (u64, u64) {
+    let bits = 62 - (cluster_bits - 8);
+    let (at, more) = (entry & ((1 << bits) - 1), (entry & (COMPRESSED - 1)) >> bits);
+    (at, (at / 512 + more) * 512)
+}
+
+fn end_of_cluster(entry: &[u8], cluster_bits: u64) -> u64 {
+    let parts = if entry.len() == 8 { 32 } else { u64::BITS - big(entry, 12, 4).leading_zeros() };
+    match Place::of(big(entry, 0, 8), 0) {
+        Place::Below | Place::Zeros => 0,
+        Place::At(at) => at + (u64::from(parts) << cluster_bits) / 32,
+        Place::Compressed(entry) => compressed(entry, cluster_bits).1 + 1,
     }
 }

@@ -1,10 +1,9 @@
 //! What an import reads about a disk: its partition table, and the OVF descriptor of its archive. An input is tried as both.
 
-use crate::cli::image_file::{ovf, partitions};
+use crate::cli::image_file::ovf;
 
 pub fn run(input: &[u8]) -> bool {
-    partitions::firmware(input);
-    let has_partitions = partitions::end_bytes(input) > 0;
+    let has_partitions = diskfiles::Layout::of(input).end_bytes > 0;
     let descriptor = ovf::read(&String::from_utf8_lossy(input));
     has_partitions || descriptor.is_ok_and(|found| !found.disks.is_empty() && found.memory_bytes > 0)
 }

@@ -22,7 +22,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("nodeagent", &["model", "api", "storage", "diskfiles"]),
     ("director", &[]),
     ("controller", &["model", "api", "raft", "storage"]),
-    ("cli", &["api", "controller", "nodeagent"]),
+    ("cli", &["api", "diskfiles", "controller", "nodeagent"]),
     ("lab", &["api", "cli", "controller", "nodeagent"]),
     ("trefoil", &["api", "aws", "cli", "lab"]),
     ("testkit", &["api"]),

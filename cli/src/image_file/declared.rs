@@ -4,7 +4,7 @@
 
 use std::{fs::File, os::unix::fs::FileExt};
 
-use super::{SECTOR, ends, foreign::VHD, partitions::number, tool::unreadable};
+use super::{SECTOR, ends, foreign::VHD, number, tool::unreadable};
 
 const VHDX_REGIONS_AT: u64 = 192 << 10;
 /// The length of a table of regions, and of a table of metadata.

@@ -66,5 +66,5 @@ pub fn kind(head: &[u8], tail: &[u8]) -> Option<Kind> {
 /// Recognizes the XML of OVF in any encoding, by its letters in ASCII.
 fn is_descriptor(head: &[u8]) -> bool {
     let text: String = head.iter().copied().filter(u8::is_ascii_graphic).map(char::from).collect();
-    text.starts_with('<') && text.contains("Envelope") && !super::partitions::has_boot_sector(head)
+    text.starts_with('<') && text.contains("Envelope") && !diskfiles::has_boot_sector(head)
 }

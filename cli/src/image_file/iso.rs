@@ -4,7 +4,7 @@ use std::{fs::File, os::unix::fs::FileExt};
 
 use api::Firmware;
 
-use super::partitions::number;
+use super::number;
 
 const SECTOR: u64 = 2048;
 const FIRST_DESCRIPTOR: u64 = 16;

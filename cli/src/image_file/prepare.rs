@@ -7,6 +7,7 @@
 use std::{fs::File, path::PathBuf, process::Command};
 
 use api::{Firmware, error::ApiError, size_text};
+use diskfiles::Layout;
 
 use super::{
     ImageFile, ImageFormat, Source, Step, ends,
@@ -15,7 +16,7 @@ use super::{
     iso::Disc,
     judge,
     ova::Export,
-    ovf, partitions,
+    ovf,
     qemu_img::{self, Disk},
     read_up_to,
     tool::{HOLE, append_output, path_of, reopen, scratch, unreadable},
@@ -96,10 +97,10 @@ pub(super) fn convert(
             None => {
                 let found = judge(&head, &tail, &file, size_bytes, asked)?;
                 if found.format == ImageFormat::Qcow2 || !has_many_zeros(&file)? {
-                    let head = head_of_disk(&file, found, head)?;
+                    let layout = layout_of(&file, found, head)?;
                     return Ok(Prepared {
-                        firmware: descriptor.firmware.or(head.as_deref().map(partitions::firmware)),
-                        unfit_firmware: head.filter(|head| !partitions::has_efi_system(head)).map(|_| Firmware::Uefi),
+                        firmware: descriptor.firmware.or(layout.map(firmware)),
+                        unfit_firmware: layout.filter(|it| !it.has_efi_system).map(|_| Firmware::Uefi),
                         file,
                         found,
                         memory_bytes: descriptor.memory_bytes,
@@ -161,20 +162,26 @@ fn has_many_zeros(file: &File) -> Result<bool, String> {
     Ok(zeros > ZEROS_WORTH_SAVING)
 }
 
-/// Returns the start of the disk, with its partition table. Refuses a disk that ends before its partitions do.
-fn head_of_disk(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
+/// Returns UEFI only for a disk that a BIOS cannot boot: a BIOS starts sooner, and every host has one.
+fn firmware(layout: Layout) -> Firmware {
+    if layout.has_efi_system && !layout.boots_by_bios { Firmware::Uefi } else { Firmware::Bios }
+}
+
+/// Reads the partition table. Refuses a disk that ends before its partitions do.
+fn layout_of(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Option<Layout>, String> {
     let head = match found.format {
         ImageFormat::Raw | ImageFormat::Iso => head_of_file,
         ImageFormat::Qcow2 if qemu_img::is_installed() => Disk::new(file, "qcow2")?.head()?,
         ImageFormat::Qcow2 => return Ok(None),
     };
-    let (end, size) = (partitions::end_bytes(&head), found.virtual_bytes);
+    let layout = Layout::of(&head);
+    let (end, size) = (layout.end_bytes, found.virtual_bytes);
     if end > size {
         return Err(format!(
             "is cut off: its disk has {size} bytes, and its partitions end at {end}; download it again"
         ));
     }
-    Ok(Some(head))
+    Ok(Some(layout))
 }
 
 #[cfg(test)]

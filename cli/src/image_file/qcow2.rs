@@ -1,23 +1,16 @@
-//! Parses a qcow2 image as specified in QEMU's docs/interop/qcow2.txt. Finds the disk that it holds, and checks that everything
-//! its tables refer to is in the file. A truncated download has a valid header, and a machine made from it runs with an empty
-//! console.
+//! Decides whether the cloud takes a qcow2 image. Everything that its tables refer to must be in the file: a truncated download
+//! has a valid header, and a machine made from it runs with an empty console.
 //!
 //! An image that refers to other files (a backing file, external data) is refused. The cloud would get only a part of a disk, or
 //! would let a guest read a host's files.
 
-use std::{collections::BTreeSet, fs::File, os::unix::fs::FileExt};
+use std::{fs::File, os::unix::fs::FileExt};
 
 use api::qcow2::{Header, MAGIC, NoHeader};
+use diskfiles::device::{Blocks, Device};
 
-use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, SECTOR, tool::unreadable};
+use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, tool::reopen};
 
-/// Mask for the file offset in an L1 or L2 table entry.
-const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
-const COMPRESSED: u64 = 1 << 62;
-/// Flag of a cluster that reads as zeros, whatever the file holds at its offset.
-const ZERO: u64 = 1;
-/// Number of subclusters per cluster with extended L2 entries. Each subcluster may be present or absent.
-const SUBCLUSTERS: u64 = 32;
 /// Largest L1 table or refcount table, each of which is read whole. QEMU opens no image with a larger one.
 const MOST_TABLE_BYTES: u64 = 32 << 20;
 
@@ -31,7 +24,8 @@ pub fn is_one(head: &[u8]) -> bool {
 /// Why the cloud cannot take it.
 pub fn judge(head: &[u8], file: &File, size_bytes: u64) -> Result<ImageFile, String> {
     let header = header(head, size_bytes)?;
-    let end = end(&header, file, size_bytes)?;
+    let end = diskfiles::qcow2_end(&Device::new(Local { file: reopen(file)?, size_bytes }));
+    let end = end.map_err(|why| format!("is damaged: {why}"))?;
     if end > size_bytes {
         return Err(format!("is cut off: it has {size_bytes} bytes, and {end} are in its tables; download it again"));
     }
@@ -72,69 +66,29 @@ fn header(head: &[u8], size_bytes: u64) -> Result<Header, String> {
     Ok(header)
 }
 
-/// Returns the file offset just after the last byte that the tables refer to. Ignores the parts of tables that are missing from
-/// the file.
-fn end(header: &Header, file: &File, size_bytes: u64) -> Result<u64, String> {
-    let cluster = 1 << header.cluster_bits;
-    let mut end = 0;
-    let refcounts_bytes = u64::from(header.refcounts_clusters) << header.cluster_bits;
-    for (offset, bytes, is_l1) in
-        [(header.l1_offset, u64::from(header.l1_entries) * 8, true), (header.refcounts_offset, refcounts_bytes, false)]
-    {
-        end = end.max(offset.saturating_add(bytes));
-        // Tables that are distinct and aligned do not overlap, so no entries can make this read more than the file has.
-        let tables = entries(file, offset, bytes, size_bytes)?.into_iter().map(|entry| entry & OFFSET);
-        for table in tables.filter(|table| *table != 0).collect::<BTreeSet<_>>() {
-            if !table.is_multiple_of(cluster) {
-                return Err(format!("is damaged: its table at byte {table} does not begin with a cluster"));
-            }
-            end = end.max(table + cluster);
-            if is_l1 {
-                end = end.max(end_of_data(header, &entries(file, table, cluster, size_bytes)?));
-            }
-        }
-    }
-    Ok(end)
+struct Local {
+    file: File,
+    size_bytes: u64,
 }
 
-fn end_of_data(header: &Header, table: &[u64]) -> u64 {
-    let step = if header.extended_l2 { 2 } else { 1 };
-    table.chunks_exact(step).map(|entry| end_of_cluster(header, entry[0], entry.get(1).copied())).max().unwrap_or(0)
-}
-
-fn end_of_cluster(header: &Header, entry: u64, subclusters: Option<u64>) -> u64 {
-    let cluster = 1 << header.cluster_bits;
-    if entry & COMPRESSED != 0 {
-        // A compressed entry holds the file offset and the number of further sectors. The last sector may be only partly in
-        // the file.
-        let bits = 62 - (header.cluster_bits - 8);
-        let (place, more) = (entry & ((1 << bits) - 1), (entry & (COMPRESSED - 1)) >> bits);
-        return place / SECTOR * SECTOR + more * SECTOR + 1;
+impl Blocks for Local {
+    fn size(&self) -> u64 {
+        self.size_bytes
     }
-    match (entry & OFFSET, subclusters) {
-        (0, _) => 0,
-        (_, None) if entry & ZERO != 0 => 0,
-        (offset, None) => offset + cluster,
-        (offset, Some(map)) => {
-            let there = 32 - (map as u32).leading_zeros();
-            offset + cluster / SUBCLUSTERS * u64::from(there)
-        }
-    }
-}
 
-/// Reads a table, or as much of it as is in the file.
-fn entries(file: &File, offset: u64, bytes: u64, size_bytes: u64) -> Result<Vec<u64>, String> {
-    let there = bytes.min(size_bytes.saturating_sub(offset)) / 8 * 8;
-    let mut table = vec![0; there as usize];
-    file.read_exact_at(&mut table, offset).map_err(unreadable)?;
-    Ok(table.chunks_exact(8).map(|entry| u64::from_be_bytes(entry.try_into().expect("eight bytes"))).collect())
+    fn fill(&self, offset: u64, buffer: &mut [u8]) -> diskfiles::Result<()> {
+        Ok(self.file.read_exact_at(buffer, offset)?)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, path::Path, process::Command};
 
-    use super::{super::inspect, *};
+    use super::{
+        super::{SECTOR, inspect},
+        *,
+    };
 
     /// A header as `qemu-img create -f qcow2 x 1G` writes it.
     fn header() -> Vec<u8> {

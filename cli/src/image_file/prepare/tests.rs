@@ -120,6 +120,7 @@ fn what_cannot_boot_is_refused_with_what_helps() {
         ("qemu-img create -f vmdk -o subformat=monolithicFlat x 1M", "needs other files"),
         ("gzip -1 <disk >x; truncate -s 1M x", "cannot be unpacked"),
         ("head -c 4M disk >x", "its partitions end at 10485760"),
+        ("cp disk x; echo ,,E | sfdisk -q --no-tell-kernel x; truncate -s 4M x", "its partitions end at 10485760"),
         ("echo | gzip | gzip | gzip | gzip | gzip >x", "packed more than"),
         ("truncate -s 32769 x; echo CD001 >>x", "ISO 9660"),
         ("echo '<html>' >x", "no known format"),
