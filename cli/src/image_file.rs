@@ -23,6 +23,7 @@ mod download;
 mod exported;
 mod foreign;
 mod iso;
+pub(crate) mod manifest;
 mod ova;
 pub mod ovf;
 mod prepare;

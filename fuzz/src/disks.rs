@@ -1,11 +1,12 @@
-//! What an import reads about a disk: its partition table, and the OVF descriptor of its archive. An input is tried as both.
+//! What an import reads about a disk: its partition table, and the descriptor and manifest of its archive. An input is tried as each.
 
-use crate::cli::image_file::ovf;
+use crate::cli::image_file::{manifest, ovf};
 
 pub fn run(input: &[u8]) -> bool {
     let has_partitions = diskfiles::Layout::of(input).end_bytes > 0;
-    let descriptor = ovf::read(&String::from_utf8_lossy(input));
-    has_partitions || descriptor.is_ok_and(|found| !found.disks.is_empty() && found.memory_bytes > 0)
+    let text = String::from_utf8_lossy(input);
+    let (descriptor, digests) = (ovf::read(&text, None), manifest::read(&text).flatten().count());
+    has_partitions || digests > 0 || descriptor.is_ok_and(|found| !found.disks.is_empty() && found.memory_bytes > 0)
 }
 
 /// The offsets are those of the UEFI specification, chapter 5.
@@ -28,5 +29,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
              <r:VirtualQuantity>768</r:VirtualQuantity></Item></Envelope>"
         )
     };
-    vec![mbr, disk(1280, &[&header[..], &entries].concat()), ovf("byte * 2^20").into(), ovf("MegaBytes").into()]
+    let options = "<Configuration id='s' default='true'/><Disk diskId='e' capacity='${n}'/>\
+        <ProductSection><Property key='n'><Value configuration='s' value='1'/></Property></ProductSection>\
+        <Item configuration='s'><InstanceID>1</InstanceID><ResourceType>17</ResourceType>\
+        <HostResource>ovf:/file/d</HostResource></Item></Envelope>";
+    let configured = ovf("MB").replace("</Envelope>", options);
+    let manifest = format!("SHA1(a.ovf)= {0}\n{0} *d\n", "ab".repeat(20));
+    vec![
+        mbr,
+        disk(1280, &[&header[..], &entries].concat()),
+        ovf("byte * 2^20").into(),
+        ovf("MegaBytes").into(),
+        configured.into(),
+        manifest.into(),
+    ]
 }

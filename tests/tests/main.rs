@@ -26,6 +26,7 @@ mod guests;
 mod guests_libvirt;
 mod hardware;
 mod health;
+mod imports;
 mod input;
 mod installation;
 mod jepsen;

@@ -9,6 +9,7 @@ use super::{
     ova::Export,
     ovf::{self, Descriptor},
     prepare::{convert, unpack},
+    qcow2,
     tool::unreadable,
 };
 
@@ -51,9 +52,23 @@ impl<'a> Appliance<'a> {
         }
     }
 
-    /// Says what of a backup does not come along, as the rest of a sentence about its file.
-    pub fn left_out(&self) -> Option<&str> {
-        matches!(&self.origin, Origin::Backup(backup, _) if backup.has_more).then_some(LEFT_OUT)
+    /// Compares all files with their digests. Returns warnings, also of what is left out; each continues a sentence that begins
+    /// with the source's name.
+    ///
+    /// # Errors
+    /// Names the source, and the file that differs.
+    pub fn check(&self, progress: &dyn Fn(Step)) -> Result<Vec<String>, ApiError> {
+        progress("checking".into());
+        let mut warnings = self.descriptor().warnings(self.source.configuration);
+        let checked = match &self.origin {
+            Origin::Foreign(export) => export.check_digests(&self.source, progress),
+            Origin::Backup(backup, _) => {
+                warnings.extend(backup.has_more.then(|| LEFT_OUT.into()));
+                backup.check_parts(&self.source)
+            }
+        };
+        warnings.extend(checked.map_err(|reason| self.source.refusal(&reason))?);
+        Ok(warnings)
     }
 
     /// Extracts and converts one of the descriptor's disks.
@@ -64,12 +79,17 @@ impl<'a> Appliance<'a> {
         progress("unpacking".into());
         let disk = &self.descriptor().disks[index];
         let file = match &self.origin {
-            Origin::Foreign(export) => export.disk(disk),
-            Origin::Backup(backup, _) => backup.disk(index),
+            Origin::Foreign(export) => export.disk(disk, &self.source),
+            Origin::Backup(backup, _) => backup.disk(index).map(|file| (file, None)),
         };
-        let file = file.map_err(|reason| self.source.refusal(&reason))?;
-        let prepared = convert(file, None, progress);
-        prepared.map_err(|reason| self.source.refusal(&format!("has the disk {:?}, which {reason}", disk.href)))
+        let (file, size) = file.map_err(|reason| self.source.refusal(&reason))?;
+        let refusal = |reason| self.source.refusal(&format!("has the disk {:?}, which {reason}", disk.href));
+        let mut prepared = convert(file, None, &self.source, progress).map_err(refusal)?;
+        let capacity = disk.other_capacity(prepared.found.virtual_bytes);
+        prepared
+            .warnings
+            .extend(size.into_iter().chain(capacity.map(|what| format!("{what}; the larger size counts"))));
+        Ok(prepared)
     }
 }
 
@@ -79,18 +99,24 @@ fn origin_of(source: &Source, progress: &dyn Fn(Step)) -> Result<Origin, String>
     if let Some(Kind::Packed(program)) = kind(&file)? {
         file = unpack(program, &file, progress)?;
     }
-    if ends(&file).is_ok_and(|(head, tail, _)| Exported::is_one(&head, &tail)) {
+    let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
+    if Exported::is_one(&head, &tail) {
+        if source.configuration.is_some() {
+            return Err(ovf::NO_CONFIGURATIONS.into());
+        }
         let backup = Exported::open(file)?;
         let disks = backup.names().map(|name| ovf::Disk { href: name.into(), ..ovf::Disk::default() }).collect();
         return Ok(Origin::Backup(backup, Descriptor { disks, has_only_virtio: true, ..Descriptor::default() }));
     }
     let export = match kind(&file)? {
-        Some(Kind::Archive) => Export::of_archive(file)?,
+        Some(Kind::Archive) => Export::of_archive(file, source)?,
         Some(Kind::Descriptor) if source.is_url() => {
             return Err("is only the descriptor; download it with its disks into one folder".into());
         }
-        Some(Kind::Descriptor) => Export::of_folder(&file, source.place)?,
+        Some(Kind::Descriptor) => Export::of_folder(&file, source)?,
         Some(Kind::Refused(why)) => return Err(why.into()),
+        // A backup that is cut off looks like a disk alone.
+        None if qcow2::is_one(&head) => return qcow2::judge(&head, &file, size_bytes).and(Err(NO_MACHINE.into())),
         _ => return Err(NO_MACHINE.into()),
     };
     match (export.descriptor.machines, export.descriptor.disks.len()) {

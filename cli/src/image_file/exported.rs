@@ -2,13 +2,17 @@
 
 use std::{
     fs::File,
-    io::{Read, Seek, SeekFrom},
+    io::{self, Read, Seek, SeekFrom},
     ops::Range,
+    os::unix::fs::FileExt,
 };
 
-use zip::ZipArchive;
+use zip::{ZipArchive, result::ZipError};
 
-use super::tool::{append, reopen, scratch, unreadable};
+use super::{
+    SECTOR, Source, ends,
+    tool::{append, reopen, scratch, unreadable},
+};
 
 pub struct Exported {
     file: File,
@@ -27,8 +31,15 @@ impl Exported {
         head.starts_with(b"QFI\xfb") && tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06"))
     }
 
+    /// Returns whether an archive begins behind a qcow2 file's last cluster, at `end`, and has lost its end record.
+    pub fn is_cut_off(file: &File, end: u64) -> bool {
+        let mut start = [0; 4];
+        file.read_exact_at(&mut start, end.next_multiple_of(SECTOR)).is_ok()
+            && start == *b"PK\x03\x04"
+            && ends(file).is_ok_and(|(head, tail, _)| !Self::is_one(&head, &tail))
+    }
+
     pub fn open(file: File) -> Result<Self, String> {
-        let damaged = |_| "is a backup whose archive of disks is damaged; export it again".to_owned();
         let mut archive = ZipArchive::new(&file).map_err(damaged)?;
         let (mut disks, mut has_more) = (vec![("root".to_owned(), 0..u64::MAX)], false);
         for index in 0..archive.len() {
@@ -42,6 +53,19 @@ impl Exported {
         Ok(Self { file, disks, has_more })
     }
 
+    /// Compares each part of the archive with its checksum; the root disk has none. Returns warnings.
+    pub fn check_parts(&self, source: &Source) -> Result<Vec<String>, String> {
+        let (mut archive, mut warnings) = (ZipArchive::new(&self.file).map_err(damaged)?, Vec::new());
+        for index in 0..archive.len() {
+            let mut part = archive.by_index(index).map_err(damaged)?;
+            if let Err(error) = io::copy(&mut part, &mut io::sink()) {
+                let name = part.name().map_err(damaged)?;
+                warnings.push(source.mismatch(format!("has the part {name:?}, which is damaged: {error}"))?);
+            }
+        }
+        Ok(warnings)
+    }
+
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.disks.iter().map(|(name, _)| name.as_str())
     }
@@ -52,4 +76,8 @@ impl Exported {
         from.seek(SeekFrom::Start(range.start)).map_err(unreadable)?;
         append(&copy, from.take(range.end - range.start), &|_| ()).map(|()| copy)
     }
+}
+
+fn damaged(_: ZipError) -> String {
+    "is a backup whose archive of disks is damaged; export it again".into()
 }

@@ -15,11 +15,14 @@ use std::{
 use percent_encoding::percent_decode_str;
 
 use super::{
+    Source,
     ovf::{self, Descriptor},
-    tool::{append, append_output, bytes_of, output_of, reopen, scratch, unreadable},
+    tool::{Consumer, append, append_output, bytes_of, read_output, reopen, scratch, unreadable},
 };
 
-/// Limits a descriptor, and the list of members. Descriptors with licences in many languages have a few hundred kibibytes.
+mod checks;
+
+/// Limits a descriptor, a manifest, and the list of members. Descriptors with licences in many languages have a few hundred kibibytes.
 const MOST_TEXT_BYTES: u64 = 8 << 20;
 /// Files that macOS and Windows add to a folder, in lower case.
 const LITTER: [&str; 3] = [".ds_store", "thumbs.db", "desktop.ini"];
@@ -28,7 +31,8 @@ const BY_HAND: &str = "unpack it with 'tar -xf' and give the disk that boots to 
 pub struct Export {
     store: Store,
     members: Vec<Member>,
-    /// The folder of the descriptor, as in [`Member::path`].
+    /// The descriptor and its folder, as in [`Member::path`].
+    described: String,
     folder: String,
     /// Empty when an archive has none.
     pub descriptor: Descriptor,
@@ -47,25 +51,41 @@ struct Member {
     path: String,
 }
 
+impl Member {
+    fn has_ending(&self, ending: &str) -> bool {
+        self.path.to_ascii_lowercase().ends_with(ending)
+    }
+}
+
 impl Export {
-    pub fn of_archive(archive: File) -> Result<Self, String> {
-        let listed = output_of(tar(&archive)?.args(["--list", "--quoting-style=literal"]), "unpacked")?;
-        let listed = bytes_of(&listed, MOST_TEXT_BYTES, "a list of files")?;
-        let members = members(listed.split(|byte| *byte == b'\n').map(<[u8]>::to_vec));
-        let (store, folder, descriptor) = (Store::Archive(archive), String::new(), Descriptor::default());
-        let export = Self { store, members, folder, descriptor };
-        match export.members.iter().find(|member| member.path.to_ascii_lowercase().ends_with(".ovf")) {
-            Some(described) => {
-                let folder = described.path.rsplit_once('/').map_or("", |(folder, _)| folder).to_owned();
-                Ok(Self { descriptor: descriptor_in(&export.joined(&[described])?)?, folder, ..export })
+    pub fn of_archive(archive: File, source: &Source) -> Result<Self, String> {
+        let list = scratch()?;
+        let listed =
+            append_output(&list, tar(&archive)?.args(["--list", "--quoting-style=literal"]), "unpacked", &|_| ());
+        let list = bytes_of(&list, MOST_TEXT_BYTES, "a list of files")?;
+        let members = members(list.split(|byte| *byte == b'\n').map(<[u8]>::to_vec));
+        listed.map_err(|why| match members.last() {
+            Some(last) => format!("{why}; the last file found in it is {:?}", last.path),
+            None => why,
+        })?;
+        let (described, folder, descriptor) = Default::default();
+        let export = Self { store: Store::Archive(archive), members, described, folder, descriptor };
+        // The standard puts the descriptor first. An archive that was packed by hand may have it anywhere.
+        let first = export.members.first().filter(|first| first.has_ending(".ovf"));
+        match if first.is_some() { first } else { export.only(".ovf")? } {
+            Some(member) => {
+                let folder = member.path.rsplit_once('/').map_or("", |(folder, _)| folder).to_owned();
+                let descriptor = descriptor_in(&export.joined(&[member])?, source)?;
+                Ok(Self { described: member.path.clone(), descriptor, folder, ..export })
             }
             None if export.members.len() == 1 => Ok(export),
             None => Err(format!("has {} files and no .ovf that names its disk; {BY_HAND}", export.members.len())),
         }
     }
 
-    /// Opens the descriptor `file`, which is at `path`.
-    pub fn of_folder(file: &File, path: &Path) -> Result<Self, String> {
+    /// Opens the descriptor `file`, which is the source.
+    pub fn of_folder(file: &File, source: &Source) -> Result<Self, String> {
+        let path = source.place;
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let entries = fs::read_dir(folder).map_err(unreadable)?.flatten();
         let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
@@ -73,17 +93,18 @@ impl Export {
         Ok(Self {
             store: Store::Folder(folder.into()),
             members,
+            described: path.file_name().unwrap_or_default().to_string_lossy().into(),
             folder: String::new(),
-            descriptor: descriptor_in(file)?,
+            descriptor: descriptor_in(file, source)?,
         })
     }
 
-    /// Returns the only disk.
-    pub fn only_disk(&self) -> Result<File, String> {
+    /// Works like [`Self::disk`], for the only one.
+    pub fn only_disk(&self, source: &Source) -> Result<(File, Option<String>), String> {
         match (self.descriptor.disks.len(), &self.members[..]) {
-            (0, [only]) if !only.path.to_ascii_lowercase().ends_with(".ovf") => self.joined(&[only]),
+            (0, [only]) if !only.has_ending(".ovf") => Ok((self.joined(&[only])?, None)),
             (0, _) => Err("has no disk with data; export it again, with its disks".into()),
-            (1, _) => self.disk(&self.descriptor.disks[0]),
+            (1, _) => self.disk(&self.descriptor.disks[0], source),
             (many, _) => {
                 Err(format!("has {many} disks, and an image is one; 'trefoil vm import' makes a machine of it"))
             }
@@ -95,17 +116,23 @@ impl Export {
         self.descriptor.disks.iter().try_for_each(|disk| self.parts_of(disk).map(drop))
     }
 
-    pub fn disk(&self, disk: &ovf::Disk) -> Result<File, String> {
+    /// Extracts a disk. Also returns a warning about its size.
+    pub fn disk(&self, disk: &ovf::Disk, source: &Source) -> Result<(File, Option<String>), String> {
         let (parts, is_chunked) = self.parts_of(disk)?;
         let file = self.joined(&parts)?;
-        // tar notices a file that is cut off, but not a chunk that is missing.
-        let found = file.metadata().map_err(unreadable)?.len();
-        match disk.file_bytes.filter(|declared| is_chunked && *declared != found) {
-            Some(declared) => Err(format!(
-                "lacks a chunk: those of {:?} have {found} bytes, and not {declared}; export it again",
-                disk.href
+        checks::size(disk, &file, is_chunked, source).map(|warning| (file, warning))
+    }
+
+    /// Finds the member with this ending, and refuses several.
+    fn only(&self, ending: &str) -> Result<Option<&Member>, String> {
+        let mut all = self.members.iter().filter(|member| member.has_ending(ending));
+        let Some(first) = all.next() else { return Ok(None) };
+        match all.find(|other| other.path != first.path) {
+            None => Ok(Some(first)),
+            Some(other) => Err(format!(
+                "has both {:?} and {:?}; unpack it with 'tar -xf' and give one .ovf to 'trefoil vm import'",
+                first.path, other.path
             )),
-            None => Ok(file),
         }
     }
 
@@ -119,35 +146,48 @@ impl Export {
         })
     }
 
-    /// Extracts `parts`, one behind the other. Of a file that was added again, the last copy counts, as when tar unpacks it.
+    /// Extracts `parts`, one behind the other.
     fn joined(&self, parts: &[&Member]) -> Result<File, String> {
-        let open =
-            |folder: &Path, part: &Member| File::open(folder.join(OsStr::from_bytes(&part.name))).map_err(unreadable);
         if let (Store::Folder(folder), [whole]) = (&self.store, parts) {
             return open(folder, whole);
         }
         let file = scratch()?;
         for part in parts {
-            match &self.store {
-                Store::Folder(folder) => append(&file, open(folder, part)?, &|_| ())?,
-                Store::Archive(archive) => {
-                    let last =
-                        format!("--occurrence={}", self.members.iter().filter(|it| it.name == part.name).count());
-                    let mut tar = tar(archive)?;
-                    tar.args(["--extract", "--to-stdout", "--no-unquote", "--no-wildcards", &last, "--"]);
-                    append_output(&file, tar.arg(OsStr::from_bytes(&part.name)), "unpacked", &|_| ())?;
-                }
-            }
+            self.read(part, &mut |bytes| append(&file, bytes, &|_| ()))?;
         }
         Ok(file)
     }
+
+    /// Reads a member. Of a file that was added again, the last copy counts, as when tar unpacks it.
+    fn read(&self, member: &Member, consume: Consumer) -> Result<(), String> {
+        match &self.store {
+            Store::Folder(folder) => consume(&mut open(folder, member)?),
+            Store::Archive(archive) => {
+                let last = format!("--occurrence={}", self.members.iter().filter(|it| it.name == member.name).count());
+                let mut tar = tar(archive)?;
+                tar.args(["--extract", "--to-stdout", "--no-unquote", "--no-wildcards", &last, "--"]);
+                read_output(tar.arg(OsStr::from_bytes(&member.name)), "unpacked", consume).map(drop)
+            }
+        }
+    }
 }
 
-fn descriptor_in(file: &File) -> Result<Descriptor, String> {
-    let xml = bytes_of(file, MOST_TEXT_BYTES, "a descriptor")?;
+fn open(folder: &Path, member: &Member) -> Result<File, String> {
+    let file = File::open(folder.join(OsStr::from_bytes(&member.name)));
+    file.map_err(|error| format!("has the file {:?}, which {}", member.path, unreadable(error)))
+}
+
+fn descriptor_in(file: &File, source: &Source) -> Result<Descriptor, String> {
+    ovf::read(&text_in(file, "a descriptor")?, source.configuration)
+}
+
+fn text_in(file: &File, what: &str) -> Result<String, String> {
+    let bytes = bytes_of(file, MOST_TEXT_BYTES, what)?;
+    // Exporters that write an archive as a stream reserve room for a text, and leave zeros behind it.
+    let unpadded = &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)];
     // The other encoding that descriptors declare is ISO 8859-1.
-    let xml = api::text::decode(&xml).unwrap_or_else(|_| xml.iter().copied().map(char::from).collect());
-    ovf::read(&xml).map_err(|e| format!("has a descriptor that is not XML: {e}"))
+    let text = api::text::decode(&bytes).or_else(|_| api::text::decode(unpadded));
+    Ok(text.unwrap_or_else(|_| unpadded.iter().copied().map(char::from).collect()))
 }
 
 fn members(names: impl Iterator<Item = Vec<u8>>) -> Vec<Member> {

@@ -2,22 +2,21 @@
 //!
 //! Firmware, TPM and the kind of system are not in the standard. They are read as VMware and VirtualBox write them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{Firmware, quantity};
-use quick_xml::{
-    Reader, XmlVersion,
-    events::{BytesStart, Event},
-};
 
-/// Values of `ResourceType`, from the class `CIM_ResourceAllocationSettingData`.
-const PROCESSOR: &str = "3";
-const MEMORY: &str = "4";
-const ETHERNET: &str = "10";
-const DISK_CONTROLLERS: [&str; 3] = ["5", "6", "20"];
-const DISK: [&str; 2] = ["17", "31"];
-/// The elements that describe a device; OVF 2 has added the last two.
-const ITEMS: [&str; 3] = ["Item", "StorageItem", "EthernetPortItem"];
+use disks::Storage;
+use items::{DISK, DISK_CONTROLLER, ETHERNET, Item, MEMORY, PROCESSOR, applies};
+use xml::Element;
+
+mod disks;
+mod items;
+mod xml;
+
+pub(super) const NO_CONFIGURATIONS: &str = "has no configurations; leave --configuration out";
+/// Limits the properties that a warning names. Appliances have up to some hundreds.
+const MOST_NAMED: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct Descriptor {
@@ -25,6 +24,9 @@ pub struct Descriptor {
     pub name: String,
     /// How many machines it describes.
     pub machines: usize,
+    /// The ids of its deployment options, and the one that the other fields describe.
+    pub configurations: Vec<String>,
+    pub configuration: String,
     /// The disks that have a file, in the order in which the machine has them.
     pub disks: Vec<Disk>,
     /// The sizes of the disks that have none.
@@ -39,13 +41,15 @@ pub struct Descriptor {
     pub cards: Vec<String>,
     pub is_windows: bool,
     pub has_tpm: bool,
+    pub secure_boot: Option<bool>,
     /// Every disk is at a virtio controller, and every card is virtio: so its system has the drivers.
     pub has_only_virtio: bool,
+    /// What it describes and no import carries over.
+    pub left_out: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    pub(super) id: String,
     /// A URL, relative to the descriptor.
     pub href: String,
     pub file_bytes: Option<u64>,
@@ -53,114 +57,138 @@ pub struct Disk {
     pub capacity_bytes: Option<u64>,
 }
 
-/// A device: the text of each of its elements.
-#[derive(Default)]
-struct Item(BTreeMap<String, String>);
-
-pub fn read(xml: &str) -> Result<Descriptor, quick_xml::Error> {
-    let (mut reader, mut found) = (Reader::from_str(xml), Descriptor::default());
-    let (mut files, mut items, mut open) = (BTreeMap::new(), Vec::new(), String::new());
-    let (mut item, mut text, mut in_system_section) = (Item::default(), String::new(), false);
-    loop {
-        match reader.read_event()? {
-            Event::Start(element) | Event::Empty(element) => {
-                (open, text) = (element.local_name().as_ref().to_owned(), String::new());
-                match open.as_str() {
-                    "File" => files.extend(attribute(&element, "id").zip(file(&element))),
-                    "Disk" => found.add_disk(&element, &files),
-                    "OperatingSystemSection" => {
-                        in_system_section = true;
-                        found.is_windows |= attribute(&element, "osType").is_some_and(|kind| is_windows(&kind));
-                    }
-                    name if ITEMS.contains(&name) => item = Item::default(),
-                    _ => found.note(&element),
-                }
-            }
-            Event::Text(more) => text.push_str(&more),
-            // A reference such as `&amp;` separates words. Names lose such signs anyway.
-            Event::GeneralRef(_) => text.push(' '),
-            Event::End(element) => match element.local_name().as_ref() {
-                "OperatingSystemSection" => in_system_section = false,
-                "Description" | "OSType" if in_system_section => found.is_windows |= is_windows(&text),
-                name if ITEMS.contains(&name) => items.push(std::mem::take(&mut item)),
-                name if name == open => drop(item.0.insert(std::mem::take(&mut open), text.trim().to_owned())),
-                _ => {}
-            },
-            Event::Eof => break,
-            _ => {}
-        }
+/// Reads the machine in one of its configurations; without a name, in the default one.
+///
+/// # Errors
+/// The rest of a sentence that begins with the export's name.
+pub fn read(xml: &str, configuration: Option<&str>) -> Result<Descriptor, String> {
+    let root = xml::read(xml).map_err(|why| format!("has a descriptor that is not XML: {why}"))?;
+    let systems = root.all(&["VirtualSystem"]);
+    // The id of a `Content` of OVF 0.9 is often no name.
+    let name = systems.iter().find(|it| it.name == "VirtualSystem").map_or("", |it| it.get("id"));
+    let mut found = Descriptor { name: name.into(), machines: systems.len(), ..Descriptor::default() };
+    found.choose(&root, configuration)?;
+    // A machine's sections of hardware are alternatives, for different hypervisors.
+    let sections = root.all(&["VirtualHardwareSection"]);
+    let hardware = sections.first().copied().filter(|_| systems.len() < 2).unwrap_or(&root);
+    if sections.len() > systems.len().max(1) {
+        found.left_out.push("each <VirtualHardwareSection> but the first".into());
     }
+    let (items, properties) = (items::of(hardware, &found.configuration), properties(&root, &found.configuration));
+    Storage::of(&root, &properties)?.add_to(&mut found, &items)?;
+    found.add_size(&items);
     found.add_devices(&items);
+    found.add_settings(&root);
+    if !properties.is_empty() {
+        let named: Vec<&str> = properties.keys().take(MOST_NAMED).map(String::as_str).collect();
+        let more = if properties.len() > MOST_NAMED {
+            format!(" and {} more", properties.len() - MOST_NAMED)
+        } else {
+            String::new()
+        };
+        found.left_out.push(format!("the properties {}{more}", named.join(", ")));
+    }
     Ok(found)
 }
 
 impl Descriptor {
-    fn add_disk(&mut self, element: &BytesStart, files: &BTreeMap<String, Disk>) {
-        let unit = attribute(element, "capacityAllocationUnits").unwrap_or_else(|| "byte".into());
-        let capacity_bytes = attribute(element, "capacity").and_then(|capacity| bytes(&capacity, &unit));
-        match (attribute(element, "fileRef").and_then(|id| files.get(&id)), attribute(element, "diskId")) {
-            (Some(file), id) => self.disks.push(Disk { id: id.unwrap_or_default(), capacity_bytes, ..file.clone() }),
-            (None, Some(_)) => self.empty_disks.push(capacity_bytes),
-            // VirtualBox has an element of this name among its own settings too.
-            (None, None) => {}
-        }
+    /// Says what an import chooses and leaves out. Each text continues a sentence that begins with the export's name.
+    pub fn warnings(&self, asked: Option<&str>) -> Vec<String> {
+        let (chosen, all) = (&self.configuration, self.configurations.join(", "));
+        let choice = (asked.is_none() && self.configurations.len() > 1).then(|| {
+            format!("is imported in its default configuration {chosen:?}; --configuration takes one of {all}")
+        });
+        choice.into_iter().chain(self.left_out.iter().map(|what| format!("is imported without {what}"))).collect()
     }
 
-    /// Reads what an element says of the machine in its attributes.
-    fn note(&mut self, element: &BytesStart) {
-        let of = |name| attribute(element, name).unwrap_or_default().trim().to_ascii_lowercase();
-        match (element.local_name().as_ref(), of("key").as_str(), of("value").as_str()) {
-            ("VirtualSystem", ..) => {
-                self.machines += 1;
-                self.name = attribute(element, "id").unwrap_or_default();
+    fn choose(&mut self, root: &Element, asked: Option<&str>) -> Result<(), String> {
+        let mut offered = root.all(&["Configuration"]);
+        offered.retain(|it| !it.get("id").is_empty());
+        self.configurations = offered.iter().map(|it| it.get("id").into()).collect();
+        let chosen = match asked {
+            None => offered.iter().find(|it| it.is_true("default")).or(offered.first()).map_or("", |it| it.get("id")),
+            Some(_) if offered.is_empty() => return Err(NO_CONFIGURATIONS.into()),
+            Some(id) if self.configurations.iter().any(|it| it == id) => id,
+            Some(id) => {
+                return Err(format!("has no configuration {id:?} (there are: {})", self.configurations.join(", ")));
             }
-            ("Config" | "ExtraConfig", "firmware", "efi") => self.firmware = Some(Firmware::Uefi),
-            ("Config" | "ExtraConfig", "firmware", "bios") => self.firmware = Some(Firmware::Bios),
-            ("Firmware", ..) if of("type").starts_with("efi") => self.firmware = Some(Firmware::Uefi),
-            ("TrustedPlatformModule", ..) => self.has_tpm |= !["", "none"].contains(&of("type").as_str()),
-            _ => {}
+        };
+        self.configuration = chosen.into();
+        Ok(())
+    }
+
+    fn add_size(&mut self, items: &[Item]) {
+        let of = |kind| items.iter().filter(|item| item.is(kind)).min_by_key(|item| !item.is_specific);
+        if let Some(amount) = of(PROCESSOR).map(|item| item.get("VirtualQuantity")) {
+            self.vcpus = amount.parse().unwrap_or(0);
+            self.left_out.extend((self.vcpus == 0).then(|| format!("its number of CPUs, which is \"{amount:.40}\"")));
+        }
+        if let Some([amount, unit]) = of(MEMORY).map(|it| [it.get("VirtualQuantity"), it.get("AllocationUnits")]) {
+            self.memory_bytes = bytes(amount, unit).unwrap_or(0);
+            self.unknown_memory = (self.memory_bytes == 0).then(|| format!("{amount:.40} {unit:.40}").trim().into());
         }
     }
 
     fn add_devices(&mut self, items: &[Item]) {
-        // Only the first item of CPUs and of memory counts. Later ones belong to other deployment options.
-        let first = |kind| items.iter().find(|item| item.is(&[kind]));
-        self.vcpus = first(PROCESSOR).and_then(|item| item.get("VirtualQuantity").parse().ok()).unwrap_or(0);
-        if let Some([amount, unit]) = first(MEMORY).map(|it| [it.get("VirtualQuantity"), it.get("AllocationUnits")]) {
-            self.memory_bytes = bytes(amount, unit).unwrap_or(0);
-            self.unknown_memory = (self.memory_bytes == 0).then(|| format!("{amount:.40} {unit:.40}").trim().into());
-        }
-        let cards: Vec<&Item> = items.iter().filter(|item| item.is(&[ETHERNET])).collect();
-        self.cards = cards.iter().map(|card| card.get("Connection").to_owned()).collect();
-        self.has_tpm |= items.iter().any(|item| item.model().contains("vtpm"));
+        let all = |kind| items.iter().filter(move |item| item.is(kind));
+        self.cards = all(ETHERNET).map(|card| card.get("Connection").to_owned()).collect();
+        self.has_tpm = items.iter().any(|item| item.model().contains("vtpm"));
+        let virtio: BTreeSet<&str> =
+            all(DISK_CONTROLLER).filter(|it| it.model().contains("virtio")).map(Item::id).collect();
+        self.has_only_virtio = all(DISK).next().is_some()
+            && all(DISK).all(|drive| virtio.contains(drive.get("Parent")))
+            && all(ETHERNET).all(|card| card.model().contains("virtio"));
+        let of_host =
+            items.iter().map(Item::model).filter(|it| it.contains("pci.passthrough") || it.contains("nvdimm.device"));
+        self.left_out.extend(of_host.map(|model| format!("the device {model}")));
+    }
 
-        let drives: Vec<&Item> = items.iter().filter(|item| item.is(&DISK)).collect();
-        let places: BTreeMap<&str, usize> = drives
-            .iter()
-            .zip(0..)
-            .map(|(it, at)| (it.get("HostResource").rsplit('/').next().unwrap_or(""), at))
-            .collect();
-        self.disks.sort_by_key(|disk| places.get(disk.id.as_str()).copied().unwrap_or(usize::MAX));
-        let virtio = items.iter().filter(|item| item.is(&DISK_CONTROLLERS) && item.model().contains("virtio"));
-        let virtio: std::collections::BTreeSet<&str> = virtio.map(|item| item.get("InstanceID")).collect();
-        self.has_only_virtio = !drives.is_empty()
-            && drives.iter().all(|drive| virtio.contains(drive.get("Parent")))
-            && cards.iter().all(|card| card.model().contains("virtio"));
+    fn add_settings(&mut self, root: &Element) {
+        for system in root.all(&["OperatingSystemSection"]) {
+            self.is_windows |= is_windows(system.get("osType"))
+                || system.all(&["Description", "OSType"]).iter().any(|it| is_windows(&it.text));
+        }
+        let settings = root.all(&["Config", "ExtraConfig", "Firmware", "TrustedPlatformModule"]);
+        for setting in settings.into_iter().filter(|it| applies(it, &self.configuration)) {
+            let [key, value, kind] = ["key", "value", "type"].map(|name| setting.get(name).to_ascii_lowercase());
+            match (setting.name.as_str(), key.as_str(), value.as_str()) {
+                (_, "firmware", "efi") => self.firmware = Some(Firmware::Uefi),
+                (_, "firmware", "bios") => self.firmware = Some(Firmware::Bios),
+                (_, "bootoptions.efisecurebootenabled" | "uefi.secureboot.enabled", _) => {
+                    self.secure_boot = Some(setting.is_true("value"));
+                }
+                ("Firmware", ..) if kind.starts_with("efi") => self.firmware = Some(Firmware::Uefi),
+                ("TrustedPlatformModule", ..) => self.has_tpm |= !["", "none"].contains(&kind.as_str()),
+                _ => {}
+            }
+        }
+        let has_variables = root.all(&["File"]).iter().any(|file| file.get("href").ends_with("nvram"));
+        if has_variables && self.firmware == Some(Firmware::Uefi) {
+            self.left_out.push("its UEFI variables".into());
+        }
     }
 }
 
-impl Item {
-    fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
+impl Disk {
+    /// Compares the capacity with the disk's own size. The text continues a sentence that begins with the export's name.
+    pub(super) fn other_capacity(&self, size: u64) -> Option<String> {
+        let stated = self.capacity_bytes.filter(|stated| *stated != size)?;
+        Some(format!("has in {:?} a disk of {size} bytes, but its descriptor says {stated}", self.href))
     }
+}
 
-    fn is(&self, kinds: &[&str]) -> bool {
-        kinds.contains(&self.get("ResourceType"))
+/// Returns the value of each property, by its full name `CLASS.KEY.INSTANCE`.
+fn properties<'a>(root: &'a Element, configuration: &str) -> BTreeMap<String, &'a str> {
+    let mut found = BTreeMap::new();
+    for product in root.all(&["ProductSection"]) {
+        for property in product.all(&["Property"]).into_iter().filter(|it| applies(it, configuration)) {
+            let name =
+                format!("{:.200}.{}.{:.200}", product.get("class"), property.get("key"), product.get("instance"));
+            let value = property.all(&["Value"]).into_iter().rfind(|it| applies(it, configuration));
+            found.insert(name.trim_matches('.').to_owned(), value.unwrap_or(property).get("value"));
+        }
     }
-
-    fn model(&self) -> String {
-        self.get("ResourceSubType").to_ascii_lowercase()
-    }
+    found
 }
 
 /// Recognizes `windows2019srv_64Guest`, `winNetStandardGuest` and `Microsoft Windows 11`, and not `darwin20_64Guest`.
@@ -168,24 +196,14 @@ fn is_windows(system: &str) -> bool {
     system.to_ascii_lowercase().split_whitespace().any(|word| word.starts_with("win"))
 }
 
-fn file(element: &BytesStart) -> Option<Disk> {
-    let file_bytes = attribute(element, "size").and_then(|size| size.parse().ok());
-    Some(Disk { id: String::new(), href: attribute(element, "href")?, file_bytes, capacity_bytes: None })
-}
-
-fn attribute(element: &BytesStart, name: &str) -> Option<String> {
-    let found = element.attributes().flatten().find(|attribute| attribute.key.local_name().as_ref() == name)?;
-    Some(found.normalized_value(XmlVersion::Implicit1_0).ok()?.into_owned())
-}
-
 /// Reads an amount with a unit of DSP0004, such as `byte * 2^20`, or with a word, such as the `MegaBytes` of VirtualBox.
 fn bytes(amount: &str, unit: &str) -> Option<u64> {
     let unit = unit.replace(' ', "").to_ascii_lowercase();
     let factor = match (unit.strip_prefix("byte*"), unit.as_str()) {
-        (Some(power), _) => {
+        (Some(powers), _) => powers.split('*').try_fold(1_u64, |product, power| {
             let (base, exponent) = power.split_once('^').unwrap_or((power, "1"));
-            base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)?
-        }
+            product.checked_mul(base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)?)
+        })?,
         (None, "") => return None,
         (None, "kilobytes" | "megabytes" | "gigabytes" | "terabytes") => {
             quantity::bytes(&format!("1{unit:.1}")).ok()?
@@ -196,53 +214,4 @@ fn bytes(amount: &str, unit: &str) -> Option<u64> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn item(tag: &str, fields: &[(&str, &str)]) -> String {
-        let fields: String = fields.iter().map(|(name, text)| format!("<r:{name}>{text}</r:{name}>")).collect();
-        format!("<{tag}>{fields}</{tag}>")
-    }
-
-    fn machine(controller: &str, card: &str, more: &str) -> Descriptor {
-        let drive = |id| item("Item", &[("ResourceType", "17"), ("HostResource", id), ("Parent", "3")]);
-        let card =
-            |tag, network| item(tag, &[("ResourceType", "10"), ("ResourceSubType", card), ("Connection", network)]);
-        let items = [
-            item("Item", &[("ResourceType", "3"), ("VirtualQuantity", "4")]),
-            item("Item", &[("ResourceType", "6"), ("InstanceID", "3"), ("ResourceSubType", controller)]),
-            drive("ovf:/disk/b"),
-            drive("/disk/a"),
-            card("Item", "VM Network"),
-            card("EthernetPortItem", "R&amp;D"),
-        ];
-        let xml = format!(
-            "<Envelope><File o:id='1' o:href='data'/><File o:id='2' o:href='root'/><Disk o:diskId='a' o:fileRef='1'/>\
-             <Disk o:diskId='b' o:fileRef='2'/><VirtualSystem o:id='Shop 1'>{}{more}</VirtualSystem></Envelope>",
-            items.concat()
-        );
-        read(&xml).unwrap()
-    }
-
-    #[test]
-    fn a_machine_of_vmware_has_its_disks_in_the_order_of_its_drives() {
-        let more = "<OperatingSystemSection o:id='1' vmw:osType='windows2019srv_64Guest'></OperatingSystemSection>\
-            <vmw:Config vmw:key='firmware' vmw:value='efi'/>";
-        let found = machine("lsilogicsas", "VmxNet3", more);
-        assert_eq!(found.disks.iter().map(|disk| disk.href.as_str()).collect::<Vec<_>>(), ["root", "data"]);
-        assert_eq!((found.name.as_str(), found.vcpus, found.firmware), ("Shop 1", 4, Some(Firmware::Uefi)));
-        assert_eq!(found.cards, ["VM Network", "R D"]);
-        assert!(found.is_windows && !found.has_tpm && !found.has_only_virtio);
-    }
-
-    #[test]
-    fn a_machine_of_virtualbox_says_it_in_other_places() {
-        let system = |name| format!("<OperatingSystemSection><v:OSType>{name}</v:OSType></OperatingSystemSection>");
-        let more = format!("{}<Firmware type='EFI64'/><TrustedPlatformModule type='v2_0'/>", system("Windows11_64"));
-        let found = machine("AHCI", "E1000", &more);
-        assert!(found.is_windows && found.has_tpm && found.firmware == Some(Firmware::Uefi));
-        let found = machine("VirtioSCSI", "virtio-net", &system("darwin20"));
-        assert!(found.has_only_virtio && !found.is_windows && found.firmware.is_none());
-        assert!(!machine("VirtioSCSI", "E1000", "").has_only_virtio);
-    }
-}
+mod tests;

@@ -45,6 +45,7 @@ pub struct Prepared {
     pub memory_bytes: u64,
     /// What an OVA declares and the image does not have. Each continues a sentence that begins with the source's name.
     pub warnings: Vec<String>,
+    has_configurations: bool,
 }
 
 impl Prepared {
@@ -59,15 +60,21 @@ impl Prepared {
 /// # Errors
 /// Names the source, what is wrong with it, and what helps.
 pub fn prepare(source: &Source, asked: Option<ImageFormat>, progress: &dyn Fn(Step)) -> Result<Prepared, ApiError> {
-    source.fetch(progress).and_then(|file| convert(file, asked, progress)).map_err(|reason| source.refusal(&reason))
+    match source.fetch(progress).and_then(|file| convert(file, asked, source, progress)) {
+        Ok(image) if source.configuration.is_some() && !image.has_configurations => {
+            Err(source.refusal(ovf::NO_CONFIGURATIONS))
+        }
+        prepared => prepared.map_err(|reason| source.refusal(&reason)),
+    }
 }
 
 pub(super) fn convert(
     mut file: File,
     mut asked: Option<ImageFormat>,
+    source: &Source,
     progress: &dyn Fn(Step),
 ) -> Result<Prepared, String> {
-    let (mut descriptor, mut left_out) = (ovf::Descriptor::default(), None);
+    let (mut descriptor, mut said) = (ovf::Descriptor::default(), Vec::new());
     for _ in 0..=MOST_STEPS {
         let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
         let format = match foreign::kind(&head, &tail) {
@@ -81,8 +88,11 @@ pub(super) fn convert(
             }
             Some(Kind::Archive) => {
                 progress("unpacking".into());
-                let export = Export::of_archive(file)?;
-                (file, descriptor) = (export.only_disk()?, export.descriptor);
+                let export = Export::of_archive(file, source)?;
+                let (disk, size) = export.only_disk(source)?;
+                said.extend(export.check_digests(source, progress)?.into_iter().chain(size));
+                said.extend(export.descriptor.warnings(source.configuration));
+                (file, descriptor) = (disk, export.descriptor);
                 continue;
             }
             Some(Kind::Disk(format)) => format,
@@ -91,7 +101,8 @@ pub(super) fn convert(
                 if backup.names().count() > 1 {
                     return Err(HAS_DISKS.into());
                 }
-                (file, left_out) = (backup.disk(0)?, Some(LEFT_OUT.to_owned()));
+                said.push(LEFT_OUT.into());
+                file = backup.disk(0)?;
                 continue;
             }
             None => {
@@ -104,7 +115,8 @@ pub(super) fn convert(
                         file,
                         found,
                         memory_bytes: descriptor.memory_bytes,
-                        warnings: warnings(&descriptor, found).into_iter().chain(left_out).collect(),
+                        warnings: warnings(&descriptor, found).into_iter().chain(said).collect(),
+                        has_configurations: !descriptor.configurations.is_empty(),
                     });
                 }
                 "raw"
@@ -132,6 +144,7 @@ fn disc(file: File, size_bytes: u64) -> Result<Prepared, String> {
         unfit_firmware: disc.firmware().and([Firmware::Bios, Firmware::Uefi].into_iter().find(|it| !disc.boots(*it))),
         memory_bytes: 0,
         warnings: Vec::new(),
+        has_configurations: false,
     })
 }
 
@@ -144,13 +157,8 @@ fn warnings(descriptor: &ovf::Descriptor, found: ImageFile) -> Vec<String> {
     let memory = descriptor.unknown_memory.iter();
     let memory =
         memory.map(|said| format!("asks for {said:?} of memory, which is no known size; give it with --min-memory"));
-    let size = found.virtual_bytes;
-    let declared = descriptor.disks.first().and_then(|disk| disk.capacity_bytes).filter(|declared| *declared != size);
-    let differs = declared.map(|declared| {
-        format!(
-            "has a disk of {size} bytes, but its descriptor says {declared}; --min-disk gives machines a larger one"
-        )
-    });
+    let differs = descriptor.disks.first().and_then(|disk| disk.other_capacity(found.virtual_bytes));
+    let differs = differs.map(|what| format!("{what}; --min-disk gives machines a larger one"));
     empty.chain(memory).chain(differs).collect()
 }
 
@@ -184,6 +192,8 @@ fn layout_of(file: &File, found: ImageFile, head_of_file: Vec<u8>) -> Result<Opt
     Ok(Some(layout))
 }
 
+#[cfg(test)]
+mod damage;
 #[cfg(test)]
 mod exports;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::{fs::File, os::unix::fs::FileExt};
 use api::qcow2::{Header, MAGIC, NoHeader};
 use diskfiles::device::{Blocks, Device};
 
-use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, tool::reopen};
+use super::{ImageFile, ImageFormat, MAX_VIRTUAL_BYTES, exported::Exported, tool::reopen};
 
 /// Largest L1 table or refcount table, each of which is read whole. QEMU opens no image with a larger one.
 const MOST_TABLE_BYTES: u64 = 32 << 20;
@@ -28,6 +28,9 @@ pub fn judge(head: &[u8], file: &File, size_bytes: u64) -> Result<ImageFile, Str
     let end = end.map_err(|why| format!("is damaged: {why}"))?;
     if end > size_bytes {
         return Err(format!("is cut off: it has {size_bytes} bytes, and {end} are in its tables; download it again"));
+    }
+    if Exported::is_cut_off(file, end) {
+        return Err("is a backup that is cut off behind its root disk; copy or export it again".into());
     }
     Ok(ImageFile { format: ImageFormat::Qcow2, size_bytes, virtual_bytes: header.virtual_bytes })
 }

@@ -22,11 +22,15 @@ pub struct Source<'a> {
     pub vendor: Option<&'a VendorDigest>,
     /// Only a URL with a public address will do.
     pub public_only: bool,
+    /// The deployment option of an export; `None` for its default one.
+    pub configuration: Option<&'a str>,
+    /// A file that differs from its export's manifest or descriptor gives only a warning.
+    pub allow_mismatch: bool,
 }
 
 impl<'a> Source<'a> {
     pub fn at(place: &'a Path) -> Self {
-        Self { place, vendor: None, public_only: false }
+        Self { place, vendor: None, public_only: false, configuration: None, allow_mismatch: false }
     }
 
     pub fn is_url(&self) -> bool {
@@ -62,6 +66,14 @@ impl<'a> Source<'a> {
     /// `reason` continues a sentence that begins with the source's name.
     pub fn refusal(&self, reason: &str) -> ApiError {
         ApiError::invalid(format!("{} {reason}", self.place.display()))
+    }
+
+    /// Refuses a file that is not as its export states, or returns `what` as a warning.
+    pub(super) fn mismatch(&self, what: String) -> Result<String, String> {
+        match self.allow_mismatch {
+            true => Ok(what),
+            false => Err(format!("{what}; copy or export it again, or give --allow-mismatch to take it as it is")),
+        }
     }
 
     fn url(&self) -> Option<&str> {

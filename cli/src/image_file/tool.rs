@@ -30,22 +30,24 @@ pub fn reopen(file: &File) -> Result<File, String> {
     File::open(path_of(file)).map_err(unreadable)
 }
 
-/// Runs a program, and returns its output. `done` is a word for what the program does to the image, such as "unpacked".
-pub fn output_of(command: &mut Command, done: &str) -> Result<File, String> {
-    let file = scratch()?;
-    append_output(&file, command, done, &|_| ()).map(|_| file)
+/// Reads a stream to its end.
+pub type Consumer<'a> = &'a mut dyn FnMut(&mut dyn Read) -> Result<(), String>;
+
+/// Works like [`read_output`], and adds the output to a scratch file. `progress` is told the file's length as it grows.
+pub fn append_output(file: &File, command: &mut Command, done: &str, progress: &dyn Fn(u64)) -> Result<String, String> {
+    read_output(command, done, &mut |output| append(file, output, progress))
 }
 
-/// Works like [`output_of`], and adds the output to a scratch file. `progress` is told the file's length as it grows. Returns
-/// what the program wrote to its error stream.
-pub fn append_output(file: &File, command: &mut Command, done: &str, progress: &dyn Fn(u64)) -> Result<String, String> {
+/// Runs a program, and returns what it wrote to its error stream. `done` is a word for what the program does to the image, such
+/// as "unpacked".
+pub fn read_output(command: &mut Command, done: &str, consume: Consumer) -> Result<String, String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let failed = |e: io::Error| format!("cannot be {done} without the program '{program}': {e}");
     let errors = scratch()?;
     command.stdout(Stdio::piped()).stderr(errors.try_clone().map_err(unreadable)?);
     let mut child = command.spawn().map_err(failed)?;
     // After an error the pipe is closed, which ends the program.
-    let output = append(file, child.stdout.take().expect("it was asked for"), progress);
+    let output = consume(&mut child.stdout.take().expect("it was asked for"));
     let status = child.wait().map_err(failed)?;
     if output.is_ok() && !status.success() {
         let said = text_of(&errors)?.trim().replace('\n', "; ");

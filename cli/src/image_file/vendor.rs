@@ -40,12 +40,8 @@ impl VendorDigest {
     /// writes it, or `SHA256 (FILE) = HEX`. Other lines, such as those of a signature, are skipped. A list may be a digest alone.
     pub fn listed(list: &str, file: &str) -> Option<Self> {
         let of_line = |line: &str| {
-            let (kind, name, hex) = match line.trim().split_once('(').zip(line.rsplit_once('=')) {
-                Some(((kind, rest), (_, hex))) => (Some(kind.trim()), rest.rsplit_once(')')?.0, hex),
-                None => line.trim().split_once(char::is_whitespace).map(|(hex, name)| (None, name, hex))?,
-            };
-            let is_named = name.trim().trim_start_matches('*').trim_start_matches("./") == file;
-            let found = Self::of_hex(hex.trim()).filter(|_| is_named)?;
+            let (kind, name, hex) = fields_of(line)?;
+            let found = Self::of_hex(hex).filter(|_| name == file)?;
             kind.is_none_or(|kind| kind.eq_ignore_ascii_case(found.kind.name())).then_some(found)
         };
         Self::of_hex(list.trim()).or_else(|| list.lines().filter_map(of_line).max_by_key(|found| found.hex.len()))
@@ -60,11 +56,9 @@ impl VendorDigest {
     /// # Errors
     /// When they cannot be read, or have another digest.
     pub fn check(&self, mut bytes: impl Read) -> Result<(), String> {
-        let (mut found, mut buffer) = (Context::new(self.kind.algorithm()), vec![0; 1 << 20]);
-        while let filled @ 1.. = read_up_to(&mut bytes, &mut buffer).map_err(unreadable)? {
-            found.update(&buffer[..filled]);
-        }
-        let found = found.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let mut found = Context::new(self.kind.algorithm());
+        feed(&mut found, &mut bytes, &|_| ())?;
+        let found = hex_of(found);
         if found == self.hex {
             return Ok(());
         }
@@ -90,6 +84,31 @@ impl FromStr for VendorDigest {
         });
         parsed.ok_or_else(|| "must be 'sha256:' and 64 hexadecimal digits, or 'sha512:' and 128".into())
     }
+}
+
+/// Splits a line of checksums into its algorithm such as `SHA256`, if it names one, the file and the digest.
+pub(super) fn fields_of(line: &str) -> Option<(Option<String>, &str, &str)> {
+    let (kind, name, hex) = match line.trim().split_once('(').zip(line.rsplit_once('=')) {
+        Some(((kind, rest), (_, hex))) => (Some(kind.trim()), rest.rsplit_once(')')?.0, hex),
+        None => line.trim().split_once(char::is_whitespace).map(|(hex, name)| (None, name, hex))?,
+    };
+    // OpenSSL 3 writes `SHA2-256`.
+    let kind = kind.map(|kind| kind.to_ascii_uppercase().replace("SHA2-", "SHA").replace("SHA-", "SHA"));
+    Some((kind, name.trim().trim_start_matches('*').trim_start_matches("./"), hex.trim()))
+}
+
+/// Adds all `bytes` to a digest. `count` is told the length of each piece.
+pub(super) fn feed(digest: &mut Context, mut bytes: &mut dyn Read, count: &dyn Fn(u64)) -> Result<(), String> {
+    let mut buffer = vec![0; 1 << 20];
+    while let filled @ 1.. = read_up_to(&mut bytes, &mut buffer).map_err(unreadable)? {
+        digest.update(&buffer[..filled]);
+        count(filled as u64);
+    }
+    Ok(())
+}
+
+pub(super) fn hex_of(digest: Context) -> String {
+    digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

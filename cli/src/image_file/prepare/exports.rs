@@ -144,7 +144,7 @@ fn nothing_that_an_ova_asks_for_is_dropped_silently() {
         )
     };
     for (amount, unit) in [("2", "GigaBytes"), ("2147483648", "byte"), ("2048", "MB"), ("2097152", "byte * 1024")] {
-        assert_eq!(ovf::read(&memory(amount, unit)).unwrap().memory_bytes, 2 << 30, "{unit}");
+        assert_eq!(ovf::read(&memory(amount, unit), None).unwrap().memory_bytes, 2 << 30, "{unit}");
     }
     let more = format!("<Disk ovf:diskId='b' ovf:capacity='21474836480'/>{}", memory("2", "pages"));
     let image = Folder::new().ova("ovf:href='d'", &more, "sed -i \"s/'10'/'12'/\" vm.ovf; tar -cf ../x *").unwrap();

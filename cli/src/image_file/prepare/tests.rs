@@ -62,6 +62,22 @@ fn every_format_gives_the_same_disk_and_half_of_it_is_refused() {
 }
 
 #[test]
+fn no_cut_gives_another_disk() {
+    let (folder, mut wrong) = (Folder::new(), Vec::new());
+    for format in FORMATS {
+        folder.sh(&format!("qemu-img convert -f raw -O {format} disk whole"));
+        for bytes in [1024, 4096, 65536, -70_000, -1024, -100] {
+            let Ok(image) = folder.made_by(&format!("head -c {bytes} whole >x")) else { continue };
+            fs::copy(image.path(), folder.0.path().join("out")).unwrap();
+            if !folder.sh("qemu-img compare -q disk out || echo differs").is_empty() {
+                wrong.push((format, bytes));
+            }
+        }
+    }
+    assert_eq!(wrong, []);
+}
+
+#[test]
 fn packed_and_private_files_give_the_same_disk() {
     let folder = Folder::new();
     for how in [

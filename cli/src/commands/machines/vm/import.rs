@@ -1,19 +1,19 @@
 //! `trefoil vm import`: makes one machine of another hypervisor's export (ADR 0104).
 //!
 //! ```text
-//! read the descriptor ─► check names and sizes ─► upload each disk as an image ─► make missing networks ─► create the machine
+//! read the descriptor ─► check names, digests and sizes ─► upload each disk ─► make missing networks ─► create the machine
 //! ```
 //! Each step finds what an earlier run has made, so after a break the same command goes on.
 
 use std::path::PathBuf;
 
 use api::{
-    Firmware,
+    Capacity, Firmware,
     client::new_request_id,
     error::ApiError,
     proto::{
         CreateNetworkRequest, CreateVmRequest, DataDisk, Flavor, GetVmDefaultsRequest, Image, ImageNeeds, NewNic,
-        SetImageRequest,
+        SetImageRequest, Tenant, VmDefaults,
     },
 };
 use clap::Args;
@@ -21,10 +21,10 @@ use clap::Args;
 use super::{Hardware, MachineArgs, get};
 use crate::{
     commands::storage::image::{
-        import::{header, must_be_plain, name_of, own_image, plain_name, upload},
+        import::{ExportFlags, header, must_be_plain, name_of, own_image, plain_name, upload},
         progress::Progress,
     },
-    context::{Context, list, read, step},
+    context::{Context, all_pages, list, read, step},
     image_file::{Appliance, Prepared, Source, VendorDigest, ovf::Descriptor},
     quantity::size_text,
     wait::note,
@@ -35,6 +35,9 @@ const MOST_NAME_BYTES: usize = 57;
 /// A machine has a root disk and at most eight data disks, and at most eight cards.
 const MOST_DISKS: usize = 9;
 const MOST_CARDS: usize = 8;
+/// The cloud runs no machine beyond these.
+const MOST_VCPUS: u64 = 255;
+const LEAST_MEMORY_BYTES: u64 = 16 * MIB;
 const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
@@ -51,51 +54,61 @@ pub struct ImportArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     boot_disk: usize,
     #[command(flatten)]
+    export: ExportFlags,
+    #[command(flatten)]
     machine: MachineArgs,
 }
 
 pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
     let mut body = args.machine.request(context).await?;
-    let (source, progress) = (Source { vendor: args.digest.as_ref(), ..Source::at(&args.file) }, Progress::bar());
+    let (source, progress) =
+        (Source { vendor: args.digest.as_ref(), ..args.export.source(&args.file) }, Progress::bar());
     let appliance = Appliance::open(source, &|step| progress.show(step))?;
     let machine = appliance.descriptor();
     must_fit(machine, args.boot_disk, &body).map_err(|reason| source.refusal(&reason))?;
     let derived = [Some(machine.name.clone()), name_of(&args.file)].into_iter().flatten();
     let name = args.name.clone().or_else(|| derived.filter_map(|it| plain_name(&it, "", MOST_NAME_BYTES)).next());
     body.name = name.ok_or_else(|| source.refusal("has no name; give --name"))?;
+    // An operator's first upload makes the tenant, so this call may have none to answer for yet.
+    let defaults =
+        read!(context, get_vm_defaults, GetVmDefaultsRequest { tenant: body.tenant.clone(), image: String::new() })
+            .ok();
     must_be_possible(&body, context).await?;
-    choose_size(machine, &mut body, context).await?;
+    must_have_a_network(machine, &body, defaults.as_ref(), context).await?;
+    let size = choose_size(machine, &mut body, defaults.as_ref(), context).await?;
 
-    let root = appliance.disk(args.boot_disk - 1, &|step| progress.show(step))?;
+    let warn = |what: &String| progress.warn(&format!("{} {what}", args.file.display()));
+    appliance.check(&|step| progress.show(step))?.iter().for_each(warn);
+    let prepare =
+        |index| appliance.disk(index, &|step| progress.show(step)).inspect(|it| it.warnings.iter().for_each(warn));
+    let stated = |index: usize| machine.disks[index].capacity_bytes.unwrap_or(0);
+    let (boot, root) = (args.boot_disk - 1, prepare(args.boot_disk - 1)?);
     let needs = needs(machine, &root, &body).map_err(|reason| source.refusal(&reason))?;
+    other_secure_boot(machine, &needs).iter().for_each(warn);
+    let root_bytes =
+        size_root(root.found.virtual_bytes, stated(boot), size, &mut body).map_err(|reason| source.refusal(&reason))?;
+    let empty = machine.empty_disks.iter().flatten().zip(machine.disks.len() + 1..);
+    let empty = empty.map(|(bytes, number)| data_disk(format!("disk{number}"), *bytes, String::new()));
+    body.data_disks.splice(0..0, empty);
+    let others = (0..machine.disks.len()).filter(|index| *index != boot);
+    let sizes = others.clone().map(stated).chain(body.data_disks.iter().map(|disk| disk.size_bytes));
+    must_be_within_quota(Capacity { disk_bytes: sizes.fold(root_bytes, u64::saturating_add), ..size }, context).await?;
+
     let chosen = format!("hardware {}, firmware {}", needs.hardware, needs.firmware);
     let root = image_of(root, body.name.clone(), needs, &progress, context).await?;
-    let context = &context.for_tenant(&root.tenant);
-    let mut disks = Vec::new();
-    for index in (0..machine.disks.len()).filter(|index| *index != args.boot_disk - 1) {
-        let (name, disk) = (appliance.disk_name(index), appliance.disk(index, &|step| progress.show(step))?);
-        let image = image_of(disk, format!("{}-{name}", body.name), ImageNeeds::default(), &progress, context).await?;
-        disks.push(DataDisk { name, size_bytes: image.virtual_bytes.next_multiple_of(MIB), image: image.name });
+    let (context, mut copied) = (&context.for_tenant(&root.tenant), Vec::new());
+    for index in others {
+        let (name, disk) = (appliance.disk_name(index), prepare(index).map_err(after_upload)?);
+        let image = image_of(disk, format!("{}-{name}", body.name), ImageNeeds::default(), &progress, context).await;
+        let image = image.map_err(after_upload)?;
+        body.data_disks
+            .insert(copied.len(), data_disk(name, image.virtual_bytes.max(stated(index)), image.name.clone()));
+        copied.push(image.name);
     }
     drop(progress);
-    let copied: Vec<String> = disks.iter().map(|disk| disk.image.clone()).collect();
-    for (bytes, number) in machine.empty_disks.iter().flatten().zip(machine.disks.len() + 1..) {
-        disks.push(DataDisk {
-            name: format!("disk{number}"),
-            size_bytes: bytes.next_multiple_of(MIB),
-            image: String::new(),
-        });
-    }
-    body.data_disks.splice(0..0, disks);
-    if body.flavor.is_empty() && body.disk_bytes == 0 && body.vcpus + body.memory_bytes > 0 {
-        body.disk_bytes = root.virtual_bytes.next_multiple_of(MIB);
-    }
     note(context, &format!("its root disk is the image {}: {chosen}", root.name));
     if !copied.is_empty() {
         note(context, &format!("once it runs, it no longer needs the images of its data disks: {}", copied.join(", ")));
-    }
-    if let Some(what) = appliance.left_out() {
-        note(context, &format!("the backup {what}"));
     }
     if machine.has_tpm {
         note(context, "the contents of its TPM are not in the export: an encrypted disk asks for its recovery key");
@@ -123,7 +136,19 @@ async fn create(
         // This is refused when the machine exists, and only the wait for it has failed.
         drop(step!(context, delete_network, context.named(network)));
     }
-    Err(ApiError { message: format!("{error}; the uploaded images stay for another try"), ..error })
+    Err(after_upload(error))
+}
+
+fn after_upload(error: ApiError) -> ApiError {
+    ApiError { message: format!("{error}; the uploaded images stay for another try"), ..error }
+}
+
+fn data_disk(name: String, bytes: u64, image: String) -> DataDisk {
+    DataDisk { name, size_bytes: whole_mib(bytes), image }
+}
+
+fn whole_mib(bytes: u64) -> u64 {
+    bytes.div_ceil(MIB).saturating_mul(MIB)
 }
 
 /// Refuses an export that no machine can be like. An error continues a sentence that begins with the file's name.
@@ -168,34 +193,111 @@ async fn must_be_possible(body: &CreateVmRequest, context: &Context) -> Result<(
     Ok(())
 }
 
+/// Refuses a machine that would get the tenant's default network, if there is none.
+async fn must_have_a_network(
+    machine: &Descriptor,
+    body: &CreateVmRequest,
+    defaults: Option<&VmDefaults>,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let is_named = machine.cards.len() > 1 || !body.nics.is_empty() || !body.subnet.is_empty();
+    if is_named || defaults.is_none_or(|defaults| !defaults.network.is_empty()) {
+        return Ok(());
+    }
+    let networks = read!(context, list_networks, context.page(String::new()))?.networks;
+    let names = networks.into_iter().map(|network| network.name).collect::<Vec<_>>().join(", ");
+    let message = format!("network is missing, and none is named default; give --network (there are: {names})");
+    Err(ApiError::invalid(message).about("network"))
+}
+
+/// Refuses a machine of at least this size, if the tenant has no room for it.
+async fn must_be_within_quota(size: Capacity, context: &Context) -> Result<(), ApiError> {
+    // A repeated command may find its own machine among what is used.
+    if context.may_repeat {
+        return Ok(());
+    }
+    let tenants = all_pages(async |after| {
+        let page = read!(context, list_tenants, context.page(after))?;
+        Ok((page.tenants, page.next))
+    });
+    let mut tenants = tenants.await?;
+    tenants.retain(|it| ["", &it.name, &it.id].contains(&context.tenant.as_str()));
+    let [Tenant { name, quota: Some(quota), used: Some(used), .. }] = &tenants[..] else { return Ok(()) };
+    let count: fn(u64) -> String = |number| number.to_string();
+    for (what, text, limit, used, asked) in [
+        ("machines", count, quota.vms, used.vms, 1),
+        ("vCPUs", count, quota.vcpus, used.vcpus, size.vcpus),
+        ("of memory", size_text, quota.memory_bytes, used.memory_bytes, size.memory_bytes),
+        ("of disk", size_text, quota.disk_bytes, used.disk_bytes, size.disk_bytes),
+    ] {
+        if used.saturating_add(asked) > limit {
+            let [limit, used, asked] = [limit, used, asked].map(text);
+            let message =
+                format!("the quota of {name} allows {limit} {what}, {used} are used and the import needs {asked}");
+            return Err(ApiError::new("quota-exceeded", message));
+        }
+    }
+    Ok(())
+}
+
+/// Gives the request a root disk for an image of `bytes`, whose descriptor says `stated`, and returns its least size. An error
+/// continues a sentence as in [`must_fit`].
+fn size_root(bytes: u64, stated: u64, size: Capacity, body: &mut CreateVmRequest) -> Result<u64, String> {
+    if (1..bytes).contains(&body.disk_bytes) {
+        return Err(format!("has a root disk of {}, so --disk cannot be smaller", size_text(bytes)));
+    }
+    let is_free = body.flavor.is_empty() && (body.vcpus > 0 || body.memory_bytes > 0);
+    if body.disk_bytes == 0 && (is_free || stated > bytes.max(size.disk_bytes)) {
+        body.disk_bytes = whole_mib(bytes.max(stated));
+    }
+    Ok(if body.disk_bytes == 0 { bytes.max(size.disk_bytes) } else { body.disk_bytes })
+}
+
 /// Gives the request the export's CPUs and memory, or the smallest flavor that has them if the cloud allows no free sizes.
-async fn choose_size(machine: &Descriptor, body: &mut CreateVmRequest, context: &Context) -> Result<(), ApiError> {
+/// Returns the size, with 0 for what is still open.
+async fn choose_size(
+    machine: &Descriptor,
+    body: &mut CreateVmRequest,
+    defaults: Option<&VmDefaults>,
+    context: &Context,
+) -> Result<Capacity, ApiError> {
+    let or = |given, otherwise| if given == 0 { otherwise } else { given };
+    let size_of = |flavor: &Flavor, body: &CreateVmRequest| Capacity {
+        vcpus: or(body.vcpus, flavor.vcpus),
+        memory_bytes: or(body.memory_bytes, flavor.memory_bytes),
+        disk_bytes: flavor.disk_bytes,
+    };
     let flavors = read!(context, list_flavors, context.page(String::new()))?.flavors;
     let names = || flavors.iter().map(|flavor| flavor.name.as_str()).collect::<Vec<_>>().join(", ");
     if !body.flavor.is_empty() {
         let missing =
             || ApiError::not_found(format!("flavor '{}' does not exist (there are: {})", body.flavor, names()));
-        return flavors.iter().any(|flavor| flavor.name == body.flavor).then_some(()).ok_or_else(missing);
+        return flavors.iter().find(|it| it.name == body.flavor).map(|it| size_of(it, body)).ok_or_else(missing);
     }
-    let or = |given, exported| if given == 0 { exported } else { given };
     let (vcpus, memory_bytes) = (or(body.vcpus, machine.vcpus), or(body.memory_bytes, machine.memory_bytes));
-    // An operator's first upload makes the tenant, so this call may have none to answer for yet.
-    let defaults =
-        read!(context, get_vm_defaults, GetVmDefaultsRequest { tenant: body.tenant.clone(), image: String::new() });
-    if defaults.ok().is_none_or(|defaults| defaults.free_sizes) {
+    if defaults.is_none_or(|defaults| defaults.free_sizes) {
+        if vcpus > MOST_VCPUS {
+            return Err(ApiError::invalid(format!(
+                "a machine has at most {MOST_VCPUS} vCPUs, not {vcpus}; give fewer --cpus"
+            )));
+        }
+        if (1..LEAST_MEMORY_BYTES).contains(&memory_bytes) {
+            let [least, asked] = [LEAST_MEMORY_BYTES, memory_bytes].map(size_text);
+            return Err(ApiError::invalid(format!("a machine has at least {least}, not {asked}; give more --memory")));
+        }
         (body.vcpus, body.memory_bytes) = (vcpus, memory_bytes);
-        return Ok(());
+        return Ok(Capacity { vcpus, memory_bytes, disk_bytes: 0 });
     }
     let fitting = flavors.iter().filter(|it| it.vcpus >= vcpus && it.memory_bytes >= memory_bytes);
-    let Some(Flavor { name, .. }) = fitting.min_by_key(|it| (it.weight_milli, it.memory_bytes, it.vcpus)) else {
+    let Some(flavor) = fitting.min_by_key(|it| (it.weight_milli, it.memory_bytes, it.vcpus)) else {
         let size = format!("{vcpus} vCPUs and {} of memory", size_text(memory_bytes));
         return Err(ApiError::invalid(format!(
             "no flavor has {size}; give a smaller --flavor (there are: {})",
             names()
         )));
     };
-    (body.flavor, body.vcpus, body.memory_bytes) = (name.clone(), 0, 0);
-    Ok(())
+    (body.flavor, body.vcpus, body.memory_bytes) = (flavor.name.clone(), 0, 0);
+    Ok(size_of(flavor, body))
 }
 
 /// Chooses firmware and hardware that the exported system can boot on. An error continues a sentence as in [`must_fit`].
@@ -209,12 +311,23 @@ fn needs(machine: &Descriptor, root: &Prepared, body: &CreateVmRequest) -> Resul
 }
 
 fn hardware_for(machine: &Descriptor, firmware: Firmware) -> Hardware {
-    if firmware == Firmware::Uefi && (machine.is_windows || machine.has_tpm) {
+    // A Windows that ran without Secure Boot may have drivers that it would not load with it.
+    let is_secure_windows = machine.is_windows && machine.secure_boot != Some(false);
+    if firmware == Firmware::Uefi && (is_secure_windows || machine.has_tpm) {
         Hardware::Windows
     } else if machine.has_only_virtio {
         Hardware::Virtio
     } else {
         Hardware::Compatible
+    }
+}
+
+/// Warns if Secure Boot will not be as the export has it.
+fn other_secure_boot(machine: &Descriptor, needs: &ImageNeeds) -> Option<String> {
+    match (machine.secure_boot?, needs.hardware == Hardware::Windows.name()) {
+        (false, true) => Some("has Secure Boot off, but the hardware 'windows' has it on".into()),
+        (true, false) => Some("is imported without Secure Boot, which only the hardware 'windows' has".into()),
+        _ => None,
     }
 }
 
@@ -299,6 +412,8 @@ mod tests {
         assert_eq!(of(true, false, Firmware::Bios), Hardware::Compatible);
         assert_eq!(of(false, false, Firmware::Uefi), Hardware::Compatible);
         assert_eq!(of(false, true, Firmware::Uefi), Hardware::Virtio);
+        let insecure = Descriptor { is_windows: true, secure_boot: Some(false), ..Descriptor::default() };
+        assert_eq!(hardware_for(&insecure, Firmware::Uefi), Hardware::Compatible);
     }
 
     #[test]

@@ -62,6 +62,8 @@ pub struct ImportArgs {
     #[arg(long, value_name = "USER")]
     login: Option<String>,
     #[command(flatten)]
+    export: ExportFlags,
+    #[command(flatten)]
     catalogue: CatalogueFlags,
     /// For a controller that imports for a tenant: no file, and no address that is private or its own
     #[arg(long, hide = true)]
@@ -71,13 +73,33 @@ pub struct ImportArgs {
     progress_lines: bool,
 }
 
+#[derive(Debug, Args)]
+pub struct ExportFlags {
+    /// Deployment option of an appliance, such as small or large [default: the one that it names]
+    #[arg(long, value_name = "ID")]
+    configuration: Option<String>,
+    /// Only warn of a file that differs from its export's manifest or descriptor, as after an edit
+    #[arg(long)]
+    allow_mismatch: bool,
+}
+
+impl ExportFlags {
+    pub fn source<'a>(&'a self, place: &'a Path) -> Source<'a> {
+        Source {
+            configuration: self.configuration.as_deref(),
+            allow_mismatch: self.allow_mismatch,
+            ..Source::at(place)
+        }
+    }
+}
+
 pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
     let entry = args.entry()?;
     let name = args.name.clone().or_else(|| Some(entry.as_ref()?.name.clone())).or_else(|| name_of(&args.file));
     let name = name.ok_or_else(|| ApiError::invalid("no name follows from the file's; give --name"))?;
     let place = entry.as_ref().map_or(args.file.as_path(), |entry| Path::new(&entry.url));
     // The catalogue is the operator's, and may name a mirror in a private network.
-    let source = Source { public_only: args.public_only && entry.is_none(), ..Source::at(place) };
+    let source = Source { public_only: args.public_only && entry.is_none(), ..args.export.source(place) };
     if source.is_url() {
         must_be_free(&name, context).await?;
     }
