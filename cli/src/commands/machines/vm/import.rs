@@ -20,9 +20,12 @@ use clap::Args;
 
 use super::{Hardware, MachineArgs, get};
 use crate::{
-    commands::storage::image::{
-        import::{ExportFlags, header, must_be_plain, name_of, own_image, plain_name, upload},
-        progress::Progress,
+    commands::storage::{
+        backup::record,
+        image::{
+            import::{ExportFlags, header, must_be_plain, name_of, own_image, plain_name, upload},
+            progress::Progress,
+        },
     },
     context::{Context, all_pages, list, read, step},
     image_file::{Appliance, Prepared, Source, VendorDigest, ovf::Descriptor},
@@ -61,6 +64,12 @@ pub struct ImportArgs {
 
 pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiError> {
     let mut body = args.machine.request(context).await?;
+    let record = record::read_beside(&args.file)?.unwrap_or_default();
+    if !record.settings.is_empty() {
+        note(context, &format!("it gets the settings in {}.json", args.file.display()));
+        body.record.clone_from(&record.settings);
+        body.without.extend(args.machine.options.emptied());
+    }
     let (source, progress) =
         (Source { vendor: args.digest.as_ref(), ..args.export.source(&args.file) }, Progress::bar());
     let appliance = Appliance::open(source, &|step| progress.show(step))?;
@@ -83,7 +92,7 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
         |index| appliance.disk(index, &|step| progress.show(step)).inspect(|it| it.warnings.iter().for_each(warn));
     let stated = |index: usize| machine.disks[index].capacity_bytes.unwrap_or(0);
     let (boot, root) = (args.boot_disk - 1, prepare(args.boot_disk - 1)?);
-    let needs = needs(machine, &root, &body).map_err(|reason| source.refusal(&reason))?;
+    let needs = needs(machine, &root, &body, &record).map_err(|reason| source.refusal(&reason))?;
     other_secure_boot(machine, &needs).iter().for_each(warn);
     let root_bytes =
         size_root(root.found.virtual_bytes, stated(boot), size, &mut body).map_err(|reason| source.refusal(&reason))?;
@@ -200,7 +209,8 @@ async fn must_have_a_network(
     defaults: Option<&VmDefaults>,
     context: &Context,
 ) -> Result<(), ApiError> {
-    let is_named = machine.cards.len() > 1 || !body.nics.is_empty() || !body.subnet.is_empty();
+    let is_named =
+        machine.cards.len() > 1 || !body.nics.is_empty() || !body.subnet.is_empty() || !body.record.is_empty();
     if is_named || defaults.is_none_or(|defaults| !defaults.network.is_empty()) {
         return Ok(());
     }
@@ -275,6 +285,9 @@ async fn choose_size(
         return flavors.iter().find(|it| it.name == body.flavor).map(|it| size_of(it, body)).ok_or_else(missing);
     }
     let (vcpus, memory_bytes) = (or(body.vcpus, machine.vcpus), or(body.memory_bytes, machine.memory_bytes));
+    if !body.record.is_empty() && (vcpus, memory_bytes) == (0, 0) {
+        return Ok(Capacity::default());
+    }
     if defaults.is_none_or(|defaults| defaults.free_sizes) {
         if vcpus > MOST_VCPUS {
             return Err(ApiError::invalid(format!(
@@ -301,9 +314,24 @@ async fn choose_size(
 }
 
 /// Chooses firmware and hardware that the exported system can boot on. An error continues a sentence as in [`must_fit`].
-fn needs(machine: &Descriptor, root: &Prepared, body: &CreateVmRequest) -> Result<ImageNeeds, String> {
-    let firmware = body.firmware.parse().ok().or(machine.firmware).or(root.firmware).unwrap_or_default();
-    let hardware = if body.hardware.is_empty() { hardware_for(machine, firmware).name() } else { &body.hardware };
+fn needs(
+    machine: &Descriptor,
+    root: &Prepared,
+    body: &CreateVmRequest,
+    record: &record::Record,
+) -> Result<ImageNeeds, String> {
+    let firmware = body
+        .firmware
+        .parse()
+        .or(record.firmware.parse())
+        .ok()
+        .or(machine.firmware)
+        .or(root.firmware)
+        .unwrap_or_default();
+    let hardware = [&*body.hardware, &record.hardware]
+        .into_iter()
+        .find(|it| !it.is_empty())
+        .unwrap_or(hardware_for(machine, firmware).name());
     if hardware == Hardware::Windows.name() && firmware == Firmware::Bios {
         return Err("boots by BIOS, but the hardware 'windows' has UEFI; give --hardware compatible".into());
     }

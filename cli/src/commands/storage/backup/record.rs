@@ -13,27 +13,37 @@ use crate::{
     wait::note,
 };
 
+#[derive(Default)]
+pub(in crate::commands) struct Record {
+    /// In the form that the controller reads.
+    pub settings: String,
+    pub hardware: String,
+    pub firmware: String,
+}
+
 fn beside(export: &Path) -> PathBuf {
     export.with_added_extension("json")
 }
 
 pub(super) async fn write(backup: String, export: &Path, context: &Context) -> Result<(), ApiError> {
     let image = unless("unimplemented", read!(context, get_backup, context.named(backup)))?;
-    let Some(origin) = image.and_then(|image| image.origin) else { return Ok(()) };
+    let Some((origin, needs)) = image.and_then(|image| image.origin.zip(image.needs)) else { return Ok(()) };
+    let mut settings = serde_json::json!(origin);
+    (settings["hardware"], settings["firmware"]) = (needs.hardware.into(), needs.firmware.into());
     let file = beside(export);
     // The record of an earlier export of this name is replaced, and no other file.
     if file.exists() && !read_beside(export).is_ok_and(|record| record.is_some()) {
         note(context, &format!("the machine's settings are not exported, because {} is another file", file.display()));
         return Ok(());
     }
-    let written = fs::write(&file, format!("{:#}\n", serde_json::json!(origin)));
+    let written = fs::write(&file, format!("{settings:#}\n"));
     written.map_err(|error| ApiError::new("failed", format!("cannot write {}: {error}", file.display())))?;
     note(context, &format!("the machine's settings are in {}; keep it beside the export", file.display()));
     Ok(())
 }
 
 /// Returns the record that lies beside an export. JSON without one is another program's file.
-pub(in crate::commands) fn read_beside(export: &Path) -> Result<Option<String>, ApiError> {
+pub(in crate::commands) fn read_beside(export: &Path) -> Result<Option<Record>, ApiError> {
     let file = beside(export);
     if !file.is_file() {
         return Ok(None);
@@ -43,5 +53,7 @@ pub(in crate::commands) fn read_beside(export: &Path) -> Result<Option<String>, 
     };
     let text = api::text::read(&file).map_err(|error| refused(error.to_string()))?;
     let origin: Value = serde_json::from_str(&text).map_err(|error| refused(error.to_string()))?;
-    Ok(origin["record"].as_str().map(str::to_owned))
+    let [settings, hardware, firmware] =
+        ["record", "hardware", "firmware"].map(|key| origin[key].as_str().unwrap_or_default().to_owned());
+    Ok((!settings.is_empty()).then_some(Record { settings, hardware, firmware }))
 }
