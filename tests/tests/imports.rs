@@ -65,15 +65,15 @@ async fn network_and_size_are_checked_before_the_upload() {
         ("--memory 9G", "allows 8 GiB of memory"),
         ("--disk 1G", "allows 1 GiB of disk"),
         ("--disk 1M", "--disk cannot be smaller"),
-        ("--cpus 256", "at most 255"),
         ("--memory 15M", "16 MiB"),
         ("--configuration m", "(there are: s, l)"),
     ] {
         cloud.refuses(&format!("vm import {ovf} --network red {options}"), why);
     }
+    sh(cloud.folder(), "sed -i 's/Quantity>4/Quantity>256/' a.ovf");
+    cloud.refuses(&format!("vm import {ovf} --network red"), "at most 255 vCPUs");
     assert_eq!(counts(&cloud), before);
-    // The client's limits are the cloud's.
-    cloud.refuses("vm create x --network red --cpus 256", "at most 255");
+    // The client's limit is the cloud's.
     cloud.refuses("vm create x --network red --memory 15M", "16 MiB");
 }
 
@@ -96,11 +96,14 @@ async fn a_machine_has_the_sizes_of_its_configuration() {
 async fn an_exported_backup_with_a_damaged_data_disk_is_refused() {
     let cloud = start_cloud(2).await;
     cloud.typed("vm create web --image disk --data-disk logs=1G --wait");
-    cloud.typed("backup create web --wait");
+    // Of a simulated host's backups, only an increment is exported as a whole qcow2 file.
+    for _ in 0..2 {
+        cloud.typed("backup create web --wait");
+    }
     let (path, before) = (cloud.folder().join("all.qcow2"), counts(&cloud));
     cloud.typed(&format!("backup export web {}", path.display()));
     let mut bytes = std::fs::read(path).unwrap();
-    let in_logs = bytes.len() - 5000;
+    let in_logs = bytes.windows(4).rposition(|it| it == b"QFI\xfb").unwrap() + 50;
     bytes[in_logs] ^= 1;
     cloud.refuses(&format!("vm import {}", cloud.file("changed", &bytes)), "\"logs.qcow2\", which is damaged");
     cloud.refuses(&format!("image import {}", cloud.file("cut", &bytes[..in_logs])), "cut off behind its root disk");

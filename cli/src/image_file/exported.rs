@@ -10,9 +10,12 @@ use std::{
 use zip::{ZipArchive, result::ZipError};
 
 use super::{
-    SECTOR, Source, ends,
+    Source, ends,
     tool::{append, reopen, scratch, unreadable},
 };
+
+/// The archive begins at a multiple of this.
+const ALIGNMENT: u64 = 64 << 10;
 
 pub struct Exported {
     file: File,
@@ -34,7 +37,7 @@ impl Exported {
     /// Returns whether an archive begins behind a qcow2 file's last cluster, at `end`, and has lost its end record.
     pub fn is_cut_off(file: &File, end: u64) -> bool {
         let mut start = [0; 4];
-        file.read_exact_at(&mut start, end.next_multiple_of(SECTOR)).is_ok()
+        file.read_exact_at(&mut start, end.next_multiple_of(ALIGNMENT)).is_ok()
             && start == *b"PK\x03\x04"
             && ends(file).is_ok_and(|(head, tail, _)| !Self::is_one(&head, &tail))
     }

@@ -81,11 +81,13 @@ fn a_mismatch_is_refused_with_the_files_name_unless_it_is_allowed() {
 fn a_backup_with_a_changed_or_cut_data_disk_is_refused() {
     let folder = Folder::new();
     let pack = "import zipfile; z = zipfile.ZipFile('b', 'a'); z.write('d', 'db.qcow2'); z.close()";
-    folder.sh(&format!("qemu-img convert -O qcow2 disk d; cp d b; python3 -c \"{pack}\""));
+    folder.sh(&format!(
+        "qemu-img convert -O qcow2 disk d; qemu-img create -f qcow2 b 1M; truncate -s %64K b; python3 -c \"{pack}\""
+    ));
     assert_eq!(folder.checked("b", false), Ok(Vec::new()));
-    folder.sh("printf harm | dd of=b bs=1 seek=4000000 conv=notrunc");
+    folder.sh("printf harm | dd of=b bs=1 seek=2000000 conv=notrunc");
     assert!(folder.checked("b", false).unwrap_err().contains("\"db.qcow2\", which is damaged"));
-    for said in [folder.made_by("head -c 4M b >x").unwrap_err(), folder.checked("x", false).unwrap_err()] {
+    for said in [folder.made_by("head -c 2M b >x").unwrap_err(), folder.checked("x", false).unwrap_err()] {
         assert!(said.contains("cut off behind its root disk"), "{said}");
     }
 }
