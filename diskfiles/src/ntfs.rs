@@ -4,7 +4,8 @@
 //! Deliberately not here: the log, and alternate data streams.
 
 use ntfs::{
-    KnownNtfsFileRecordNumber, NtfsAttribute, NtfsAttributeFlags, NtfsAttributeType, NtfsError, NtfsFile, NtfsReadSeek,
+    KnownNtfsFileRecordNumber, NtfsAttribute, NtfsAttributeFlags, NtfsAttributeType, NtfsError, NtfsFile,
+    NtfsFileFlags, NtfsReadSeek,
     attribute_value::NtfsAttributeValue,
     structured_values::{NtfsAttributeList, NtfsFileNamespace},
 };
@@ -16,6 +17,10 @@ use crate::{
     protocol::Kind,
 };
 
+mod table;
+
+/// An id has the number of its record in these bits, and above them how often that record was used.
+const RECORD_BITS: u32 = 48;
 /// The records below this are the file system's own, such as `$MFT`.
 const FIRST_FILE: u64 = 16;
 /// Milliseconds from 1601 to 1970.
@@ -23,10 +28,14 @@ const EPOCH_MILLIS: u64 = 11_644_473_600_000;
 /// Tags of reparse points.
 const JUNCTION: u64 = 0xa000_0003;
 const SYMBOLIC_LINK: u64 = 0xa000_000c;
+/// OneDrive has sixteen tags. A file of it that is not sparse is all on the disk.
+const CLOUD: u64 = 0x9000_f01a;
 /// The largest reparse point that Windows makes.
 const MOST_REPARSE_BYTES: u64 = 16 << 10;
 /// Clusters that are compressed together.
 const UNIT_CLUSTERS: u64 = 16;
+/// A unit is compressed in chunks, each of which stands for this much.
+const CHUNK_BYTES: usize = 4096;
 /// Limits the names of a folder, which are all held in memory. It also ends a ring in a damaged index.
 const MOST_NAMES: usize = 3_000_000;
 
@@ -47,13 +56,21 @@ struct Value {
 
 impl Ntfs {
     pub fn open(device: &Device) -> Result<Self> {
-        let found = Self { opened: ntfs::Ntfs::new(&mut device.cursor())?, device: device.clone() };
+        let mut found = Self { opened: ntfs::Ntfs::new(&mut device.cursor())?, device: device.clone() };
+        let table = found.contents(&Node { id: KnownNtfsFileRecordNumber::MFT as u64, path: Vec::new() })?;
+        found.device = table::joined(&found.opened, device, &table)?;
         found.file(found.top()?)?;
         Ok(found)
     }
 
     fn file(&self, id: u64) -> Result<NtfsFile<'_>> {
-        Ok(self.opened.file(&mut self.device.cursor(), id)?)
+        let file = self.opened.file(&mut self.device.cursor(), id % (1 << RECORD_BITS))?;
+        // The log is not replayed, so a folder may still name a record that another file has by now.
+        let is_meant = [0, file.sequence_number().into()].contains(&(id >> RECORD_BITS));
+        match is_meant && file.flags().contains(NtfsFileFlags::IN_USE) {
+            true => Ok(file),
+            false => Err(Error::Unreadable("it was being made or deleted when the backup was taken".into())),
+        }
     }
 
     /// Calls `each` with the pieces of an unnamed attribute, in order. Those of a scattered file are in several records.
@@ -141,10 +158,11 @@ impl Filesystem for Ntfs {
         let (mut entries, mut names) = (index.entries(), Vec::new());
         for _ in 0..MOST_NAMES {
             let Some(entry) = entries.next(cursor).transpose()? else { return Ok(names) };
-            let id = entry.file_reference().file_record_number();
+            let record = entry.file_reference().file_record_number();
+            let id = record | u64::from(entry.file_reference().sequence_number()) << RECORD_BITS;
             // A long name may have a second entry, in the form of DOS.
             let name = entry.key().transpose()?.filter(|name| name.namespace() != NtfsFileNamespace::Dos);
-            names.extend(name.filter(|_| id >= FIRST_FILE).map(|name| (name.name().to_string_lossy().into(), id)));
+            names.extend(name.filter(|_| record >= FIRST_FILE).map(|name| (name.name().to_string_lossy().into(), id)));
         }
         Err(Error::Unreadable("it has too many entries".into()))
     }
@@ -179,7 +197,8 @@ impl Filesystem for Ntfs {
         if value.flags.contains(NtfsAttributeFlags::ENCRYPTED) {
             return Err(Error::Unreadable("it is encrypted".into()));
         }
-        if value.flags.contains(NtfsAttributeFlags::SPARSE) && !self.reparse_point(&file)?.is_empty() {
+        let tag = little(&self.reparse_point(&file)?, 0, 4);
+        if tag != 0 && (tag | 0xf000 != CLOUD || value.flags.contains(NtfsAttributeFlags::SPARSE)) {
             let drivers = "Compact OS, deduplication or OneDrive";
             return Err(Error::Unreadable(format!("a driver of Windows keeps its contents, such as {drivers}")));
         }
@@ -217,7 +236,13 @@ impl Blocks for Packed {
             }
             let (mut packed, mut unit) = (vec![0; unit_bytes as usize], Vec::new());
             self.stored.fill(start, &mut packed)?;
-            lznt1::decompress(&packed, &mut unit).map_err(|_| damaged("its compressed data"))?;
+            let mut rest = &packed[..];
+            while little(rest, 0, 2) != 0 && unit.len() < packed.len() {
+                let (length, end) = ((little(rest, 0, 2) & 0xfff) as usize + 3, unit.len() + CHUNK_BYTES);
+                let chunk = rest.split_off(..length).ok_or_else(|| damaged("its compressed data"))?;
+                lznt1::decompress(chunk, &mut unit).map_err(|_| damaged("its compressed data"))?;
+                unit.resize(end, 0);
+            }
             unit.resize(packed.len(), 0);
             part.copy_from_slice(&unit[within as usize..][..part.len()]);
             Ok(())
