@@ -9,7 +9,10 @@ use crate::{
 };
 
 mod blocks;
+mod fast_commits;
 mod journal;
+
+use fast_commits::FastCommits;
 
 const SUPERBLOCK: u64 = 1024;
 const TOP_INODE: u64 = 2;
@@ -17,6 +20,7 @@ const TOP_INODE: u64 = 2;
 const NEEDS_RECOVERY: u64 = 0x4;
 const META_GROUPS: u64 = 0x10;
 const WIDE: u64 = 0x80;
+const INLINE_DATA: u64 = 0x8000;
 /// All of them that are understood. The others, such as compression, change what is read here.
 const UNDERSTOOD: u64 = 0x3_e7d6;
 /// Flags of an inode.
@@ -32,6 +36,7 @@ pub struct Ext4 {
     device: Device,
     superblock: Vec<u8>,
     block_bytes: u64,
+    fast_commits: FastCommits,
 }
 
 impl Ext4 {
@@ -45,13 +50,18 @@ impl Ext4 {
             0 => return Err(Error::Unreadable("its journal is on another device".into())),
             inode => found.data(&found.inode(inode)?)?,
         };
-        Self::as_it_is(&journal::replayed(device, journal, found.block_bytes)?)
+        let (device, fast_commits) = journal::replayed(device, journal, found.block_bytes)?;
+        // Fast commits miss changes to files inside their inodes, and the kernel's own replay of them may fail.
+        if found.has(INLINE_DATA) && !fast_commits.is_empty() {
+            return Err(Error::Unreadable("it has fast commits, which are not replayed with inline_data".into()));
+        }
+        Ok(Self { fast_commits, ..Self::as_it_is(&device)? })
     }
 
     fn as_it_is(device: &Device) -> Result<Self> {
         let superblock = device.bytes(SUPERBLOCK, 1024)?;
         let block_bytes = 1024 << little(&superblock, 0x18, 4).min(7);
-        let found = Self { device: device.clone(), superblock, block_bytes };
+        let found = Self { device: device.clone(), superblock, block_bytes, fast_commits: FastCommits::default() };
         let unknown = found.number(0x60, 4) & !UNDERSTOOD;
         if unknown != 0 {
             return Err(Error::Unreadable(format!("it has features of ext4 that are not read ({unknown:#x})")));
@@ -80,6 +90,17 @@ impl Ext4 {
     }
 
     fn inode(&self, number: u64) -> Result<Vec<u8>> {
+        let logged = self.fast_commits.of(number).and_then(|changes| changes.inode.clone());
+        logged.map_or_else(|| self.stored_inode(number), Ok)
+    }
+
+    /// Returns an inode as it was before the fast commits; `None` if one of them made it.
+    fn inode_before(&self, number: u64) -> Result<Option<Vec<u8>>> {
+        let (stored, newest) = (self.stored_inode(number)?, self.inode(number)?);
+        Ok((generation_of(&stored) == generation_of(&newest)).then_some(stored))
+    }
+
+    fn stored_inode(&self, number: u64) -> Result<Vec<u8>> {
         let index = number.checked_sub(1).filter(|index| *index < self.number(0, 4));
         let (index, in_a_group) = (index.ok_or_else(|| damaged("a folder"))?, self.number(0x28, 4));
         let descriptor = self.descriptor(index / in_a_group)?;
@@ -108,6 +129,20 @@ impl Ext4 {
             return [self.number(0x24c, 4), self.number(0x250, 4)].contains(&group);
         }
         !is_sparse || [3u64, 5, 7].iter().any(|base| base.pow(group.ilog(*base)) == group)
+    }
+
+    fn stored_names(&self, inode: &[u8]) -> Result<Vec<(Vec<u8>, u64)>> {
+        let (data, mut names) = (self.data(inode)?, Vec::new());
+        if data.size() > MOST_FOLDER_BYTES {
+            return Err(Error::Unreadable("it has too many entries".into()));
+        }
+        // A folder inside its inode begins with the number of its parent.
+        let start = if little(inode, 0x20, 4) & INLINE != 0 { 4 } else { 0 };
+        // A copy comes in whole blocks.
+        data.copy(start, &mut |bytes| {
+            bytes.chunks(self.block_bytes as usize).try_for_each(|block| names_in(block, &mut names))
+        })?;
+        Ok(names)
     }
 
     fn data(&self, inode: &[u8]) -> Result<Device> {
@@ -140,18 +175,9 @@ impl Filesystem for Ext4 {
     }
 
     fn names(&self, folder: &Node) -> Result<Vec<(Vec<u8>, u64)>> {
-        let inode = self.inode(folder.id)?;
-        let (data, mut names) = (self.data(&inode)?, Vec::new());
-        if data.size() > MOST_FOLDER_BYTES {
-            return Err(Error::Unreadable("it has too many entries".into()));
-        }
-        // A folder inside its inode begins with the number of its parent.
-        let start = if little(&inode, 0x20, 4) & INLINE != 0 { 4 } else { 0 };
-        // A copy comes in whole blocks.
-        data.copy(start, &mut |bytes| {
-            bytes.chunks(self.block_bytes as usize).try_for_each(|block| names_in(block, &mut names))
-        })?;
-        Ok(names)
+        let Some(changes) = self.fast_commits.of(folder.id) else { return self.stored_names(&self.inode(folder.id)?) };
+        let before = self.inode_before(folder.id)?.map(|inode| self.stored_names(&inode)).transpose()?;
+        Ok(changes.names(before.unwrap_or_default()))
     }
 
     fn facts(&self, node: &Node) -> Result<Facts> {
@@ -166,13 +192,34 @@ impl Filesystem for Ext4 {
         let inode = self.inode(link.id)?;
         match size_of(&inode) {
             short if short < BLOCKS.len() as u64 => Ok(inode[BLOCKS][..short as usize].into()),
+            _ if self.inode_before(link.id)?.is_none() => {
+                Err(Error::Unreadable("its target was not yet written".into()))
+            }
             long => self.data(&inode)?.bytes(0, long.min(MOST_TARGET_BYTES)),
         }
     }
 
     fn contents(&self, file: &Node) -> Result<Device> {
-        self.data(&self.inode(file.id)?)
+        let inode = self.inode(file.id)?;
+        let has_blocks = |inode: &[u8]| little(inode, 0x20, 4) & (INLINE | ENCRYPTED) == 0;
+        let Some(changes) = self.fast_commits.of(file.id).filter(|_| has_blocks(&inode)) else {
+            return self.data(&inode);
+        };
+        let mut before = Mapped::new(size_of(&inode));
+        if let Some(old) = self.inode_before(file.id)?.filter(|old| has_blocks(old)) {
+            blocks::map(self, &old[BLOCKS], little(&old, 0x20, 4) & EXTENTS != 0, &mut before)?;
+        }
+        changes.contents(&Device::new(before), &self.device, self.block_bytes)
     }
+
+    fn last_mounted_at(&self) -> Option<String> {
+        Some(text(field(&self.superblock, 0x88, 64)))
+    }
+}
+
+/// Returns what tells the files apart that have had one inode.
+fn generation_of(inode: &[u8]) -> u64 {
+    little(inode, 0x64, 4)
 }
 
 fn size_of(inode: &[u8]) -> u64 {

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     Error, Result, damaged,
-    device::{Device, field},
+    device::{Device, field, hex, text},
     ext4::Ext4,
     ntfs::Ntfs,
     protocol::Kind,
@@ -29,6 +29,11 @@ pub trait Filesystem {
     /// Returns where a link leads, with slashes.
     fn target(&self, link: &Node) -> Result<Vec<u8>>;
     fn contents(&self, file: &Node) -> Result<Device>;
+
+    /// Returns where it was last mounted, which is empty if never; `None` for a kind that does not record it.
+    fn last_mounted_at(&self) -> Option<String> {
+        None
+    }
 
     /// Returns whether names are compared without case, and backslashes separate them.
     fn is_windows(&self) -> bool {
@@ -73,13 +78,15 @@ impl Facts {
 }
 
 /// The marks of what disks often hold: the kind, and where it has which bytes.
-const MARKS: [(&str, usize, &[u8]); 10] = [
+const MARKS: [(&str, usize, &[u8]); 12] = [
     ("luks", 0, b"LUKS\xba\xbe"),
     ("bitlocker", 3, b"-FVE-FS-"),
     ("xfs", 0, b"XFSB"),
     ("ntfs", 3, b"NTFS    "),
     ("ext4", 1080, b"\x53\xef"),
     ("btrfs", 0x1_0040, b"_BHRfS_M"),
+    ("f2fs", 1024, b"\x10\x20\xf5\xf2"),
+    ("refs", 3, b"ReFS"),
     ("swap", 4086, b"SWAPSPACE2"),
     ("vfat", 54, b"FAT1"),
     ("vfat", 82, b"FAT32"),
@@ -89,8 +96,30 @@ pub const UNKNOWN: &str = "unknown";
 
 /// Tells by its marks what a device holds.
 pub fn kind_of(device: &Device) -> &'static str {
+    if is_raid_member(device) {
+        return "raid";
+    }
     let head = device.bytes(0, device.size().min(0x1_0048)).unwrap_or_default();
     MARKS.iter().find(|(_, at, mark)| field(&head, *at, mark.len()) == *mark).map_or(UNKNOWN, |(kind, ..)| kind)
+}
+
+/// Looks for the superblock of Linux's software RAID. Two versions have it at the end, so a member begins as its array does.
+fn is_raid_member(device: &Device) -> bool {
+    let before_end = |bytes: u64, unit: u64| device.size().saturating_sub(bytes) / unit * unit;
+    let places = [0, 4096, before_end(8192, 4096), before_end(64 << 10, 64 << 10)];
+    places.iter().any(|at| device.bytes(*at, 4).is_ok_and(|mark| mark == b"\xfc\x4e\x2b\xa9"))
+}
+
+/// Returns the UUID and label of what cannot be opened, because a guest may mount it by them all the same.
+pub fn identity(kind: &str, device: &Device) -> (String, String) {
+    let bytes = |at, length| device.bytes(at, length).unwrap_or_default();
+    match kind {
+        "luks" => (text(&bytes(168, 40)).replace('-', ""), String::new()),
+        "btrfs" => (hex(&bytes(0x1_0020, 16)), text(&bytes(0x1_012b, 256))),
+        "ext4" => (hex(&bytes(0x468, 16)), text(&bytes(0x478, 16))),
+        "xfs" => (hex(&bytes(32, 16)), text(&bytes(108, 12))),
+        _ => Default::default(),
+    }
 }
 
 pub fn open(kind: &str, device: &Device) -> Result<Rc<dyn Filesystem>> {
@@ -100,6 +129,7 @@ pub fn open(kind: &str, device: &Device) -> Result<Rc<dyn Filesystem>> {
             "xfs" => Ok(Rc::new(Xfs::open(device)?)),
             "ntfs" => Ok(Rc::new(Ntfs::open(device)?)),
             "luks" | "bitlocker" => Err(Error::Unreadable("it is encrypted".into())),
+            "raid" => Err(Error::Unreadable("it is a member of a software RAID".into())),
             UNKNOWN => Err(Error::Unreadable("it holds no known file system".into())),
             other => Err(Error::Unreadable(format!("it is {other}, and only ext4, XFS and NTFS are read"))),
         }

@@ -12,7 +12,7 @@ const EXTENT_MAGIC: u64 = 0xf30a;
 /// The deepest tree that the kernel makes.
 const MOST_DEPTH: u64 = 5;
 /// An extent that is longer by this much has room on the disk, and was never written.
-const UNWRITTEN: u64 = 1 << 15;
+pub(super) const UNWRITTEN: u64 = 1 << 15;
 const DIRECT_BLOCKS: u64 = 12;
 
 /// Adds the blocks that an inode's list leads to.

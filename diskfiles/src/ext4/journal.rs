@@ -3,10 +3,11 @@
 //! ```text
 //!  transaction:  descriptor │ the blocks that it names │ … │ revocations │ commit
 //! ```
-//! A backup is of one moment, so a commit block proves that its transaction is whole. Fast commits are not replayed.
+//! A backup is of one moment, so a commit block proves that its transaction is whole.
 
 use std::collections::BTreeMap;
 
+use super::fast_commits::FastCommits;
 use crate::{
     Error, Result, damaged,
     device::{Blocks, Device, big, by_units},
@@ -20,6 +21,7 @@ const COMMIT: u64 = 2;
 const REVOCATIONS: u64 = 5;
 /// Incompatible features.
 const WIDE: u64 = 0x2;
+const EARLY_COMMITS: u64 = 0x4;
 const CHECKSUM_2: u64 = 0x8;
 const CHECKSUM_3: u64 = 0x10;
 const FAST_COMMITS: u64 = 0x20;
@@ -47,7 +49,7 @@ struct Logged {
     is_escaped: bool,
 }
 
-pub(super) fn replayed(device: &Device, journal: Device, block_bytes: u64) -> Result<Device> {
+pub(super) fn replayed(device: &Device, journal: Device, block_bytes: u64) -> Result<(Device, FastCommits)> {
     let head = journal.bytes(0, 1024)?;
     // The first version has no features.
     let features = if big(&head, 4, 4) == 4 { big(&head, 40, 4) } else { 0 };
@@ -63,22 +65,31 @@ pub(super) fn replayed(device: &Device, journal: Device, block_bytes: u64) -> Re
     if !head.starts_with(&MAGIC) || big(&head, 12, 4) != block_bytes || ring.end > MOST_BLOCKS {
         return Err(damaged("its journal"));
     }
+    if start == 0 {
+        return Ok((device.clone(), FastCommits::default()));
+    }
     if !ring.contains(&start) {
-        return Ok(device.clone());
+        return Err(damaged("its journal"));
+    }
+    // Such a commit block may reach the disk before the rest of its transaction.
+    if features & EARLY_COMMITS != 0 {
+        return Err(Error::Unreadable("only a guest can replay a journal with journal_async_commit".into()));
     }
     let places = (start..ring.end).chain(ring.start..start);
-    let newer = committed(&journal, block_bytes, features, big(&head, 24, 4) as u32, places)?;
-    Ok(Device::new(Replayed { device: device.clone(), journal, block_bytes, newer }))
+    let (newer, next) = committed(&journal, block_bytes, features, big(&head, 24, 4) as u32, places)?;
+    let area = journal.window((ring.end + 1) * block_bytes, for_fast_commits.saturating_sub(1) * block_bytes);
+    let fast_commits = FastCommits::read(&area, block_bytes, next)?;
+    Ok((Device::new(Replayed { device: device.clone(), journal, block_bytes, newer }), fast_commits))
 }
 
-/// Finds the newest copy of each block, in the transactions from the one numbered `sequence` on.
+/// Finds the newest copy of each block, in the transactions from the one numbered `sequence` on, and the next number.
 fn committed(
     journal: &Device,
     block_bytes: u64,
     features: u64,
     mut sequence: u32,
     mut places: impl Iterator<Item = u64>,
-) -> Result<BTreeMap<u64, Logged>> {
+) -> Result<(BTreeMap<u64, Logged>, u32)> {
     let (mut newer, mut written, mut revoked) = (BTreeMap::new(), Vec::new(), Vec::new());
     while let Some(at) = places.next() {
         let block = journal.bytes(at * block_bytes, block_bytes)?;
@@ -106,7 +117,7 @@ fn committed(
             _ => break,
         }
     }
-    Ok(newer)
+    Ok((newer, sequence))
 }
 
 /// Lists the blocks that a descriptor names, and whether each is escaped.
