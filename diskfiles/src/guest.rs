@@ -1,6 +1,7 @@
 //! The files of a backup as its guest sees them: lists folders, and opens files.
 //!
-//! `survey` finds the file systems, `mounts` tells where the guest has each, and `walk` follows a path through them.
+//! `survey` finds the file systems, and `root` the one at `/`. `tables` reads what the guest is set up to mount, `mounts`
+//! tells what that puts where, and `walk` follows a path through it all. A lookup that finds several is a refusal.
 
 use crate::{
     Error, Result,
@@ -11,19 +12,23 @@ use crate::{
 };
 
 mod mounts;
+mod root;
 mod survey;
+mod tables;
 mod walk;
 
 use mounts::Mounts;
 use survey::Volume;
-use walk::{Step, shown};
+use walk::{Step, View, shown};
 
 /// Limits the names and targets of one page, so that it fits in a message even if JSON makes six bytes of each.
 const MOST_PAGE_BYTES: usize = 400 << 10;
+/// Ends the refusal of a file system that only a kernel reads.
+const BY_A_GUEST: &str = "; a machine can mount it after `trefoil volume create NAME --from-image BACKUP`";
 
 pub struct Guest {
     volumes: Vec<Volume>,
-    mounts: Mounts,
+    mounts: Result<Mounts>,
 }
 
 impl Guest {
@@ -39,7 +44,7 @@ impl Guest {
     pub fn list(&self, place: &Place, after: &str, limit: usize) -> Result<Listing> {
         let filesystems = (0..).zip(&self.volumes).map(|(index, volume)| self.found(index, volume)).collect();
         let listing = Listing { filesystems, path: "/".into(), is_folder: true, ..Listing::default() };
-        let (path, step) = match self.find(place) {
+        let (mounts, path, step) = match self.find(place) {
             Err(_) if place.path.is_empty() && place.filesystem.is_empty() => return Ok(listing),
             found => found?,
         };
@@ -57,7 +62,10 @@ impl Guest {
                 next.clone_from(&last.name);
                 break;
             }
-            let found = described(&*step.filesystem, &step.node.child(&name, id), shown);
+            let found = match mounts.at(&self.volumes, &format!("{}/{shown}", listing.path.trim_end_matches('/'))) {
+                Ok(Some(mounted)) => entry(shown, mounted.facts),
+                _ => described(&*step.filesystem, &step.node.child(&name, id), shown),
+            };
             bytes += found.name.len() + found.target.len();
             entries.push(found);
         }
@@ -69,7 +77,7 @@ impl Guest {
     /// # Errors
     /// When the place is not in the backup, is no file, or cannot be read.
     pub fn file(&self, place: &Place) -> Result<(Entry, Device)> {
-        let (path, step) = self.find(place)?;
+        let (_, path, step) = self.find(place)?;
         match step.facts.kind {
             Kind::File => {}
             Kind::Folder => return Err(Error::Invalid(format!("{path} is a folder; name a file in it"))),
@@ -77,24 +85,32 @@ impl Guest {
         }
         let contents = step.filesystem.contents(&step.node).map_err(|error| unreadable(&path, &error))?;
         let name = step.asked_as.as_ref().unwrap_or(&step.name);
-        Ok((Entry { size_bytes: contents.size(), ..entry(shown(name), step.facts) }, contents))
+        let filesystem = self.volumes[step.volume].name.clone();
+        Ok((Entry { size_bytes: contents.size(), filesystem, ..entry(shown(name), step.facts) }, contents))
     }
 
-    fn find(&self, place: &Place) -> Result<(String, Step)> {
-        if place.filesystem.is_empty() {
-            return walk::to(&self.volumes, &self.mounts, &place.path);
-        }
-        let named = self.volumes.iter().position(|volume| volume.name == place.filesystem);
-        let Some(index) = named.or_else(|| self.volumes.iter().position(|volume| volume.label == place.filesystem))
-        else {
-            let names: Vec<_> = self.volumes.iter().map(|volume| volume.name.as_str()).collect();
-            return Err(Error::Missing(format!(
-                "there is no file system '{}', only {}",
-                place.filesystem,
-                names.join(", ")
-            )));
+    fn find(&self, place: &Place) -> Result<(Mounts, String, Step)> {
+        let mounts = match place.filesystem.as_str() {
+            "" => self.mounts.clone()?,
+            name => Mounts::inside(&self.volumes, self.named(name)?),
         };
-        walk::to(&self.volumes, &Mounts::only(index), &place.path)
+        let (path, step) = View { volumes: &self.volumes, mounts: &mounts }.find(&place.path)?;
+        Ok((mounts, path, step))
+    }
+
+    /// Finds a volume by its name, which no other has, or else by its label.
+    fn named(&self, name: &str) -> Result<usize> {
+        let labelled: Vec<_> = (0..self.volumes.len()).filter(|index| self.volumes[*index].label == name).collect();
+        match (self.volumes.iter().position(|volume| volume.name == name), &labelled[..]) {
+            (Some(index), _) | (None, &[index]) => Ok(index),
+            (None, []) => {
+                let names: Vec<_> = self.volumes.iter().map(|volume| volume.name.as_str()).collect();
+                Err(Error::Missing(format!("there is no file system '{name}', only {}", names.join(", "))))
+            }
+            (None, _) => {
+                Err(several(&format!("several file systems have the label '{name}'"), &self.volumes, &labelled))
+            }
+        }
     }
 
     fn found(&self, index: usize, volume: &Volume) -> Found {
@@ -103,7 +119,7 @@ impl Guest {
             kind: volume.kind.into(),
             label: volume.label.clone(),
             size_bytes: volume.size,
-            mounted_at: self.mounts.place_of(index, volume),
+            mounted_at: self.mounts.as_ref().map(|mounts| mounts.place_of(index, volume)).unwrap_or_default(),
             unreadable: volume.opened.as_ref().err().map(Error::to_string).unwrap_or_default(),
         }
     }
@@ -120,9 +136,15 @@ fn described(filesystem: &dyn Filesystem, node: &Node, name: String) -> Entry {
 fn entry(name: String, facts: Facts) -> Entry {
     let Facts { kind, size_bytes, modified_at_millis, mode } = facts;
     let size_bytes = if kind == Kind::File { size_bytes } else { 0 };
-    Entry { name, kind, size_bytes, modified_at_millis, target: String::new(), mode }
+    Entry { name, kind, size_bytes, modified_at_millis, mode, ..Entry::default() }
 }
 
 fn unreadable(what: &str, why: &Error) -> Error {
     Error::Unreadable(format!("{what} cannot be read: {why}"))
+}
+
+/// Refuses to choose among volumes.
+fn several(why: &str, volumes: &[Volume], candidates: &[usize]) -> Error {
+    let remedy = if candidates.iter().any(|index| volumes[*index].hides_files) { BY_A_GUEST } else { "" };
+    Error::Invalid(format!("{why}; name one by --filesystem: {}{remedy}", survey::names(volumes, candidates)))
 }

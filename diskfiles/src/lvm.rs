@@ -24,6 +24,7 @@ pub struct Physical {
     /// Without dashes.
     id: String,
     device: Device,
+    is_on_root_disk: bool,
     /// The name and description of its group. Not every physical volume has a copy.
     group: Option<(String, Section)>,
 }
@@ -31,13 +32,19 @@ pub struct Physical {
 pub struct Logical {
     pub group: String,
     pub name: String,
+    /// The ids of its group and of itself, without dashes, as the device mapper joins them.
+    pub uuid: String,
+    /// Whether a part of its group is.
+    pub is_on_root_disk: bool,
+    /// Whether it is a pool or a snapshot, which only serves other volumes.
+    pub is_auxiliary: bool,
     pub size: u64,
     pub device: Result<Device>,
 }
 
 impl Physical {
     /// Returns `None` for a device without a label.
-    pub fn find(device: &Device) -> Option<Self> {
+    pub fn find(device: &Device, is_on_root_disk: bool) -> Option<Self> {
         let head = device.bytes(0, 4 * SECTOR).ok()?;
         let label = head.chunks(SECTOR as usize).find(|sector| sector.starts_with(b"LABELONE"))?;
         let header = label.get(little(label, 20, 4) as usize..)?;
@@ -45,7 +52,17 @@ impl Physical {
         let offsets = header.get(40..)?.chunks_exact(16).map(|area| little(area, 0, 8));
         let mut areas = offsets.skip_while(|offset| *offset != 0).skip(1).take_while(|offset| *offset != 0);
         let group = areas.find_map(|offset| group_in(&device.window(offset, u64::MAX)));
-        Some(Self { id: text(field(header, 0, 32)), device: device.clone(), group })
+        Some(Self { id: text(field(header, 0, 32)), device: device.clone(), is_on_root_disk, group })
+    }
+
+    /// Returns whether a group that can be read counts it among its own.
+    pub fn is_described(&self, all: &[Self]) -> bool {
+        all.iter().filter_map(|volume| volume.group.as_ref()).any(|(_, group)| self.is_in(group))
+    }
+
+    fn is_in(&self, group: &Section) -> bool {
+        let mut members = group.section("physical_volumes").into_iter().flat_map(|all| &all.sections);
+        members.any(|(_, member)| member.word("id").replace('-', "") == self.id)
     }
 }
 
@@ -69,14 +86,26 @@ pub fn volumes(physical: &[Physical]) -> Vec<Logical> {
     for (group_name, description) in newest.into_values() {
         let group = Group { description, physical };
         let all = description.section("logical_volumes").into_iter().flat_map(|all| &all.sections);
+        let is_on_root_disk = physical.iter().any(|volume| volume.is_on_root_disk && volume.is_in(description));
+        // Until a merge ends, the guest reads a part of the volume from its snapshot.
+        let segments = all.clone().flat_map(|(_, volume)| &volume.sections).map(|(_, segment)| segment);
+        let merging: Vec<_> =
+            segments.filter(|it| !it.word("merging_store").is_empty()).map(|it| it.word("origin")).collect();
         for (name, volume) in all.filter(|(_, volume)| volume.words("status").iter().any(|it| it == "VISIBLE")) {
             let sizes = volume.sections.iter().map(|(_, segment)| group.bytes(segment.number("extent_count")));
             let size = sizes.fold(0, u64::saturating_add);
+            let mut kinds = volume.sections.iter().map(|(_, segment)| segment.word("type"));
             found.push(Logical {
                 group: group_name.clone(),
                 name: name.clone(),
+                uuid: [description.word("id"), volume.word("id")].concat().replace('-', ""),
+                is_on_root_disk,
+                is_auxiliary: kinds.any(|kind| kind == "snapshot" || kind.contains("-pool")),
                 size,
-                device: group.join(volume, size),
+                device: match merging.contains(&name.as_str()) {
+                    true => Err(Error::Unreadable("LVM is merging a snapshot into it".into())),
+                    false => group.join(volume, size),
+                },
             });
         }
     }
@@ -122,7 +151,11 @@ impl Group<'_> {
         let (described, first) = described.zip(first.parse().ok()).ok_or_else(|| damaged("its description in LVM"))?;
         let id = described.word("id").replace('-', "");
         let lacking = || Error::Unreadable("a part of it is on a disk that is not in this backup".into());
-        let volume = self.physical.iter().find(|volume| volume.id == id).ok_or_else(lacking)?;
+        let mut found = self.physical.iter().filter(|volume| volume.id == id);
+        let volume = found.next().ok_or_else(lacking)?;
+        if found.next().is_some() {
+            return Err(Error::Unreadable("two of its physical volumes have one id, as a disk and its copy do".into()));
+        }
         let start = described.number("pe_start").saturating_mul(SECTOR).saturating_add(self.bytes(first));
         Ok(volume.device.window(start, u64::MAX))
     }

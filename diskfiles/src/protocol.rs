@@ -93,6 +93,9 @@ pub struct Entry {
     pub modified_at_millis: u64,
     pub target: String,
     pub mode: u32,
+    /// The file system from which a file is fetched; empty in a listing.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub filesystem: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

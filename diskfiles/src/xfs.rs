@@ -111,7 +111,7 @@ impl From<lamxfs::Error> for Error {
     fn from(error: lamxfs::Error) -> Self {
         use SuperblockReason::{DirtyLog, ExternalLog, RealtimeDevice};
         Self::Unreadable(match error {
-            lamxfs::Error::BadSuperblock(DirtyLog) => "only a guest can replay its log; restore the backup".into(),
+            lamxfs::Error::BadSuperblock(DirtyLog) => "only a guest can replay its log".into(),
             lamxfs::Error::BadSuperblock(ExternalLog | RealtimeDevice) => "a part of it is on another device".into(),
             lamxfs::Error::UnsupportedFeature(name) => format!("it has a feature of XFS that is not read ({name})"),
             other => format!("it is damaged ({})", other.token()),

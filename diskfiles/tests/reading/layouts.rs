@@ -61,7 +61,9 @@ fn an_encrypted_system_is_named_and_its_boot_partition_is_not_taken_for_it() {
         r"{TOOLS} volume boot 4M; printf 'LUKS\xba\xbe' >luks; truncate -s 32M disk blank
           printf '1M,4M\n5M,20M\n' | sfdisk -q disk; put boot 1; put luks 5"
     ));
-    assert_eq!(bench.raw("disk").refusal("/name"), "the file system root:2 cannot be read: it is encrypted");
+    assert!(bench.raw("disk").refusal("/name").contains("--filesystem: root:1, root:2 (it is encrypted)"));
+    let refusal = bench.raw("disk").refusal("root:2|/name");
+    assert!(refusal.contains("it is encrypted") && refusal.contains("volume create NAME --from-image"), "{refusal}");
     assert_eq!(bench.raw("disk").file("root:1|/name"), b"boot");
     assert_eq!(bench.raw("blank").filesystems(), ["root unknown it holds no known file system"]);
 }
@@ -88,10 +90,34 @@ fn logical_volumes_are_joined_across_disks() {
         qemu-img convert -O qcow2 disk backup; qemu-img convert -O qcow2 two more.qcow2"#
     ));
     let lacking = "the file system my-group/var cannot be read: a part of it is on a disk that is not in this backup";
-    assert_eq!(bench.chain(&["backup"], &[]).refusal("my-group/var|/name"), lacking);
+    assert!(bench.chain(&["backup"], &[]).refusal("my-group/var|/name").starts_with(lacking));
     bench.append("backup", &[("more.qcow2", "more.qcow2")]);
     let backup = bench.chain(&["backup"], &["more"]);
     assert_eq!(backup.filesystems(), ["my-group/system ext4 /", "my-group/var ext4 /var"]);
     assert!(backup.file("/large") == bench.bytes("system.tree/large"));
     assert!(backup.file("/var/large") == bench.bytes("var.tree/large"));
+}
+
+#[test]
+fn logical_volumes_are_told_from_their_copies() {
+    let Some(bench) = Bench::for_root("logical_volumes_are_told_from_their_copies", &[]) else { return };
+    bench.sh(&format!(
+        r#"{TOOLS}
+        export LVM_SYSTEM_DIR=$PWD
+        lvm() {{ command lvm $1 --devices $A --driverloaded n --nolocking --config 'backup {{ backup=0 archive=0 }}' "${{@:2}}"; }}
+        for it in other group; do (
+            truncate -s 10M $it; A=$(losetup -f --show $it); trap "losetup -d $A" EXIT
+            lvm vgcreate -s 1M vg $A; lvm lvcreate -an -Zn -n system -L 4M vg; lvm lvcreate -an -Zn -n srv -L 4M vg
+            id() {{ echo /dev/disk/by-id/dm-uuid-LVM-$(lvm lvs --noheadings -o vg_uuid,lv_uuid vg/$1 | tr -d ' -'); }}
+            printf '%s\n' "$(id system) / ext4" "$(id srv) /srv ext4" >fstab
+        ); done
+        for it in system copy; do install -D fstab $it.tree/etc/fstab; volume $it 4M; done; volume srv 4M
+        truncate -s 22M disk; printf '1M,10M\n11M,10M\n' | sfdisk -q disk; put group 1; put system 2; put srv 6
+        put copy 11; cp disk copied; put other 11; cp disk namesakes; put group 11"#
+    ));
+    for backup in [bench.raw("copied"), bench.raw("namesakes")] {
+        assert_eq!((backup.file("/name"), backup.file("/srv/name")), (b"system".into(), b"srv".into()));
+    }
+    assert!(bench.raw("namesakes").refusal("vg/srv|/name").ends_with("vg/system:1, vg/srv:1, vg/system:2, vg/srv:2"));
+    assert!(bench.raw("disk").refusal("vg/srv|/name").contains("two of its physical volumes have one id"));
 }

@@ -210,7 +210,7 @@ fn list_reply(Listing { filesystems, filesystem, path, is_folder, entries, next 
         mounted_at,
         unreadable,
     };
-    let file = |Entry { name, kind, size_bytes, modified_at_millis, target, mode }| {
+    let file = |Entry { name, kind, size_bytes, modified_at_millis, target, mode, .. }| {
         let kind = match kind {
             Kind::File => "file",
             Kind::Folder => "folder",
