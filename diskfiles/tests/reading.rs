@@ -2,10 +2,14 @@
 //!
 //! Each question goes through the reader's protocol, to a thread in place of its process.
 
+#[path = "reading/choices.rs"]
+mod choices;
 #[path = "reading/exports.rs"]
 mod exports;
 #[path = "reading/filesystems.rs"]
 mod filesystems;
+#[path = "reading/kernel.rs"]
+mod kernel;
 #[path = "reading/layouts.rs"]
 mod layouts;
 #[path = "../../testkit/src/skip.rs"]

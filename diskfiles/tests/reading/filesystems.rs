@@ -145,6 +145,46 @@ for name in sys.argv[1:]:
     assert!(backup.file("/scattered") == bench.bytes("scattered"));
 }
 
+/// The table grows into the gaps of a full disk. With the smaller clusters, a record may lie across two of them.
+#[test]
+fn ntfs_is_read_with_a_scattered_master_file_table() {
+    let Some(bench) = Bench::for_root("ntfs_is_read_with_a_scattered_master_file_table", &["fuse"]) else { return };
+    for (cluster, file) in [(1024, 2048), (512, 1536)] {
+        bench.mounting(&format!(
+            "rm -f disk; truncate -s 8M disk; mkntfs -qFQ -c {cluster} disk; ntfs-3g disk mnt; trap 'umount mnt' EXIT
+             mkdir mnt/a mnt/b; RANDOM=1; n=0; while printf %{file}s >mnt/a/$n; do n=$((n + 1)); done
+             for it in mnt/a/*; do if ((RANDOM % 2)); then : >$it; fi; done
+             n=0; while echo -n $n >mnt/b/$n; do n=$((n + 1)); done; rm -f mnt/b/$n"
+        ));
+        let backup = bench.sh("ntfsinfo -f -i 0 disk >info; grep -q ATTRIBUTE_LIST info").raw("disk");
+        let entries = backup.page("/b", "", 10_000).entries;
+        assert!(entries.len() > 300 && entries.iter().all(|it| it.size_bytes == it.name.len() as u64));
+        for entry in entries.iter().step_by(100) {
+            assert_eq!(backup.file(&format!("/b/{}", entry.name)), entry.name.as_bytes());
+        }
+    }
+}
+
+#[test]
+fn ntfs_gives_no_other_bytes_in_place_of_a_file() {
+    let Some(bench) = Bench::for_root("ntfs_gives_no_other_bytes_in_place_of_a_file", &["fuse"]) else { return };
+    bench.mounting(
+        r#"truncate -s 8M disk; mkntfs -qFQ disk; ntfs-3g disk mnt; trap 'umount mnt' EXIT; (cd mnt
+           echo 1 >Name; echo 2 >NAME; echo 'of another file' >reused; touch stub
+           python3 -c 'import os; os.setxattr("stub", "system.ntfs_reparse_data", bytes.fromhex("1300008000000000"))')"#,
+    );
+    // The record gets the next sequence number, and its folder keeps the old one.
+    let mut disk = bench.bytes("disk");
+    let record = disk.windows(15).position(|bytes| bytes == b"of another file").unwrap() / 1024 * 1024;
+    disk[record + 16] += 1;
+    std::fs::write(bench.path("copy"), disk).unwrap();
+    let backup = bench.raw("copy");
+    assert_eq!(backup.file("/Name"), b"1\n");
+    assert_eq!(backup.refusal("/name"), "/ has several names like 'name': NAME, Name");
+    assert!(backup.refusal("/stub").contains("deduplication"));
+    assert!(backup.refusal("/reused").contains("being made or deleted"));
+}
+
 /// The disk is copied while it is mounted, as a backup of a guest without an agent is.
 #[test]
 fn files_that_are_only_in_the_journal_are_found() {
