@@ -38,14 +38,16 @@ pub(super) async fn page(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
 fn listed(visit: &Visit, listing: &proto::ListBackupFilesReply) -> Markup {
     let query = |filesystem: &str, path: &str| format!("filesystem={}&path={}", encoded(filesystem), encoded(path));
     let page = |filesystem: &str, path: &str| visit.link(&format!("{}?{}", visit.path, query(filesystem, path)));
+    // A link that named the file system of this folder would lead under the guest's mounts.
+    let within = visit.asked("filesystem");
     let steps = steps(&listing.path);
     let rows = html! { @for entry in &listing.entries {
         @let path = if listing.is_folder { format!("{}/{}", listing.path.trim_end_matches('/'), entry.name) } else { listing.path.clone() };
         tr {
             td.name { @match entry.kind.as_str() {
-                "folder" => a href=(page(&listing.filesystem, &path)) { (entry.name) "/" },
-                "link" => { a href=(page(&listing.filesystem, &path)) { (entry.name) } span.faint { " → " (entry.target) } },
-                "file" => a href={ "/v1/backups/" (listing.backup_id) "/file?" (query(&listing.filesystem, &path)) } { (entry.name) },
+                "folder" => a href=(page(within, &path)) { (entry.name) "/" },
+                "link" => { a href=(page(within, &path)) { (entry.name) } span.faint { " → " (entry.target) } },
+                "file" => a href={ "/v1/backups/" (listing.backup_id) "/file?" (query(within, &path)) } { (entry.name) },
                 _ => (entry.name),
             } }
             td.number { @if entry.kind == "file" { (size_text(entry.size_bytes)) } }
@@ -61,8 +63,8 @@ fn listed(visit: &Visit, listing: &proto::ListBackupFilesReply) -> Markup {
         @for it in listing.filesystems.iter().filter(|it| !it.unreadable.is_empty()) { p.faint { (it.name) ": " (it.unreadable) } }
         @if !listing.filesystem.is_empty() {
             nav.path aria-label="Path" {
-                a href=(page(&listing.filesystem, "/")) { "Top" }
-                @for (name, path) in &steps { " / " a href=(page(&listing.filesystem, path)) { (name) } }
+                a href=(page(within, "/")) { "Top" }
+                @for (name, path) in &steps { " / " a href=(page(within, path)) { (name) } }
             }
             (table("files", &["Name", ">Size", "Changed"], rows))
             (pager(visit, &listing.next))

@@ -88,8 +88,8 @@ async fn read(host: &Host, request: ReadBackupRequest, replies: &Replies) -> Res
         Message::Answer(Answer::File(file)) => file,
         _ => return Err(broke_down()),
     };
-    let Entry { name, size_bytes, modified_at_millis, mode, .. } = file;
-    let header = DownloadHeader { name, size_bytes, modified_at_millis, mode, ..DownloadHeader::default() };
+    let Entry { name, size_bytes, modified_at_millis, mode, filesystem, .. } = file;
+    let header = DownloadHeader { name, size_bytes, modified_at_millis, mode, filesystem, ..DownloadHeader::default() };
     send(download(Some(header), Bytes::new())).await?;
     let mut offset = sent_from;
     while offset < size_bytes {

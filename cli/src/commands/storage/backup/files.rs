@@ -193,8 +193,13 @@ impl<'a> Download<'a> {
         };
         keep().map_err(|error| unwritten(&path, &error))?;
         let (path, size_bytes) = (path.display().to_string(), header.size_bytes);
-        let told = json!({ "file": path, "digest": digest, "size_bytes": size_bytes, "backup": header.backup });
-        context.print(&told, || one_line(&format!("{path} {}, from {}", size_text(size_bytes), header.backup)))
+        let mut told = json!({ "file": path, "digest": digest, "size_bytes": size_bytes, "backup": header.backup });
+        let mut from = header.backup;
+        if !header.filesystem.is_empty() {
+            from = format!("{from}, file system {}", header.filesystem);
+            told["filesystem"] = json!(header.filesystem);
+        }
+        context.print(&told, || one_line(&format!("{path} {}, from {from}", size_text(size_bytes))))
     }
 }
 
