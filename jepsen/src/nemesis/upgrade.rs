@@ -82,8 +82,20 @@ pub async fn raise_level(cluster: &Cluster, proof: &mut Proof) -> anyhow::Result
 
 /// Restarts a stopped controller when the leader's log no longer has what it lacks, and waits until it has installed a snapshot.
 async fn restart_behind(cluster: &mut Cluster, controller: usize) -> anyhow::Result<()> {
+    // A leader puts a purge off while it tries to send those entries, so the controller may still catch up from the log.
+    for snapshots in 1..=3 {
+        if installs_snapshot(cluster, controller, snapshots).await? {
+            return Ok(());
+        }
+        cluster.terminate(controller)?;
+    }
+    Err(Unsettled(format!("{} never needs a snapshot: the log is not purged", cluster.name(controller))).into())
+}
+
+/// Restarts the controller after so many snapshots of the leader. Returns whether it has caught up by one.
+async fn installs_snapshot(cluster: &mut Cluster, controller: usize, snapshots: u64) -> anyhow::Result<bool> {
     // A log keeps as many entries before its snapshot as lie between two snapshots.
-    let kept = OFTEN.context("snapshots are rare")?;
+    let kept = snapshots * OFTEN.context("snapshots are rare")?;
     let leader = async || cluster.status(cluster.leader().await?).await;
     let last = until("another controller leads", leader).await?.last_index;
     let purged = async || leader().await.filter(|status| status.snapshot_index > last + kept);
@@ -91,8 +103,9 @@ async fn restart_behind(cluster: &mut Cluster, controller: usize) -> anyhow::Res
     let installed = |cluster: &Cluster| Some(cluster.printed(controller).ok()?.matches("installed a snapshot").count());
     let before = installed(cluster);
     cluster.restart(controller)?;
-    let what = format!("{} installs a snapshot", cluster.name(controller));
-    Ok(until(&what, async || (installed(cluster) > before).then_some(())).await?)
+    let has_caught_up = async || cluster.status(controller).await.filter(|status| status.applied_index > last + kept);
+    until(&format!("{} catches up", cluster.name(controller)), has_caught_up).await?;
+    Ok(installed(cluster) > before)
 }
 
 /// Makes `to` the leader, and waits until it commits. Returns the milliseconds that the request took. It is not repeated: an
