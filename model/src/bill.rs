@@ -80,6 +80,7 @@ pub struct Account {
     lines: Vec<BillLine>,
     /// Numbers of the lines that are not read yet.
     left: RangeInclusive<u64>,
+    opened_at: Timestamp,
 }
 
 /// Limits the lines of a bill. A longer one is summed up by resource, state and weight, because nobody reads it line by line.
@@ -108,7 +109,7 @@ impl Account {
         });
         let lines = open.filter_map(|line| cut(line, from, to)).collect();
         let prices = state.prices().iter().map(|(since, price)| (*since, *price)).collect();
-        Self { tenant, from, to, prices, lines, left: 0..=state.cluster().last_line }
+        Self { tenant, from, to, prices, lines, left: 0..=state.cluster().last_line, opened_at: state.now() }
     }
 
     /// Reads the next lines of ended use, from the same state or a later one. Returns false when there are no more.
@@ -122,6 +123,12 @@ impl Account {
         }
         self.left = next..=last;
         read == AT_ONCE && next <= last
+    }
+
+    /// Returns whether an outage has split a line since the account was opened. The account may then lack the second part.
+    pub fn is_outdated(&self, state: &State) -> bool {
+        let mut newer = state.lines().range((self.tenant, self.left.end() + 1)..=(self.tenant, u64::MAX));
+        newer.any(|(_, line)| line.to <= self.opened_at)
     }
 
     /// Splits each unmerged line at price changes, so that a line has one price.

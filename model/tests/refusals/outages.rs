@@ -98,3 +98,18 @@ fn from_level_3_on_small_weights_are_exact_and_a_free_size_has_the_usual_disk_li
     cloud.done(Command::Vm(VmCommand::SetSize { vm: VM, vcpus: Some(2), memory_bytes: None }));
     assert_eq!(cloud.vm().disk_limits.flavor, cloud.state.flavors().get("tiny").unwrap().disk_limit);
 }
+
+#[test]
+fn a_bill_that_is_being_read_notices_a_line_that_an_outage_splits() {
+    let mut cloud = priced(3);
+    let rename =
+        |name: &str| Command::Vm(VmCommand::Set { vm: VM, name: Some(name.into()), protected: None, disk_bytes: None });
+    cloud.index = HOUR;
+    cloud.done(rename("shop"));
+    let account = bill::Account::open(&cloud.state, ACME, Timestamp(0), cloud.state.now(), cloud.state.now());
+    cloud.done(rename("store"));
+    assert!(!account.is_outdated(&cloud.state));
+    let reports = vec![Report::Outage(Outage { vm: VM, from: Timestamp(200_000), to: Timestamp(900_000) })];
+    cloud.done(Command::Host(HostCommand::Report { node: NODE, incarnation: 1, reports }));
+    assert!(account.is_outdated(&cloud.state));
+}

@@ -84,6 +84,12 @@ impl Service {
         if self.core.replica.read(|state| state.closed_until(tenant).0) != head.closed_until_millis {
             return Err(ApiError::new("unavailable", "an invoice was closed while the bill was read: ask again"));
         }
+        if self.core.replica.read(|state| account.is_outdated(state)) {
+            return Err(ApiError::new(
+                "unavailable",
+                "an outage was taken out of the bill while it was read: ask again",
+            ));
+        }
         let close = move || {
             let bill = account.close();
             let (lines, total_nano) = (bill.lines.into_iter().map(line).collect(), saturated(bill.total_nano));
