@@ -77,16 +77,40 @@ impl Guest {
     /// # Errors
     /// When the place is not in the backup, is no file, or cannot be read.
     pub fn file(&self, place: &Place) -> Result<(Entry, Device)> {
-        let (_, path, step) = self.find(place)?;
+        let (mounts, path, step) = self.find(place)?;
         match step.facts.kind {
             Kind::File => {}
             Kind::Folder => return Err(Error::Invalid(format!("{path} is a folder; name a file in it"))),
             Kind::Link | Kind::Other => return Err(Error::Invalid(format!("{path} is a device, socket or pipe"))),
         }
+        if place.filesystem.is_empty() && !step.filesystem.is_windows() {
+            let others =
+                (0..self.volumes.len()).filter(|index| *index != step.volume && self.may_hide(&mounts, *index, &path));
+            if let all @ [_, _, ..] = &[step.volume].into_iter().chain(others).collect::<Vec<_>>()[..] {
+                return Err(several(
+                    &format!("{path} may also be on a file system whose mount point is not known"),
+                    &self.volumes,
+                    all,
+                ));
+            }
+        }
         let contents = step.filesystem.contents(&step.node).map_err(|error| unreadable(&path, &error))?;
         let name = step.asked_as.as_ref().unwrap_or(&step.name);
         let filesystem = self.volumes[step.volume].name.clone();
         Ok((Entry { size_bytes: contents.size(), filesystem, ..entry(shown(name), step.facts) }, contents))
+    }
+
+    /// Returns whether a volume that no table mounts would have this file, were it mounted on one of the file's folders.
+    fn may_hide(&self, mounts: &Mounts, index: usize, path: &str) -> bool {
+        let alone = Mounts::inside(&self.volumes, index);
+        let has = |(at, _)| {
+            View { volumes: &self.volumes, mounts: &alone }
+                .find(&path[at..])
+                .is_ok_and(|(_, it)| it.facts.kind == Kind::File)
+        };
+        mounts.place_of(index, &self.volumes[index]).is_empty()
+            && !alone.is_system
+            && path.match_indices('/').skip(1).any(has)
     }
 
     fn find(&self, place: &Place) -> Result<(Mounts, String, Step)> {

@@ -121,3 +121,18 @@ fn logical_volumes_are_told_from_their_copies() {
     assert!(bench.raw("namesakes").refusal("vg/srv|/name").ends_with("vg/system:1, vg/srv:1, vg/system:2, vg/srv:2"));
     assert!(bench.raw("disk").refusal("vg/srv|/name").contains("two of its physical volumes have one id"));
 }
+
+#[test]
+fn a_file_that_a_mount_by_hand_may_hide_is_refused() {
+    let bench = Bench::new();
+    bench.sh(&format!(
+        "{TOOLS}
+        mkdir -p system.tree/{{etc,srv}}; echo 'LABEL=top / ext4 rw' >system.tree/etc/fstab
+        echo -n old | tee system.tree/srv/name >system.tree/srv/other; volume system 8M -L top; volume db 4M
+        qemu-img convert -O qcow2 system backup; qemu-img convert -O qcow2 db db.qcow2"
+    ));
+    bench.append("backup", &[("db.qcow2", "db.qcow2")]);
+    let backup = bench.chain(&["backup"], &["db"]);
+    assert!(backup.refusal("/srv/name").ends_with("--filesystem: root, db"));
+    assert_eq!([backup.file("/srv/other"), backup.file("root|/srv/name")], [b"old"; 2]);
+}
