@@ -73,7 +73,10 @@ impl MachineSpec {
         ("metadata", |it| (it.launch.metadata.off, it.launch.metadata.tokens_optional) = (false, false)),
         ("node-label", |it| it.node_label.clear()),
         ("priority", |it| it.priority = 0),
-        ("schedule", |it| it.schedule = None),
+        ("schedule", |it| {
+            it.schedule = None;
+            it.launch.volumes.iter_mut().for_each(|volume| volume.backups.schedule = None);
+        }),
         ("security-groups", |it| it.groups.clear()),
         ("ssh-keys", |it| it.ssh_keys.clear()),
         ("storage-pool", |it| {
@@ -130,7 +133,6 @@ impl MachineSpec {
             self.storage.keep_root &= !pool.is_local();
             self.launch.volumes.iter_mut().for_each(|volume| volume.pool = None);
         }
-        self.launch.volumes.retain(|volume| own.disks.iter().all(|disk| disk.name != volume.name));
         self.launch.metadata.off &= !own.launch.metadata.tokens_optional;
         self.disposable &= own.recovery.is_none_or(Recovery::moves);
         self.recovery.take_if(|recovery| own.disposable && !recovery.moves());

@@ -111,7 +111,17 @@ impl State {
     /// Returns whether all that was asked of the volume has ended, well or not.
     pub fn is_settled(&self, volume: &Volume) -> bool {
         let is_open = volume.attachment.is_some_and(|attachment| attachment.deadline.is_some());
-        matches!(volume.stage, Stage::Ready | Stage::Failed) && !is_open && self.job_of(volume.id).is_none()
+        (matches!(volume.stage, Stage::Ready | Stage::Failed) || self.waits_for_machine(volume))
+            && !is_open
+            && self.job_of(volume.id).is_none()
+    }
+
+    /// Returns whether a restored local volume waits until its machine has a host, so that it need not be copied there.
+    pub(crate) fn waits_for_machine(&self, volume: &Volume) -> bool {
+        let is_restored = volume.stage == Stage::Creating && matches!(volume.source, VolumeSource::Part(..));
+        is_restored
+            && volume.pool.is_local()
+            && volume.vm().and_then(|vm| self.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none())
     }
 
     /// Returns the snapshot that a volume is made from, which for a clone is one of its own.

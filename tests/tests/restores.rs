@@ -66,6 +66,7 @@ async fn each_way_to_copy_a_machine_keeps_each_setting_or_names_it() {
     let export = cloud.folder().join("web.img").display().to_string();
     cloud.typed(&format!("backup export web {export}"));
     std::fs::write(&export, vec![8; 1 << 20]).unwrap();
+    cloud.refuses(&format!("vm import {export} --name i1"), "differs from the digest");
     let (lost, named) = ("anti_affinity_group protected", "user-data protected anti-affinity-group");
     let ways = [
         ("vm clone web c1 --wait", format!("{lost} labels backups/schedule"), format!("{named} labels schedule")),
@@ -85,7 +86,11 @@ async fn each_way_to_copy_a_machine_keeps_each_setting_or_names_it() {
             format!("priority {lost} labels"),
             named.into(),
         ),
-        (&format!("vm import {export} --name i1 --data-disk logs=8M --stopped"), lost.into(), named.into()),
+        (
+            &format!("vm import {export} --name i1 --allow-mismatch --data-disk logs=8M --stopped"),
+            lost.into(),
+            named.into(),
+        ),
     ];
     for (line, lost, named) in ways {
         let copy = cloud.typed(line);
@@ -99,6 +104,10 @@ async fn each_way_to_copy_a_machine_keeps_each_setting_or_names_it() {
     let moved = cloud.typed("backup restore web r4 --network shop,ip=10.1.1.9 --stopped");
     assert_eq!(moved["floating_ip"], "", "a public subnet gives no address unasked");
     cloud.refuses("backup restore web r5 --without colour", "must be one of affinity-group");
+    run(&cloud, "vm create plain --image disk --flavor tiny --subnet shop-back --wait; backup create plain --wait");
+    for line in ["backup restore plain p1 --network blue --stopped", "vm clone plain p2 --network blue --stopped"] {
+        assert_eq!(left_out(&cloud.typed(line)), "security-groups", "{line}");
+    }
     run(&cloud, "vm set web --protected false; vm delete web --wait");
     let back = cloud.typed("backup restore web web --wait");
     assert_eq!((differing(&web, &back, &all), &*left_out(&back)), (vec!["protected"], "user-data protected"));
@@ -212,7 +221,7 @@ async fn of_each_pair_of_a_schedules_options_both_hold_or_the_command_is_refused
         &cloud,
         "backup schedule web --at 01:00 --zone Asia/Tokyo --weekdays sat --keep-monthly 0; backup schedule web --off",
     );
-    run(&cloud, "backup create web --full --wait; backup create web --full --wait");
+    run(&cloud, "backup create web --full --wait; backup create web --full --wait; vm stop web --wait");
     let doomed = cloud.typed("backup schedule web --keep 1 --dry-run");
     assert_eq!(doomed["deleted"], json!([cloud.typed("backup list --vm web")[0]["name"]]));
     let again = &cloud.typed("backup schedule web --at 02:30")["backups"]["schedule"];

@@ -194,7 +194,7 @@ async fn a_machine_on_a_pool_keeps_every_write_wherever_it_goes() {
     counts(&cloud, "db").await;
     assert_eq!(ceph.blocklist().unwrap().len(), 4, "a migration closes its clients");
 
-    run(&cloud, "backup create web --wait");
+    run(&cloud, "backup schedule --volume db --exclude true; backup create web --wait");
     let (_, before) = counts(&cloud, &root).await;
     run(&cloud, "backup create web --wait");
     let (backup, (_, after)) = (cloud.typed("backup list --vm web")[1].take(), counts(&cloud, &root).await);
@@ -402,16 +402,24 @@ async fn a_backup_has_the_volumes_of_its_machine_and_brings_them_back() {
     let last = ["vol-1", "vol-2"].map(|id| writes(&cloud, &json!(id)).last().unwrap().0);
     run(&cloud, "vm start web --wait");
     counts(&cloud, "logs").await;
-    run(&cloud, "vm stop web --wait; backup restore web --in-place --discard-changes --wait");
+    run(
+        &cloud,
+        "backup schedule --volume db --keep 2; vm stop web --wait; backup restore web --in-place --discard-changes --wait",
+    );
     assert_eq!(volumes(&cloud.typed("vm start web --wait"), "name"), "db-6 logs-7 cache");
     assert_eq!([counts(&cloud, "db-6").await.0, counts(&cloud, "logs-7").await.0], last.map(|it| it + 1));
+    assert_eq!(cloud.typed("volume show db-6")["schedule"]["keep"], 2);
+    cloud.refuses("backup restore web other --data-disk db=8M", "no volume in the backup");
     cloud.refuses("volume attach db web", "db");
 
     run(&cloud, "volume create one --from-image web --disk db --wait; volume attach one copy --wait");
     assert_eq!(counts(&cloud, "one").await.0, last[0] + 1);
     cloud.refuses("volume create two --from-image web --disk cache", "one of root, own, db, logs");
     run(&cloud, "volume delete db --wait; volume delete logs --wait; vm delete web --wait");
-    assert_eq!(volumes(&cloud.typed("backup restore web web --wait"), "name"), "db logs");
+    assert_eq!(volumes(&cloud.typed("backup restore web web --stopped"), "name"), "db logs");
+    cloud.refuses("backup create web", "start it first");
+    run(&cloud, "vm start web --wait");
+    assert_eq!(counts(&cloud, "logs").await.0, last[1] + 1);
     cloud.stop().await;
 }
 

@@ -100,11 +100,12 @@ fn origin_of(source: &Source, progress: &dyn Fn(Step)) -> Result<Origin, String>
         file = unpack(program, &file, progress)?;
     }
     let (head, tail, size_bytes) = ends(&file).map_err(unreadable)?;
-    if Exported::is_one(&head, &tail) {
+    let has_parts = Exported::is_one(&head, &tail);
+    if has_parts || source.is_backup {
         if source.configuration.is_some() {
             return Err(ovf::NO_CONFIGURATIONS.into());
         }
-        let backup = Exported::open(file)?;
+        let backup = if has_parts { Exported::open(file)? } else { Exported::of_root(file, size_bytes) };
         let disks = backup.names().map(|name| ovf::Disk { href: name.into(), ..ovf::Disk::default() }).collect();
         return Ok(Origin::Backup(backup, Descriptor { disks, has_only_virtio: true, ..Descriptor::default() }));
     }

@@ -42,6 +42,11 @@ impl Exported {
             && ends(file).is_ok_and(|(head, tail, _)| !Self::is_one(&head, &tail))
     }
 
+    /// Takes a backup that has only a root disk, and so no archive.
+    pub fn of_root(file: File, bytes: u64) -> Self {
+        Self { file, disks: vec![("root".into(), 0..bytes)], has_more: false }
+    }
+
     pub fn open(file: File) -> Result<Self, String> {
         let mut archive = ZipArchive::new(&file).map_err(damaged)?;
         let (mut disks, mut has_more) = (vec![("root".to_owned(), 0..u64::MAX)], false);
@@ -58,6 +63,9 @@ impl Exported {
 
     /// Compares each part of the archive with its checksum; the root disk has none. Returns warnings.
     pub fn check_parts(&self, source: &Source) -> Result<Vec<String>, String> {
+        if self.disks.len() == 1 && !self.has_more {
+            return Ok(Vec::new());
+        }
         let (mut archive, mut warnings) = (ZipArchive::new(&self.file).map_err(damaged)?, Vec::new());
         for index in 0..archive.len() {
             let mut part = archive.by_index(index).map_err(damaged)?;

@@ -26,11 +26,13 @@ pub struct Source<'a> {
     pub configuration: Option<&'a str>,
     /// A file that differs from its export's manifest or descriptor gives only a warning.
     pub allow_mismatch: bool,
+    /// The file is known to be an exported backup, so a disk alone is a whole machine.
+    pub is_backup: bool,
 }
 
 impl<'a> Source<'a> {
     pub fn at(place: &'a Path) -> Self {
-        Self { place, vendor: None, public_only: false, configuration: None, allow_mismatch: false }
+        Self { place, vendor: None, public_only: false, configuration: None, allow_mismatch: false, is_backup: false }
     }
 
     pub fn is_url(&self) -> bool {
@@ -69,7 +71,7 @@ impl<'a> Source<'a> {
     }
 
     /// Refuses a file that is not as its export states, or returns `what` as a warning.
-    pub(super) fn mismatch(&self, what: String) -> Result<String, String> {
+    pub fn mismatch(&self, what: String) -> Result<String, String> {
         match self.allow_mismatch {
             true => Ok(what),
             false => Err(format!("{what}; copy or export it again, or give --allow-mismatch to take it as it is")),

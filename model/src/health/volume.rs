@@ -132,6 +132,7 @@ fn of_work(state: &State, volume: &Volume) -> Health {
     let of_base = || state.storage_jobs().get(&JobId::Base(volume.base.filter(|_| volume.stage == Stage::Creating)?));
     let Some(job) = state.job_of(volume.id).or_else(of_base) else {
         return match volume.stage {
+            _ if state.waits_for_machine(volume) => Health::new(Grade::Ok, "it is made when its machine starts"),
             Stage::Creating => Health::new(Grade::Changing, "its source is being copied"),
             Stage::Deleting => Health::new(Grade::Changing, "it is deleted when nothing uses it"),
             Stage::Ready | Stage::Failed => Health::default(),

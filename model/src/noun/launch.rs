@@ -40,6 +40,7 @@ pub struct NewVolume {
     /// `None`: that of its snapshot, or of the VM's root disk.
     pub pool: Option<crate::StoragePoolId>,
     pub labels: std::collections::BTreeMap<String, String>,
+    pub backups: crate::VolumeBackups,
 }
 
 /// How the metadata service answers a guest.

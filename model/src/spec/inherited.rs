@@ -64,6 +64,7 @@ impl State {
             name: it.disk_name().into(),
             ends_with_vm: ends_with_vm(it),
             labels: self.labels_to_copy(&Thing::of(it)),
+            backups: it.backups.clone(),
             ..NewVolume::default()
         };
         let spec = MachineSpec {

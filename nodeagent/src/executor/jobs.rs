@@ -137,8 +137,12 @@ impl<'a> Run<'a> {
                 let disk = image.parts.all_disks().nth((*number).into());
                 let disk = disk.ok_or_else(|| fault(FaultKind::Permanent, "the backup has no such disk"))?;
                 let workplace = self.host.pools.local.workplace()?;
-                let (file, parents) =
-                    disk_in(backup.file, backup.parents.unwrap_or_default(), &disk.name, &workplace.folder)?;
+                let (file, parents) = disk_in(
+                    backup.file,
+                    backup.parents.unwrap_or_default(),
+                    &disk.name,
+                    (&workplace.folder, backup.user),
+                )?;
                 create(Content::File(Source { file: &file, parents: Some(parents), ..backup }))
             }),
             Contents::Image(image) => self.with_source(image, |source| {

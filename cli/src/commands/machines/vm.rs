@@ -400,6 +400,7 @@ async fn recover(
     };
     let body = RecoverVmRequest { tenant: context.tenant.clone(), vm, from_image };
     let vm = change!(context, recover_vm, body).map_err(with_flag)?;
+    crate::commands::storage::backup::tell_unrestored(&vm, context).await;
     tell_left_behind(before.as_ref(), &vm, context);
     follow(vm, Goal::AtRest, wait, context).await
 }

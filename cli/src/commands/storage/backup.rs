@@ -58,7 +58,7 @@ pub enum BackupCommand {
         #[arg(long, conflicts_with = "vm")]
         volume: Option<String>,
     },
-    /// Makes a new machine from a backup, or with --in-place puts the backup in place of its machine's disks
+    /// Makes a new machine from a backup, whose settings replace the defaults below, or with --in-place puts the backup in place of its machine's disks
     ///
     /// A new machine gets the settings and the volumes that the old one had; an option overrides only its own setting. The answer names
     /// what is left out. The old one stays as it is.
@@ -218,6 +218,18 @@ pub(super) fn made_text(of: &str, copy: &Image) -> String {
     format!("a backup of {of} is made: {} on {}{volumes}{risk}", copy.name, copy.replicas.join(", "))
 }
 
+/// Says which volumes of its backup a recovered machine lacks.
+pub(in crate::commands) async fn tell_unrestored(vm: &Vm, context: &Context) {
+    let Some(name) = vm.backups.as_ref().map(|it| it.restored_from.clone()).filter(|it| !it.is_empty()) else { return };
+    let Ok(image) = read!(context, get_image, context.for_tenant(&vm.tenant).named(name.clone())) else { return };
+    for had in image.volumes.iter().filter(|had| vm.volumes.iter().all(|it| it.serial != had.name)) {
+        note(
+            context,
+            &format!("it lacks the volume {0}: trefoil volume create NAME --from-image {name} --disk {0}", had.name),
+        );
+    }
+}
+
 /// Says which volumes a machine's backup or snapshot lacks.
 pub(super) fn tell_left_out(vm: &Vm, has: impl Fn(&api::proto::VmVolume) -> bool, context: &Context) {
     let names: Vec<&str> = vm.data_volumes().filter(|it| !has(it)).map(|volume| volume.name.as_str()).collect();
@@ -299,7 +311,11 @@ pub(in crate::commands) async fn must_have_existed(vm: String, context: &Context
 
 /// Returns the name that a backup's machine had, if that is deleted.
 fn deleted_name(image: &Image) -> Option<&String> {
-    image.origin.as_ref().filter(|_| image.backup_of_name.is_empty()).map(|origin| &origin.machine)
+    image
+        .origin
+        .as_ref()
+        .filter(|_| image.backup_of_name.is_empty())
+        .map(|it| if it.last_name.is_empty() { &it.machine } else { &it.last_name })
 }
 
 /// Returns the name of a backup's machine or volume, or its id once it is deleted.

@@ -195,6 +195,7 @@ fn network(form: &Form, offer: &Offer) -> Markup {
         _ => offer.networks.clone(),
     };
     let hint = match offer.groups.iter().any(|(name, _)| name == "default") {
+        _ if is_remembered => "None ticked: as its machine had.",
         true => "None ticked: the group 'default'.",
         false => "None ticked: it lets nothing in.",
     };

@@ -69,9 +69,16 @@ impl Service {
         let clone = self.vm_shown(index, reply).await?;
         let left_out = self.core.replica.read(|state| {
             let source = crate::service::resolve::owned::<Vm>(state, &call.caller, &call.body.tenant, &call.body.vm);
-            source.map(|vm| state.base_of_clone(vm).left_out).unwrap_or_default()
+            let (source, made) = (source.ok()?, state.vms().get(&clone.id.parse().ok()?)?);
+            let [had, gets] = [source, made].map(|vm| vm.nics.iter().map(|nic| nic.network).collect::<Vec<_>>());
+            let mut left_out = state.base_of_clone(source).left_out;
+            left_out.extend(
+                (source.groups.is_empty() && base::has_other_default(state, &had, &gets))
+                    .then(|| base::OTHER_DEFAULT.into()),
+            );
+            Some(left_out)
         });
-        Ok(proto::Vm { left_out, ..clone })
+        Ok(proto::Vm { left_out: left_out.unwrap_or_default(), ..clone })
     }
 
     pub(in crate::service) async fn vm_defaults(

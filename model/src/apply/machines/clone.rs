@@ -65,6 +65,9 @@ impl State {
     fn may_be_cloned(&self, m: EntryContext, source: &Vm) -> Result<(), Rejection> {
         self.directs_nothing(source)?;
         must_not_be_copied(source)?;
+        if self.waits_for_first_start(source) {
+            return self.must_have_its_disk(source);
+        }
         let name = &source.name;
         if !matches!(source.phase, Some(Phase::Running | Phase::Suspended | Phase::Stopped)) || source.is_moving() {
             let status = source.status();

@@ -25,9 +25,14 @@ impl State {
         Ok(Reply::Vm(id))
     }
 
+    pub(in crate::apply) fn waits_for_first_start(&self, vm: &Vm) -> bool {
+        vm.placement.is_none() && !vm.existed && vm.status() == Status::Stopped && self.knows(level::WHOLE_BACKUPS)
+    }
+
     /// Refuses to copy a VM that has not run since it was created or restored. Its host has not made its disk yet.
     pub(in crate::apply) fn must_have_its_disk(&self, vm: &Vm) -> Result<(), Rejection> {
-        if vm.never_ran && !self.has_only_volumes(vm) && self.knows(level::EVERYDAY) {
+        if self.waits_for_first_start(vm) || (vm.never_ran && !self.has_only_volumes(vm) && self.knows(level::EVERYDAY))
+        {
             return Err(
                 Cause::NotRunning.refusal(format!("{} gets its disk at its next start; start it first", vm.name))
             );

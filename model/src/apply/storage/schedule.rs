@@ -166,10 +166,10 @@ impl State {
         counted.filter_map(|image| Some((image.id, image.backup?.taken_at))).collect()
     }
 
-    /// Selects the backups that this schedule would remove now: none unless the VM runs or is suspended. Skips backups in use: as
+    /// Selects the backups that this schedule removes, once the VM runs or is suspended. Skips backups in use: as
     /// the base of a VM, in a rehearsal, or as the parent of a backup that stays.
     pub fn superfluous_backups(&self, vm: &Vm, schedule: &Schedule) -> BTreeSet<ImageId> {
-        if schedule.most_kept() == 0 || !matches!(vm.phase, Some(Phase::Running | Phase::Suspended)) {
+        if schedule.most_kept() == 0 {
             return BTreeSet::new();
         }
         let mut beyond = schedule.drops(&self.counted_backups(vm, schedule));
@@ -182,7 +182,8 @@ impl State {
     }
 
     pub(super) fn drop_superfluous_backups(&mut self, m: EntryContext, id: VmId) {
-        let gone = self.vms.get(&id).map(|vm| self.superfluous_backups(vm, &self.schedule_of(vm)));
+        let vm = self.vms.get(&id).filter(|vm| matches!(vm.phase, Some(Phase::Running | Phase::Suspended)));
+        let gone = vm.map(|vm| self.superfluous_backups(vm, &self.schedule_of(vm)));
         self.drop_backups(m, gone.unwrap_or_default());
     }
 

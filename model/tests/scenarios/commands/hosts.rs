@@ -250,6 +250,12 @@ impl Story {
             let consistency = if guest.on { Consistency::Frozen } else { Consistency::Off };
             let mut made = made(format_args!("{} {}", vm.vm, backup.number), self.state.root_bytes(row), consistency);
             made.parts.disks = vm.disks.iter().cloned().collect();
+            let part = |it: &model::DesiredVolume| model::VolumePart {
+                volume: it.volume,
+                pool: it.pool,
+                disk: model::DataDisk { name: it.name.clone(), bytes: it.bytes },
+            };
+            made.parts.volumes = vm.volumes_to_copy().map(part).collect();
             reports.push(Report::Backup(BackupReport {
                 vm: vm.vm,
                 epoch: vm.epoch,

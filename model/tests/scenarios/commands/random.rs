@@ -14,6 +14,10 @@ const OPENING: &str = "found cloud; tenant acme disk=4000 images=4000; node alph
     setting bill-disk-milli-per-gib 10; setting recovery-pause-count 100; pool create fast size=2000; alpha sees fast; \
     beta sees fast; gamma sees fast; network acme/lan 10.0.0.0/24; image acme/debian 2 GiB on alpha beta";
 
+/// Half of the stories go on at level 3, with a backup that has volumes.
+const WHOLE: &str = "upgrade to=3; create acme/web tiny debian lan; volume create acme/a size=3 pool=fast; \
+    volume create acme/b size=3 pool=local; settle; volume attach vol-1 vm-1; volume attach vol-2 vm-1; settle; backup vm-1; settle";
+
 /// The lines to choose from. Capitals are replaced by chance.
 #[rustfmt::skip]
 const LINES: &[&str] = &[
@@ -34,6 +38,7 @@ const LINES: &[&str] = &[
     "NODE falls; wait 10s; plan; plan", "NODE speaks; NODE attaches ROOM; plan", "NODE speaks; NODE attaches ROOM; plan",
     "NODE fails: no luck", "NODE fails permanent: no way", "NODE fails late=1 missing", "NODE sees fast: no key", "NODE sees fast",
     "NODE sees fast", "NODE tells VOL crashed", "NODE tells VOL ejected", "pool set fast weight=SIZE",
+    "backup VM; settle", "restore COPY discard", "restore COPY discard", "stop vm-1; settle; restore COPY discard",
 ];
 
 /// A story, with the lines told so far.
@@ -82,6 +87,13 @@ impl Run {
             ("SIZE", (3 + other % 8).to_string()),
             ("VM", pick(state.vms().iter().map(|(id, _)| id.to_string()).collect(), vm)),
             ("VOL", pick(state.volumes().iter().map(|(id, _)| id.to_string()).collect(), volume)),
+            (
+                "COPY",
+                pick(
+                    state.images().values().filter_map(|it| Some(format!("{} {}", it.backup?.vm, it.id))).collect(),
+                    other,
+                ),
+            ),
             ("SNAP", pick(state.volume_snapshots().iter().map(|(id, _)| id.to_string()).collect(), volume)),
         ];
         words.iter().fold(LINES[line % LINES.len()].into(), |line: String, (word, value)| line.replace(word, value))
@@ -160,7 +172,12 @@ proptest! {
     #[test]
     fn volumes_have_one_writer_and_leave_nothing_behind(dice in prop::collection::vec(prop::array::uniform5(0..9973_usize), 0..140)) {
         let mut run = Run { story: Story::default(), told: Vec::new() };
-        let ended = run.tell(OPENING).and_then(|()| dice.iter().try_for_each(|die| run.tell(&run.line(*die)))).and_then(|()| run.heal());
+        run.tell(OPENING).unwrap();
+        if dice.len() % 2 == 1 {
+            run.tell(WHOLE).unwrap();
+            prop_assert!(run.story.state.images().values().any(|image| image.parts.volumes.len() == 2));
+        }
+        let ended = dice.iter().try_for_each(|die| run.tell(&run.line(*die))).and_then(|()| run.heal());
         prop_assert!(ended.is_ok(), "{}\n{}", run.told.join("\n"), ended.unwrap_err());
     }
 }

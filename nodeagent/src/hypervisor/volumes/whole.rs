@@ -11,6 +11,7 @@ use super::{
     super::{
         Backup,
         archive::{self, VARIABLES},
+        confinement::{User, give},
         firmware_state,
         guest_dir::{failed, write_whole},
         job::Job,
@@ -87,7 +88,7 @@ impl Volumes<'_> {
     }
 }
 
-/// Takes a data disk or a volume out of a backup and its parents, into `folder`. Returns its file, and the parents that it needs.
+/// Takes a data disk or a volume out of a backup and its parents, into `folder` and for `user`. Returns its file, and the parents that it needs.
 ///
 /// # Errors
 /// When one of them lacks the disk, or the folder has no room.
@@ -95,14 +96,15 @@ pub fn disk_in<'a>(
     backup: &Path,
     parents: &'a [Digest],
     name: &str,
-    folder: &Path,
+    (folder, user): (&Path, User),
 ) -> Outcome<(PathBuf, &'a [Digest])> {
     let (part, file) = (format!("{name}.qcow2"), folder.join("disk.qcow2"));
-    archive::extract(backup, &part, &file)?;
+    let extract = |from: &Path, to: &Path| archive::extract(from, &part, to).and_then(|()| give(to, user));
+    extract(backup, &file)?;
     let parents = if qcow2::stands_on(&file, None).is_ok() { &[] } else { parents };
     // An increment's disk names its parent's digest as its backing file.
     for digest in parents.iter().map(Digest::to_string) {
-        archive::extract(&backup.with_file_name(&digest), &part, &folder.join(&digest))?;
+        extract(&backup.with_file_name(&digest), &folder.join(&digest))?;
     }
     Ok((file, parents))
 }

@@ -112,6 +112,20 @@ pub async fn in_a_bucket() -> Seen {
     let keepers = with_file(&cloud, "bucket", &digest);
     keepers.iter().for_each(|host| assert!(cloud.cluster.kill_agent(*host).unwrap()));
     run_on(&cloud, (0..3).find(|host| !keepers.contains(host)).unwrap(), "last").await;
+    if !cloud.cluster.has_other_binary() {
+        for host in keepers.iter().map(|host| cloud.cluster.agent_name(*host)) {
+            until("its holders are removed", async || {
+                let removed = cloud.trefoil(&["node", "remove", host, "--force"]);
+                if removed.status.success() { Ok(()) } else { Err(format!("{removed:?}")) }
+            })
+            .await;
+        }
+        until("the last host has found it in the bucket", async || match cloud.typed("image show last") {
+            image if image["replicas"][0].is_string() => Ok(()),
+            image => Err(image.to_string()),
+        })
+        .await;
+    }
     drop(server);
     cloud.stop().await;
     Seen::Reached(format!("all of it, with {}", String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or("")))

@@ -70,8 +70,14 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
         body.record.clone_from(&record.settings);
         body.without.extend(args.machine.options.emptied());
     }
-    let (source, progress) =
-        (Source { vendor: args.digest.as_ref(), ..args.export.source(&args.file) }, Progress::bar());
+    let (source, progress) = (
+        Source {
+            vendor: args.digest.as_ref(),
+            is_backup: !record.settings.is_empty(),
+            ..args.export.source(&args.file)
+        },
+        Progress::bar(),
+    );
     let appliance = Appliance::open(source, &|step| progress.show(step))?;
     let machine = appliance.descriptor();
     must_fit(machine, args.boot_disk, &body).map_err(|reason| source.refusal(&reason))?;
@@ -88,6 +94,13 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), ApiEr
 
     let warn = |what: &String| progress.warn(&format!("{} {what}", args.file.display()));
     appliance.check(&|step| progress.show(step))?.iter().for_each(warn);
+    if record.is_of_another(&args.file).map_err(|error| source.refusal(&format!("cannot be read: {error}")))? {
+        warn(
+            &source
+                .mismatch("differs from the digest in its .json file".into())
+                .map_err(|reason| source.refusal(&reason))?,
+        );
+    }
     let prepare =
         |index| appliance.disk(index, &|step| progress.show(step)).inspect(|it| it.warnings.iter().for_each(warn));
     let stated = |index: usize| machine.disks[index].capacity_bytes.unwrap_or(0);

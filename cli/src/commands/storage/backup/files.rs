@@ -79,9 +79,10 @@ pub(in crate::commands) async fn export(
     let asked = ExportBackupRequest { tenant: context.tenant.clone(), name, disk, offset: 0 };
     let header = context.client.export_backup(asked, |header: &_, bytes: &_| download.take(header, bytes)).await;
     let exported = header.as_ref().ok().filter(|_| is_whole_file).map(|it| (it.backup_id.clone(), download.file(it)));
+    let digest = download.hasher.finalize().to_string();
     download.finish(header, context)?;
     match exported {
-        Some((backup, file)) => super::record::write(backup, &file, context).await,
+        Some((backup, file)) => super::record::write(backup, digest, &file, context).await,
         None => Ok(()),
     }
 }

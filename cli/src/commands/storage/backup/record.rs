@@ -19,17 +19,28 @@ pub(in crate::commands) struct Record {
     pub settings: String,
     pub hardware: String,
     pub firmware: String,
+    /// BLAKE3 of the export.
+    digest: String,
+}
+
+impl Record {
+    /// Returns whether the file has other bytes than were exported.
+    pub fn is_of_another(&self, export: &Path) -> std::io::Result<bool> {
+        Ok(!self.digest.is_empty()
+            && blake3::Hasher::new().update_reader(fs::File::open(export)?)?.finalize().to_string() != self.digest)
+    }
 }
 
 fn beside(export: &Path) -> PathBuf {
     export.with_added_extension("json")
 }
 
-pub(super) async fn write(backup: String, export: &Path, context: &Context) -> Result<(), ApiError> {
+pub(super) async fn write(backup: String, digest: String, export: &Path, context: &Context) -> Result<(), ApiError> {
     let image = unless("unimplemented", read!(context, get_backup, context.named(backup)))?;
     let Some((origin, needs)) = image.and_then(|image| image.origin.zip(image.needs)) else { return Ok(()) };
     let mut settings = serde_json::json!(origin);
     (settings["hardware"], settings["firmware"]) = (needs.hardware.into(), needs.firmware.into());
+    settings["digest"] = digest.into();
     let file = beside(export);
     // The record of an earlier export of this name is replaced, and no other file.
     if file.exists() && !read_beside(export).is_ok_and(|record| record.is_some()) {
@@ -53,7 +64,7 @@ pub(in crate::commands) fn read_beside(export: &Path) -> Result<Option<Record>, 
     };
     let text = api::text::read(&file).map_err(|error| refused(error.to_string()))?;
     let origin: Value = serde_json::from_str(&text).map_err(|error| refused(error.to_string()))?;
-    let [settings, hardware, firmware] =
-        ["record", "hardware", "firmware"].map(|key| origin[key].as_str().unwrap_or_default().to_owned());
-    Ok((!settings.is_empty()).then_some(Record { settings, hardware, firmware }))
+    let [settings, hardware, firmware, digest] =
+        ["record", "hardware", "firmware", "digest"].map(|key| origin[key].as_str().unwrap_or_default().to_owned());
+    Ok((!settings.is_empty()).then_some(Record { settings, hardware, firmware, digest }))
 }

@@ -65,7 +65,9 @@ pub(super) async fn run(args: RestoreArgs, context: &Context) -> Result<(), ApiE
     {
         note(context, &format!("its former volume {0} stays, detached, until 'trefoil volume delete {0}'", old.name));
     }
-    super::tell_left_out(&vm, |it| image.volumes.iter().any(|had| had.name == it.serial), context);
+    for other in vm.data_volumes().filter(|it| image.volumes.iter().all(|had| had.name != it.serial)) {
+        note(context, &format!("its volume {} is not in {}, and stays as it is", other.name, image.name));
+    }
     follow(vm, Goal::AtRest, &machine.wait, context).await
 }
 

@@ -3,8 +3,8 @@
 use api::{error::ApiError, proto};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::{
-    BackupOrigin, Image, Inherited, MachineSpec, Network, NewNic, SecurityGroup, State, TenantId, Vm, basis::advisory,
-    format, level,
+    BackupOrigin, Image, Inherited, MachineSpec, Network, NetworkId, NewNic, SecurityGroup, State, TenantId, Vm,
+    basis::advisory, format, level,
 };
 
 use crate::{
@@ -45,6 +45,16 @@ impl Copy<'_> {
                 origin.groups.iter().map(|name| resolve::id::<SecurityGroup>(state, self.caller, &asked.tenant, name));
             base.spec.groups =
                 groups.collect::<Result<_, _>>().map_err(|refusal| remembered(&refusal, "security_groups"))?;
+            let had = origin.rest.as_ref().filter(|_| asked.record.is_empty() && state.knows(level::WHOLE_BACKUPS));
+            if had.is_some_and(|had| had.spec.groups != base.spec.groups) {
+                base.left_out.push("security-groups (it gets newer ones of the same names)".into());
+            }
+            let networks = origin.nics.iter().filter_map(|nic| state.named::<Network>(self.tenant, &nic.network));
+            let (had, gets): (Vec<_>, Vec<_>) =
+                (networks.map(|it| it.id).collect(), own.nics.iter().map(|nic| nic.network).collect());
+            if origin.groups.is_empty() && has_other_default(state, &had, &gets) {
+                base.left_out.push(OTHER_DEFAULT.into());
+            }
         }
         self.add_cards(&origin, &mut base)?;
         if origin.rest.is_none() {
@@ -145,4 +155,12 @@ impl Copy<'_> {
 /// Says that a wrong name comes from the backup, and not from the request.
 fn remembered(refusal: &ApiError, field: &str) -> ApiError {
     ApiError::new(&refusal.code, format!("{refusal}, but the backup's machine had it: name another")).about(field)
+}
+
+pub(super) const OTHER_DEFAULT: &str = "security-groups (it gets the default one of its new network)";
+
+/// Returns whether a machine that names no security group gets another in these networks. Each routed one has its own.
+pub(super) fn has_other_default(state: &State, had: &[NetworkId], gets: &[NetworkId]) -> bool {
+    let scope = |id: &NetworkId| state.networks().get(id).filter(|it| it.routed.is_some()).map(|it| it.id);
+    gets.iter().any(|new| had.iter().all(|old| scope(old) != scope(new)))
 }

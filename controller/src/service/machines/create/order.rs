@@ -79,14 +79,14 @@ impl Order {
             launch,
             ..options
         };
-        let base =
-            image.and_then(|image| reading.note(Copy { state, caller, tenant, asked, image, own: &own }.base())?);
+        let base = image.map(|image| Copy { state, caller, tenant, asked, image, own: &own }.base()).transpose();
+        let (is_refused, base) = (base.is_err(), reading.note(base).flatten().flatten());
         let (base, left_out) = match base {
             Some(base) => (base.spec, base.left_out),
             None => (reading.defaults(&own, image.or(cdroms.first().copied()))?, Vec::new()),
         };
         let mut spec = own.over(base);
-        if spec.nics.is_empty() && names_no_network(asked) {
+        if spec.nics.is_empty() && names_no_network(asked) && !is_refused {
             spec.nics.extend(reading.note(defaults::network(state, tenant)).flatten().map(|it| NewNic::from(it.id)));
         }
         reading.end()?;

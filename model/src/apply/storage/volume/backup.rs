@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::attach;
 use crate::{
     Image, ImageId, MachineSpec, Placement, Rejection, Reply, Schedule, Stage, State, StoragePoolId, Vm, Volume,
     VolumeBackups, VolumeId,
@@ -79,13 +78,15 @@ impl State {
         let is_restored = |name: &str| spec.launch.volumes.iter().any(|it| it.name == name);
         let (former, staying): (Vec<_>, Vec<_>) =
             self.data_volumes(vm.id).cloned().partition(|it| is_restored(it.disk_name()));
-        if let Some(disk) = vm.disks.iter().find(|disk| is_restored(&disk.name)) {
-            return Err(attach::disk_exists(&disk.name, &vm.name));
-        }
         (spec.storage.pool, spec.storage.volumes) =
             (Some(self.root_pool(vm)), staying.iter().map(|it| it.id).collect());
         for volume in &mut spec.launch.volumes {
             volume.pool.take_if(|pool| self.pool(*pool).is_none_or(|it| it.closed));
+            // A restore in place changes data, and no settings.
+            if let Some(old) = former.iter().find(|old| old.disk_name() == volume.name) {
+                (volume.backups, volume.ends_with_vm) =
+                    (old.backups.clone(), old.attachment.is_some_and(|it| it.ends_with_vm));
+            }
         }
         // The other disks are made anew too, beside their former ones.
         spec.disks = vm.disks.iter().cloned().collect();
@@ -102,6 +103,7 @@ impl State {
     pub(in crate::apply) fn replace_volumes(&mut self, m: EntryContext, vm: &Vm, replacement: Replacement) {
         for mut old in replacement.former {
             old.take_away(replacement.placement);
+            old.backups = VolumeBackups::default();
             if old.stage == Stage::Ready {
                 old.reason = format!("it was a volume of {} before that was restored", vm.name);
             }

@@ -30,6 +30,9 @@ impl State {
         if asked.len() + extras.storage.volumes.len() > Volume::MOST_ATTACHED.into() {
             return Err(attach::too_many("a machine"));
         }
+        if let Some(disk) = extras.disks.iter().find(|disk| asked.iter().any(|volume| volume.name == disk.name)) {
+            return Err(check::invalid("disk", &disk.name, "a name that no volume in the backup has"));
+        }
         let usual = extras.storage.pool.unwrap_or(self.cluster().storage_pool);
         let homes = asked.iter().map(|volume| self.home_of(m, tenant, volume, usual)).collect::<Result<Homes, _>>()?;
         let root = (usual, disk_bytes - extras.disks.iter().map(|disk| disk.bytes).sum::<u64>());
@@ -90,7 +93,9 @@ impl State {
             let name = [volume.name.clone(), format!("{}-{id}", volume.name)].into_iter().find(is_free);
             let name = name.unwrap_or_else(|| self.long_name(Noun::Volume, id));
             let serial = if name == volume.name { String::new() } else { volume.name.clone() };
-            self.put_volume(Volume { name, serial, attachment, ..row });
+            let due_at = volume.backups.schedule.as_ref().and_then(|schedule| schedule.next_after(m.now));
+            let backups = crate::VolumeBackups { due_at, ..volume.backups.clone() };
+            self.put_volume(Volume { name, serial, backups, attachment, ..row });
             self.put_labels(Thing::new(Noun::Volume, id), tenant, &volume.labels());
         }
     }

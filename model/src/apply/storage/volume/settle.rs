@@ -155,6 +155,7 @@ impl State {
         on_data.extend((row.wanted_bytes > row.bytes).then_some(Work::Grow(row.wanted_bytes)));
         on_data.extend(row.backs_up.then_some(Work::BackUp));
         match row.stage {
+            Stage::Creating if self.waits_for_machine(row) => {}
             Stage::Creating => due.extend(self.has_source(row).then_some(Work::Create)),
             Stage::Ready if row.pool.is_local() && row.file.is_none() => {
                 due.extend((!on_data.is_empty() || self.needed_on(row).is_some()).then_some(Work::Create));

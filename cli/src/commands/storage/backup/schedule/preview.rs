@@ -43,7 +43,7 @@ pub(super) async fn goes_ahead(args: &ScheduleArgs, context: &Context) -> Result
     if args.dry_run {
         let text = preview.schedule.as_ref().map_or("", |schedule| &schedule.text);
         return context
-            .print(&preview, || format!("the schedule would be: {text}\nit would now delete {names}"))
+            .print(&preview, || format!("the schedule would be: {text}\nit would delete {names}"))
             .map(|()| false);
     }
     if preview.deleted.is_empty() {
