@@ -101,6 +101,7 @@ impl Guest {
     }
 
     /// Returns whether a volume that no table mounts would have this file, were it mounted on one of the file's folders.
+    /// ext4 records its mount point, and is judged by that.
     fn may_hide(&self, mounts: &Mounts, index: usize, path: &str) -> bool {
         let alone = Mounts::inside(&self.volumes, index);
         let has = |(at, _)| {
@@ -109,6 +110,7 @@ impl Guest {
                 .is_ok_and(|(_, it)| it.facts.kind == Kind::File)
         };
         mounts.place_of(index, &self.volumes[index]).is_empty()
+            && self.volumes[index].last_mounted_at().is_none()
             && !alone.is_system
             && path.match_indices('/').skip(1).any(has)
     }

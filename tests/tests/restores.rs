@@ -65,7 +65,7 @@ async fn each_way_to_copy_a_machine_keeps_each_setting_or_names_it() {
     // A simulated disk has no tables, so the import takes the export's record and another disk.
     let export = cloud.folder().join("web.img").display().to_string();
     cloud.typed(&format!("backup export web {export}"));
-    std::fs::write(&export, vec![8; 1 << 20]).unwrap();
+    std::fs::write(&export, [vec![0; 510], vec![0x55, 0xaa], vec![8; (1 << 20) - 512]].concat()).unwrap();
     cloud.refuses(&format!("vm import {export} --name i1"), "differs from the digest");
     let (lost, named) = ("anti_affinity_group protected", "user-data protected anti-affinity-group");
     let ways = [

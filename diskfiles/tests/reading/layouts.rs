@@ -128,7 +128,8 @@ fn a_file_that_a_mount_by_hand_may_hide_is_refused() {
     bench.sh(&format!(
         "{TOOLS}
         mkdir -p system.tree/{{etc,srv}}; echo 'LABEL=top / ext4 rw' >system.tree/etc/fstab
-        echo -n old | tee system.tree/srv/name >system.tree/srv/other; volume system 8M -L top; volume db 4M
+        echo -n old | tee system.tree/srv/name >system.tree/srv/other; volume system 8M -L top
+        truncate -s 8M db; mkntfs -qFf db; echo -n new >name; ntfscp db name name
         qemu-img convert -O qcow2 system backup; qemu-img convert -O qcow2 db db.qcow2"
     ));
     bench.append("backup", &[("db.qcow2", "db.qcow2")]);

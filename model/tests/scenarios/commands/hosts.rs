@@ -186,7 +186,10 @@ impl Story {
         guest: &mut Guest,
         reports: &mut Vec<Report>,
     ) -> Result<(), String> {
-        let (node, world, row) = (host.node, &mut self.world, self.state.vms().get(&vm.vm).ok_or("no such machine")?);
+        // A former host is told to delete what it has of a machine whose row is gone.
+        let gone = (vm.epoch == DesiredVm::LEFTOVER_EPOCH).then(model::Vm::default);
+        let (node, world, row) =
+            (host.node, &mut self.world, self.state.vms().get(&vm.vm).or(gone.as_ref()).ok_or("no such machine")?);
         let is_taken = |held: &HeldVolume| {
             host.storage.fences.iter().any(|fence| Some(fence.client) == held.client)
                 || host.storage.claims.iter().any(|claim| claim.volume == held.volume)
