@@ -1,7 +1,7 @@
 //! Checks storage after all faults have ended: no row is stuck, and nothing is left over.
 
 use model::{
-    AttachState, Command, DiskSource, JobId, Placement, Stage, VmCommand, Volume, VolumeCommand, Wanted,
+    AttachState, Command, DiskSource, JobId, Placement, Stage, Status, Vm, VmCommand, Volume, VolumeCommand, Wanted,
     steps::LIFT_AFTER_MILLIS,
 };
 
@@ -20,12 +20,14 @@ pub fn ask_again(cloud: &mut Cloud) {
             _ => Command::Volume(VolumeCommand::Detach { volume: row.id, force: false }),
         })
     };
-    // A suspended guest gives no volume back.
+    // A guest that is suspended, or that the lost quorum has fenced, gives no volume back.
     let state = &cloud.around.quorum.state;
     let leaving = state.volumes().values().filter_map(|row| row.attachment);
     let leaving = leaving.filter(|it| it.state == AttachState::Detaching).map(|it| it.vm);
-    let asleep = leaving.filter(|vm| state.vms().get(vm).is_some_and(|vm| vm.wanted == Wanted::Suspended));
-    let stops = asleep.map(|vm| Command::Vm(VmCommand::SetPower { vm, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
+    let is_fenced = |vm: &Vm| cloud.around.quorum.is_rebuilt() && vm.status() == Status::Interrupted;
+    let is_paused = |vm: &Vm| vm.wanted == Wanted::Suspended || is_fenced(vm);
+    let paused = leaving.filter(|vm| state.vms().get(vm).is_some_and(is_paused));
+    let stops = paused.map(|vm| Command::Vm(VmCommand::SetPower { vm, wanted: Wanted::Stopped, stop_grace_millis: 0 }));
     for command in failed.filter_map(remedy).chain(stops).collect::<Vec<_>>() {
         // What is refused now is asked again later.
         let _ = cloud.try_write(command);
