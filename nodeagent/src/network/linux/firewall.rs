@@ -214,7 +214,9 @@ fn chain(names: &Names, family: &'static str, (kind, key): (&str, &str), rules: 
         "admits" if key == names.tunnel => Some("meta mark set 0".into()),
         _ => None,
     };
-    let rules: &Vec<String> = &mark.into_iter().chain(rules.iter().cloned()).collect();
+    // A rule of its own would cost every packet more.
+    let first = mark.into_iter().chain(rules.first().cloned()).reduce(|mark, rule| format!("{mark} {rule}"));
+    let rules: &Vec<String> = &first.into_iter().chain(rules.iter().skip(1).cloned()).collect();
     // An agent of release 0.1.0 takes an unknown name with a plain id for a set, and fails to delete it.
     let letter = if kind == "inbound" { "n" } else { "" };
     let name = format!("{kind}_{letter}{id}_{key}_{}", digest(&rules.join("\n")));
