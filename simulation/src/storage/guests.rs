@@ -277,7 +277,11 @@ impl Host {
         let entries = self.storage.awaited.remove(&vm).unwrap_or_default();
         let is_expected =
             entries.len() == luggage.len() && entries.iter().all(|it| luggage.contains_key(&it.desired.volume));
-        if !is_expected || entries.iter().any(|entry| self.needs(around, entry.desired.pool).is_err()) {
+        let is_gone = |it: &DesiredVolume| {
+            !it.pool.is_local() && !around.storage.ceph.images.contains_key(&JobId::Volume(it.volume))
+        };
+        let cannot_open = |it: &Entry| is_gone(&it.desired) || self.needs(around, it.desired.pool).is_err();
+        if !is_expected || entries.iter().any(cannot_open) {
             return false;
         }
         for entry in entries {

@@ -216,6 +216,10 @@ impl State {
         self.has_room_for_volume(m, row.tenant, row.pool, more, false)?;
         row.file.into_iter().chain(row.coming).try_for_each(|file| self.has_room_on(file.node, more))?;
         let is_only_a_row = row.pool.is_local() && row.file.is_none() && self.job_of(id).is_none();
+        // A host may still report a file of the former size.
+        if let Some(why) = self.rebuilding_is_open().filter(|_| is_only_a_row && self.knows(crate::level::BASIS)) {
+            return Err(Rejection::Stale(format!("this volume does not grow now: {why}")));
+        }
         let now = if is_only_a_row { bytes } else { row.bytes };
         let row = Volume { bytes: now, wanted_bytes: bytes, reason: String::new(), ..row.clone() };
         if let Some(vm) = row.vm().filter(|_| row.is_root()) {
