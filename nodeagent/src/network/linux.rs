@@ -153,7 +153,7 @@ impl LinuxNetwork {
         }
         let outwards = async {
             // The rules are installed before the tunnel, so that no forbidden packet ever crosses it.
-            firewall::ensure(&names, desired, &links).await?;
+            firewall::ensure(&names, desired, mtu, &links).await?;
             self.fail_closed.lock().await.cover(&names, Some(desired));
             match desired.outside.bridge() {
                 Some(to) if to.attachment != Attachment::Bridge => physical::ensure(&self.netlink, &names, to).await,
@@ -202,7 +202,7 @@ impl LinuxNetwork {
             Some(to) => bridge_link::BridgeLink { netlink, names: &names, mtu, to: &to.device }.is_right(links),
             None => tunnel.is_right(links) && tunnel.floods_to_peers(links).await?,
         };
-        if !standing.holds(&names, desired)? {
+        if !standing.holds(&names, desired, mtu)? {
             return Ok(Difference::Damaged("the rules"));
         }
         self.fail_closed.lock().await.cover(&names, Some(desired));

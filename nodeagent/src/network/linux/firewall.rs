@@ -110,7 +110,7 @@ fn shared_maps(table: &str) -> String {
 }
 
 /// Returns all chains and sets that the network needs, including those that all networks share.
-fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
+fn wanted(names: &Names, desired: &DesiredNetwork, mtu: u32) -> Vec<Piece> {
     let table = &table(names.cloud);
     let mut pieces = hooks(table, desired.tunnel_port);
     pieces.extend(
@@ -123,6 +123,11 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         pieces.push(chain(names, "inet", ("inbound", &names.egress), &ingress::on_host(&desired.router)));
     }
     let versions: &[_] = if desired.range6.is_some() { &[4, 6] } else { &[4] };
+    let overlay_mtu = desired.outside.bridge().is_none().then_some(mtu);
+    if let Some(mtu) = overlay_mtu {
+        let rules: Vec<_> = versions.iter().map(|version| clamp_mss(*version, mtu)).collect();
+        pieces.extend(["own", "admits"].map(|kind| chain(names, "bridge", (kind, &names.gateway), &rules)));
+    }
     for nic in &desired.nics {
         let tap = names.cloud.tap(nic.mac);
         let vips = vip::Rules::of(names, desired, nic);
@@ -134,7 +139,9 @@ fn wanted(names: &Names, desired: &DesiredNetwork) -> Vec<Piece> {
         // The gateway's namespace tracks its own connections, and has rules of its own for what it sends on.
         let to_gateway = format!("ether daddr {} accept", model::Mac(names.gateway_mac()));
         let mut rules = vec!["tcp flags & (syn|rst) == 0 accept".into(), to_gateway];
-        rules.extend(vips.opens.into_iter().chain(opened.iter().flat_map(|opened| opened.remember(desired, nic))));
+        rules.extend(
+            vips.opens.into_iter().chain(opened.iter().flat_map(|opened| opened.remember(desired, nic, overlay_mtu))),
+        );
         let opens = chain(names, "bridge", ("opens", &tap), &rules);
         let mut rules = Vec::from_iter(limit(nic.rates.out_mbit));
         rules.extend(provider::own(desired, nic).into_iter().chain(vips.own).chain(under_its_own_addresses(nic)));
@@ -194,6 +201,13 @@ pub fn has_first_hook(cloud: CloudTag) -> Result<bool> {
 /// Returns the rule that drops traffic above `mbit` Mbit/s; `None` for 0. The kernel allows a burst of one second's worth.
 fn limit(mbit: u32) -> Option<String> {
     (mbit > 0).then(|| format!("limit rate over {} bytes/second drop", u64::from(mbit) * 125_000))
+}
+
+/// Returns the rule that lowers a SYN's segment size to what fits the MTU. Windows ignores the MTU that DHCP gives, and a bridge drops
+/// larger frames without ICMP. The kernel never raises the size.
+fn clamp_mss(version: u8, mtu: u32) -> String {
+    let (ip, headers) = if version == 6 { ("ip6", 60) } else { ("ip", 40) };
+    format!("ether type {ip} tcp flags & syn != 0 tcp option maxseg size set {}", mtu.saturating_sub(headers))
 }
 
 /// Replaces the verdict `accept` in these rules with a jump to the chain `next`.

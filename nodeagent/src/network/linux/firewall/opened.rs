@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{DesiredNetwork, DesiredNic, Rule, Sender, Traffic};
 
-use super::{Piece, matched, members};
+use super::{Piece, clamp_mss, matched, members};
 
 /// The first of the ports from which Linux, Windows and macOS open connections.
 pub const FIRST_CLIENT_PORT: u16 = 32768;
@@ -65,7 +65,7 @@ impl Opened {
     }
 
     /// Returns the rules for what the guest sends.
-    pub fn remember(&self, desired: &DesiredNetwork, nic: &DesiredNic) -> Vec<String> {
+    pub fn remember(&self, desired: &DesiredNetwork, nic: &DesiredNic, overlay_mtu: Option<u32>) -> Vec<String> {
         let Self { tcp, ending, udp, earlier, taken, .. } = self;
         let [by_tcp, by_udp] = self.keys('d', 's');
         // Matching a header field is faster. In IPv6 that field may name an extension header, so it cannot be used there.
@@ -73,8 +73,10 @@ impl Opened {
         let mut rules: Vec<String> = nic.lets_in.iter().filter_map(|rule| self.answers(desired, rule)).collect();
         let takes = "tcp flags & (syn|ack) == (syn|ack) iifname @arrived";
         let note = format!("delete @{earlier} {{ {by_tcp} }} update @{taken} {{ {by_tcp} timeout 1d }}");
+        rules.push(format!("{protocol} udp update @{udp} {{ {by_udp} timeout 2m }} accept"));
+        // Here it costs UDP nothing.
+        rules.extend(overlay_mtu.map(|mtu| clamp_mss(self.version, mtu)));
         rules.extend([
-            format!("{protocol} udp update @{udp} {{ {by_udp} timeout 2m }} accept"),
             format!(
                 "tcp flags & (syn|ack) == syn delete @{ending} {{ {by_tcp} }} update @{tcp} {{ {by_tcp} timeout 1m }}"
             ),

@@ -31,8 +31,8 @@ impl Standing {
         self.pieces.iter().filter_map(|(_, name)| id_of(name)).filter(|id| *id != SHARED).map(NetworkId)
     }
 
-    pub fn holds(&self, names: &Names, desired: &DesiredNetwork) -> Result<bool> {
-        let wanted = wanted(names, desired);
+    pub fn holds(&self, names: &Names, desired: &DesiredNetwork, mtu: u32) -> Result<bool> {
+        let wanted = wanted(names, desired, mtu);
         Ok(wanted.iter().all(|piece| self.has(piece))
             && self.of(&[names.network.0, SHARED]).count() == wanted.len()
             && self.damaged(&wanted).map_err(failed(READ))?.is_empty())
@@ -128,8 +128,8 @@ pub fn standing(cloud: CloudTag) -> Result<Standing> {
     read().map_err(failed(READ))
 }
 
-pub async fn ensure(names: &Names, desired: &DesiredNetwork, links: &[Link]) -> Result<()> {
-    let (standing, wanted) = (standing(names.cloud)?, wanted(names, desired));
+pub async fn ensure(names: &Names, desired: &DesiredNetwork, mtu: u32, links: &[Link]) -> Result<()> {
+    let (standing, wanted) = (standing(names.cloud)?, wanted(names, desired, mtu));
     let damaged = standing.damaged(&wanted).map_err(failed(READ))?;
     let mut change = standing.change(&[names.network.0, SHARED], &wanted, &damaged);
     if change.is_empty() {

@@ -34,14 +34,14 @@ fn what_a_guest_may_not_send() {
 fn only_what_has_changed_is_told_to_the_kernel() {
     let names = Names::of(CloudTag(*b"test"), NetworkId(5));
     let mut desired = contract::desired(5, &[11, 12], &["fd00::12".parse().unwrap()]);
-    let before = wanted(&names, &desired);
+    let before = wanted(&names, &desired, 1450);
     desired.nics[1].lets_in = vec![
         Rule { traffic: Traffic::Icmp, from: Sender::Anyone },
         Rule { traffic: Traffic::Tcp { first: 80, last: 81 }, from: Sender::Group(model::SecurityGroupId(4)) },
     ];
     desired.groups = [(model::SecurityGroupId(4), vec![[10, 0, 0, 11].into()])].into();
-    assert!(!standing(&before).holds(&names, &desired).unwrap());
-    let change = standing(&before).change(&[5, SHARED], &wanted(&names, &desired), &[]);
+    assert!(!standing(&before).holds(&names, &desired, 1450).unwrap());
+    let change = standing(&before).change(&[5, SHARED], &wanted(&names, &desired, 1450), &[]);
     // Without the digests.
     let is_digest = |part: &str| part.len() >= 16 && part.bytes().take(16).all(|b| b.is_ascii_hexdigit());
     let parts = change.split('_').map(|part| if is_digest(part) { &part[16..] } else { part });

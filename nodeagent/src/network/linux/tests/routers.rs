@@ -1,7 +1,11 @@
 //! Tests traffic that crosses two hosts: after a live migration, and through a gateway. Each test's last host acts as the
 //! outside.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    io::{self, Read},
+    net::{IpAddr, Ipv4Addr},
+    thread,
+};
 
 use model::{DesiredNetwork, NodeId, Outside, Rule, Sender, Traffic};
 
@@ -220,4 +224,34 @@ fn full_packets_pass_the_way_out_where_the_outside_drops_icmp() {
         &[guest.call(outside.underlay, &outside.listen(80)), outside.call(FLOATING, &guest.listen(80))],
         "at MTU 1450",
     );
+}
+
+#[test]
+fn tcp_passes_for_guests_that_ignore_the_networks_mtu() {
+    const BYTES: u64 = 10_000_000;
+    let Some([one, two, outside]) = lab() else { return };
+    let mut desired = on(1, &[11, 12]);
+    float(&mut desired, FLOATING, 11, &[WEB]);
+    one.ensure(&[desired]);
+    two.ensure(&[on(2, &[13])]);
+    let [guest, near, far] = [(&one, 11), (&one, 12), (&two, 13)].map(|(host, last)| boot(host, last));
+    // A bridge lets frames of any size pass that are still to be segmented.
+    assert!([&guest, &near, &far].iter().all(|it| it.does("ip link set eth0 mtu 1500 gso_max_segs 1")));
+    let connections = [
+        guest.call(ip(12), &near.listen(80)),
+        guest.call(ip(13), &far.listen(80)),
+        guest.call(outside.underlay, &outside.listen(80)),
+        outside.call(FLOATING, &guest.listen(80)),
+    ];
+    all_carry(&connections, "at MTU 1500");
+    for Connection { ends: [a, b], .. } in &connections {
+        for (mut from, to) in [(a, b), (b, a)] {
+            thread::scope(|scope| {
+                scope.spawn(move || io::copy(&mut io::repeat(7).take(BYTES), &mut from).expect("all is sent"));
+                assert_eq!(io::copy(&mut to.take(BYTES), &mut io::sink()).ok(), Some(BYTES));
+            });
+        }
+    }
+    one.shell("nft flush map bridge trefoil_test own");
+    assert!(guest.call(outside.underlay, &outside.listen(81)).is_cut(), "without the rules, full packets are lost");
 }
