@@ -67,6 +67,8 @@ struct Known {
     /// The last survey that found nothing lacking.
     surveyed: Option<(Instant, Space)>,
     full: bool,
+    /// The other Ceph pool that takes the data of new images, as with erasure coding.
+    data_pool: Option<String>,
 }
 
 impl Rbd {

@@ -38,6 +38,10 @@ impl Key {
         STANDARD.encode(&self.0)
     }
 
+    pub fn is_aes256k(&self) -> bool {
+        self.0.starts_with(&2u16.to_le_bytes())
+    }
+
     /// A key is a type (2 bytes), a time (8), a length (2), and a secret of that length. Ceph prints a key that it cannot decode.
     fn parse(text: &str) -> Option<Self> {
         let bytes = STANDARD.decode(text).ok()?;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     super::{PoolError, Result, Space},
-    session::{Session, parse, silent},
+    session::{Session, lacks_pool, parse, silent},
 };
 
 const SURVEY_EVERY: Duration = Duration::from_secs(30);
@@ -20,7 +20,8 @@ const TRY_LIFT: &str = "osd blocklist rm 127.0.0.1:1/1";
 pub fn probe(s: &Session) -> Result<Space> {
     let recent = s.rbd.known().surveyed.filter(|(at, _)| at.elapsed() < SURVEY_EVERY);
     let space = recent.map_or_else(|| survey(s), |(_, space)| Ok(space))?;
-    match s.write(s.tool("rados", &["--pool", s.pool(), "put", OBJECT, "/dev/null"])).map_err(PoolError::from) {
+    let write = |pool: &String| s.write(s.tool("rados", &["--pool", pool, "put", OBJECT, "/dev/null"]));
+    match s.pools().iter().try_for_each(write).map_err(PoolError::from) {
         Ok(()) => Ok(space),
         Err(PoolError::Full(_)) => Ok(Space { full: true, ..space }),
         Err(error) => Err(error),
@@ -38,9 +39,11 @@ pub fn is_full(s: &Session) -> Result<bool> {
 }
 
 fn note_full(s: &Session, pools: &Value) -> Result<bool> {
-    let pool = pools.as_array().into_iter().flatten().find(|pool| pool["pool_name"] == s.pool());
-    let flags = pool.ok_or_else(|| s.lacks_pool())?["flags_names"].as_str().unwrap_or_default();
-    let full = flags.split(',').any(|flag| matches!(flag, "full" | "full_quota"));
+    let mut full = false;
+    for name in s.pools() {
+        let flags = named(pools, "pool_name", &name).ok_or_else(|| lacks_pool(&name))?["flags_names"].as_str();
+        full |= flags.unwrap_or_default().split(',').any(|flag| matches!(flag, "full" | "full_quota"));
+    }
     let mut known = s.rbd.known();
     if known.full != full {
         // The counts of a full pool say that nothing is available.
@@ -52,12 +55,38 @@ fn note_full(s: &Session, pools: &Value) -> Result<bool> {
 fn survey(s: &Session) -> Result<Space> {
     let answers = check_host(s, &["osd pool ls detail", "df"])?;
     let [pools, counts] = answers.as_slice() else { return Err(silent()) };
+    let data_pool = data_pool(s)?;
+    s.rbd.known().data_pool = data_pool;
     note_full(s, pools)?;
-    let own = counts["pools"].as_array().into_iter().flatten().find(|pool| pool["name"] == s.pool());
-    let count = |name: &str| own.and_then(|pool| pool["stats"][name].as_u64()).unwrap_or(0);
-    let space = Space { used_bytes: count("stored"), total_bytes: count("stored") + count("max_avail"), full: false };
+    let of =
+        |name: &String| space_of(named(pools, "pool_name", name)?, &named(&counts["pools"], "name", name)?["stats"]);
+    let share = |space: &Space| space.used_bytes as f64 / space.total_bytes.max(1) as f64;
+    let space = s.pools().iter().filter_map(of).max_by(|a, b| share(a).total_cmp(&share(b))).unwrap_or_default();
     s.rbd.known().surveyed = Some((Instant::now(), space));
     Ok(space)
+}
+
+/// Asks `rbd`, because the host's file, the monitors and the pool itself can each name it.
+fn data_pool(s: &Session) -> Result<Option<String>> {
+    let options: Value = s.ask(&["config", "pool", "list", s.pool()])?;
+    let name = named(&options, "name", "rbd_default_data_pool").and_then(|option| option["value"].as_str());
+    Ok(name.filter(|name| !name.is_empty() && *name != s.pool()).map(String::from))
+}
+
+/// Takes the nearest limit for the size. Ceph's `max_avail` counts the OSDs alone, and no quota.
+fn space_of(pool: &Value, stats: &Value) -> Option<Space> {
+    let (used_bytes, available) = (stats["stored"].as_u64()?, stats["max_avail"].as_u64()?);
+    let positive = |value: &Value| value.as_u64().filter(|number| *number > 0);
+    // What the pool would hold at that quota, with objects of their present mean size.
+    let by_objects = positive(&pool["quota_max_objects"]).zip(positive(&stats["objects"])).and_then(|(most, now)| {
+        u64::try_from(u128::from(used_bytes) * u128::from(most) / u128::from(now)).ok().filter(|bytes| *bytes > 0)
+    });
+    let quotas = positive(&pool["quota_max_bytes"]).into_iter().chain(by_objects);
+    Some(Space { used_bytes, total_bytes: quotas.fold(used_bytes + available, u64::min), full: false })
+}
+
+fn named<'a>(list: &'a Value, field: &str, name: &str) -> Option<&'a Value> {
+    list.as_array()?.iter().find(|item| item[field] == name)
 }
 
 /// Checks the packages and the right to change the blocklist. The same `ceph` answers the questions.

@@ -99,6 +99,11 @@ impl<'a> Session<'a> {
         &self.rbd.spec.ceph_pool
     }
 
+    /// Lists the Ceph pools that images take space in.
+    pub fn pools(&self) -> Vec<String> {
+        [self.pool().to_owned()].into_iter().chain(self.rbd.known().data_pool.clone()).collect()
+    }
+
     /// Names an image or a snapshot for `rbd`.
     pub fn name(&self, name: impl std::fmt::Display) -> String {
         format!("{}/{name}", self.pool())
@@ -191,20 +196,22 @@ impl<'a> Session<'a> {
     }
 
     pub fn lacks_caps(&self, to: &str) -> PoolError {
-        let (user, pool) = (&self.files.user, self.pool());
+        let osd: Vec<_> = self.pools().iter().map(|pool| format!("profile rbd pool={pool}")).collect();
+        let (user, osd) = (&self.files.user, osd.join(", "));
         PoolError::Lacking(format!(
-            "client.{user} may not {to}; run: ceph auth caps client.{user} {CAPS} osd 'profile rbd pool={pool}'"
+            "client.{user} may not {to}; add its rights to other pools, and run: ceph auth caps client.{user} {CAPS} osd '{osd}'"
         ))
-    }
-
-    pub fn lacks_pool(&self) -> PoolError {
-        PoolError::Lacking(format!("Ceph has no pool {0}; create it, and run: rbd pool init {0}", self.pool()))
     }
 
     fn explain(&self, program: &str, ended: &Ended) -> Failure {
         let said = ended.stderr.replace(&self.files.key.base64(), "KEY");
         // QEMU's programs use the same words for local files.
         let ceph_said = |words: &[&str]| !is_qemu(program) && words.iter().any(|word| said.contains(word));
+        if self.files.key.is_aes256k() && ceph_said(&["RADOS invalid argument"]) {
+            let why = "this host's Ceph client cannot read a key of the type aes256k; install Ceph's packages 19.2.6, 20.2.4 or \
+                       later, or give the user a key of the type aes";
+            return PoolError::Lacking(why.into()).into();
+        }
         if ceph_said(&["handle_auth_bad_method", "RADOS permission denied", "(13) Permission denied"]) {
             let user = &self.files.user;
             let why = format!("Ceph refuses the key; save the output of `ceph auth get client.{user}` as the keyring");
@@ -214,7 +221,7 @@ impl<'a> Session<'a> {
             return self.lacks_caps("use the pool").into();
         }
         if ceph_said(&["error opening pool"]) && ceph_said(&["(2) No such"]) {
-            return self.lacks_pool().into();
+            return lacks_pool(self.pool()).into();
         }
         if ceph_said(&["authenticate timed out", "error connecting to the cluster", "failed to fetch mon config"]) {
             return silent().into();
@@ -240,6 +247,10 @@ impl<'a> Session<'a> {
         let last = last.map_or_else(|| ended.status.to_string(), cause);
         Failure { errno, may_be_full: !is_answer, error: PoolError::Failed(format!("{program} failed: {last}")) }
     }
+}
+
+pub fn lacks_pool(name: &str) -> PoolError {
+    PoolError::Lacking(format!("Ceph has no pool {name}; create it, and run: rbd pool init {name}"))
 }
 
 fn is_qemu(program: &str) -> bool {

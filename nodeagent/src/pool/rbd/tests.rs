@@ -130,6 +130,42 @@ fn a_real_ceph_keeps_the_contract() {
 }
 
 #[test]
+fn a_real_ceph_is_as_full_as_its_nearest_limit() {
+    if !can_run("a_real_ceph_is_as_full_as_its_nearest_limit", ceph::missing()) {
+        return;
+    }
+    let real = Real::start(true);
+    let ceph = |line: &str| real.ceph.ceph(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    // A new client has no recent survey.
+    let probe = || Rbd::new(real.data.path(), &spec(real.ceph.fsid(), Ceph::POOL)).probe();
+    let is_at = |what: &str, percent: u64| {
+        let near = |it: Space| (it.used_bytes * 100 / it.total_bytes.max(1)).abs_diff(percent) <= 3;
+        until(what, || probe().is_ok_and(near));
+    };
+    let fill = |image: &str| {
+        real.rbd(&format!("create --size 9M --object-size 64K trefoil/{image}"));
+        real.io(image, &["write -f -P 7 0 9M"]);
+    };
+    fill("first");
+    ceph("osd pool set-quota trefoil max_objects 300");
+    is_at("the quota of objects counts", 50);
+    ceph("osd pool set-quota trefoil max_bytes 15M");
+    is_at("the quota of bytes counts", 60);
+
+    ceph("osd pool create data 1");
+    real.rbd("config pool set trefoil rbd_default_data_pool data");
+    let osd = "profile rbd pool=trefoil, profile rbd pool=data";
+    until("the advice names both pools", || matches!(probe(), Err(Lacking(why)) if why.contains(osd)));
+    let mon = "profile rbd, allow command \"osd blocklist\"";
+    real.ceph.ceph(&["auth", "caps", "client.trefoil", "mon", mon, "osd", osd]).unwrap();
+    fill("second");
+    ceph("osd pool set-quota data max_bytes 10M");
+    is_at("the data pool counts", 90);
+    ceph("osd pool set-quota data max_bytes 1M");
+    until("a full data pool counts", || probe().is_ok_and(|space| space.full));
+}
+
+#[test]
 fn a_real_ceph_has_its_traps_and_the_pool_avoids_them() {
     if can_run("a_real_ceph_has_its_traps_and_the_pool_avoids_them", ceph::missing()) {
         let real = Real::start(false);
@@ -184,6 +220,12 @@ fn a_host_learns_what_it_lacks(real: &Real) {
         fs::write(&keyring, text).unwrap();
         lacks(&*real.pool, words);
     }
+    // Type 2, with 32 bytes. A client that knows the type gets as far as the monitor.
+    fs::write(&keyring, format!("[client.trefoil]\nkey = AgAAAAAAAAAAACAA{}=\n", "A".repeat(43))).unwrap();
+    until(
+        "a key of a new type is no fault of the network",
+        || matches!(real.pool.probe(), Err(Lacking(why)) if why.contains("aes256k") || why.contains("refuses the key")),
+    );
     fs::write(&keyring, good).unwrap();
     until("the repaired host has the pool", || real.pool.probe() == Ok(Space::default()));
     until("its files lead to this Ceph", || Pools::real(data).inspect("fast").as_deref() == Ok(fsid));
