@@ -252,6 +252,17 @@ impl Session {
         tokio::select! {
             end = self.talk(&tell, &mut answers) => end,
             () = self.led_elsewhere(endpoint) => End::Lost("another controller leads, as it answers heartbeats".into()),
+            () = self.gained_kvm(hello) => End::Lost("it goes on with KVM".into()),
+        }
+    }
+
+    /// Waits until KVM works on a host whose hello said that it emulates. Only a hello tells the quorum the kind.
+    async fn gained_kvm(&self, hello: &FromAgent) {
+        if !matches!(hello, FromAgent::Hello { hypervisor: model::HypervisorKind::Qemu, .. }) {
+            return future::pending().await;
+        }
+        while self.outbox.last_survey().hypervisor != Some(model::HypervisorKind::Kvm) {
+            sleep(LONGEST_PAUSE).await;
         }
     }
 

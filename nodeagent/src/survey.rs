@@ -55,6 +55,9 @@ pub async fn try_paths(
 }
 
 fn take(host: &Host, last: Survey) -> Survey {
+    if let Err(error) = host.hypervisor.retry_kvm() {
+        tracing::warn!(%error, "KVM could not be tried again");
+    }
     let mut problems = host.hypervisor.problems();
     problems.extend(host.view.attachment.problem());
     problems.extend(host.bucket.iter().flat_map(|bucket| bucket.problems()));

@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
 };
 
 use model::{Capacity, Digest, DiskLimit, HostProblem, HypervisorKind, Offer, VmId, telemetry::NodeStatus};
@@ -82,8 +82,7 @@ pub struct Libvirt {
     /// Held while an account is chosen.
     assigning: Mutex<()>,
     capabilities: Mutex<Option<offer::Kept>>,
-    kind: OnceLock<probe::Found>,
-    trial: Mutex<()>,
+    trials: probe::Trials,
     /// Held while a guest's record and libvirt's state must agree. Never held across a slow call.
     records: Mutex<()>,
     cpu: Mutex<host::CpuTicks>,
@@ -116,8 +115,7 @@ impl Libvirt {
             accounts: Accounts::default(),
             assigning: Mutex::new(()),
             capabilities: Mutex::new(None),
-            kind: OnceLock::new(),
-            trial: Mutex::new(()),
+            trials: probe::Trials::default(),
             records: Mutex::new(()),
             cpu: Mutex::new(host::cpu_ticks()?),
             found_at_start: Mutex::new(dirs.vms()?),
@@ -284,6 +282,10 @@ impl Hypervisor for Libvirt {
             tracing::warn!(error = %e, "the hypervisor could not be tried");
             HypervisorKind::Qemu
         })
+    }
+
+    fn retry_kvm(&self) -> Result<()> {
+        self.repeat_trial()
     }
 
     fn capacity(&self) -> Result<Capacity> {

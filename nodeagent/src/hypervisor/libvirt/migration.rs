@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{HypervisorKind, VmId};
+use model::VmId;
 use virt::{
     domain::{DomainPausedReason, DomainState, DomainStateReason, DomainStateReasonEnum, MigrateParameters},
     sys,
@@ -138,7 +138,9 @@ pub fn migrate(h: &Libvirt, vm: VmId, to: &Destination, route: &Route, job: &Job
     };
     let destination = format!("qemu+unix:///system?socket={}", socket(&route.control));
     let is_old = domain.call("looking at", |_| domain.connect.hyp_version())? < TRACKS_EMULATED_WRITES;
-    let downtime = (is_old && h.proven_kind()? == HypervisorKind::Qemu).then_some(ONE_PASS);
+    // The guest may have started before its host had KVM.
+    let is_emulated = domain.call("looking at", |d| d.xml_desc(0))?.starts_with("<domain type='qemu'");
+    let downtime = (is_old && is_emulated).then_some(ONE_PASS);
     let over = AtomicBool::new(false);
     let moved = thread::scope(|scope| {
         scope.spawn(|| attend(&domain, job, downtime, &over));

@@ -10,6 +10,7 @@ use std::{
 };
 
 use model::VmId;
+use virt::domain::{DomainPausedReason, DomainStateReason, DomainStateReasonEnum};
 
 use super::{
     super::{GuestPower, HypervisorError, Result},
@@ -40,8 +41,25 @@ pub fn resume(h: &Libvirt, vm: VmId) -> Result<()> {
     match seen {
         Seen::Starting | Seen::Running => Ok(()),
         Seen::Asleep => wake(vm, &domain),
-        _ => go_on(vm, &domain),
+        _ => match go_on(vm, &domain) {
+            Err(error) if has_internal_error(&domain, &error)? => {
+                tracing::error!(%vm, "KVM has stopped the guest, which counts as a crash; its QEMU log has the cause");
+                domain.destroy()
+            }
+            other => other,
+        },
     }
+}
+
+/// After an internal error of KVM, libvirt knows no reason for the pause, and QEMU refuses to resume.
+fn has_internal_error(domain: &Handle, refusal: &HypervisorError) -> Result<bool> {
+    if !refusal.to_string().contains("Resetting the Virtual Machine is required") {
+        return Ok(false);
+    }
+    // QEMU says the same of a guest that has just shut itself down.
+    let (_, reason) = domain.call("looking at", |d| d.state())?;
+    Ok(matches!(reason, DomainStateReasonEnum::Known(DomainStateReason::Paused(why))
+        if matches!(why.known(), Some(DomainPausedReason::Unknown))))
 }
 
 /// Lets a paused guest run.

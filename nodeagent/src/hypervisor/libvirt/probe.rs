@@ -7,6 +7,7 @@
 use std::{
     fs::{self, File},
     path::Path,
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
@@ -24,15 +25,20 @@ use super::super::{
 use super::{Libvirt, connection::Connection, lock};
 use crate::clock::boot_id;
 
-/// Timeout for the trial. Software emulation takes about a second on a busy host, and slower KVM is not worth using. A broken KVM
-/// had not finished after 14 s.
+/// Timeout for the first trial, which the agent's session waits for.
 const PATIENCE: Duration = Duration::from_secs(4);
+/// Timeout for a later trial. It gives the guest time to run on a busy host.
+const LATER_PATIENCE: Duration = Duration::from_secs(60);
+/// CPU time that the guest may use. Software emulation takes about a second, and a broken KVM had not finished after 14 s.
+const CPU_LIMIT: Duration = Duration::from_secs(10);
+/// The pause between later trials doubles between these two.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(600));
 
 /// Interval at which the serial port's output is read.
-const GLANCE: Duration = Duration::from_millis(20);
+const GLANCE: Duration = Duration::from_millis(100);
 
 /// File for the result, beside the guests' folders.
-pub(super) const FOUND: &str = "hypervisor.json";
+const FOUND: &str = "hypervisor.json";
 
 /// Iterations of a two-instruction loop. They take a twentieth of a second on hardware, and minutes if each instruction traps.
 const TURNS: u32 = 1 << 26;
@@ -42,7 +48,7 @@ const TURNS: u32 = 1 << 26;
 /// # Errors
 /// When libvirtd could not be asked.
 pub fn try_kvm(uri: &str, dir: &Path) -> Result<std::result::Result<(), String>> {
-    let tried = try_kind(&Connection::new(uri)?, &dir.to_string_lossy(), dir, HypervisorKind::Kvm)?;
+    let tried = try_kind(&Connection::new(uri)?, &dir.to_string_lossy(), dir, HypervisorKind::Kvm, LATER_PATIENCE)?;
     Ok(tried.map_err(|failure| failure.why))
 }
 
@@ -52,26 +58,81 @@ impl Libvirt {
     /// # Errors
     /// When libvirtd could not be asked, which says nothing about the kind.
     pub fn try_kind(&self, kind: HypervisorKind) -> Result<std::result::Result<(), String>> {
-        Ok(try_kind(&self.connection, &self.cluster, self.dirs.root(), kind)?.map_err(|failure| failure.why))
+        Ok(try_kind(&self.connection, &self.cluster, self.dirs.root(), kind, PATIENCE)?.map_err(|failure| failure.why))
     }
 
-    /// Tests KVM once for each agent, and again if libvirtd was unreachable. Success and a timeout are kept until the host reboots: a
-    /// restarted agent must get its session back within the lease, and a timeout takes most of that time.
+    /// Returns the result of the last trial, and makes the first one. Success and a timeout outlast the agent: a restarted agent must
+    /// get its session back within the lease, and a timeout takes most of that time.
     pub(super) fn proven_kind(&self) -> Result<HypervisorKind> {
-        let _one_at_a_time = lock(&self.trial);
-        if let Some(found) = self.kind.get() {
-            return Ok(found.kind);
+        let known = || lock(&self.trials.found).as_ref().map(|found| found.kind);
+        if let Some(kind) = known() {
+            return Ok(kind);
         }
+        let _one_at_a_time = lock(&self.trials.retry);
+        match (known(), remembered(self.dirs.root())) {
+            (Some(kind), _) => Ok(kind),
+            (None, Some(found)) => Ok(self.trials.keep(found)),
+            (None, None) => self.try_and_keep(PATIENCE),
+        }
+    }
+
+    /// Repeats a failed trial when that is due.
+    pub(super) fn repeat_trial(&self) -> Result<()> {
+        if self.trials.why_not_kvm().is_none() {
+            return Ok(());
+        }
+        let mut retry = lock(&self.trials.retry);
+        if retry.begin(Path::new("/dev/kvm").exists(), Instant::now()) {
+            self.try_and_keep(LATER_PATIENCE)?;
+        }
+        Ok(())
+    }
+
+    fn try_and_keep(&self, patience: Duration) -> Result<HypervisorKind> {
         let dir = self.dirs.root();
-        let found = match remembered(dir) {
-            Some(found) => found,
-            None => remember(dir, try_kind(&self.connection, &self.cluster, dir, HypervisorKind::Kvm)?)?,
-        };
+        let tried = try_kind(&self.connection, &self.cluster, dir, HypervisorKind::Kvm, patience)?;
+        Ok(self.trials.keep(remember(dir, tried)?))
+    }
+}
+
+/// What an agent knows of KVM on its host.
+#[derive(Default)]
+pub(super) struct Trials {
+    found: Mutex<Option<Found>>,
+    /// Held during a trial.
+    retry: Mutex<Retry>,
+}
+
+impl Trials {
+    pub fn why_not_kvm(&self) -> Option<String> {
+        lock(&self.found).as_ref()?.why_not_kvm.clone()
+    }
+
+    fn keep(&self, found: Found) -> HypervisorKind {
         match &found.why_not_kvm {
             Some(why) => tracing::warn!(why, "KVM does not work here, guests run by software emulation"),
             None => tracing::info!("KVM works here"),
         }
-        Ok(self.kind.get_or_init(|| found).kind)
+        lock(&self.found).insert(found).kind
+    }
+}
+
+#[derive(Default)]
+struct Retry {
+    last: Option<Instant>,
+    pause: Duration,
+}
+
+impl Retry {
+    /// Returns whether a trial is due, and counts it as begun. A device that appears is tried at once.
+    fn begin(&mut self, has_device: bool, now: Instant) -> bool {
+        let is_due = has_device && self.last.is_none_or(|last| now >= last + self.pause);
+        if is_due {
+            *self = Self { last: Some(now), pause: (self.pause * 2).clamp(PAUSES.0, PAUSES.1) };
+        } else if !has_device {
+            *self = Self::default();
+        }
+        is_due
     }
 }
 
@@ -90,6 +151,7 @@ fn try_kind(
     cluster: &str,
     dir: &Path,
     kind: HypervisorKind,
+    patience: Duration,
 ) -> Result<std::result::Result<(), Failure>> {
     let connect = connection.get()?;
     let dir = dir.join("probe");
@@ -107,7 +169,8 @@ fn try_kind(
             other => Err(Failure { why: other.to_string(), timed_out: false }),
         },
         Ok(domain) => {
-            let verdict = watch(&output, || domain.is_active());
+            let info = || domain.info().ok().filter(|_| domain.is_active().unwrap_or(false));
+            let verdict = watch(&output, patience, || info().map(|info| Duration::from_nanos(info.cpu_time)));
             if let Err(e) = domain.destroy() {
                 tracing::debug!(error = e.message(), "the trial guest was gone before it was destroyed");
             }
@@ -123,11 +186,11 @@ fn try_kind(
 
 /// The result of the trial, and the host boot for which it is valid.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Found {
+struct Found {
     boot: String,
     kind: HypervisorKind,
     #[serde(default)]
-    pub why_not_kvm: Option<String>,
+    why_not_kvm: Option<String>,
 }
 
 /// Returns the stored result of this boot. An earlier version stored every failure, without a reason; those do not count.
@@ -148,27 +211,27 @@ fn remember(dir: &Path, tried: std::result::Result<(), Failure>) -> Result<Found
     Ok(found)
 }
 
+/// `cpu_time` returns what the guest has used, or `None` once it has ended.
 fn watch(
     output: &Path,
-    active: impl Fn() -> std::result::Result<bool, virt::error::Error>,
+    patience: Duration,
+    cpu_time: impl Fn() -> Option<Duration>,
 ) -> std::result::Result<(), Failure> {
-    let start = Instant::now();
+    let (start, at_start) = (Instant::now(), cpu_time().unwrap_or_default());
     let mut written;
-    loop {
+    let limit = loop {
+        let used = cpu_time();
         written = fs::read(output).unwrap_or_default();
-        if written.contains(&b'B') {
-            return Ok(());
+        match used {
+            _ if written.contains(&b'B') => return Ok(()),
+            None => return Err(Failure { why: "the guest ended by itself".into(), timed_out: false }),
+            Some(used) if used > at_start + CPU_LIMIT => break format!("{} s of CPU time", CPU_LIMIT.as_secs()),
+            Some(_) if start.elapsed() > patience => break format!("{} s", patience.as_secs()),
+            Some(_) => thread::sleep(GLANCE),
         }
-        if !active().unwrap_or(false) {
-            return Err(Failure { why: "the guest ended by itself".into(), timed_out: false });
-        }
-        if start.elapsed() > PATIENCE {
-            break;
-        }
-        thread::sleep(GLANCE);
-    }
+    };
     let reached = if written.contains(&b'A') { "started but did not finish" } else { "was not reached" };
-    Err(Failure { why: format!("the boot sector {reached} within {} s", PATIENCE.as_secs()), timed_out: true })
+    Err(Failure { why: format!("the boot sector {reached} within {limit}"), timed_out: true })
 }
 
 /// Ends a trial that an earlier agent left behind when it was killed.
@@ -214,6 +277,22 @@ fn boot_sector() -> [u8; 512] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn trials_get_rarer_and_never_end_and_a_new_device_is_tried_at_once() {
+        let (mut retry, start) = (Retry::default(), Instant::now());
+        let mut at = |seconds, has_device| retry.begin(has_device, start + Duration::from_secs(seconds));
+        let tried: Vec<u64> = (0..2200).filter(|seconds| at(*seconds, true)).collect();
+        assert_eq!(tried, [0, 15, 45, 105, 225, 465, 945, 1545, 2145]);
+        assert_eq!([at(2200, false), at(2201, true)], [false, true]);
+    }
+
+    #[test]
+    fn a_trial_ends_when_its_guest_has_used_its_cpu_time() {
+        let used = std::cell::Cell::new(Duration::ZERO);
+        let failure = watch(Path::new("/dev/null"), Duration::MAX, || Some(used.replace(used.get() + CPU_LIMIT)));
+        assert_eq!(failure.err().unwrap().why, "the boot sector was not reached within 10 s of CPU time");
+    }
 
     #[test]
     fn only_success_and_a_timeout_are_remembered() {

@@ -35,8 +35,7 @@ pub fn of_host(uri: &str, dir: &Path) -> Result<Vec<HostProblem>> {
 pub(super) fn of_agent(h: &Libvirt) -> Vec<HostProblem> {
     let mut found = h.capabilities().map(|libvirt| of_libvirt(&libvirt, Path::new("/"))).unwrap_or_default();
     found.extend(of_accounts(&h.accounts, h.dirs.root()));
-    let why_not = h.kind.get().and_then(|found| found.why_not_kvm.as_deref());
-    found.extend(why_not.and_then(|why| of_kvm(why, h.dirs.root(), Path::new("/"))));
+    found.extend(h.trials.why_not_kvm().and_then(|why| of_kvm(&why, Path::new("/"))));
     found
 }
 
@@ -96,15 +95,15 @@ fn of_accounts(accounts: &Accounts, dir: &Path) -> Vec<HostProblem> {
     found
 }
 
-/// Emulation is a problem only where KVM should work: its device exists, or the processor has it and its module is not loaded.
-fn of_kvm(why: &str, dir: &Path, system: &Path) -> Option<HostProblem> {
-    let cpu = fs::read_to_string(system.join("proc/cpuinfo")).unwrap_or_default();
-    let is_unloaded =
-        !system.join("sys/module/kvm").exists() && cpu.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"));
+/// Emulation is a problem only where KVM should work: its device exists, or the processor has it and the kernel offers no device.
+fn of_kvm(why: &str, system: &Path) -> Option<HostProblem> {
+    let lists = |file: &str, word: &str| {
+        fs::read_to_string(system.join(file)).unwrap_or_default().split_whitespace().any(|it| it == word)
+    };
+    let is_unloaded = !lists("proc/misc", "kvm") && ["vmx", "svm"].iter().any(|flag| lists("proc/cpuinfo", flag));
     (system.join("dev/kvm").exists() || is_unloaded).then(|| {
-        let file = dir.join(super::probe::FOUND);
         let remedy =
-            format!("mend KVM, then try it again: rm -f {} && systemctl restart trefoil-agent", file.display());
+            "load the module kvm_intel or kvm_amd, and read what dmesg says; the agent tries again by itself".into();
         problem("kvm", format!("guests run by software emulation, because KVM does not work: {why}"), remedy)
     })
 }
@@ -147,11 +146,13 @@ mod tests {
     #[test]
     fn emulation_is_a_problem_where_kvm_should_work() {
         let system = tempfile::tempdir().unwrap();
-        let is_problem = || of_kvm("why", Path::new("/d"), system.path()).is_some();
+        let is_problem = || of_kvm("why", system.path()).is_some();
         assert!(!is_problem());
         write(system.path(), "proc/cpuinfo", "flags : fpu vmx\n");
         assert!(is_problem(), "the module is not loaded");
         write(system.path(), "sys/module/kvm", "");
+        assert!(is_problem(), "the module of the CPU's vendor is not loaded");
+        write(system.path(), "proc/misc", "232 kvm\n");
         assert!(!is_problem(), "the device is kept from this host on purpose");
         write(system.path(), "dev/kvm", "");
         assert!(is_problem());
