@@ -193,9 +193,9 @@ pub struct Backup {
 pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {
     /// Returns the kind of hypervisor, detected by a trial boot.
     fn kind(&self) -> HypervisorKind;
-    /// Tries KVM again if it has failed and a trial is due. That can take a minute, and changes the kind if it succeeds.
-    fn retry_kvm(&self) -> Result<()> {
-        Ok(())
+    /// Tries KVM again if it has failed and a trial is due. That can take a minute. Returns whether the kind has changed.
+    fn retry_kvm(&self) -> Result<bool> {
+        Ok(false)
     }
     /// CPUs, memory and disk that machines may have on this host.
     fn capacity(&self) -> Result<Capacity>;

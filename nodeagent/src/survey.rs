@@ -28,6 +28,12 @@ pub async fn keep(host: Arc<Host>, outbox: Arc<Outbox>) -> Result<()> {
             if let Ok(count) = spawn_blocking(move || hypervisor.unconfined()).await? {
                 host.view.set_unconfined(count);
             }
+            let hypervisor = host.hypervisor.clone();
+            match spawn_blocking(move || hypervisor.retry_kvm()).await? {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, "KVM could not be tried again"),
+            }
             if timeout(COUNT_PERIOD, host.view.attachment.copied.notified()).await.is_ok() {
                 break;
             }
@@ -55,9 +61,6 @@ pub async fn try_paths(
 }
 
 fn take(host: &Host, last: Survey) -> Survey {
-    if let Err(error) = host.hypervisor.retry_kvm() {
-        tracing::warn!(%error, "KVM could not be tried again");
-    }
     let mut problems = host.hypervisor.problems();
     problems.extend(host.view.attachment.problem());
     problems.extend(host.bucket.iter().flat_map(|bucket| bucket.problems()));

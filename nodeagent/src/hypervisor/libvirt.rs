@@ -284,7 +284,7 @@ impl Hypervisor for Libvirt {
         })
     }
 
-    fn retry_kvm(&self) -> Result<()> {
+    fn retry_kvm(&self) -> Result<bool> {
         self.repeat_trial()
     }
 

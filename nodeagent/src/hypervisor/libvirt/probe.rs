@@ -76,16 +76,14 @@ impl Libvirt {
         }
     }
 
-    /// Repeats a failed trial when that is due.
-    pub(super) fn repeat_trial(&self) -> Result<()> {
+    /// Repeats a failed trial when that is due. Returns whether it has succeeded.
+    pub(super) fn repeat_trial(&self) -> Result<bool> {
         if self.trials.why_not_kvm().is_none() {
-            return Ok(());
+            return Ok(false);
         }
         let mut retry = lock(&self.trials.retry);
-        if retry.begin(Path::new("/dev/kvm").exists(), Instant::now()) {
-            self.try_and_keep(LATER_PATIENCE)?;
-        }
-        Ok(())
+        let is_due = retry.begin(Path::new("/dev/kvm").exists(), Instant::now());
+        Ok(is_due && self.try_and_keep(LATER_PATIENCE)? == HypervisorKind::Kvm)
     }
 
     fn try_and_keep(&self, patience: Duration) -> Result<HypervisorKind> {
