@@ -43,6 +43,8 @@ pub enum Part {
     Surfaces,
     /// Whole emulated Debian hosts, the installation, mixed hardware, and a bucket that fails.
     Hosts,
+    /// Guests under KVM, on Debian hosts whose emulated CPU has AMD-V.
+    Kvm,
     /// Volumes on a real Ceph: takeovers, killed jobs, an outage, and what a guest sees.
     Volumes,
     /// A first afternoon: defaults, graphs, ISOs, machines from elsewhere, cards, and files from backups.
@@ -52,11 +54,11 @@ pub enum Part {
 }
 
 impl Part {
-    /// Returns the arguments of `make` for each piece of `make qualify`. `hosts` takes over an hour, so each line is a piece.
+    /// Returns the arguments of `make` for each piece of `make qualify`. Emulated hosts are slow, so each of their lines is a piece.
     pub fn pieces(self) -> Vec<String> {
         let part = format!("accept\tPART={}", format!("{self:?}").to_lowercase());
         match self {
-            Self::Hosts => self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect(),
+            Self::Hosts | Self::Kvm => self.lines().iter().map(|line| format!("{part}\tONLY={}", line.what)).collect(),
             _ => vec![part],
         }
     }
@@ -70,6 +72,7 @@ impl Part {
             Self::Networks => networks::lines(),
             Self::Surfaces => console::lines(),
             Self::Hosts => hosts::lines(),
+            Self::Kvm => hosts::kvm_lines(),
             Self::Volumes => volumes::lines(),
             Self::Everyday => everyday::lines(),
             Self::Aws => aws::lines(),

@@ -8,17 +8,36 @@ pub mod bucket;
 mod confinement;
 pub mod generations;
 pub mod installation;
+mod kvm;
 mod neighbours;
 mod stock;
 
 pub(super) use stock::Shared;
-use stock::on_stock_hosts;
+use stock::{Guests, on_stock_hosts};
 
 /// A check on the two emulated hosts, which all such checks share.
 macro_rules! stock {
     ($what:literal, $bar:literal, $attempt:expr) => {
-        Line { what: $what, bar: $bar, attempt: || on_stock_hosts($attempt).boxed_local() }
+        stock!(Emulated, $what, $bar, $attempt)
     };
+    ($guests:ident, $what:literal, $bar:literal, $attempt:expr) => {
+        Line { what: $what, bar: $bar, attempt: || on_stock_hosts(Guests::$guests, $attempt).boxed_local() }
+    };
+}
+
+pub fn kvm_lines() -> Vec<Line> {
+    vec![
+        stock!(Kvm, "kvm_amd is loaded after the agent has started", "the host uses KVM within 60 s", kvm::late_module),
+        stock!(Kvm, "KVM stops a guest with an internal error", "it is started again on its disk", kvm::internal_error),
+        stock!(
+            Kvm,
+            "a boot sector under KVM: backups, rehearsal, memory snapshot, live and offline migration",
+            "each works, with no AppArmor denial",
+            confinement::everyday
+        ),
+        stock!(Kvm, "the guard under KVM", "the guest is stopped, and goes on", confinement::guard),
+        stock!(Kvm, "Linux under KVM, by doctor --guest", "each check is good, with no denial", kvm::doctor),
+    ]
 }
 
 pub fn lines() -> Vec<Line> {

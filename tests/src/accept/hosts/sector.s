@@ -1,5 +1,6 @@
 # A guest of 512 bytes, which boots at once even where its host is emulated too. It counts its boots on its disk, and prints
 # "READY boots=N". On its serial port, "c" prints "count=N", which only its memory keeps.
+# "x" jumps into the video card's memory, from which KVM cannot run code.
 # With WARM defined, it says that it may be frozen, and then every two seconds that it is awake.
         .code16
         .intel_syntax noprefix
@@ -42,7 +43,10 @@ poll:   mov dx, SERIAL + 5
         jz next
         mov dx, SERIAL
         in al, dx
-        cmp al, 'c'
+        cmp al, 'x'
+        jne other
+        ljmp 0xa000, 0
+other:  cmp al, 'c'
         jne poll
         inc byte ptr [count]
         mov si, offset counted

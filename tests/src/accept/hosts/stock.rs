@@ -1,7 +1,8 @@
 //! A cloud on the two emulated hosts of `scripts/stock-hosts`. Its controller and its client run on this machine, as their neighbour.
 //!
 //! The released program founds it, and starts a guest on rack1 as the released manual says. Then rack1 gets today's packages as an
-//! upgrade, and rack2 gets them new. With `TREFOIL_KEEP` set, the hosts stay at the end, and the next run uses them again.
+//! upgrade, and rack2 gets them new. Hosts with KVM both get them new.
+//! With `TREFOIL_KEEP` set, the hosts stay at the end, and the next run uses them again.
 
 use std::{
     cell::RefCell,
@@ -51,7 +52,14 @@ const WATCH_QEMU_IMG: &str = r#"
 
 thread_local! {
     /// The hosts, or why there are none.
-    static HOSTS: RefCell<Option<Result<Stock, Seen>>> = const { RefCell::new(None) };
+    static HOSTS: RefCell<Option<(Guests, Result<Stock, Seen>)>> = const { RefCell::new(None) };
+}
+
+/// How the hosts run their guests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Guests {
+    Emulated,
+    Kvm,
 }
 
 /// Removes the shared hosts when it is dropped.
@@ -64,10 +72,11 @@ impl Drop for Shared {
 }
 
 /// Runs an attempt on the shared hosts. It is missed if it fails, or if AppArmor has denied anything meanwhile.
-pub(super) async fn on_stock_hosts(attempt: fn(&Stock) -> Result<String>) -> Seen {
+pub(super) async fn on_stock_hosts(guests: Guests, attempt: fn(&Stock) -> Result<String>) -> Seen {
     // Yield here so that an interrupt is noticed, because the attempts themselves block.
     tokio::time::sleep(Duration::from_millis(10)).await;
-    HOSTS.with_borrow_mut(|hosts| match hosts.get_or_insert_with(Stock::up) {
+    HOSTS.with_borrow_mut(|hosts| drop(hosts.take_if(|(other, _)| *other != guests)));
+    HOSTS.with_borrow_mut(|hosts| match &hosts.get_or_insert_with(|| (guests, Stock::up(guests))).1 {
         Err(seen) => seen.clone(),
         Ok(stock) => match (attempt(stock), stock.denials(), stock.delete_machines()) {
             (Ok(seen), Ok(()), Ok(())) => Seen::Reached(seen),
@@ -82,23 +91,29 @@ pub(super) async fn on_stock_hosts(attempt: fn(&Stock) -> Result<String>) -> See
 pub(super) struct Stock {
     dir: PathBuf,
     program: PathBuf,
+    guests: Guests,
 }
 
 impl Stock {
-    fn up() -> Result<Self, Seen> {
+    fn up(guests: Guests) -> Result<Self, Seen> {
         let missed = |error: anyhow::Error| Seen::Missed(format!("no cloud on the hosts: {error:#}"));
         let name = if is_kept() { "kept".into() } else { std::process::id().to_string() };
-        let dir = std::env::temp_dir().join(format!("tfs-{name}"));
-        let stock = Self { dir, program: testkit::cluster::binary().map_err(missed)? };
+        let (suffix, cpu) = if guests == Guests::Kvm { ("-kvm", "EPYC,+svm,+npt,+vgif") } else { ("", "Nehalem") };
+        let dir = std::env::temp_dir().join(format!("tfs-{name}{suffix}"));
+        let stock = Self { dir, guests, program: testkit::cluster::binary().map_err(missed)? };
         if !stock.dir.exists() {
-            let output = stock.script(&["up"]).output().map_err(|error| missed(error.into()))?;
+            let output = stock.script(&["up"]).env("STOCK_CPU", cpu).output().map_err(|error| missed(error.into()))?;
             if output.status.code() == Some(CANNOT) {
                 let said = String::from_utf8_lossy(&output.stderr);
                 return Err(Seen::Skipped(said.lines().last().unwrap_or_default().into()));
             }
             finish("scripts/stock-hosts up", &output).map_err(missed)?;
         }
-        for (cloud, act) in [("founded", Self::found as fn(&Self) -> Result<()>), ("installed", Self::install)] {
+        let acts: [fn(&Self) -> Result<()>; 2] = match guests {
+            Guests::Emulated => [Self::found, Self::install],
+            Guests::Kvm => [|stock| stock.init_controller(&stock.program), Self::install_new],
+        };
+        for (cloud, act) in ["founded", "installed"].into_iter().zip(acts) {
             if !stock.dir.join(cloud).exists() {
                 act(&stock).and_then(|()| Ok(std::fs::write(stock.dir.join(cloud), "")?)).map_err(missed)?;
             }
@@ -112,28 +127,38 @@ impl Stock {
             r#"mkdir -p share/released; cp "$("$tree/scripts/released" {RELEASED})" share/released/trefoil
             git -C "$tree" archive {RELEASED} packaging/systemd | tar -xf - -C share/released"#
         ))?;
-        self.assemble("sector", "")?;
         let released = self.dir.join("share/released/trefoil");
         let run = |line: &str| self.run(&released, line);
-        run("controller init --data controller --advertise 192.0.2.254:7470 --timing noisy")?;
-        self.start_controller(&released)?;
-        // An emulated host that emulates a guest is slow to beat.
-        run("setting set node-silence-millis 30000")?;
-        run("setting set overcommit-cpu-permille 64000")?;
+        self.init_controller(&released)?;
         std::fs::write(self.dir.join("share/token"), run("quorum token --role agent")?)?;
         self.on(1, INSTALL_RELEASED)?;
         self.node_is("rack1", "up")?;
-        for line in [
+        self.fill(&released)?;
+        run(&format!("vm create old {SECTOR} --wait"))?;
+        self.says("old", "READY boots=1")?;
+        self.types("old", "c", "count=1")
+    }
+
+    fn init_controller(&self, program: &Path) -> Result<()> {
+        let run = |line: &str| self.run(program, line);
+        run("controller init --data controller --advertise 192.0.2.254:7470 --timing noisy")?;
+        self.start_controller(program)?;
+        // An emulated host that emulates a guest is slow to beat.
+        run("setting set node-silence-millis 30000")?;
+        run("setting set overcommit-cpu-permille 64000")?;
+        Ok(())
+    }
+
+    /// Creates the tenant, and what [`SECTOR`] names.
+    fn fill(&self, program: &Path) -> Result<()> {
+        self.assemble("sector", "")?;
+        let lines = [
             "tenant create acme",
             "flavor create it --vcpus 1 --memory 128M --disk 64M",
             "network create it --range 10.0.0.0/24",
             "image import sector --name sector",
-            &format!("vm create old {SECTOR} --wait"),
-        ] {
-            run(line)?;
-        }
-        self.says("old", "READY boots=1")?;
-        self.types("old", "c", "count=1")
+        ];
+        lines.into_iter().try_for_each(|line| self.run(program, line).map(drop))
     }
 
     /// Makes a raw image of `sector.s`.
@@ -147,27 +172,44 @@ impl Stock {
 
     /// Exchanges the controller, upgrades rack1, and installs rack2.
     fn install(&self) -> Result<()> {
-        self.here(r#"TREFOIL_BIN=$trefoil "$tree/packaging/debian/build" share/packages"#)?;
         self.here(r#"pid=$(cat controller.pid); kill $pid; tail --pid=$pid -f /dev/null"#)?;
         self.start_controller(&self.program)?;
+        self.install_packages(LEAVE_RELEASED)?;
+        until("the cloud's level is raised", PATIENCE, || self.ask("quorum upgrade").map(Some))?;
+        // `setup` imports images, and rack1 takes a copy.
+        self.node_is("rack1", "up")?;
+        self.join(2)
+    }
+
+    fn install_new(&self) -> Result<()> {
+        self.install_packages("")?;
+        for host in [1, 2] {
+            self.join(host)?;
+        }
+        self.fill(&self.program)?;
+        [1, 2].into_iter().try_for_each(|host| self.uses(host, "kvm"))
+    }
+
+    fn install_packages(&self, then_on_rack1: &str) -> Result<()> {
+        self.here(r#"TREFOIL_BIN=$trefoil "$tree/packaging/debian/build" share/packages"#)?;
         let install = format!("{WATCH_QEMU_IMG}\ncd /share/packages\n{}", Manual::read().says("install-packages"));
-        let scripts = [format!("{install}\n{LEAVE_RELEASED}"), install];
+        let scripts = [format!("{install}\n{then_on_rack1}"), install];
         std::thread::scope(|scope| {
             let both = [1, 2].map(|host| {
                 let script = &scripts[host - 1];
                 scope.spawn(move || self.on(host, script))
             });
             both.into_iter().try_for_each(|one| one.join().expect("it does not panic").map(drop))
-        })?;
-        until("the cloud's level is raised", PATIENCE, || self.ask("quorum upgrade").map(Some))?;
-        // `setup` imports images, and rack1 takes a copy.
-        self.node_is("rack1", "up")?;
+        })
+    }
+
+    fn join(&self, host: usize) -> Result<()> {
         let join = self.run(&self.program, "quorum join-command")?;
         self.on(
-            2,
+            host,
             &format!("{} --no-controller --keep-access --timeout 10m -- --watchdog /dev/watchdog", join.trim()),
         )?;
-        self.node_is("rack2", "up")
+        self.node_is(&format!("rack{host}"), "up")
     }
 
     fn start_controller(&self, program: &Path) -> Result<()> {
@@ -236,7 +278,15 @@ impl Stock {
         self.ask(&format!("node label rack{} --none", 3 - host))?;
         let created = self.ask(&format!("vm create {vm} {options} --node-label here --wait"));
         self.ask(&format!("node label rack{} here", 3 - host))?;
+        if self.guests == Guests::Kvm && created.is_ok() {
+            self.on(host, "ls -l /proc/$(pgrep -n qemu-system)/fd | grep kvm-vcpu").context("it is emulated")?;
+        }
         created
+    }
+
+    pub fn uses(&self, host: usize, hypervisor: &str) -> Result<()> {
+        let does = || Ok((self.ask(&format!("node show rack{host}"))?["hypervisor"] == hypervisor).then_some(()));
+        until(&format!("rack{host} uses {hypervisor}"), PATIENCE, does)
     }
 
     pub fn node_is(&self, node: &str, state: &str) -> Result<()> {
@@ -290,7 +340,9 @@ impl Stock {
                 self.ask(&format!("{noun} delete {name}"))?;
             }
         }
-        let is_empty = || Ok(self.ask("vm list")?["vms"].as_array().filter(|vms| vms.len() <= 1).map(drop));
+        let is_empty = || {
+            Ok(self.ask("vm list")?["vms"].as_array().filter(|vms| vms.iter().all(|vm| vm["name"] == "old")).map(drop))
+        };
         until("the machines are deleted", PATIENCE, is_empty)
     }
 }
