@@ -80,6 +80,7 @@ pub mod catalogue;
 pub mod client;
 pub mod codec;
 pub mod defaults;
+mod devices;
 pub mod error;
 pub mod former;
 pub mod invitation;
@@ -161,7 +162,8 @@ impl proto::Vm {
             "forced-off" => "had its power cut",
             other => other,
         };
-        format!("{how} at {}", time(self.last_end_at_millis))
+        let colon = if self.last_end_cause.is_empty() { "" } else { ": " };
+        format!("{how} at {}{colon}{}", time(self.last_end_at_millis), self.last_end_cause)
     }
 
     /// Describes the virtual hardware for people: `Westmere, pc-i440fx-7.2, I/O thread, 2 queues a card`.
@@ -174,6 +176,13 @@ impl proto::Vm {
             named(&self.machine_type, "its node's newest machine type"),
             self.io_thread.then(|| "I/O thread".into()),
             (self.nic_queues > 1).then(|| format!("{} queues a card", self.nic_queues)),
+            (!self.cpu_flags.is_empty()).then(|| format!("CPU flags {}", self.cpu_flags.join(" "))),
+            (self.address_bits > 0).then(|| format!("{} address bits", self.address_bits)),
+            (self.hardware != "virtio" && self.cards == "virtio").then(|| "virtio cards".into()),
+            (self.secure_boot == "off").then(|| "no Secure Boot".into()),
+            (self.secure_boot == "renew").then(|| "Secure Boot's certificates of 2023".into()),
+            (!self.time_zone.is_empty()).then(|| format!("time zone {}", self.time_zone)),
+            (!self.devices.is_empty()).then(|| format!("devices {}", self.devices.join(" "))),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }

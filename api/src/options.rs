@@ -31,7 +31,11 @@ shared!(
     firmware,
     disk_iops,
     disk_bandwidth_bytes,
-    metadata
+    metadata,
+    cards,
+    secure_boot,
+    time_zone,
+    devices
 );
 
 impl MachineOptions {
@@ -50,6 +54,10 @@ impl MachineOptions {
             disk_iops,
             disk_bandwidth_bytes,
             metadata,
+            cards,
+            secure_boot,
+            time_zone,
+            devices,
         } = self.clone();
         let number = |it: u64| if it == 0 { String::new() } else { it.to_string() };
         let metadata = metadata.unwrap_or_default();
@@ -63,6 +71,10 @@ impl MachineOptions {
             ("machine type", machine_type),
             ("hardware", hardware),
             ("firmware", firmware),
+            ("cards", cards),
+            ("Secure Boot", secure_boot),
+            ("time zone", time_zone),
+            ("devices", devices.join(" ")),
             ("disk IOPS", number(disk_iops)),
             ("disk bytes a second", number(disk_bandwidth_bytes)),
             (

@@ -101,6 +101,9 @@ pub enum Command {
     /// Who changed what, and when
     #[command(subcommand)]
     Audit(tenants::audit::AuditCommand),
+    /// GPUs and other devices that nodes hand to machines
+    #[command(subcommand)]
+    DeviceClass(machines::device_class::DeviceClassCommand),
     /// Problems that need a person's attention now
     #[command(subcommand)]
     Alert(quorum::alert::AlertCommand),
@@ -213,6 +216,7 @@ pub async fn run(command: Command, global: &Global, format: Format) -> Result<()
         Command::User(command) => tenants::user::run(command, &context()?).await,
         Command::Token(command) => tenants::token::run(command, &context()?).await,
         Command::Login(args) => tenants::login::run(&args, global, format).await,
+        Command::DeviceClass(command) => machines::device_class::run(command, &context()?).await,
         Command::Alert(command) => quorum::alert::run(command, &context()?).await,
         Command::Audit(command) => tenants::audit::run(command, &context()?).await,
         Command::Invoice(command) => tenants::invoice::run(command, &context()?).await,

@@ -29,6 +29,7 @@ mod balancers;
 mod capacity;
 mod choices;
 mod cloud;
+mod device_classes;
 mod form;
 mod frame;
 mod graphs;
@@ -251,6 +252,8 @@ fn page<'a>(visit: &'a Visit<'a>, parts: &[&'a str]) -> BoxFuture<'a, Result<Pag
         ["nodes"] => hosts::list(visit).boxed(),
         ["nodes", "rebalance"] => hosts::rebalance(visit).boxed(),
         ["nodes", node] => hosts::show(visit, node).boxed(),
+        ["device-classes"] => device_classes::list(visit).boxed(),
+        ["device-classes", class] => device_classes::show(visit, class).boxed(),
         ["storage-pools"] => pools::list(visit).boxed(),
         ["storage-pools", pool] => pools::show(visit, pool).boxed(),
         ["tenants"] => people::tenants(visit).boxed(),

@@ -197,7 +197,7 @@ impl Command {
                 | O::Delete { .. } => Right::Member,
                 O::PlaceJob { .. } | O::Expire { .. } => Right::Controller,
             },
-            Self::StoragePool(_) => Right::Operator,
+            Self::StoragePool(_) | Self::DeviceClass(_) => Right::Operator,
             Self::TargetGroup(TargetGroupCommand::Release { .. })
             | Self::ScalingGroup(A::Tend { .. } | A::Resize { .. } | A::Replace { .. }) => Right::Controller,
             Self::Labelled(labelled) => labelled.command.right().max(Right::Member),

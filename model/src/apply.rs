@@ -105,6 +105,7 @@ impl State {
             Command::StoragePool(command) => self.apply_pool(m, command),
             Command::Label(command) => self.apply_label(m, command),
             Command::Labelled(labelled) => self.apply_labelled(m, labelled),
+            Command::DeviceClass(command) => self.apply_device_class(m, command),
             Command::KeyPair(command) => self.apply_key_pair(m, command),
             Command::Subnet(command) => self.apply_subnet(m, command),
             Command::RouteTable(command) => self.apply_route_table(m, command),

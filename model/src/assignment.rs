@@ -365,7 +365,10 @@ impl State {
             size: vm.root_size(),
             disks: vm.disks.clone(),
             seed_revision: vm.seed_revision,
-            hardware: vm.hardware.clone(),
+            hardware: crate::Hardware {
+                units: self.units_of(vm.id, node.id).map(|it| it.functions.clone()).collect(),
+                ..vm.hardware.clone()
+            },
             disk_limit: self.disk_limit_of(vm),
             is_growing: own && vm.growing.is_some(),
             image: DesiredImage { warm: image.warm && volumes.is_empty(), ..image },

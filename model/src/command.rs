@@ -118,6 +118,7 @@ pub enum Command {
     TargetGroup(crate::TargetGroupCommand),
     LaunchTemplate(crate::LaunchTemplateCommand),
     ScalingGroup(crate::ScalingGroupCommand),
+    DeviceClass(crate::DeviceClassCommand),
 }
 
 impl Command {
@@ -125,6 +126,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             _ if self.is_of_basis_level() => level::BASIS,
+            Self::DeviceClass(_) => level::DEVICES,
             _ if self.is_of_everyday_level() => level::EVERYDAY,
             _ if self.is_of_automation_level() => level::AUTOMATION,
             Self::Label(_)
@@ -189,9 +191,12 @@ impl Command {
             | Self::Tenant(TenantCommand::SetSchedule { schedule, .. }) => {
                 schedule.as_ref().is_some_and(|schedule| schedule.last_zone.is_some() || schedule.last_weekdays != 0)
             }
-            Self::Host(HostCommand::Describe { survey, .. }) => !survey.unapplied.is_empty() || survey.has_bucket,
+            Self::Host(HostCommand::Describe { survey, .. }) => *survey != survey.clone().of_level_2(),
+            Self::Vm(VmCommand::SetHardware { choice, .. }) => choice.is_of_level_3(),
             Self::Labelled(labelled) => labelled.command.is_of_basis_level(),
-            Self::Vm(VmCommand::Create { extras, .. }) => extras.needs_whole_backups(),
+            Self::Vm(VmCommand::Create { extras, .. }) => {
+                extras.needs_whole_backups() || extras.hardware.is_of_level_3()
+            }
             Self::Balancer(BalancerCommand::SetScaling { scaling: Some(scaling), .. }) => scaling.options.is_some(),
             Self::LaunchTemplate(
                 crate::LaunchTemplateCommand::Create { machine, .. }
@@ -260,6 +265,7 @@ impl Command {
         match self {
             // `apply` gives it a valid name.
             _ if self.new_name() == Some("") => self.clone().named("unnamed".into()).check(),
+            Self::DeviceClass(command) => check::label("name", command.name()),
             Self::Label(command) => command.check(),
             Self::Labelled(labelled) => labelled.check().and_then(|()| labelled.command.check()),
             Self::Image(ImageCommand::Create { name, .. }) => check::dotted("name", name),

@@ -59,6 +59,29 @@ fn newest_first<R: Ord>(names: &[String], rank: fn(&str) -> Option<R>) -> Vec<St
     ranked.into_iter().rev().map(|(_, name)| name.clone()).collect()
 }
 
+/// The flags against CPU flaws that QEMU's named models can lack, as bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+pub struct CpuFlags(pub(crate) u32);
+
+impl CpuFlags {
+    /// libvirt's names, by bit. Each offers a mitigation. A flag that denies a flaw, such as `mds-no`, is left out: a guest would
+    /// stay unprotected after a move.
+    const NAMES: [&str; 10] =
+        ["spec-ctrl", "stibp", "ssbd", "md-clear", "pcid", "ibpb", "ibrs", "amd-stibp", "amd-ssbd", "virt-ssbd"];
+
+    pub fn of(has: impl Fn(&str) -> bool) -> Self {
+        Self(Self::NAMES.iter().enumerate().filter(|(_, name)| has(name)).map(|(bit, _)| 1 << bit).sum())
+    }
+
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        Self::NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 & (1 << bit) != 0).map(|(_, name)| name)
+    }
+
+    pub fn contain(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+}
+
 /// The maker of a host's processor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Vendor {
@@ -74,6 +97,8 @@ pub(crate) struct Ranked {
     pub q35_types: Vec<String>,
     /// `None` for a host without a ranked model.
     pub vendor: Option<Vendor>,
+    pub cpu_flags: CpuFlags,
+    pub address_bits: u8,
 }
 
 impl Ranked {
@@ -83,7 +108,14 @@ impl Ranked {
         let vendor = family.map(|family| if family < FIRST_OF_AMD { Vendor::Intel } else { Vendor::Amd });
         let machine_types = newest_first(&offer.machine_types, |name| type_rank(TYPE_PREFIX, name));
         let q35_types = newest_first(&offer.machine_types, |name| type_rank(Q35_PREFIX, name));
-        Self { cpu_models, machine_types, q35_types, vendor }
+        Self {
+            cpu_models,
+            machine_types,
+            q35_types,
+            vendor,
+            cpu_flags: offer.cpu_flags,
+            address_bits: offer.address_bits,
+        }
     }
 
     /// Returns whether this host has the newest family of `other`. Variants are left out, because their names depend on libvirt's

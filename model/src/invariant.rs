@@ -44,6 +44,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ("a backup is due exactly for a machine with a schedule", machine::schedules_are_due),
     ("a machine's type and firmware fit its kind of hardware", machine::hardware_fits_its_kind),
     ("a target group has its targets in its network, and knows its load balancer", target_groups_are_whole),
+    ("a device unit is held by a machine of its host that asks for it", units_have_holders),
     ("labels belong to a row of their tenant", label::labels_have_rows),
     ("subnets, route tables and internet gateways fit their network", routed::parts_fit_their_network),
     ("an address of a routed network is in a subnet", routed::addresses_are_in_subnets),
@@ -62,6 +63,21 @@ pub fn broken(state: &State) -> impl Iterator<Item = (&'static str, String)> {
 /// The rule's name and what breaks it.
 pub fn check(state: &State) -> Result<(), String> {
     broken(state).next().map_or(Ok(()), |(name, what)| Err(format!("{name}: {what}")))
+}
+
+fn units_have_holders(state: &State) -> Result<(), String> {
+    for ((node, address), unit) in state.device_units().iter() {
+        let asks = |vm: &crate::Vm| {
+            let held = state.units_of(vm.id, *node).filter(|it| it.class == unit.class).count();
+            vm.hosts().any(|host| host == *node)
+                && vm.hardware.devices.iter().any(|it| it.class == unit.class && held <= it.count as usize)
+        };
+        let is_known = state.nodes().contains(node) && state.device_classes().contains(&unit.class);
+        if !is_known || unit.holder.is_some_and(|vm| !state.vms().get(&vm).is_some_and(asks)) {
+            return Err(format!("{address} on {node} is {unit:?}"));
+        }
+    }
+    Ok(())
 }
 
 fn indexes_are_true(state: &State) -> Result<(), String> {

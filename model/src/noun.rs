@@ -13,13 +13,14 @@ use crate::{Capacity, Cidr, ControllerId, Digest, ImageId, NetworkId, NodeId, No
 pub use access_key::*;
 pub use backup::{BackupOf, BackupOrigin, Consistency, CopyKind, Reverted, SpecNic};
 pub use balancer::*;
+pub use device_class::*;
 pub use devices::{BootDevice, DeviceChange, Devices};
 pub use disk::{DataDisk, DataDisks, DiskChange, Extent, FormerDisk, ImageParts, VolumePart};
 pub use flavor::{DiskLimit, DiskLimits, Flavor, Sizing};
 pub use floating::*;
 pub use gateway::*;
 pub use growing::Growing;
-pub use hardware::{Hardware, HardwareChoice, HardwareKind, HostProblem, Offer, Survey};
+pub use hardware::{Accelerator, Hardware, HardwareChoice, HardwareKind, HostProblem, Offer, SecureBoot, Survey};
 pub use image::{Image, ImageFormat, ReplicaState};
 pub use internet_gateway::*;
 pub use invoice::{Credit, Invoice, Seller};
@@ -60,6 +61,7 @@ pub use volume::{
 mod access_key;
 mod backup;
 mod balancer;
+mod device_class;
 mod devices;
 mod disk;
 mod flavor;

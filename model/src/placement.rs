@@ -71,6 +71,7 @@ pub(crate) struct Planned {
     pub size: Capacity,
     pub groups: BTreeSet<Group>,
     pub director: bool,
+    pub devices: Vec<crate::DeviceCount>,
 }
 
 impl Need<'_> {
@@ -350,7 +351,7 @@ impl State {
             free: promisable.minus(reserved).minus(extra.size),
             lacking_pool: self.lacking_pool(node.id, &need.volumes),
             has_group: need.group.is_some_and(is_there),
-            host: self.host(node.id),
+            host: self.host(node.id, &need, extra),
             is_dedicated: need.duty == Some(Duty::Ordinary) && (extra.director || self.is_network_node(node.id)),
         }
     }

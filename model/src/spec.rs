@@ -58,12 +58,13 @@ type Setting = (&'static str, fn(&mut MachineSpec));
 
 impl MachineSpec {
     /// The settings of a base that a request can leave out. An empty value cannot override them.
-    pub const OPTIONAL: [Setting; 19] = [
+    pub const OPTIONAL: [Setting; 20] = [
         ("affinity-group", |it| it.affinity_group.clear()),
         ("anti-affinity-group", |it| it.anti_affinity_group.clear()),
         ("boot-order", |it| it.boot_order.clear()),
         ("cdroms", |it| it.cdroms.clear()),
         ("cpu-model", |it| it.hardware.cpu_model.clear()),
+        ("devices", |it| it.hardware.devices = None),
         ("disk-bandwidth", |it| it.disk_limit.bytes = 0),
         ("disk-iops", |it| it.disk_limit.operations = 0),
         ("disposable", |it| it.disposable = false),
@@ -111,7 +112,8 @@ impl MachineSpec {
             ssh_keys, user_data, password_hash, recovery, disposable, priority, anti_affinity_group, subnets, schedule, stopped;
             labels: base.labels.into_iter().chain(self.labels).collect(),
             size: merged!(Sizing of self.size, base.size; vcpus, memory_bytes, disk_bytes),
-            hardware: merged!(HardwareChoice of self.hardware, base.hardware; cpu_model, machine_type, kind, firmware),
+            hardware: merged!(HardwareChoice of self.hardware, base.hardware;
+                cpu_model, machine_type, kind, firmware, virtio_cards, secure_boot, time_zone, devices),
             disk_limit: merged!(DiskLimit of self.disk_limit, base.disk_limit; operations, bytes),
             storage: merged!(VmStorage of self.storage, base.storage; pool, keep_root, volumes),
             launch: merged!(Launch of self.launch, base.launch; subnet, floating_ip, key_pair, protected, user_data, least;
@@ -128,6 +130,9 @@ impl MachineSpec {
         }
         if own.hardware.kind.is_some() {
             self.hardware.machine_type.clear();
+        }
+        if own.hardware.kind.is_some_and(|kind| kind != crate::HardwareKind::Windows) {
+            (self.hardware.secure_boot, self.hardware.time_zone) = Default::default();
         }
         if let Some(pool) = own.storage.pool {
             self.storage.keep_root &= !pool.is_local();

@@ -21,6 +21,7 @@ mod tables;
 mod affinity;
 mod change;
 mod deleted;
+mod device_units;
 mod former_hosts;
 mod generation;
 mod held_addresses;
@@ -113,6 +114,9 @@ tables! {
     51 leftovers: (NodeId, VmId), ();
     /// Hosts that may still lead a floating IP to a tenant, each with the first generation of its assignment that does not.
     52 held_addresses: (NodeId, u32), (TenantId, u64);
+    53 device_classes: String, crate::DeviceClass => device_classes watched as DeviceClass: everybody;
+    /// By their host, and the address of their first function.
+    54 device_units: (NodeId, String), crate::DeviceUnit => device_units;
 }
 
 /// Read access to the state.
@@ -343,6 +347,7 @@ impl State {
     }
     pub(crate) fn remove_node(&mut self, id: NodeId) {
         self.put_survey(id, None);
+        self.remove_units(|node, _| node == id);
         self.release_addresses(id, u64::MAX);
         if let Some(row) = self.nodes.remove(&id, &mut self.hash) {
             self.index.node_by_name.remove(&row.name);
@@ -395,6 +400,7 @@ impl State {
         if let Some(old) = old {
             if !unchanged {
                 self.note_former_hosts(&old);
+                self.settle_units(&old);
             }
             if has_moved {
                 self.hold_address_of(&old);
@@ -414,6 +420,7 @@ impl State {
         if let Some(old) = self.vms.remove(&id, &mut self.hash) {
             self.index.remove_vm(&old);
             self.tell_former_hosts(&old);
+            self.settle_units(&old);
             self.hold_address_of(&old);
             self.release_images_and_clone_of(&old);
         }

@@ -136,6 +136,7 @@ pub fn steps(desired: &Assignment, observed: &Observed) -> Vec<Step> {
             moving::departure(desired.generation, vm, observed, &mut out);
             backup::backup(desired.generation, vm, observed, &mut out);
             backup::postpone_start(vm, first, &mut out);
+            power::wait_for_devices(desired, vm, observed, &mut out);
         }
         volumes::of_machine(&desired.storage, vm, observed, first, &mut out);
     }
@@ -323,10 +324,12 @@ fn machine(assignment: &Assignment, desired: &DesiredVm, observed: &Observed, ou
 /// for an answer, even when there was nothing to do.
 fn report(desired: &DesiredVm, observed: &Observed, phase: Phase, reason: String, retry: bool) -> Option<Report> {
     let rebooted = observed.record(desired).rebooted;
-    let ended = observed.ends.get(&desired.vm).filter(|(epoch, _)| *epoch == desired.epoch).map(|(_, end)| *end);
+    let ended = observed.ends.get(&desired.vm).filter(|(epoch, _)| *epoch == desired.epoch).map(|(_, end)| end.clone());
     let (vm, epoch, attempt) = (desired.vm, desired.epoch, desired.attempt);
     let report = VmReport { vm, epoch, attempt, phase, rebooted, reason, retry, ended };
-    let same = |told: &VmReport| (told.phase, told.rebooted, told.retry, told.ended) == (phase, rebooted, retry, ended);
+    let same = |told: &VmReport| {
+        (told.phase, told.rebooted, told.retry, &told.ended) == (phase, rebooted, retry, &report.ended)
+    };
     (!observed.answer(desired).is_some_and(same)).then_some(Report::Vm(report))
 }
 
@@ -346,7 +349,7 @@ fn next(desired: &DesiredVm, observed: &Observed) -> Next {
             moving::settle(desired, guest.power, record)
         }
         (Power::Stopped, Some(guest)) => {
-            pools::stop(desired, guest.power, observed, power::stop(desired, guest.power, record, observed.now_millis))
+            pools::stop(desired, guest.power, observed, power::stop(desired, guest.power, record, observed))
         }
         (Power::Arriving, _) => Next::Wait,
         (Power::Running | Power::Suspended, None) => start(desired, observed, record, false),

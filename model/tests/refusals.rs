@@ -29,6 +29,7 @@ mod machines;
 mod moves;
 mod nics;
 mod outages;
+mod passthrough;
 mod references;
 mod room;
 mod routed;

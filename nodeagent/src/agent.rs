@@ -28,6 +28,7 @@ use api::{
     proto::node_data_server::NodeDataServer,
     tls::{Identity, KeyAndRequest, acceptor, incoming, make_key_and_csr},
 };
+pub use model::Accelerator;
 use model::{Capacity, JoinRole, NodeId};
 use storage::images::ImageStore;
 use tokio::{
@@ -101,7 +102,7 @@ pub struct AgentConfig {
 #[derive(Clone, Debug)]
 pub enum HypervisorChoice {
     /// Runs guests through libvirt at `uri`, with networks in the kernel. `limit` caps the capacity that the host offers.
-    Libvirt { uri: String, limit: Option<Capacity>, guard: GuardProgram },
+    Libvirt { uri: String, limit: Option<Capacity>, accelerator: Accelerator, guard: GuardProgram },
     /// Simulates guests and networks. `SimulatedConfig` explains the two per-mille values.
     Simulated { capacity: Capacity, delay_permille: u64, failure_permille: u64, seed: u64, effects: Option<PathBuf> },
 }
@@ -368,7 +369,9 @@ pub async fn serve_data(host: Arc<Host>, listener: TcpListener) -> Result<()> {
 
 async fn open_hypervisor(config: &AgentConfig, member: &Membership) -> Result<Arc<dyn Hypervisor>> {
     match &config.hypervisor {
-        HypervisorChoice::Libvirt { uri, limit, .. } => open_libvirt(config, member, uri.clone(), *limit).await,
+        HypervisorChoice::Libvirt { uri, limit, accelerator, .. } => {
+            open_libvirt(config, member, uri.clone(), *limit, *accelerator).await
+        }
         HypervisorChoice::Simulated { capacity, delay_permille, failure_permille, seed, effects } => {
             let simulated = SimulatedConfig {
                 dir: config.data.clone(),
@@ -391,14 +394,21 @@ async fn open_libvirt(
     member: &Membership,
     uri: String,
     limit: Option<Capacity>,
+    accelerator: Accelerator,
 ) -> Result<Arc<dyn Hypervisor>> {
     use crate::hypervisor::libvirt::{Libvirt, LibvirtConfig};
     let libvirt = LibvirtConfig { uri, dir: config.data.clone(), cluster: member.cluster.clone(), limit };
-    Ok(Arc::new(spawn_blocking(move || Libvirt::open(libvirt)).await??))
+    Ok(Arc::new(spawn_blocking(move || Libvirt::open(libvirt)).await??.with_accelerator(accelerator)))
 }
 
 #[cfg(not(feature = "libvirt"))]
-async fn open_libvirt(_: &AgentConfig, _: &Membership, _: String, _: Option<Capacity>) -> Result<Arc<dyn Hypervisor>> {
+async fn open_libvirt(
+    _: &AgentConfig,
+    _: &Membership,
+    _: String,
+    _: Option<Capacity>,
+    _: Accelerator,
+) -> Result<Arc<dyn Hypervisor>> {
     bail!("this build has no libvirt; it runs simulated guests only")
 }
 

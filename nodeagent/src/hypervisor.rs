@@ -43,9 +43,11 @@ pub mod libvirt;
 pub mod local_xml;
 pub mod migration;
 pub mod moved_xml;
+pub mod pci;
 pub mod qemu_process;
 pub mod quarantine;
 pub mod rehearsal;
+pub mod secure_boot;
 pub mod seed;
 pub mod simulated;
 pub mod tpm;
@@ -193,6 +195,10 @@ pub struct Backup {
 pub trait Hypervisor: GuestAccess + GuestDevices + GuestVolumes + Send + Sync {
     /// Returns the kind of hypervisor, detected by a trial boot.
     fn kind(&self) -> HypervisorKind;
+    /// Returns what the hypervisor said of a guest that has crashed, if anything.
+    fn crash_cause(&self, _vm: VmId) -> Option<String> {
+        None
+    }
     /// Tries KVM again if it has failed and a trial is due. That can take a minute. Returns whether the kind has changed.
     fn retry_kvm(&self) -> Result<bool> {
         Ok(false)

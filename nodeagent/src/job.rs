@@ -12,6 +12,8 @@ use std::{
 #[derive(Debug)]
 pub struct Job {
     deadline: Mutex<Instant>,
+    /// The time that each advance gives the job anew.
+    renewal: Option<Duration>,
     cancelled: AtomicBool,
     done_bytes: AtomicU64,
     total_bytes: AtomicU64,
@@ -29,10 +31,16 @@ impl Job {
     pub fn new(limit: Duration) -> Self {
         Self {
             deadline: Mutex::new(Instant::now() + limit),
+            renewal: None,
             cancelled: AtomicBool::new(false),
             done_bytes: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Makes a job that must end when it has not advanced for `limit`.
+    pub fn while_advancing(limit: Duration) -> Self {
+        Self { renewal: Some(limit), ..Self::new(limit) }
     }
 
     /// Asks the job to end. The worker returns an error soon after, with everything as it was before.
@@ -61,7 +69,11 @@ impl Job {
 
     pub(crate) fn note(&self, done_bytes: u64, total_bytes: u64) {
         self.total_bytes.store(total_bytes, Ordering::Relaxed);
-        self.done_bytes.store(done_bytes, Ordering::Relaxed);
+        if self.done_bytes.swap(done_bytes, Ordering::Relaxed) < done_bytes
+            && let Some(limit) = self.renewal
+        {
+            self.set_limit(limit);
+        }
     }
 
     /// Returns the reason why the job must end now, if there is one.

@@ -207,7 +207,7 @@ pub trait Pool: Send + Sync {
     fn export(&self, snapshot: Snapshot, since: Option<Since>, to: &Path, job: &Job) -> Result<Exported>;
     /// Reads an image that `write_small` made, such as UEFI variables.
     fn read_small(&self, image: &str) -> Result<Option<Vec<u8>>>;
-    /// Replaces a small image atomically, or makes it. Its length is whole sectors, and never changes. No fence refuses this
+    /// Replaces a small image atomically, or makes it. Its length is whole sectors, and never shrinks. No fence refuses this
     /// write, so the caller must hold its lease.
     fn write_small(&self, image: &str, bytes: &[u8], epoch: u64) -> Result<()>;
     /// Says how a guest opens the image. Never waits for the pool.
@@ -325,7 +325,7 @@ pub(crate) fn check_small(bytes: u64, present: Option<u64>) -> Result<()> {
     let fits = (1..=MOST_SMALL_BYTES as u64).contains(&bytes) && bytes.is_multiple_of(SECTOR_BYTES);
     match present {
         _ if !fits => Err(PoolError::Invalid(format!("a small image is whole sectors up to 1 MiB, not {bytes} bytes"))),
-        Some(present) if present != bytes => {
+        Some(present) if present > bytes => {
             Err(PoolError::Invalid(format!("the small image has {present} bytes, and cannot take {bytes}")))
         }
         _ => Ok(()),

@@ -17,6 +17,10 @@ use crate::{
 };
 
 const PERIOD: Duration = Duration::from_secs(5);
+/// A pool that works is probed this much later for each host that has joined before, up to a limit. A thousand hosts then sign in at
+/// the monitors some thirty times a second.
+const SPREAD: Duration = Duration::from_millis(100);
+const MOST_SPREAD: u64 = 550;
 
 /// The tasks that probe. They end with this value, or when their pool leaves the assignment.
 #[derive(Default)]
@@ -65,6 +69,9 @@ async fn keep(host: Arc<Host>, pool: DesiredPool) {
         let counted = space.as_ref().ok().filter(|space| space.total_bytes > 0);
         let counted =
             counted.map(|&Space { used_bytes, total_bytes, .. }| PoolSpace { pool: pool.id, used_bytes, total_bytes });
+        if space.as_ref().is_ok_and(|space| !space.full) {
+            tick.reset_after(PERIOD + SPREAD * host.node.0.min(MOST_SPREAD) as u32);
+        }
         let is_assigned = note(&host, &pool, steady.after(space));
         host.view.set_pool(pool.id, counted.filter(|_| is_assigned));
         if !is_assigned {

@@ -164,7 +164,8 @@ fn unsettled_machine(cloud: &Cloud, vm: &Vm) -> Option<String> {
     }
     let fits = |node: &Node| {
         let room: Capacity = state.promisable(node).minus(state.reserved(node.id));
-        vm.size.fits_in(room)
+        let free = state.units_on(node.id).filter(|(_, unit)| unit.holder.is_none()).count();
+        vm.size.fits_in(room) && vm.hardware.devices.iter().all(|it| it.count as usize <= free)
     };
     let Some(placement) = vm.placement else {
         return match status {

@@ -147,6 +147,7 @@ impl Cloud {
             cpu_models,
             machine_types: vec!["pc-i440fx-7.2".into()],
             uuid: id.to_string(),
+            devices: crate::passthrough::of_a_host(),
             ..Default::default()
         };
         let survey = model::Survey { hypervisor: Some(model::HypervisorKind::Simulated), offer, ..Default::default() };

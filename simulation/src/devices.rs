@@ -12,6 +12,7 @@ use crate::{cloud::Cloud, coverage, host::Host, surroundings::Surroundings};
 /// The cards and the CDs that a guest has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plugs {
+    pub units: Vec<Vec<model::PciFunction>>,
     cards: BTreeSet<Mac>,
     cdroms: Vec<Option<Digest>>,
 }
@@ -20,6 +21,7 @@ impl Plugs {
     pub fn at_start(desired: &DesiredVm) -> Self {
         let drives = 0..if desired.hardware.peripherals { Devices::DRIVES as u8 } else { 0 };
         Self {
+            units: desired.hardware.units.clone(),
             cards: desired.nics.iter().filter(|nic| !nic.leaving).map(|nic| nic.mac).collect(),
             cdroms: drives.map(|drive| desired.cdrom(drive).map(|iso| iso.digest)).collect(),
         }

@@ -19,6 +19,7 @@ pub mod cloud;
 pub mod coverage;
 pub mod dice;
 pub mod failovers;
+mod passthrough;
 pub mod power_cuts;
 pub mod scale;
 pub mod scheduling;
@@ -76,6 +77,9 @@ pub fn run(seed: u64, tell: bool) -> Outcome {
     }
     if seed % 4 == 1 {
         devices::begin(&mut cloud);
+    }
+    if seed % 8 == 5 {
+        passthrough::begin(&mut cloud);
     }
     if has_volumes(seed) {
         storage::begin(&mut cloud);

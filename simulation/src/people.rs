@@ -172,6 +172,10 @@ pub(crate) fn create(cloud: &mut Cloud) -> Command {
         extras: MachineSpec {
             storage: storage::storage_of_new_machine(cloud),
             peripherals: true,
+            hardware: model::HardwareChoice {
+                devices: crate::passthrough::of_new_machine(cloud, recovery),
+                ..Default::default()
+            },
             ..MachineSpec::default()
         }
         .into(),

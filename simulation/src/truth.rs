@@ -20,6 +20,7 @@ pub fn look(cloud: &mut Cloud) {
         a_vni_is_of_one_network,
         addresses::have_one_owner,
         addresses::are_held,
+        crate::passthrough::no_unit_has_two_guests,
     ];
     for rule in rules {
         if let Err(what) = rule(cloud) {

@@ -38,6 +38,7 @@ const ATTEMPTS: usize = 3;
 pub struct Options {
     /// Each OSD has a copy of all data. With three, Ceph goes on when one is killed.
     pub osds: usize,
+    pub monitors: usize,
     pub store: Store,
     /// Where all daemons listen, on ports that they choose.
     pub address: IpAddr,
@@ -60,14 +61,23 @@ pub enum Store {
 impl Default for Options {
     fn default() -> Self {
         let address = Ipv4Addr::LOCALHOST.into();
-        Self { osds: 1, store: Store::Memory, address, enter: Vec::new(), manager: true, usual_pace: false }
+        Self {
+            osds: 1,
+            monitors: 1,
+            store: Store::Memory,
+            address,
+            enter: Vec::new(),
+            manager: true,
+            usual_pace: false,
+        }
     }
 }
 
 pub struct Ceph {
     options: Options,
     fsid: String,
-    monitor: SocketAddr,
+    /// Their addresses, as Ceph writes them.
+    monitors: Vec<String>,
     /// By their names, such as `osd.0`.
     daemons: Mutex<BTreeMap<String, Child>>,
     janitor: Janitor,
@@ -107,7 +117,7 @@ impl Ceph {
         let key = self.run("ceph-authtool", &["keyring", "--name=client.trefoil", "--print-key"])?;
         fs::create_dir_all(&folder)?;
         fs::write(folder.join("keyring"), format!("[client.trefoil]\n\tkey = {key}"))?;
-        let conf = format!("[global]\n\tfsid = {}\n\tmon_host = [v2:{}/0]\n", self.fsid, self.monitor);
+        let conf = format!("[global]\n\tfsid = {}\n\tmon_host = {}\n", self.fsid, self.monitors.join(" "));
         Ok(fs::write(folder.join("ceph.conf"), conf)?)
     }
 
@@ -121,9 +131,13 @@ impl Ceph {
     }
 
     pub fn kill_osd(&self, n: usize) -> Result<()> {
-        let mut osd = self.daemons().remove(&format!("osd.{n}")).context("that OSD does not run")?;
-        osd.kill()?;
-        Ok(osd.wait().map(drop)?)
+        self.kill(&format!("osd.{n}"))
+    }
+
+    pub fn kill(&self, name: &str) -> Result<()> {
+        let mut daemon = self.daemons().remove(name).with_context(|| format!("{name} does not run"))?;
+        daemon.kill()?;
+        Ok(daemon.wait().map(drop)?)
     }
 
     /// Starts a killed OSD again, and waits until it is up.
@@ -176,18 +190,22 @@ impl Ceph {
     }
 
     fn with_monitor(options: &Options) -> Result<Self> {
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-        let (monitor, fsid) = (SocketAddr::new(options.address, port), uuid()?);
+        let address = |_| {
+            let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+            Ok(format!("[v2:{}/0]", SocketAddr::new(options.address, port)))
+        };
+        let (monitors, fsid) = ((0..options.monitors).map(address).collect::<Result<_>>()?, uuid()?);
         let ceph =
-            Self { options: options.clone(), fsid, monitor, daemons: Mutex::default(), janitor: Janitor::new()? };
+            Self { options: options.clone(), fsid, monitors, daemons: Mutex::default(), janitor: Janitor::new()? };
         fs::write(ceph.file("ceph.conf"), ceph.conf())?;
         ceph.make_keys()?;
-        ceph.run(
-            "monmaptool",
-            &["--create", "--fsid", &ceph.fsid, "--addv", "a", &format!("[v2:{monitor}]"), "monmap"],
-        )?;
-        ceph.run("ceph-mon", &["--id", "a", "--mkfs", "--monmap", "monmap", "--keyring", "keyring"])?;
-        ceph.spawn("mon", "a")?;
+        let names = &["a", "b", "c"][..options.monitors];
+        let added = names.iter().zip(&ceph.monitors).flat_map(|(name, address)| ["--addv", name, address]);
+        ceph.run("monmaptool", &added.chain(["--create", "--fsid", &ceph.fsid, "monmap"]).collect::<Vec<_>>())?;
+        for name in names {
+            ceph.run("ceph-mon", &["--id", name, "--mkfs", "--monmap", "monmap", "--keyring", "keyring"])?;
+            ceph.spawn("mon", name)?;
+        }
         let answers = until("the monitor answers or ends", PATIENCE, || {
             let has_ended = ceph.daemons().values_mut().any(|monitor| !matches!(monitor.try_wait(), Ok(None)));
             let ask = || ceph.run("rados", &["lspools", "--client-mount-timeout=2"]).map(|_| Some(true));
@@ -199,13 +217,13 @@ impl Ceph {
 
     fn conf(&self) -> String {
         let Options { osds, address, .. } = self.options;
-        let (fsid, monitor, dir) = (&self.fsid, self.monitor, self.janitor.dir().display());
+        let (fsid, monitors, dir) = (&self.fsid, self.monitors.join(" "), self.janitor.dir().display());
         let store = if self.options.store == Store::Memory { "memstore" } else { "bluestore" };
         let pace = if self.options.usual_pace { "1" } else { "0.02" };
         let indented = format!(
             "[global]
             fsid = {fsid}
-            mon_host = [v2:{monitor}]
+            mon_host = {monitors}
             public_addr = {address}
             cluster_addr = {address}
             ms_bind_msgr1 = false

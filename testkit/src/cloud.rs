@@ -127,7 +127,9 @@ impl Cloud {
     /// # Errors
     /// When `trefoil up` does not end well.
     pub fn up(&self) -> Result<()> {
-        self.run(&["up", "--hosts", "3", "--hypervisor", "libvirt"]).map(|_| ())
+        // Each host tries KVM, and emulates if that fails.
+        let kvm = std::fs::File::options().write(true).open("/dev/kvm").is_ok().then_some("--kvm");
+        self.run(&[&["up", "--hosts", "3", "--hypervisor", "libvirt"], kvm.as_slice()].concat()).map(|_| ())
     }
 
     /// Shuts the cloud down with `trefoil down`.

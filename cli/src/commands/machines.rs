@@ -1,5 +1,6 @@
 //! Machines: how they are made, changed, moved and recovered.
 
+pub mod device_class;
 pub mod flavor;
 pub mod quarantine;
 pub mod recovery;

@@ -27,6 +27,7 @@ pub(super) const OF_TENANTS: &[(&str, &str)] = &[
     ("activity", "Activity"),
     ("bill", "Bill"),
     ("prices", "Flavors and prices"),
+    ("device-classes", "Device classes"),
     ("ssh-keys", "SSH keys"),
     ("access-keys", "Access keys"),
     ("key-pairs", "Key pairs"),

@@ -162,6 +162,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Page, ApiError
             h2 { "Storage pools" }
             (pools::access("Storage pool", &node.storage_pools, |row| (format!("/storage-pools/{}", row.storage_pool), row.storage_pool.clone())))
         }
+        (super::device_classes::of_node(&node))
         h2 { "Machines " @if node.volumes > 0 { "and volumes " } "on it" }
         (machines(&node, &drain.left, ROWS))
     };

@@ -44,6 +44,7 @@ const PAGES: &[(&str, &str, &str)] = pages! {
     "recovery" => "operating/host-failures.md",
     "quarantine" => "operating/host-failures.md",
     "nodes" => "operating/hosts.md",
+    "device-classes" => "operating/devices.md",
     "storage-pools" => "operating/ceph.md",
     "tenants" => "operating/tenants.md",
     "quorum" => "operating/controllers.md",

@@ -10,7 +10,7 @@ use super::{
     Flow, MAX_LARGE_BYTES, MAX_REQUEST_BYTES, Service,
     balancing::balancer,
     call::Call,
-    machines::{cdrom, disk, hardware, nic, vm},
+    machines::{cdrom, device_class, disk, hardware, nic, vm},
     networks::{floating, network, security},
     quorum::{node, operator},
     storage::{image, pool, snapshot, volume},
@@ -170,6 +170,20 @@ calls! { |it, call|
     get_volume_snapshot(NamedRef) -> VolumeSnapshot = it.volume_snapshot_get(call).await;
     delete_volume_snapshot(NamedRef) -> Done =
         it.do_change("DeleteVolumeSnapshot", call, volume::delete_snapshot).await;
+    create_device_class(DeviceClassRequest) -> DeviceClass =
+        it.change_class("CreateDeviceClass", (&call, &call.body.name), device_class::create).await;
+    set_device_class(DeviceClassRequest) -> DeviceClass =
+        it.change_class("SetDeviceClass", (&call, &call.body.name), device_class::set).await;
+    set_device_quota(SetDeviceQuotaRequest) -> DeviceClass =
+        it.change_class("SetDeviceQuota", (&call, &call.body.name), device_class::set_quota).await;
+    add_device_unit(DeviceUnitRequest) -> DeviceClass =
+        it.change_class("AddDeviceUnit", (&call, &call.body.name), device_class::add).await;
+    remove_device_unit(DeviceUnitRequest) -> DeviceClass =
+        it.change_class("RemoveDeviceUnit", (&call, &call.body.name), device_class::remove).await;
+    list_device_classes(ListRequest) -> ListDeviceClassesReply = it.class_list(call).await;
+    get_device_class(NamedRef) -> DeviceClass = it.class_get(call).await;
+    delete_device_class(NamedRef) -> Done = it.do_change("DeleteDeviceClass", call, device_class::delete).await;
+
     list_storage_pools(ListRequest) -> ListStoragePoolsReply = it.pool_list(call).await;
     create_storage_pool(CreateStoragePoolRequest) -> StoragePool =
         it.change_pool("CreateStoragePool", call, pool::create).await;

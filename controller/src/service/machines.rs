@@ -2,6 +2,7 @@
 
 pub(super) mod cdrom;
 pub(super) mod create;
+pub(super) mod device_class;
 pub(super) mod disk;
 pub(super) mod guest;
 pub(super) mod hardware;

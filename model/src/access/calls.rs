@@ -36,7 +36,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "ListInvoices", "GetInvoice", "ListAlerts", "ListAudit", "GetVmHistory", "ListTenants", "ListUsers",
         "GetCaller", "DeleteToken", "SignIn", "ListFlavors", "ListSettings", "GetTag", "ListTags", "ListTemplates",
         "ServerReflectionInfo", "ListVolumes", "GetVolume", "ListVolumeSnapshots", "GetVolumeSnapshot",
-        "ListStoragePools",
+        "ListStoragePools", "ListDeviceClasses", "GetDeviceClass",
         "GetBackup", "PreviewBackupSchedule",
         "GetVmDefaults", "GetBackupSchedule", "ListCatalogue", "ListTasks", "ListSshKeys", "GetVmStats",
         "GetBalancerStats", "ListTopVms",
@@ -100,6 +100,7 @@ pub const CALLS: [(CallRight, &[&str]); 9] = [
         "PauseRecovery", "EndRebuilding", "IssueJoinToken", "CreateTemplate", "DeleteTemplate", "ArmRecovery",
         "EndRefounding",
         "CreateStoragePool", "SetStoragePool", "DeleteStoragePool",
+        "CreateDeviceClass", "SetDeviceClass", "SetDeviceQuota", "AddDeviceUnit", "RemoveDeviceUnit", "DeleteDeviceClass",
     ]),
     (CallRight::Operator, &[
         "RebootNode", "SaveSetAside", "DeleteSetAside", "QuorumCheck", "BackUpQuorum", "UpgradeQuorum", "AddVoter",

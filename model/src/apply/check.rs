@@ -114,7 +114,18 @@ pub(crate) fn is_hardware_name(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
 }
 
-pub(crate) fn hardware(HardwareChoice { cpu_model, machine_type, .. }: &HardwareChoice) -> Result<(), Rejection> {
+pub(crate) fn hardware(
+    HardwareChoice { cpu_model, machine_type, time_zone, devices, .. }: &HardwareChoice,
+) -> Result<(), Rejection> {
+    between("time_zone", time_zone.len() as u64, 0, 64)?;
+    let devices = devices.as_deref().unwrap_or_default();
+    between("devices", devices.iter().map(|it| u64::from(it.count)).sum(), 0, crate::DeviceCount::MOST)?;
+    for (at, it) in devices.iter().enumerate() {
+        label("devices", &it.class)?;
+        if it.count == 0 || devices[..at].iter().any(|earlier| earlier.class == it.class) {
+            return Err(invalid("devices", it, "each class once, with a count of at least 1"));
+        }
+    }
     if !cpu_model.is_empty() && !is_hardware_name(cpu_model) {
         return Err(invalid("cpu_model", cpu_model, "auto, host-passthrough, host-model, or a model such as Westmere"));
     }

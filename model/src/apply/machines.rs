@@ -2,6 +2,7 @@
 
 pub(super) mod clone;
 pub(super) mod create;
+mod device_class;
 pub(super) mod devices;
 pub(super) mod disk;
 pub(super) mod hardware;

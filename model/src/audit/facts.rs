@@ -79,6 +79,10 @@ fn of_hardware(state: &State, vm: &Vm) -> Facts {
     let mut facts = set([
         ("CPU model", vm.hardware.cpu_model.clone()),
         ("machine type", vm.hardware.machine_type.clone()),
+        ("devices", crate::DeviceCount::list_text(&vm.hardware.devices)),
+        ("secure boot", vm.hardware.secure_boot.map(|it| it.to_string()).unwrap_or_default()),
+        ("time zone", vm.hardware.time_zone.clone()),
+        ("card model", if vm.hardware.virtio_cards { "virtio" } else { "" }.into()),
         ("disk limit", vm.disk_limits.own.to_string()),
         ("enforced disk limit", vm.disk_limits.enforced.to_string()),
         ("boot order", vm.devices.boot_order.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),

@@ -170,6 +170,7 @@ pub(super) fn of(state: &State, user: &str, command: &Command, reply: Option<&Re
         Of::User(U::DeleteSshKey { .. }) => ("ssh-key delete", see.user(user)),
         Of::Flavor(L::Create { name, .. }) => ("flavor create", see.flavor(name)),
         Of::Flavor(L::Delete { name }) => ("flavor delete", see.flavor(name)),
+        Of::DeviceClass(command) => of_device_class(state, command),
         Of::Node(N::Label { node, .. }) => ("node label", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: true }) => ("node cordon", see.node(*node)),
         Of::Node(N::Cordon { node, cordoned: false }) => ("node uncordon", see.node(*node)),
@@ -201,7 +202,8 @@ pub(super) fn of_version(state: &State, vm: &Vm) -> Subject {
     let node = |id: NodeId| state.nodes().get(&id).map_or_else(|| id.to_string(), |node| node.name.clone());
     let mut facts = vec![("status", vm.status().to_string()), ("reason", vm.reason.clone())];
     facts.extend(vm.placement.map(|placement| ("node", node(placement.node))));
-    facts.extend(vm.last_end.map(|end| ("last end", format!("{} at {}", end.kind, moment_text(end.at.0)))));
+    facts.extend(set([("cause", vm.last_end.as_ref().map(|end| end.cause.clone()).unwrap_or_default())]));
+    facts.extend(vm.last_end.as_ref().map(|end| ("last end", format!("{} at {}", end.kind, moment_text(end.at.0)))));
     facts.extend(of_vm(state, vm));
     named(&vm.name, Some(facts))
 }
@@ -312,6 +314,28 @@ impl Sight<'_> {
 
 pub(super) fn named(name: &str, facts: Option<Facts>) -> Subject {
     Subject { name: name.into(), facts: facts.unwrap_or_default(), ..Subject::default() }
+}
+
+fn of_device_class(state: &State, command: &crate::DeviceClassCommand) -> (&'static str, Subject) {
+    use crate::DeviceClassCommand as C;
+    let class = state.device_classes().get(command.name());
+    let weight = ("weight", milli_text(class.map_or(0, |it| it.weight_milli)));
+    let units = |node: &NodeId| {
+        let own = state.units_on(*node).filter(|(_, unit)| unit.class == *command.name());
+        ("units", own.map(|((node, address), _)| format!("{node}/{address}")).collect::<Vec<_>>().join(" "))
+    };
+    let (action, fact) = match command {
+        C::Create { .. } => ("device-class create", weight),
+        C::SetWeight { .. } => ("device-class set", weight),
+        C::Delete { .. } => ("device-class delete", weight),
+        C::Add { node, .. } => ("device-class add", units(node)),
+        C::Remove { node, .. } => ("device-class remove", units(node)),
+        C::SetQuota { tenant, .. } => {
+            let units = class.and_then(|it| it.quotas.get(tenant)).unwrap_or(&0);
+            ("device-class quota", ("quota", format!("{units} for {tenant}")))
+        }
+    };
+    (action, named(command.name(), class.map(|_| vec![fact])))
 }
 
 fn of_pool(pool: StoragePool) -> Subject {

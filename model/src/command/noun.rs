@@ -60,6 +60,7 @@ nouns! {
     SecurityRule = "security-rule",
     AclEntry = "acl-entry",
     Listener = "listener",
+    DeviceClass = "device-class",
 }
 
 impl Noun {
@@ -83,6 +84,7 @@ impl Noun {
                 | Self::SecurityRule
                 | Self::AclEntry
                 | Self::Listener
+                | Self::DeviceClass
         )
     }
 }

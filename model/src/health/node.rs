@@ -84,5 +84,15 @@ fn of_survey(state: &State, node: &Node) -> Health {
         let sentence = format!("Node {} {what}.", node.name);
         Health::new(Grade::Degraded, format!("it {what}")).remedy(NEW_UUID).alert("same-host-uuid", node.id, sentence)
     });
-    problems.chain(twin).fold(Health::default(), Health::and)
+    let units = state.units_on(node.id).filter_map(|(_, unit)| state.unit_fault(node.id, unit));
+    let units = units.map(|what| (what, "Put it right, or take it out with 'trefoil device-class remove'."));
+    let kvm = state.surveys().get(&node.id).filter(|it| it.lacks_kvm()).map(|_| {
+        let remedy = "Mend KVM, or write accelerator = \"qemu\" into its agent.toml and restart its agent.";
+        ("it takes no new machines without KVM".to_owned(), remedy)
+    });
+    let derived = units.chain(kvm).map(|(what, remedy)| {
+        let sentence = format!("Node {}: {what}.", node.name);
+        Health::new(Grade::Degraded, what).remedy(remedy).alert("host-problem", node.id, sentence)
+    });
+    problems.chain(derived).chain(twin).fold(Health::default(), Health::and)
 }

@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Firmware, HypervisorKind,
+    DeviceCount, Firmware, HypervisorKind, PciDevice, PciFunction,
     apply::check::is_hardware_name,
-    cpu::{Q35_PREFIX, TYPE_PREFIX},
+    cpu::{CpuFlags, Q35_PREFIX, TYPE_PREFIX},
 };
 
 /// The devices that a guest sees (ADR 0099).
@@ -50,6 +50,57 @@ impl FromStr for HardwareKind {
     }
 }
 
+/// Whether a host's guests use KVM, as its operator has chosen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Accelerator {
+    #[default]
+    Auto,
+    Kvm,
+    Qemu,
+}
+
+impl FromStr for Accelerator {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match &*text.trim().to_ascii_lowercase() {
+            "auto" => Ok(Self::Auto),
+            "kvm" => Ok(Self::Kvm),
+            "qemu" => Ok(Self::Qemu),
+            _ => Err(format!("accelerator is '{text}', but must be auto, kvm or qemu")),
+        }
+    }
+}
+
+/// What a host writes into the UEFI variables of a `windows` guest before each start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SecureBoot {
+    On,
+    Off,
+    /// On, and with Microsoft's certificates of 2023.
+    Renew,
+}
+
+impl fmt::Display for SecureBoot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::On => "on",
+            Self::Off => "off",
+            Self::Renew => "renew",
+        })
+    }
+}
+
+impl FromStr for SecureBoot {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = [Self::On, Self::Off, Self::Renew].into_iter().find(|it| it.to_string().eq_ignore_ascii_case(text));
+        found.ok_or_else(|| format!("secure_boot is '{text}', but must be on, off or renew"))
+    }
+}
+
 /// What a host's hypervisor can run. Empty for a host whose agent does not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
@@ -63,6 +114,12 @@ pub struct Offer {
     pub tpm: bool,
     /// Whether the host has UEFI firmware with Secure Boot and Microsoft's keys.
     pub secure_boot: bool,
+    pub cpu_flags: CpuFlags,
+    /// The width of physical addresses; 0 without KVM.
+    pub address_bits: u8,
+    pub accelerator: Accelerator,
+    pub time_zone: String,
+    pub devices: Vec<PciDevice>,
 }
 
 impl Offer {
@@ -91,6 +148,7 @@ impl Offer {
 
 /// A machine's virtual hardware. It changes only while the machine is stopped. The default is the hardware of feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Hardware {
     /// A named model, `host-passthrough` or `host-model`. Empty leaves the choice to the host at each start.
     pub cpu_model: String,
@@ -105,6 +163,21 @@ pub struct Hardware {
     pub firmware: Option<Firmware>,
     /// Whether the guest has a tablet and two CD drives.
     pub peripherals: bool,
+    /// What the guest has beside a named CPU model.
+    pub cpu_flags: CpuFlags,
+    /// The width of physical addresses; 0 is QEMU's choice.
+    pub address_bits: u8,
+    /// The two are yet to be chosen, with the machine's first host.
+    pub is_cpu_open: bool,
+    /// Whether the cards are virtio, though the kind has others.
+    pub virtio_cards: bool,
+    /// `None` leaves the variables as the guest has them.
+    pub secure_boot: Option<SecureBoot>,
+    /// The zone of a clock in local time. Empty is the host's at each start.
+    pub time_zone: String,
+    pub devices: Vec<DeviceCount>,
+    /// The functions of each unit of `devices`. Only an assignment has them.
+    pub units: Vec<Vec<PciFunction>>,
 }
 
 impl Hardware {
@@ -119,6 +192,9 @@ impl Hardware {
     /// range at 1012 GiB that AMD's processors reserve.
     pub const MOST_VCPUS: u64 = 255;
     pub const MOST_MEMORY_BYTES: u64 = 1000 << 30;
+
+    /// Guests gain nothing from more, and would be tied to the newest hosts.
+    pub(crate) const MOST_ADDRESS_BITS: u8 = 46;
 
     /// Returns the hardware for a machine of this size. One vCPU gains nothing from more threads or queues.
     pub(crate) fn new(cpu_model: &str, machine_type: &str, vcpus: u64) -> Self {
@@ -146,6 +222,19 @@ pub struct HardwareChoice {
     pub machine_type: String,
     pub kind: Option<HardwareKind>,
     pub firmware: Option<Firmware>,
+    pub virtio_cards: Option<bool>,
+    pub secure_boot: Option<SecureBoot>,
+    pub time_zone: String,
+    pub devices: Option<Vec<DeviceCount>>,
+}
+
+impl HardwareChoice {
+    pub(crate) fn is_of_level_3(&self) -> bool {
+        self.virtio_cards.is_some()
+            || self.secure_boot.is_some()
+            || !self.time_zone.is_empty()
+            || self.devices.is_some()
+    }
 }
 
 /// Something on a host that needs its operator. It becomes an alert.
@@ -173,6 +262,8 @@ pub struct Survey {
     pub unapplied: Vec<crate::Unapplied>,
     /// The host has an `image_bucket`, where it also finds the copies of hosts that are gone.
     pub has_bucket: bool,
+    /// KVM has worked on the host. `apply` sets this.
+    pub had_kvm: bool,
 }
 
 impl Survey {
@@ -183,6 +274,19 @@ impl Survey {
     pub const MOST_UNAPPLIED: usize = 32;
     /// Limits each text of a problem. A remedy may be several commands.
     const MOST_CHARS: usize = 2000;
+
+    /// Leaves out what feature level 3 adds.
+    #[must_use]
+    pub fn of_level_2(self) -> Self {
+        let Offer { cpu_models, machine_types, uuid, tpm, secure_boot, .. } = self.offer;
+        let offer = Offer { cpu_models, machine_types, uuid, tpm, secure_boot, ..Offer::default() };
+        Self { hypervisor: self.hypervisor, offer, problems: self.problems, ..Self::default() }
+    }
+
+    /// Returns whether the host would emulate its guests, though it is meant to have KVM.
+    pub(crate) fn lacks_kvm(&self) -> bool {
+        self.hypervisor == Some(HypervisorKind::Qemu) && (self.had_kvm || self.offer.accelerator == Accelerator::Kvm)
+    }
 
     /// Returns the survey as it is stored: within its bounds, with sorted lists, and with texts that a terminal can print.
     pub fn bounded(&self) -> Self {
@@ -195,14 +299,29 @@ impl Survey {
         let problem =
             |it: &HostProblem| HostProblem { check: text(&it.check), what: text(&it.what), remedy: text(&it.remedy) };
         let unapplied = |it: &crate::Unapplied| crate::Unapplied { item: it.item, why: text(&it.why) };
+        let device = |it: &PciDevice| PciDevice {
+            function: PciFunction { address: text(&it.function.address), ids: text(&it.function.ids) },
+            kind: text(&it.kind),
+            driver: text(&it.driver),
+            used_for: text(&it.used_for),
+            ..*it
+        };
+        let devices = self.offer.devices.iter().take(Self::MOST_NAMES).map(device).collect();
         let Offer { cpu_models, machine_types, uuid, .. } = &self.offer;
         let uuid = if is_hardware_name(uuid) { uuid.clone() } else { String::new() };
         Self {
             hypervisor: self.hypervisor,
-            offer: Offer { cpu_models: names(cpu_models), machine_types: names(machine_types), uuid, ..self.offer },
+            offer: Offer {
+                cpu_models: names(cpu_models),
+                machine_types: names(machine_types),
+                uuid,
+                devices,
+                time_zone: text(&self.offer.time_zone),
+                ..self.offer
+            },
             problems: self.problems.iter().take(Self::MOST_PROBLEMS).map(problem).collect(),
             unapplied: self.unapplied.iter().take(Self::MOST_UNAPPLIED).map(unapplied).collect(),
-            has_bucket: self.has_bucket,
+            ..*self
         }
     }
 }

@@ -16,19 +16,23 @@ pub enum EndKind {
 }
 
 /// An end without a shutdown, as a host reports it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbruptEnd {
     pub kind: EndKind,
     /// The host's clock at that time. It tells a new end from one that is reported again.
     pub mark: u64,
+    /// What the hypervisor said of a crash, if anything.
+    pub cause: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEnd {
     pub kind: EndKind,
     pub at: Timestamp,
     /// That of the last abrupt end.
     pub mark: u64,
+    /// What the hypervisor said of a crash, if anything.
+    pub cause: String,
 }
 
 /// Prints the word that the API has.

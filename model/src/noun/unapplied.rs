@@ -62,7 +62,10 @@ impl fmt::Display for Unapplied {
 impl Survey {
     /// Turns what a cloud at this feature level cannot store into problems. Its older hosts answer no probes of tunnels.
     pub fn lower_to(&mut self, cloud_level: u32) {
-        self.has_bucket &= cloud_level >= level::WHOLE_BACKUPS;
+        if cloud_level < level::DEVICES {
+            let unapplied = std::mem::take(&mut self.unapplied);
+            *self = Self { unapplied, ..std::mem::take(self).of_level_2() };
+        }
         if cloud_level < level::APPLIED {
             let told = self.unapplied.drain(..).filter(|it| !matches!(it.item, Item::Tunnel(_)));
             self.problems.extend(told.map(|it| HostProblem {

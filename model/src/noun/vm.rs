@@ -387,6 +387,10 @@ impl Vm {
         self.backups.pending_kind().is_some() && self.status() == Status::Starting
     }
 
+    pub(crate) fn is_tied_by_devices(&self) -> bool {
+        !self.hardware.devices.is_empty() && matches!(self.status(), Status::Running | Status::Suspended)
+    }
+
     pub fn is_moving(&self) -> bool {
         self.migration.is_some_and(|migration| migration.stage == MigrationStage::Moving)
     }

@@ -2,7 +2,9 @@
 
 use super::{Check, Failed, Need, Planned, Question};
 use crate::{
-    Hardware, HardwareKind, Image, Node, NodeId, Offer, Phase, Rehearsal, State, Timestamp, Vm, cpu::Ranked, setting,
+    DeviceCount, Hardware, HardwareKind, Image, Node, NodeId, Offer, Phase, Rehearsal, State, Timestamp, Vm,
+    cpu::{CpuFlags, Ranked},
+    setting,
 };
 
 /// What a host must offer to a VM.
@@ -13,6 +15,9 @@ pub(crate) struct Wants<'a> {
     /// The UUID of the host that the VM would leave live.
     source_uuid: Option<&'a str>,
     kind: HardwareKind,
+    cpu_flags: CpuFlags,
+    address_bits: u8,
+    pub devices: &'a [DeviceCount],
 }
 
 impl Need<'_> {
@@ -41,8 +46,13 @@ pub(crate) struct Doubts<'a> {
 pub(super) struct Host<'a> {
     offer: Option<&'a Offer>,
     ranked: Option<&'a Ranked>,
+    lacks_kvm: bool,
+    lacks_devices: bool,
+    /// With the VM, the host would pin memory for devices and have promised more than it has.
+    pins_too_much: bool,
 }
 
+const CHOOSE_ANEW: &str = "stop the machine, and run 'trefoil vm hardware --cpu-model auto'";
 const MOVE_IT_OFFLINE: &str = "stop the machine, so that it moves offline";
 
 pub(super) const CHECKS: &[Check] = &[
@@ -71,6 +81,38 @@ pub(super) const CHECKS: &[Check] = &[
         remedy: |_| "stop the machine, and give it an older model with 'trefoil vm hardware --cpu-model'".into(),
     },
     Check {
+        name: "cpu-flags",
+        passes: |it| it.host.offer.is_none_or(|has| has.cpu_flags.contain(it.need.hardware.cpu_flags)),
+        reason: |_| "its CPU lacks a flag that the machine has".into(),
+        remedy: |_| format!("update its microcode, or {CHOOSE_ANEW}"),
+    },
+    Check {
+        name: "address-bits",
+        passes: |it| {
+            it.host.offer.is_none_or(|has| has.address_bits == 0 || has.address_bits >= it.need.hardware.address_bits)
+        },
+        reason: |need| format!("its CPU has fewer than {} address bits", need.hardware.address_bits),
+        remedy: |_| CHOOSE_ANEW.into(),
+    },
+    Check {
+        name: "kvm",
+        passes: |it| !it.host.lacks_kvm,
+        reason: |_| "its KVM does not work".into(),
+        remedy: |_| "mend its KVM, or allow emulation with accelerator = \"qemu\" in its agent.toml".into(),
+    },
+    Check {
+        name: "device",
+        passes: |it| !it.host.lacks_devices,
+        reason: |need| format!("too few free devices for {}", DeviceCount::list_text(need.hardware.devices)),
+        remedy: |it| format!("free some, or add some with 'trefoil device-class add --node {}'", it.node.name),
+    },
+    Check {
+        name: "pinned-memory",
+        passes: |it| !it.host.pins_too_much,
+        reason: |_| "too little memory, which is not overcommitted beside devices".into(),
+        remedy: |_| "move a machine away from it".into(),
+    },
+    Check {
         name: "machine-type",
         passes: |it| {
             it.need.hardware.machine_type.is_none_or(|name| it.host.offer.is_some_and(|has| has.has_type(name)))
@@ -90,7 +132,7 @@ pub(super) const CHECKS: &[Check] = &[
             let Some((doubts, (origin, host))) = compared(it.need, it.host) else { return true };
             origin.vendor.zip(host.vendor).is_none_or(|(from, to)| from == to)
                 && (!doubts.has_its_cpu || host.has_cpu_of(origin))
-                && (!doubts.passthrough || origin.has_cpu_of(host))
+                && (!doubts.passthrough || (origin.has_cpu_of(host) && origin.address_bits <= host.address_bits))
         },
         reason: |_| "its CPU does not match the one that the running machine was started on".into(),
         remedy: |_| MOVE_IT_OFFLINE.into(),
@@ -129,8 +171,25 @@ fn live_source(vm: &Vm) -> Option<NodeId> {
 }
 
 impl State {
-    pub(super) fn host(&self, node: NodeId) -> Host<'_> {
-        Host { offer: self.offer_of(node), ranked: self.ranked_offer_of(node) }
+    pub(super) fn host(&self, node: NodeId, need: &Need, extra: &Planned) -> Host<'_> {
+        let (survey, asked) = (self.surveys.get(&node), need.hardware.devices);
+        let planned = |class: &str| extra.devices.iter().filter(|it| it.class == class).map(|it| it.count).sum::<u32>();
+        let lacks =
+            |it: &DeviceCount| self.free_units(node, &it.class).count() < (it.count + planned(&it.class)) as usize;
+        let pins =
+            !asked.is_empty() || !extra.devices.is_empty() || self.units_on(node).any(|(_, it)| it.holder.is_some());
+        Host {
+            offer: survey.map(|it| &it.offer),
+            ranked: self.ranked_offer_of(node),
+            lacks_kvm: survey.is_some_and(crate::Survey::lacks_kvm),
+            lacks_devices: asked.iter().any(lacks),
+            pins_too_much: pins && self.overcommits_memory(node, need.size.plus(extra.size).memory_bytes),
+        }
+    }
+
+    pub(crate) fn overcommits_memory(&self, node: NodeId, more_bytes: u64) -> bool {
+        let has = self.nodes.get(&node).map_or(0, |it| it.capacity.minus(self.kept_back()).memory_bytes);
+        self.reserved(node).memory_bytes.saturating_add(more_bytes) > has
     }
 
     pub(super) fn wants<'a>(&'a self, vm: &'a Vm) -> Wants<'a> {
@@ -141,6 +200,9 @@ impl State {
             machine_type: vm.hardware.named_type(),
             source_uuid,
             kind: vm.hardware.kind,
+            cpu_flags: vm.hardware.cpu_flags,
+            address_bits: vm.hardware.address_bits,
+            devices: &vm.hardware.devices,
         }
     }
 

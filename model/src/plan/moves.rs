@@ -209,6 +209,7 @@ fn goes(state: &State, ranking: &mut LoadRanking, vm: &Vm, now: Timestamp) -> Go
         return match vm.status() {
             Status::Failed if vm.retry_at.is_none() => Goes::Never(format!("it has failed: {}", vm.reason)),
             Status::Lost => Goes::Never("its node is lost".into()),
+            _ if vm.is_tied_by_devices() => Goes::Never(refusal.to_string()),
             Status::Interrupted => Goes::Later(vm.reason.clone()),
             _ => Goes::Later(refusal.to_string()),
         };
@@ -278,7 +279,7 @@ fn best_relief(
     let extra = &Planned {
         size: to.1.minus(state.reserved(to.0)),
         groups: coming.filter_map(Vm::group).collect(),
-        director: false,
+        ..Planned::default()
     };
     let relief = |vm: &Vm| {
         let again = before.iter().any(|earlier| earlier.vm == vm.id);

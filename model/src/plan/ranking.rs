@@ -210,6 +210,7 @@ impl<'a> Ranked<'a> {
             *sum = sum.plus(need.size);
         }
         seat.extra.groups.extend(need.group);
+        seat.extra.devices.extend_from_slice(need.hardware.devices);
         seat.extra.director |= need.duty == Some(Duty::Director);
         seat.machines += 1;
         seat.load = seat.weigh(self.weights);

@@ -41,8 +41,11 @@ impl State {
         let Vm {
             flavor, size, nics, groups, ssh_keys, recovery, disposable, priority, anti_affinity_group, affinity_group, node_label,
             disks, keeps_root, backups,
-            // The kind and the firmware go with the disk's image. The others follow from the size.
-            hardware: Hardware { cpu_model, machine_type, kind: _, firmware: _, io_thread: _, queues: _, peripherals: _ },
+            // The kind and the firmware go with the disk's image. The others follow from the size and the hosts.
+            hardware: Hardware {
+                cpu_model, machine_type, virtio_cards, secure_boot, time_zone, devices, kind: _, firmware: _, io_thread: _,
+                queues: _, peripherals: _, cpu_flags: _, address_bits: _, is_cpu_open: _, units: _,
+            },
             devices: Devices { cdroms, boot_order, revision: _, pending: _, problem: _ },
             disk_limits: DiskLimits { own, enforced, flavor: _ },
             // The key of the pair is among `ssh_keys`.
@@ -75,6 +78,10 @@ impl State {
                 machine_type: machine_type.clone(),
                 kind: None,
                 firmware: None,
+                virtio_cards: virtio_cards.then_some(true),
+                secure_boot: *secure_boot,
+                time_zone: time_zone.clone(),
+                devices: Some(devices.clone()).filter(|all| !all.is_empty()),
             },
             peripherals: false,
             cdroms: cdroms.iter().flatten().copied().collect(),
@@ -137,7 +144,7 @@ impl State {
         let mut base = self.inherited(vm);
         base.left_out.retain(|word| word != ENFORCED);
         base.leave_groups_out();
-        ["labels", "schedule", "keep-root", "volumes"].iter().for_each(|word| base.leave_out(word, ""));
+        ["labels", "schedule", "keep-root", "volumes", "devices"].iter().for_each(|word| base.leave_out(word, ""));
         base
     }
 
@@ -185,6 +192,9 @@ impl State {
         spec.size = Sizing { disk_bytes: spec.size.disk_bytes.map(|it| it.max(image.virtual_bytes)), ..spec.size };
         (spec.recovery, spec.disposable) = (Some(origin.recovery), spec.disposable && origin.recovery.moves());
         (spec.nics, spec.subnets, spec.groups, spec.disks) = Default::default();
+        if image.needs.hardware != crate::HardwareKind::Windows {
+            (spec.hardware.secure_boot, spec.hardware.time_zone) = Default::default();
+        }
         let had = take(&mut spec.launch.volumes);
         spec.launch.volumes = image.restored_volumes();
         let lacking = had.iter().filter(|it| image.parts.volumes.iter().all(|part| part.disk.name != it.name));
@@ -217,6 +227,9 @@ impl State {
             .all(|id| self.images.get(id).is_some_and(|iso| !iso.hidden && iso.is_usable_by(tenant)))
         {
             base.leave_out("cdroms", "an ISO is gone");
+        }
+        if base.spec.hardware.devices.iter().flatten().any(|it| !self.device_classes.contains(&it.class)) {
+            base.leave_out("devices", "a class is gone");
         }
         let mut pools = base.spec.launch.volumes.iter().filter_map(|volume| volume.pool).chain(base.spec.storage.pool);
         if pools.any(|pool: StoragePoolId| self.pool(pool).is_none_or(|it| it.closed)) {

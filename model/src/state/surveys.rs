@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::{State, forget};
-use crate::{Hardware, HardwareChoice, HardwareKind, HypervisorKind, NodeId, Offer, Survey, cpu::Ranked};
+use crate::{
+    Hardware, HardwareChoice, HardwareKind, HypervisorKind, NodeId, Offer, Survey,
+    cpu::{CpuFlags, Ranked},
+};
 
 /// A kind of host. A cloud has few, so a choice of hardware does not look at every host.
 type Class = (Option<HypervisorKind>, Ranked);
@@ -99,8 +102,28 @@ impl State {
 
     /// Makes the choices that a VM has left to its host.
     pub(crate) fn settle_hardware(&self, hardware: &mut Hardware, node: NodeId) {
+        let was_auto = hardware.cpu_model == Hardware::AUTO;
         let common = self.common_hardware_of(hardware.kind, node);
         let fields = [(&mut hardware.cpu_model, common.cpu_model), (&mut hardware.machine_type, common.machine_type)];
         fields.into_iter().filter(|(own, _)| *own == Hardware::AUTO).for_each(|(own, common)| *own = common);
+        if hardware.time_zone == Hardware::AUTO {
+            hardware.time_zone = self.offer_of(node).map(|offer| offer.time_zone.clone()).unwrap_or_default();
+        }
+        if std::mem::take(&mut hardware.is_cpu_open) {
+            self.settle_cpu(hardware, node, was_auto);
+        }
+    }
+
+    /// Gives a CPU the flags and the address bits that all peers have. A model that a person has named may be meant to span vendors, so
+    /// every host that offers it counts too.
+    fn settle_cpu(&self, hardware: &mut Hardware, node: NodeId, was_auto: bool) {
+        let Some((hypervisor, own)) = self.index.offers.class_of.get(&node).map(|class| &**class) else { return };
+        let counts =
+            |it: &&Ranked| it.vendor == own.vendor || (!was_auto && it.cpu_models.contains(&hardware.cpu_model));
+        let peers = self.index.offers.classes.keys().filter(|it| it.0 == *hypervisor).map(|it| &it.1).filter(counts);
+        let most = (u32::MAX, Hardware::MOST_ADDRESS_BITS);
+        let (flags, bits) = peers.fold(most, |(flags, bits), it| (flags & it.cpu_flags.0, bits.min(it.address_bits)));
+        hardware.cpu_flags = CpuFlags(if hardware.named_cpu().is_some() { flags } else { 0 });
+        hardware.address_bits = if hardware.cpu_model == Hardware::PASSTHROUGH { 0 } else { bits };
     }
 }

@@ -56,6 +56,7 @@ pub struct Ledger {
 #[derive(Clone, Debug, Default)]
 pub struct Scan {
     pub guests: BTreeMap<VmId, ObservedGuest>,
+    pub crash_causes: BTreeMap<VmId, String>,
     /// `None` when the networks were not inspected. They then keep the state from the last observation or step.
     pub networks: Option<BTreeMap<NetworkId, bool>>,
     pub images: BTreeMap<Digest, u64>,
@@ -187,7 +188,8 @@ impl Ledger {
         let observed = &mut self.observed;
         for (vm, guest) in scan.guests.iter().filter(|(_, guest)| guest.power == ObservedPower::Crashed) {
             if observed.guests.get(vm) != Some(guest) {
-                observed.ends.insert(*vm, (guest.epoch, AbruptEnd { kind: EndKind::Crashed, mark: now_millis }));
+                let cause = scan.crash_causes.get(vm).cloned().unwrap_or_default();
+                observed.ends.insert(*vm, (guest.epoch, AbruptEnd { kind: EndKind::Crashed, mark: now_millis, cause }));
             }
         }
         (observed.now_millis, observed.guests, observed.expected) = (now_millis, scan.guests, scan.expected);

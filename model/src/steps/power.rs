@@ -22,7 +22,7 @@ pub(super) fn is_going_down(desired: &DesiredVm, record: &VmRecord) -> bool {
     desired.power == Power::Stopped || desired.reboots > record.rebooted
 }
 
-pub(super) fn stop(desired: &DesiredVm, power: ObservedPower, record: VmRecord, now_millis: u64) -> Next {
+pub(super) fn stop(desired: &DesiredVm, power: ObservedPower, record: VmRecord, observed: &Observed) -> Next {
     match power {
         ObservedPower::OffByGuest | ObservedPower::OffByAgent | ObservedPower::Crashed
             if record.disks_revision != desired.disks.revision =>
@@ -32,11 +32,13 @@ pub(super) fn stop(desired: &DesiredVm, power: ObservedPower, record: VmRecord, 
         ObservedPower::OffByGuest | ObservedPower::OffByAgent | ObservedPower::Crashed => OFF_AS_DESIRED,
         ObservedPower::Arriving | ObservedPower::Arrived | ObservedPower::Moved => Next::Wait,
         ObservedPower::Running | ObservedPower::Suspended | ObservedPower::Asleep | ObservedPower::Stalled => {
-            match request_shutdown(desired, record, now_millis) {
+            match request_shutdown(desired, record, observed.now_millis) {
                 None => Next::Do(Step::PowerOff(desired.vm)),
                 // A suspended guest does not react to the power button, so wake it first.
                 Some(_) if matches!(power, ObservedPower::Suspended | ObservedPower::Asleep) => {
-                    Next::Do(Step::Resume(desired.vm))
+                    let is_stuck =
+                        observed.failures_of(desired).any(|it| it.count + 1 >= super::FAILURES_BEFORE_REPORT);
+                    Next::Do(if is_stuck { Step::PowerOff(desired.vm) } else { Step::Resume(desired.vm) })
                 }
                 Some(next) => next,
             }
@@ -97,6 +99,17 @@ pub(super) fn keep_on(desired: &DesiredVm, power: ObservedPower, observed: &Obse
             Next::Do(Step::Grow { vm: desired.vm, size: desired.size })
         }
         (ObservedPower::Running, _) => rest(Phase::Running),
+    }
+}
+
+/// Holds the start of a VM with devices back while a guest is on that the quorum has given up: its units count as free.
+pub(super) fn wait_for_devices(all: &Assignment, desired: &DesiredVm, observed: &Observed, out: &mut Vec<Step>) {
+    if desired.hardware.units.is_empty() {
+        return;
+    }
+    let is_assigned = |id, epoch| all.vms.iter().any(|it| (it.vm, it.epoch) == (id, epoch));
+    if observed.guests.iter().any(|(id, guest)| guest.power.is_on() && !is_assigned(*id, guest.epoch)) {
+        out.retain(|step| !matches!(step, Step::Start { vm, .. } if *vm == desired.vm));
     }
 }
 

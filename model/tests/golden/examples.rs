@@ -68,6 +68,18 @@ pub fn of_level_3() -> Vec<Entry> {
                 excluded: true,
             }),
         ),
+        entry(905, Command::DeviceClass(DeviceClassCommand::Create { name: name(), weight_milli: 5 })),
+        entry(906, Command::DeviceClass(DeviceClassCommand::SetWeight { name: name(), weight_milli: 6 })),
+        entry(907, Command::DeviceClass(DeviceClassCommand::SetQuota { name: name(), tenant, units: 2 })),
+        entry(
+            908,
+            Command::DeviceClass(DeviceClassCommand::Add { name: name(), node: NodeId(1), address: "41:00".into() }),
+        ),
+        entry(
+            909,
+            Command::DeviceClass(DeviceClassCommand::Remove { name: name(), node: NodeId(1), address: "41:00".into() }),
+        ),
+        entry(910, Command::DeviceClass(DeviceClassCommand::Delete { name: name() })),
     ]
 }
 

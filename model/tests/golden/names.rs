@@ -10,6 +10,12 @@ pub fn name(command: &Command) -> &'static str {
         TenantCommand as T, UserCommand as U, VmCommand as V,
     };
     match command {
+        Command::DeviceClass(DeviceClassCommand::Create { .. }) => "device-class.create",
+        Command::DeviceClass(DeviceClassCommand::SetWeight { .. }) => "device-class.set-weight",
+        Command::DeviceClass(DeviceClassCommand::SetQuota { .. }) => "device-class.set-quota",
+        Command::DeviceClass(DeviceClassCommand::Add { .. }) => "device-class.add",
+        Command::DeviceClass(DeviceClassCommand::Remove { .. }) => "device-class.remove",
+        Command::DeviceClass(DeviceClassCommand::Delete { .. }) => "device-class.delete",
         Command::Vm(V::Create { .. }) => "vm.create",
         Command::Vm(V::SetRecovery { .. }) => "vm.set-recovery",
         Command::Vm(V::Resize { .. }) => "vm.resize",

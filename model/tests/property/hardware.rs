@@ -16,6 +16,7 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
         machine_type: String::new(),
         kind: HardwareKind::ALL.get(below(6)).copied(),
         firmware: [None, Some(Firmware::Bios), Some(Firmware::Uefi)][below(3)],
+        ..Default::default()
     };
     let setting = |name: &str, value| Command::Cloud(CloudCommand::SetSetting { name: name.into(), value });
     let command = match below(11) {
@@ -46,8 +47,14 @@ pub fn entry(state: &State, clock: u64, mut below: impl FnMut(usize) -> usize) -
         _ => {
             let cpu_models = MODELS[..=below(MODELS.len())].iter().map(|name| (*name).into()).collect();
             let machine_types = vec!["pc-i440fx-7.2".into(), "pc-q35-7.2".into()];
-            let offer =
-                Offer { cpu_models, machine_types, uuid: below(8).to_string(), tpm: below(3) > 0, secure_boot: true };
+            let offer = Offer {
+                cpu_models,
+                machine_types,
+                uuid: below(8).to_string(),
+                tpm: below(3) > 0,
+                secure_boot: true,
+                ..Default::default()
+            };
             let survey = Survey { hypervisor: Some(HypervisorKind::Simulated), offer, ..Survey::default() };
             Command::Host(HostCommand::Describe { node, survey })
         }

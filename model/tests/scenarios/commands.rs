@@ -344,9 +344,9 @@ impl Story {
             rebooted,
             reason: line.reason.clone(),
             retry: line.has("retry"),
-            ended: [("forced", EndKind::Forced), ("crashed", EndKind::Crashed)]
-                .into_iter()
-                .find_map(|(key, kind)| Some(AbruptEnd { kind, mark: line.values.get(key)?.parse().ok()? })),
+            ended: [("forced", EndKind::Forced), ("crashed", EndKind::Crashed)].into_iter().find_map(|(key, kind)| {
+                Some(AbruptEnd { kind, cause: String::new(), mark: line.values.get(key)?.parse().ok()? })
+            }),
         })];
         Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Report { node, incarnation, reports })))
     }

@@ -106,7 +106,7 @@ fn machine(state: &State, vm: &Vm) -> String {
     if let Some(at) = vm.deadline {
         line += &format!(", given {}", after(at));
     }
-    if let Some(end) = vm.last_end {
+    if let Some(end) = &vm.last_end {
         line += &format!(", last run {}", end.kind);
     }
     if let Some(number) = vm.backups.pending() {

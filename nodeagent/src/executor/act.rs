@@ -323,7 +323,11 @@ pub fn spec(host: &Host, assignment: &Assignment, vm: VmId) -> Result<GuestSpec,
         base_parents: desired.image.parents.iter().map(|parent| parent.digest).collect(),
         base_virtual_bytes: desired.image.virtual_bytes,
         firmware: desired.image.firmware,
-        warm: desired.nics.first().filter(|_| desired.image.warm).and_then(|nic| address(assignment, nic)),
+        warm: desired
+            .nics
+            .first()
+            .filter(|_| desired.image.warm && desired.hardware.devices.is_empty())
+            .and_then(|nic| address(assignment, nic)),
         nics: cards.map(|card| devices::guest_nic(host, card)).collect(),
         ssh_keys: desired.ssh_keys.clone(),
         user_data: desired.user_bytes().into(),

@@ -55,10 +55,13 @@ pub fn guests<'a>(
             guests.iter().map(|guest| (guest.vm, guest.power.is_on())).filter(|(vm, on)| *on && changing.contains(vm));
         // A guest that does not say is left out, and nothing is concluded about it.
         let devices: Vec<_> = on.filter_map(|(vm, _)| Some((vm, blocking.hypervisor.devices(vm).ok()?))).collect();
-        Ok((guests, storage, images, pinned_images, sizes, has, devices))
+        let crashed = guests.iter().filter(|guest| guest.power == GuestPower::Off(OffReason::Crashed));
+        let causes: BTreeMap<_, _> =
+            crashed.filter_map(|it| Some((it.vm, blocking.hypervisor.crash_cause(it.vm)?))).collect();
+        Ok((guests, storage, images, pinned_images, sizes, has, devices, causes))
     });
     async move {
-        let (guests, mut storage, images, pinned_images, sizes, has, devices) =
+        let (guests, mut storage, images, pinned_images, sizes, has, devices, crash_causes) =
             scanned.await.map_err(|_| HypervisorError::Transient("the look at the guests was cut short".into()))??;
         let disk_limits = guests.iter().map(|guest| (guest.vm, guest.disk_limit)).collect();
         let guests = guests.into_iter().map(|guest| (guest.vm, observed_guest(&guest))).collect();
@@ -67,6 +70,7 @@ pub fn guests<'a>(
         let (cards, cdroms) = devices.into_iter().map(|(vm, found)| ((vm, found.cards), (vm, found.discs))).unzip();
         Ok(Scan {
             guests,
+            crash_causes,
             networks: None,
             images,
             pinned_images,

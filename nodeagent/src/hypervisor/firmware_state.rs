@@ -5,7 +5,7 @@
 //!                 └────────────────────── 256 KiB; only with a TPM ─────────────────────┘
 //! ```
 //! Backups, offline migrations and a root volume's pool carry this value. The two belong together, because a TPM seals its secrets
-//! to the variables. The length never changes, so that a pool can replace the value in one write.
+//! to the variables. The length changes only with the first TPM, so that a pool can replace the value in one write.
 
 use std::{fs, io, path::Path, time::SystemTime};
 
@@ -58,6 +58,14 @@ pub fn write(disk: &Path, bytes: &[u8]) -> Result<()> {
     }
     let file = uefi_variables(disk);
     durable::replace(&file, variables).map_err(|e| failed("write", &file, e))
+}
+
+/// A pool grows an image before it first writes a TPM's state into it. A host that was lost in between has left zeros.
+pub fn unpadded(mut bytes: Vec<u8>) -> Vec<u8> {
+    if bytes.len() > TPM_BYTES && bytes.iter().rev().take(TPM_BYTES).all(|byte| *byte == 0) {
+        bytes.truncate(bytes.len() - TPM_BYTES);
+    }
+    bytes
 }
 
 pub fn has_tpm(bytes: &[u8]) -> bool {

@@ -254,7 +254,7 @@ impl Libvirt {
     }
 
     fn define(&self, spec: &GuestSpec, local: &Local) -> Result<Handle<'_>> {
-        let xml = local_xml(&domain_xml(spec, &self.dirs.paths(spec.vm), self.proven_kind()?), local)?;
+        let xml = local_xml(&domain_xml(spec, &self.dirs.paths(spec.vm), self.kind_for_guests()?), local)?;
         let connect = self.connection.get()?;
         match connect.define_domain_xml(&xml) {
             Ok(domain) => Ok(Handle { connection: &self.connection, connect, domain }),
@@ -282,6 +282,10 @@ impl Hypervisor for Libvirt {
             tracing::warn!(error = %e, "the hypervisor could not be tried");
             HypervisorKind::Qemu
         })
+    }
+
+    fn crash_cause(&self, vm: VmId) -> Option<String> {
+        self.dirs.read::<Record>(vm).ok()??.crash_cause
     }
 
     fn retry_kvm(&self) -> Result<bool> {

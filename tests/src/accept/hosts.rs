@@ -37,6 +37,20 @@ pub fn kvm_lines() -> Vec<Line> {
         ),
         stock!(Kvm, "the guard under KVM", "the guest is stopped, and goes on", confinement::guard),
         stock!(Kvm, "Linux under KVM, by doctor --guest", "each check is good, with no denial", kvm::doctor),
+        stock!(Kvm, "Linux under KVM: security group, volume, growth", "each works, with no denial", kvm::linux),
+        stock!(Kvm, "a warm start under KVM", "it starts, with no denial", confinement::warm_and_director),
+        stock!(
+            Kvm,
+            "Ceph 18 with three monitors: one is lost, then a host; then 90 % of the quota",
+            "Linux is recovered with its word; an alert, and no new volume",
+            kvm::ceph
+        ),
+        stock!(
+            Kvm,
+            "a passed NVMe disk",
+            "the guest's word is on it; a second machine waits for it; a used or other device is refused",
+            kvm::passthrough
+        ),
     ]
 }
 

@@ -117,6 +117,9 @@ pub struct HostSettings {
     /// Hypervisor that runs the guests [default: libvirt]
     #[arg(long, value_enum)]
     hypervisor: Option<HypervisorName>,
+    /// How guests run: kvm (never emulated), qemu (always emulated), or auto [default: auto]
+    #[arg(long, value_name = "KIND")]
+    accelerator: Option<agent::Accelerator>,
     /// URI of the libvirt daemon [default: qemu:///system]
     #[arg(long, value_name = "URI")]
     libvirt_uri: Option<String>,
@@ -239,6 +242,7 @@ impl HostSettings {
             listen: self.listen.or(file.listen),
             underlay: self.underlay.or(file.underlay),
             hypervisor: self.hypervisor.or(file.hypervisor),
+            accelerator: self.accelerator.or(file.accelerator),
             libvirt_uri: self.libvirt_uri.or(file.libvirt_uri),
             vcpus: self.vcpus.or(file.vcpus),
             memory: self.memory.or(file.memory),
@@ -265,6 +269,7 @@ impl HostSettings {
             HypervisorName::Libvirt => HypervisorChoice::Libvirt {
                 uri: self.libvirt_uri.clone().unwrap_or("qemu:///system".into()),
                 limit: self.limit()?,
+                accelerator: self.accelerator.unwrap_or_default(),
                 guard: GuardProgram {
                     program: std::env::current_exe()?,
                     build: guard::build(Path::new(guard::THIS_PROGRAM)),

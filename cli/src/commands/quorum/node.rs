@@ -29,6 +29,12 @@ pub enum NodeCommand {
         /// Name or id
         node: String,
     },
+    /// Lists a node's PCI devices, and says which of them no machine can have
+    #[command(after_help = "Example:\n  trefoil node devices node-2")]
+    Devices {
+        /// Name or id
+        node: String,
+    },
     /// Shows a node's use over time
     #[command(after_help = "Example:\n  trefoil node stats node-2 --period day")]
     Stats(crate::commands::machines::stats::StatsArgs),
@@ -101,6 +107,13 @@ pub async fn run(command: NodeCommand, context: &Context) -> Result<(), ApiError
     match command {
         NodeCommand::List => list(context).await,
         NodeCommand::Stats(args) => crate::commands::machines::stats::of_node(args, context).await,
+        NodeCommand::Devices { node } => {
+            let devices = read!(context, get_node, context.named(node))?.devices;
+            let header = &["ADDRESS", "IDS", "KIND", "DRIVER", ">GROUP", "CLASS", "CANNOT BE PASSED"];
+            context.print(&json!({ "devices": devices }), || {
+                Rows::new(header, devices.iter().map(|it| it.cells())).render(None)
+            })
+        }
         NodeCommand::Show { node } => {
             let node = read!(context, get_node, context.named(node))?;
             context.print(&node, || describe(&node))
@@ -203,6 +216,8 @@ fn describe(node: &Node) -> String {
             ("kinds of hardware", node.hardware.join(" ")),
             ("common hardware", format!("{} {}", node.default_cpu_model, node.default_machine_type).trim().into()),
             ("CPU models", in_lines(&node.cpu_models)),
+            ("CPU flags", node.cpu_flags.join(" ")),
+            ("address bits", if node.address_bits == 0 { String::new() } else { node.address_bits.to_string() }),
             ("machine types", in_lines(&node.machine_types)),
             ("host UUID", node.host_uuid.clone()),
             ("last summary", summary.unwrap_or_default()),

@@ -283,6 +283,7 @@ pub(in crate::console) fn option_fields(form: &Form, prefix: &str) -> Markup {
         (text("anti_affinity_group", "Anti-affinity group", "A name of your choice. Machines with the same one never share a node."))
         (text("affinity_group", "Affinity group", "A name of your choice. Machines with the same one share a node."))
         (text("node_label", "Node label", "It runs only on nodes with this label."))
+        (text("devices", "Devices", "Device classes with counts, such as l4=2."))
         (text("cpu_model", "CPU model", "A model that a node offers, or host-passthrough."))
         (form.choice(&format!("{prefix}recovery"), "Recovery when its node is lost", "", usual.into_iter().chain(RECOVERIES)))
         (text("priority", "Priority", PRIORITY_HINT))

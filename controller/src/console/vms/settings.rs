@@ -74,6 +74,12 @@ fn hardware(visit: &Visit, vm: &proto::Vm, it: &str) -> Markup {
         (form.choice("firmware", "Firmware", "", [("", "As it is, if it fits the kind")].into_iter().chain(FIRMWARE)))
         (form.text("cpu_model", "CPU model", "", "Empty: as it is. Else auto, host-passthrough, or a model that its node offers."))
         (form.text("machine_type", "Machine type", "", "Empty: as it is, if it fits the kind. Else auto, or a type that its node offers."))
+        (form.text("devices", "Devices", "", "Empty: as they are. Else none, or classes with counts, such as l4=2."))
+        (form.choice("cards", "Network cards", "", [("", "As they are"), ("virtio", "virtio"), ("e1000e", "e1000e")]))
+        @if vm.hardware == "windows" {
+            (form.choice("secure_boot", "Secure Boot (a change makes BitLocker ask for its recovery key)", "", [("", "As it is"), ("on", "On"), ("off", "Off"), ("renew", "On, and add the certificates of 2023")]))
+            (form.text("time_zone", "Time zone of its clock", "", "Empty: as it is."))
+        }
     };
     form.folded("Change hardware", fields, "Save hardware", &format!("SetVmHardware?{it}"))
 }

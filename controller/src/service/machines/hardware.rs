@@ -118,19 +118,31 @@ pub(in crate::service) fn set(
     body: &proto::SetVmHardwareRequest,
 ) -> Result<Command, ApiError> {
     let vm = resolve::id::<Vm>(state, caller, &body.tenant, &body.vm)?;
-    let choice = choice([&body.cpu_model, &body.machine_type, &body.hardware, &body.firmware])?;
+    let choice = choice(body)?;
     Ok(Command::Vm(VmCommand::SetHardware { vm, choice }))
 }
 
-pub(in crate::service) fn choice(
-    [cpu_model, machine_type, kind, firmware]: [&str; 4],
-) -> Result<HardwareChoice, ApiError> {
+pub(in crate::service) fn choice(asked: &proto::SetVmHardwareRequest) -> Result<HardwareChoice, ApiError> {
+    let virtio_cards = resolve::given(&asked.cards, |text| match text {
+        "virtio" | "e1000e" => Ok(text == "virtio"),
+        _ => Err(ApiError::must_be("cards", text, "virtio or e1000e")),
+    })?;
+    let zone = |typed: &str| crate::service::storage::zone::named(typed).map_err(|error| error.about("time_zone"));
+    let devices = asked.devices.iter().filter(|it| *it != "none").filter_map(|it| word("devices", it).transpose());
     Ok(HardwareChoice {
-        cpu_model: cpu_model.into(),
-        machine_type: machine_type.into(),
-        kind: word("hardware", kind)?,
-        firmware: word("firmware", firmware)?,
+        cpu_model: asked.cpu_model.clone(),
+        machine_type: asked.machine_type.clone(),
+        kind: word("hardware", &asked.hardware)?,
+        firmware: word("firmware", &asked.firmware)?,
+        virtio_cards,
+        secure_boot: word("secure_boot", &asked.secure_boot)?,
+        time_zone: resolve::given(&asked.time_zone, zone)?.map(|zone| zone.name).unwrap_or_default(),
+        devices: (!asked.devices.is_empty()).then(|| devices.collect()).transpose()?,
     })
+}
+
+pub(in crate::service) fn cards_text(are_virtio: bool) -> String {
+    if are_virtio { "virtio" } else { "e1000e" }.into()
 }
 
 /// Reads a kind of hardware or a firmware, which may be left empty.

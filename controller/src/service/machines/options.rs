@@ -19,6 +19,10 @@ pub(in crate::service) fn spec(options: proto::MachineOptions) -> Result<Machine
         disk_iops,
         disk_bandwidth_bytes,
         metadata,
+        cards,
+        secure_boot,
+        time_zone,
+        devices,
     } = options;
     Ok(MachineSpec {
         node_label,
@@ -26,7 +30,17 @@ pub(in crate::service) fn spec(options: proto::MachineOptions) -> Result<Machine
         anti_affinity_group,
         recovery: hardware::word("recovery", &recovery)?,
         priority: vm::priority(priority)?,
-        hardware: hardware::choice([&cpu_model, &machine_type, &hardware, &firmware])?,
+        hardware: hardware::choice(&proto::SetVmHardwareRequest {
+            cpu_model,
+            machine_type,
+            hardware,
+            firmware,
+            cards,
+            secure_boot,
+            time_zone,
+            devices,
+            ..Default::default()
+        })?,
         disk_limit: DiskLimit { operations: disk_iops, bytes: disk_bandwidth_bytes },
         launch: Launch { metadata: launch::metadata(metadata.unwrap_or_default())?, ..Launch::default() },
         ..MachineSpec::default()
@@ -50,6 +64,10 @@ pub(in crate::service) fn shown(spec: &MachineSpec) -> proto::MachineOptions {
         machine_type: spec.hardware.machine_type.clone(),
         hardware: spec.hardware.kind.map(|it| it.to_string()).unwrap_or_default(),
         firmware: spec.hardware.firmware.map(|it| it.to_string()).unwrap_or_default(),
+        cards: spec.hardware.virtio_cards.map(hardware::cards_text).unwrap_or_default(),
+        secure_boot: spec.hardware.secure_boot.map(|it| it.to_string()).unwrap_or_default(),
+        time_zone: spec.hardware.time_zone.clone(),
+        devices: spec.hardware.devices.iter().flatten().map(ToString::to_string).collect(),
         disk_iops: spec.disk_limit.operations,
         disk_bandwidth_bytes: spec.disk_limit.bytes,
         metadata: Some(proto::MetadataOptions { off, tokens_optional, hop_limit: hop_limit.into() })

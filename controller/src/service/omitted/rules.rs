@@ -90,7 +90,7 @@ fn lists(words: &str, word: &str) -> bool {
 
 fn common() -> Vec<Row> {
     let unpaged = "GetFloatingPool ListAlerts ListFlavors ListInvoices ListPrices ListSettings ListTemplates ListUsers \
-                   ListStoragePools SuggestMoves ListCatalogue ListTasks";
+                   ListStoragePools SuggestMoves ListCatalogue ListTasks ListDeviceClasses";
     vec![
         ("", "vm name key", Required),
         ("", "tenant", Means("the caller's tenant, or the only one; in an operator's list, all")),
@@ -133,6 +133,10 @@ fn machines() -> Vec<Row> {
         ("SetVmDiskLimit", "disk_iops disk_bandwidth_bytes", Kept),
         ("SetVmDiskLimit", "enforce", Means("the machine's own limit")),
         ("SetVmHardware", "cpu_model machine_type hardware firmware", Kept),
+        ("SetVmHardware", "cards secure_boot time_zone devices", Means("as it is")),
+        ("CreateVm", "cards secure_boot", Means("as the kind of hardware has it")),
+        ("CreateVm", "time_zone", Means("that of its first node")),
+        ("CreateVm", "devices", Means("none")),
         ("InsertVmCdrom", "image", Required),
         ("InsertVmCdrom", "drive", Means("the first empty drive")),
         ("EjectVmCdrom", "drive", Means("the drive that has a CD")),
@@ -343,6 +347,10 @@ fn hosts() -> Vec<Row> {
         ("SetSetting SetTextSetting", "value", Required),
         ("SetSetting SetTextSetting", "default_value about", Unused),
         ("SetSetting", "min max", Unused),
+        ("CreateDeviceClass", "weight_milli", Means("free of charge")),
+        ("SetDeviceClass", "weight_milli", Required),
+        ("SetDeviceQuota", "units", Required),
+        ("AddDeviceUnit RemoveDeviceUnit", "node address", Required),
         ("LabelNode", "labels", Required),
         ("CordonNode", "cordoned", Required),
         ("MaintainNode", "maintenance", Required),

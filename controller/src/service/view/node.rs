@@ -8,7 +8,27 @@ use super::{hypervisor, pool_access};
 /// Adds the CPU models and machine types, which are too long for a list of nodes.
 pub(crate) fn node_with_offer(state: &State, telemetry: &Telemetry, row: &Node) -> proto::Node {
     let offer = state.surveys().get(&row.id).map(|survey| survey.offer.clone()).unwrap_or_default();
-    proto::Node { cpu_models: offer.cpu_models, machine_types: offer.machine_types, ..node(state, telemetry, row) }
+    let device = |it: &model::PciDevice| proto::HostDevice {
+        address: it.function.address.clone(),
+        ids: it.function.ids.clone(),
+        kind: it.kind.clone(),
+        driver: it.driver.clone(),
+        group: it.group,
+        device_class: state
+            .units_on(row.id)
+            .find(|(_, unit)| unit.functions.contains(&it.function))
+            .map(|(_, unit)| unit.class.clone())
+            .unwrap_or_default(),
+        fault: model::unit_at(&offer.devices, &it.function.address).err().unwrap_or_default(),
+    };
+    proto::Node {
+        devices: offer.devices.iter().map(device).collect(),
+        cpu_flags: offer.cpu_flags.names().map(Into::into).collect(),
+        address_bits: offer.address_bits.into(),
+        cpu_models: offer.cpu_models,
+        machine_types: offer.machine_types,
+        ..node(state, telemetry, row)
+    }
 }
 
 pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::Node {
@@ -79,6 +99,9 @@ pub(crate) fn node(state: &State, telemetry: &Telemetry, node: &Node) -> proto::
         hardware: HardwareKind::ALL.iter().filter(|kind| runs(**kind)).map(HardwareKind::to_string).collect(),
         cpu_models: Vec::new(),
         machine_types: Vec::new(),
+        devices: Vec::new(),
+        cpu_flags: Vec::new(),
+        address_bits: 0,
         default_cpu_model: common.cpu_model,
         default_machine_type: common.machine_type,
         host_uuid: survey.map(|survey| survey.offer.uuid.clone()).unwrap_or_default(),

@@ -52,8 +52,8 @@ pub(crate) fn vm(state: &State, telemetry: &Telemetry, vm: &Vm) -> proto::Vm {
     let moves_to = state.moves_disk(vm).then(|| vm.backups.moves_to.unwrap_or(storage_pool));
     proto::Vm {
         revision: state.revision(vm),
-        last_end: vm.last_end.map(|end| end.kind.to_string()).unwrap_or_default(),
-        last_end_at_millis: vm.last_end.map_or(0, |end| end.at.0),
+        last_end: vm.last_end.as_ref().map(|end| end.kind.to_string()).unwrap_or_default(),
+        last_end_at_millis: vm.last_end.as_ref().map_or(0, |end| end.at.0),
         id: vm.id.to_string(),
         tenant: tenant_name(state, vm.tenant),
         name: vm.name.clone(),
@@ -129,6 +129,15 @@ fn hardware(state: &State, vm: &Vm) -> proto::Vm {
     proto::Vm {
         cpu_model: vm.hardware.cpu_model.clone(),
         machine_type: vm.hardware.machine_type.clone(),
+        cards: crate::service::machines::hardware::cards_text(
+            vm.hardware.virtio_cards || vm.hardware.kind == model::HardwareKind::Virtio,
+        ),
+        secure_boot: vm.hardware.secure_boot.map(|it| it.to_string()).unwrap_or_default(),
+        time_zone: vm.hardware.time_zone.clone(),
+        devices: vm.hardware.devices.iter().map(ToString::to_string).collect(),
+        cpu_flags: vm.hardware.cpu_flags.names().map(Into::into).collect(),
+        address_bits: vm.hardware.address_bits.into(),
+        last_end_cause: vm.last_end.as_ref().map(|end| end.cause.clone()).unwrap_or_default(),
         io_thread: vm.hardware.io_thread,
         nic_queues: vm.hardware.queues.max(1),
         disk_iops: disk_limit.operations,

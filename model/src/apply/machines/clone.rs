@@ -56,7 +56,9 @@ impl State {
         self.create_vms(m, (source.tenant, name), &own.over(base), None)?;
         if let Some(made) = self.vms.get(&clone) {
             let wanted = if start { Wanted::Running } else { Wanted::Stopped };
-            self.put_vm(Vm { wanted, ..self.waiting_clone(made, &source) });
+            let mut made = Vm { wanted, ..self.waiting_clone(made, &source) };
+            made.hardware.devices.clear();
+            self.put_vm(made);
         }
         self.put_vm(Vm { request: m.request, ..source });
         Ok(Reply::Vm(clone))

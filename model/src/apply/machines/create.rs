@@ -117,6 +117,7 @@ impl State {
         let mut template = self.check_template(m, tenant, spec)?;
         let (size, whole, count) = (template.size, &template.spec, names.len());
         self.within_quota(owner, count as u64, names.iter().fold(Capacity::default(), |sum, _| sum.plus(size)))?;
+        self.may_have_devices((tenant, spec.after_loss().recovery), (&template.hardware.devices, &[]), count as u64)?;
         let (root, own_size) = self.check_storage(m, (tenant, name), whole, size, count as u64)?;
         let homes = self.check_new_volumes(m, tenant, whole, size.disk_bytes, count as u64)?;
         template.size = own_size;

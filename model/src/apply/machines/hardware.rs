@@ -20,7 +20,11 @@ impl State {
             return Err(m.actor.forbidden());
         }
         self.nodes.get(&node).ok_or_else(|| check::missing(Noun::Node, node))?;
-        self.put_survey(node, Some(survey.bounded()));
+        let has_kvm = |it: &Survey| it.had_kvm || it.hypervisor == Some(crate::HypervisorKind::Kvm);
+        let is_wanted = self.knows(level::DEVICES) && survey.offer.accelerator != crate::Accelerator::Qemu;
+        // Only a survey without KVM has the mark, so that any other equals the one that its host sends again.
+        let had_kvm = is_wanted && !has_kvm(survey) && self.surveys.get(&node).is_some_and(has_kvm);
+        self.put_survey(node, Some(Survey { had_kvm, ..survey.bounded() }));
         Ok(Reply::Done)
     }
 
@@ -64,7 +68,33 @@ impl State {
         let cpu_model = first_of([&choice.cpu_model, &cloud.cpu_model, Hardware::AUTO]);
         let machine_type = first_of([&choice.machine_type, type_for(kind, &cloud.machine_type), Hardware::AUTO]);
         let peripherals = extras.peripherals || !extras.cdroms.is_empty();
-        Ok(Hardware { kind, firmware, peripherals, ..Hardware::new(cpu_model, machine_type, vcpus) })
+        let is_cpu_open = self.knows(level::DEVICES);
+        if is_cpu_open && kind == HardwareKind::Windows && !extras.password_hash.is_empty() {
+            let allowed = "left out for the hardware windows, which does not read it; use 'trefoil vm set-password'";
+            return Err(check::invalid("password", "set", allowed));
+        }
+        let hardware =
+            Hardware { kind, firmware, peripherals, is_cpu_open, ..Hardware::new(cpu_model, machine_type, vcpus) };
+        self.with_options(hardware, choice, &Hardware::default())
+    }
+
+    /// Sets what only some kinds of hardware have, and the devices. What is not chosen stays as in `old`.
+    fn with_options(&self, new: Hardware, choice: &HardwareChoice, old: &Hardware) -> Result<Hardware, Rejection> {
+        let (is_windows, is_virtio) = (new.kind == HardwareKind::Windows, new.kind == HardwareKind::Virtio);
+        if !is_windows && (choice.secure_boot.is_some() || !choice.time_zone.is_empty()) {
+            return Err(check::invalid("hardware", new.kind, "windows for Secure Boot, or a clock in local time"));
+        }
+        if is_virtio && choice.virtio_cards == Some(false) {
+            return Err(check::invalid("hardware", new.kind, "compatible or windows for e1000e cards"));
+        }
+        let zone = if old.kind != new.kind && self.knows(level::DEVICES) { Hardware::AUTO } else { &old.time_zone };
+        Ok(Hardware {
+            virtio_cards: !is_virtio && choice.virtio_cards.unwrap_or(old.virtio_cards),
+            secure_boot: choice.secure_boot.or(old.secure_boot).filter(|_| is_windows),
+            time_zone: if is_windows { first_of([&choice.time_zone, zone]) } else { "" }.into(),
+            devices: choice.devices.as_ref().unwrap_or(&old.devices).clone(),
+            ..new
+        })
     }
 
     pub(in crate::apply) fn set_vm_hardware(&mut self, m: EntryContext, id: VmId, choice: &HardwareChoice) -> Applied {
@@ -77,7 +107,7 @@ impl State {
         let kind = choice.kind.unwrap_or(vm.hardware.kind);
         must_be_of(kind, &choice.machine_type)?;
         self.must_be_offered(choice)?;
-        if choice.kind.is_some() || choice.firmware.is_some() {
+        if choice.kind.is_some() || choice.firmware.is_some() || choice.devices.is_some() {
             self.directs_nothing(vm)?;
             self.kind_must_be_offered(kind)?;
         }
@@ -92,9 +122,22 @@ impl State {
         let cpu_model = first_of([&choice.cpu_model, &vm.hardware.cpu_model]);
         let machine_type = first_of([&choice.machine_type, type_for(kind, &vm.hardware.machine_type)]);
         let peripherals = vm.hardware.peripherals || choice.kind.is_some();
-        let mut hardware =
-            Hardware { kind, firmware, peripherals, ..Hardware::new(cpu_model, machine_type, vm.size.vcpus) };
+        let Hardware { cpu_flags, address_bits, is_cpu_open, .. } = vm.hardware;
+        let is_cpu_open = is_cpu_open || (!choice.cpu_model.is_empty() && self.knows(level::DEVICES));
+        let (cpu_flags, address_bits) = if is_cpu_open { Default::default() } else { (cpu_flags, address_bits) };
+        let hardware = Hardware {
+            kind,
+            firmware,
+            peripherals,
+            cpu_flags,
+            address_bits,
+            is_cpu_open,
+            ..Hardware::new(cpu_model, machine_type, vm.size.vcpus)
+        };
+        let mut hardware = self.with_options(hardware, choice, &vm.hardware)?;
+        self.may_have_devices((vm.tenant, vm.recovery), (&hardware.devices, &vm.hardware.devices), 1)?;
         if let Some(node) = vm.placement.map(|placement| placement.node) {
+            self.host_must_have(vm, node, choice.devices.as_deref().unwrap_or_default())?;
             self.settle_hardware(&mut hardware, node);
             let offer = self.offer_of(node);
             let named =
@@ -110,6 +153,9 @@ impl State {
         if (kind, self.firmware_of(&changed)) != (vm.hardware.kind, self.firmware_of(vm)) {
             // A backup remembers both.
             changed.backups.outdate();
+        }
+        if choice.devices.is_some() {
+            self.meter_vm(m.now, &changed);
         }
         self.put_vm(changed);
         Ok(Reply::Vm(id))

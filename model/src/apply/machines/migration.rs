@@ -70,6 +70,9 @@ impl State {
                 format!("{} is {}; only what runs, or is suspended or stopped, can be moved", vm.name, vm.status());
             return Err(Rejection::in_status(vm.status(), why));
         }
+        if vm.is_tied_by_devices() {
+            return refuse(Cause::NotStopped, format!("{} has devices of its host: stop it to move it", vm.name));
+        }
         if let Some(why) = self.volumes_hold_back(vm) {
             return refuse(Cause::Busy, why);
         }

@@ -161,6 +161,7 @@ impl State {
         let AfterLoss { recovery, disposable, priority } = after_loss;
         let mut vm = self.owned_vm(m, id)?.clone();
         self.directs_nothing(&vm)?;
+        self.may_have_devices((vm.tenant, recovery), (&vm.hardware.devices, &vm.hardware.devices), 1)?;
         let becomes_exclusive = recovery == Recovery::Exclusive && vm.recovery != recovery;
         // A host that misses this change would let the guest run beyond its lease, while a second copy runs elsewhere.
         if becomes_exclusive && vm.placement.is_some() && vm.status() != Status::Stopped {

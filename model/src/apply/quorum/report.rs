@@ -78,7 +78,7 @@ impl State {
             }
             return;
         }
-        let before = (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end);
+        let before = (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end.clone());
         let was_on = matches!(vm.phase, Some(Phase::Running | Phase::Suspended | Phase::Interrupted | Phase::Lost));
         match report.phase {
             Phase::Failed if report.attempt != vm.tries => return,
@@ -104,7 +104,7 @@ impl State {
             }
         }
         if was_on && self.knows(crate::level::BASIS) {
-            vm.last_end = end_of_run(vm.last_end, report, now);
+            vm.last_end = end_of_run(vm.last_end.take(), report, now);
         }
         if report.phase != Phase::Stopped {
             vm.backups.outdate();
@@ -121,7 +121,7 @@ impl State {
         vm.rebooted = vm.rebooted.max(report.rebooted.min(vm.reboots));
         vm.retry_at = None;
         self.settle_move(now, &mut vm);
-        if (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end) == before {
+        if (vm.phase, vm.rebooted, vm.wanted, vm.reason.clone(), vm.last_end.clone()) == before {
             return;
         }
         if !vm.in_transition() {
@@ -212,10 +212,12 @@ fn pause_millis(attempts: u32) -> u64 {
 
 /// Returns the last end of a machine that was on before this report. A crash is reported once the machine runs again.
 fn end_of_run(last: Option<RunEnd>, report: &VmReport, at: Timestamp) -> Option<RunEnd> {
-    let mark = last.map_or(0, |last| last.mark);
-    match report.ended.filter(|ended| ended.mark != mark) {
-        Some(AbruptEnd { kind, mark }) => Some(RunEnd { kind, at, mark }),
-        None if report.phase == Phase::Stopped => Some(RunEnd { kind: EndKind::ShutDown, at, mark }),
+    let mark = last.as_ref().map_or(0, |last| last.mark);
+    match report.ended.clone().filter(|ended| ended.mark != mark) {
+        Some(AbruptEnd { kind, mark, cause }) => Some(RunEnd { kind, at, mark, cause }),
+        None if report.phase == Phase::Stopped => {
+            Some(RunEnd { kind: EndKind::ShutDown, at, mark, cause: String::new() })
+        }
         None => last,
     }
 }

@@ -23,6 +23,9 @@ impl State {
                 format!("{} is {}; only a running or suspended machine has memory to keep", vm.name, vm.status()),
             ));
         }
+        if kind == CopyKind::MemorySnapshot && !vm.hardware.devices.is_empty() {
+            return Err(check::invalid("memory", true, "left out: the state of a machine's devices cannot be saved"));
+        }
         if kind == CopyKind::MemorySnapshot && self.volumes_of(id).next().is_some() {
             return Err(Rejection::Stale(format!(
                 "{} has volumes, which saved memory would not match; make the snapshot without memory",

@@ -33,7 +33,9 @@ impl State {
                 let directed = self.directed_by(vm.id).filter(|balancer| balancer.director == vm.id);
                 let servers = directed.map_or(0, |balancer| self.server_count(balancer) as u64);
                 let share = 1000 + servers * self.setting(setting::BILL_SERVER);
-                let weight = self.vm_weight(vm.billed_weight_milli(), share, self.setting(permille));
+                let weight = self
+                    .vm_weight(vm.billed_weight_milli(), share, self.setting(permille))
+                    .saturating_add(bill::weight_nano(self.weight_of_devices(vm), 0));
                 self.run_meter(now, (vm.tenant, &vm.name), resource, status, weight);
             }
         }

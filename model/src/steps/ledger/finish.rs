@@ -122,7 +122,7 @@ impl Ledger {
             Step::UnplugCard { vm, mac } => self.note_unplugging(*vm, *mac, now),
             // A guest that is switched off because its clients were not found has failed to start.
             Step::PowerOff(vm) => {
-                let end = crate::AbruptEnd { kind: crate::EndKind::Forced, mark: now };
+                let end = crate::AbruptEnd { kind: crate::EndKind::Forced, mark: now, cause: String::new() };
                 self.observed.ends.extend(self.seen.epochs.get(vm).map(|epoch| (*vm, (*epoch, end))));
                 let unfound = self.observed.failures.remove(&Subject::Clients(*vm)).filter(Failure::is_news);
                 self.observed.failures.extend(unfound.map(|failure| (subject, failure)));

@@ -19,6 +19,7 @@ impl Story {
             uuid: name.into(),
             tpm: line.has("tpm"),
             secure_boot: line.has("secure-boot"),
+            ..Default::default()
         };
         let survey = Survey { hypervisor: Some(HypervisorKind::Qemu), offer, ..Survey::default() };
         Ok(self.said(Actor::Node(node), None, Command::Host(HostCommand::Describe { node, survey })))

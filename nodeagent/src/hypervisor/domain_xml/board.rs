@@ -59,11 +59,14 @@ pub fn machine(
     })?;
     // Each vCPU would be a socket, and Windows on a desktop uses two sockets at most.
     let cores = (hardware.kind != HardwareKind::Virtio).then(|| growth::ceiling(size).vcpus);
-    cpu(w, kind, &hardware.cpu_model, cores, cell)?;
+    // QEMU refuses a width that the memory could outgrow, with the windows of PCI devices above it.
+    let fits = |bits: &u8| growth::ceiling(size).memory_bytes.checked_ilog2().unwrap_or(0) + 1 < u32::from(*bits);
+    cpu(w, kind, hardware, (cores, Some(hardware.address_bits).filter(fits)), cell)?;
     if !is_windows {
         return leaf(w, "clock", &[("offset", "utc")]);
     }
-    element(w, "clock", &[("offset", "localtime")], |w| {
+    let zoned = [("offset", "timezone"), ("timezone", &hardware.time_zone)];
+    element(w, "clock", if hardware.time_zone.is_empty() { &[("offset", "localtime")] } else { &zoned }, |w| {
         leaf(w, "timer", &[("name", "rtc"), ("tickpolicy", "catchup")])?;
         leaf(w, "timer", &[("name", "hpet"), ("present", "no")])?;
         leaf(w, "timer", &[("name", "hypervclock"), ("present", "yes")])
@@ -102,17 +105,24 @@ fn enlightenments(w: &mut Xml, kind: HypervisorKind) -> io::Result<()> {
     more.try_for_each(|name| leaf(w, name, &[("state", "on")]))
 }
 
-fn cpu(w: &mut Xml, kind: HypervisorKind, model: &str, cores: Option<u64>, cell: Option<Capacity>) -> io::Result<()> {
+fn cpu(
+    w: &mut Xml,
+    kind: HypervisorKind,
+    hardware: &Hardware,
+    (cores, bits): (Option<u64>, Option<u8>),
+    cell: Option<Capacity>,
+) -> io::Result<()> {
     let is_kvm = kind == HypervisorKind::Kvm;
     // Distributions no longer start on QEMU's default CPU: they want x86-64-v2 at least.
-    let (mode, named): (&Attributes, _) = match model {
+    let (mode, named): (&Attributes, _) = match hardware.cpu_model.as_str() {
         "" | "host-model" | "host-passthrough" if !is_kvm => (&[("mode", "maximum")], None),
         "" | "host-model" => (&[("mode", "host-model")], None),
         "host-passthrough" => (&[("mode", "host-passthrough")], None),
         // libvirt's own check refuses models that QEMU reports as usable. A migration is checked all the same.
         name => (&[("mode", "custom"), ("match", "exact"), ("check", "none")], Some(name)),
     };
-    if named.is_none() && cores.is_none() && cell.is_none() {
+    let bits = bits.filter(|_| is_kvm);
+    if named.is_none() && bits.is_none() && cores.is_none() && cell.is_none() {
         return leaf(w, "cpu", mode);
     }
     element(w, "cpu", mode, |w| {
@@ -121,6 +131,10 @@ fn cpu(w: &mut Xml, kind: HypervisorKind, model: &str, cores: Option<u64>, cell:
         named.map_or(Ok(()), |name| text(w, "model", if is_kvm { &with[..1] } else { &with }, name))?;
         if let Some(cores) = cores {
             leaf(w, "topology", &[("sockets", "1"), ("cores", &cores.to_string()), ("threads", "1")])?;
+        }
+        bits.map_or(Ok(()), |bits| leaf(w, "maxphysaddr", &[("mode", "emulate"), ("bits", &bits.to_string())]))?;
+        for flag in hardware.cpu_flags.names().filter(|_| is_kvm) {
+            leaf(w, "feature", &[("policy", "require"), ("name", flag)])?;
         }
         let Some(cell) = cell else { return Ok(()) };
         let (cpus, memory) = (format!("0-{}", cell.vcpus.saturating_sub(1)), cell.memory_bytes.to_string());

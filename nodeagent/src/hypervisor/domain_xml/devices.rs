@@ -80,6 +80,7 @@ pub fn have_boot_order(hardware: &Hardware) -> bool {
 pub fn all(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     let is_q35 = spec.hardware.kind == HardwareKind::Windows;
     disks(w, spec, paths)?;
+    passed(w, &spec.hardware)?;
     for nic in &spec.nics {
         interface(w, &spec.cluster, &spec.hardware, nic)?;
     }
@@ -138,7 +139,7 @@ pub fn file_disk(
 
 /// No option ROM: nothing here boots from the network, and the BIOS need not look.
 pub fn interface(w: &mut Xml, cluster: &str, hardware: &Hardware, nic: &GuestNic) -> io::Result<()> {
-    let (is_virtio, slot) = (hardware.kind == HardwareKind::Virtio, usize::from(nic.slot));
+    let (is_virtio, slot) = (hardware.kind == HardwareKind::Virtio || hardware.virtio_cards, usize::from(nic.slot));
     element(w, "interface", &[("type", "bridge")], |w| {
         leaf(w, "mac", &[("address", &nic.mac.to_string())])?;
         leaf(w, "source", &[("bridge", &nic.bridge)])?;
@@ -151,6 +152,28 @@ pub fn interface(w: &mut Xml, cluster: &str, hardware: &Hardware, nic: &GuestNic
         if hardware.kind == HardwareKind::Windows { in_port(w, 1 + slot) } else { in_slot(w, CARD_SLOT + slot) }?;
         leaf(w, "rom", &[("enabled", "no")])
     })
+}
+
+/// Gives each unit a slot: behind a root port of its own, or else on a bridge that libvirt adds.
+fn passed(w: &mut Xml, hardware: &Hardware) -> io::Result<()> {
+    for (at, unit) in (1..).zip(&hardware.units) {
+        let place = if hardware.kind == HardwareKind::Windows { [ROOT_PORTS + at, 0] } else { [1, at] };
+        let [bus, slot] = place.map(|it| it.to_string());
+        for (number, function) in unit.iter().enumerate() {
+            let parts: Vec<_> = function.address.split([':', '.']).map(|part| format!("0x{part}")).collect();
+            let source: Vec<_> =
+                ["domain", "bus", "slot", "function"].into_iter().zip(parts.iter().map(|it| &**it)).collect();
+            element(w, "hostdev", &[("mode", "subsystem"), ("type", "pci"), ("managed", "yes")], |w| {
+                element(w, "source", &[], |w| leaf(w, "address", &source))?;
+                leaf(
+                    w,
+                    "address",
+                    &[("type", "pci"), ("bus", &bus), ("slot", &slot), ("function", &number.to_string())],
+                )
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Places a device in a root port of a q35 machine.
@@ -212,7 +235,7 @@ fn cd_drive(w: &mut Xml, more: impl FnOnce(&mut Xml) -> io::Result<()>) -> io::R
 /// Writes the controllers and the TPM of a `windows` guest. Every device has a slot, or libvirt would fill the root ports.
 fn q35(w: &mut Xml, spec: &GuestSpec, paths: &DomainPaths) -> io::Result<()> {
     leaf(w, "controller", &[("type", "pci"), ("index", "0"), ("model", "pcie-root")])?;
-    for port in 1..=ROOT_PORTS {
+    for port in 1..=ROOT_PORTS + spec.hardware.units.len() {
         leaf(w, "controller", &[("type", "pci"), ("index", &port.to_string()), ("model", "pcie-root-port")])?;
     }
     element(w, "controller", &[("type", "usb"), ("model", "qemu-xhci")], |w| in_slot(w, 6))?;

@@ -13,11 +13,10 @@ use super::{
         GuestSpec, HypervisorError, Result,
         archive::extract,
         confinement::{User, give_empty, link_into},
-        domain_xml::uefi_variables,
         firmware_state,
-        guest_dir::{data_disk, remove_file, remove_tree},
-        local_xml::format_name,
-        qcow2, tpm,
+        guest_dir::{data_disk, failed, remove_tree},
+        local_xml::{find_firmware, format_name},
+        qcow2, secure_boot, tpm,
         volumes::variables_in,
     },
     data_disk::make,
@@ -50,7 +49,15 @@ pub fn restore(spec: &GuestSpec, root: &Path, user: User) -> Result<()> {
 
 /// Drops the UEFI variables of a guest that gets a TPM for the first time. They have no keys, so Secure Boot would stay off.
 pub fn fit_variables(spec: &GuestSpec, root: &Path) -> Result<()> {
-    if spec.has_tpm() && tpm::read_state(root)?.is_none() { remove_file(&uefi_variables(root)) } else { Ok(()) }
+    let Some((_, template)) = find_firmware(true).filter(|_| spec.has_tpm()) else { return Ok(()) };
+    let own = if tpm::read_state(root)?.is_some() { firmware_state::variables(root)? } else { None };
+    let mut is_changed = own.is_none();
+    let mut bytes =
+        own.map_or_else(|| std::fs::read(template), Ok).map_err(|e| failed("read", Path::new(template), e))?;
+    for choice in is_changed.then_some(model::SecureBoot::Renew).into_iter().chain(spec.hardware.secure_boot) {
+        is_changed |= secure_boot::apply(&mut bytes, choice).map_err(|why| HypervisorError::Permanent(why.into()))?;
+    }
+    if is_changed { firmware_state::write(root, &bytes) } else { Ok(()) }
 }
 
 /// Makes a data disk of an image's content. The guest's start grows it to its size.

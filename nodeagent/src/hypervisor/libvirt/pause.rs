@@ -13,7 +13,7 @@ use model::VmId;
 use virt::domain::{DomainPausedReason, DomainStateReason, DomainStateReasonEnum};
 
 use super::{
-    super::{GuestPower, HypervisorError, Result},
+    super::{GuestPower, HypervisorError, Result, domain_xml::domain_name},
     Libvirt, Seen, domain_job,
     handle::Handle,
 };
@@ -43,12 +43,21 @@ pub fn resume(h: &Libvirt, vm: VmId) -> Result<()> {
         Seen::Asleep => wake(vm, &domain),
         _ => match go_on(vm, &domain) {
             Err(error) if has_internal_error(&domain, &error)? => {
-                tracing::error!(%vm, "KVM has stopped the guest, which counts as a crash; its QEMU log has the cause");
+                let cause = logged_error(h, vm).unwrap_or_else(|| "KVM has stopped the guest".into());
+                tracing::error!(%vm, cause, "KVM has stopped a guest, which counts as a crash");
+                h.amend(vm, |record| record.crash_cause = Some(cause))?;
                 domain.destroy()
             }
             other => other,
         },
     }
+}
+
+/// Returns the last line about KVM in the guest's QEMU log, whose length virtlogd limits.
+fn logged_error(h: &Libvirt, vm: VmId) -> Option<String> {
+    let log = std::fs::read(format!("/var/log/libvirt/qemu/{}.log", domain_name(&h.cluster, vm))).ok()?;
+    let log = String::from_utf8_lossy(&log);
+    Some(log.lines().rfind(|line| line.starts_with("KVM"))?.chars().filter(|c| !c.is_control()).take(200).collect())
 }
 
 /// After an internal error of KVM, libvirt knows no reason for the pause, and QEMU refuses to resume.

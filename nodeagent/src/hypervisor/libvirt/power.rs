@@ -68,6 +68,8 @@ pub struct Record {
     /// Set when the guest may have other cards or discs than it was started with.
     #[serde(default)]
     pub devices_changed: bool,
+    #[serde(default)]
+    pub crash_cause: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +126,7 @@ impl Record {
             disk_limit: spec.disk_limit,
             discs: spec.discs(),
             devices_changed: false,
+            crash_cause: None,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::HypervisorKind;
+use model::{Accelerator, HypervisorKind};
 use serde::{Deserialize, Serialize};
 use virt::{connect::Connect, sys::VIR_DOMAIN_START_AUTODESTROY};
 
@@ -53,6 +53,20 @@ pub fn try_kvm(uri: &str, dir: &Path) -> Result<std::result::Result<(), String>>
 }
 
 impl Libvirt {
+    #[must_use]
+    pub fn with_accelerator(mut self, accelerator: Accelerator) -> Self {
+        self.trials.accelerator = accelerator;
+        self
+    }
+
+    pub(super) fn kind_for_guests(&self) -> Result<HypervisorKind> {
+        let kind = self.proven_kind()?;
+        match self.trials.why_not_kvm().filter(|_| self.trials.accelerator == Accelerator::Kvm) {
+            Some(why) => Err(HypervisorError::Transient(format!("KVM does not work, and is required here: {why}"))),
+            None => Ok(kind),
+        }
+    }
+
     /// Tests whether a guest of this kind makes progress here. Returns `Ok(Err(why))` if it does not. Takes at most 4 s.
     ///
     /// # Errors
@@ -64,6 +78,9 @@ impl Libvirt {
     /// Returns the result of the last trial, and makes the first one. Success and a timeout outlast the agent: a restarted agent must
     /// get its session back within the lease, and a timeout takes most of that time.
     pub(super) fn proven_kind(&self) -> Result<HypervisorKind> {
+        if self.trials.accelerator == Accelerator::Qemu {
+            return Ok(HypervisorKind::Qemu);
+        }
         let known = || lock(&self.trials.found).as_ref().map(|found| found.kind);
         if let Some(kind) = known() {
             return Ok(kind);
@@ -96,6 +113,7 @@ impl Libvirt {
 /// What an agent knows of KVM on its host.
 #[derive(Default)]
 pub(super) struct Trials {
+    pub accelerator: Accelerator,
     found: Mutex<Option<Found>>,
     /// Held during a trial.
     retry: Mutex<Retry>,

@@ -2,7 +2,7 @@
 
 use super::{
     super::{
-        GuestSpec, Result, access::Started, confinement::keep_discs, guest_dir::write_whole, seed::seed_image,
+        GuestSpec, Result, access::Started, confinement::keep_discs, guest_dir::write_whole, pci, seed::seed_image,
         volumes::GuestVolume,
     },
     Libvirt, Record, Remembered, disk, limits, memory, migration, other_placement, parts, volumes, warm,
@@ -41,6 +41,7 @@ pub fn start(h: &Libvirt, spec: &GuestSpec, given: &[GuestVolume]) -> Result<()>
         domain.destroy()?;
     }
     spec.must_be_given(given)?;
+    pci::must_have(&spec.hardware, || pci::devices("/".as_ref()))?;
     disk::prepare_start(h, spec)?;
     let root = h.dirs.paths(vm).disk;
     let local = h.local(spec, &root)?;

@@ -16,18 +16,14 @@ use super::{
         domain_xml::uefi_variables,
         firmware_state,
         guest_dir::{GuestDirs, failed},
-        job::Job,
     },
     Outcome, Volumes,
     record::{Record, Root, Variables},
 };
-use crate::pool::{MOST_SMALL_BYTES, PoolError, check_small};
+use crate::pool::MOST_SMALL_BYTES;
 
 /// A file's time advances with the kernel's tick, which is 10 ms at most. A write after this wait changes it.
 const TICK: Duration = Duration::from_millis(20);
-
-/// Time for deleting a small image, which is one object.
-const DELETE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the UEFI variables in a backup whose parts include them.
 ///
@@ -55,7 +51,7 @@ impl Volumes<'_> {
         let Some(bytes) = firmware_state::read(&disk)? else { return Ok(()) };
         let digest = Digest::of(&bytes);
         if record.variables.is_none_or(|saved| saved.digest != digest) {
-            self.write_to_pool(root, &bytes, epoch)?;
+            self.pool(root.pool)?.write_small(&variables_name(self.cluster, root.volume), &bytes, epoch)?;
         }
         Ok(self.dirs().amend_volumes(vm, |record| record.variables = Some(Variables { digest, modified }))?)
     }
@@ -75,22 +71,11 @@ impl Volumes<'_> {
     /// Returns the newest variables: the guest's files, or else the pool's.
     pub(super) fn variables(&self, vm: VmId, root: Root) -> Outcome<Option<Vec<u8>>> {
         match firmware_state::read(&self.dirs().paths(vm).disk)? {
-            None => Ok(self.pool(root.pool)?.read_small(&variables_name(self.cluster, root.volume))?),
+            None => Ok(self
+                .pool(root.pool)?
+                .read_small(&variables_name(self.cluster, root.volume))?
+                .map(firmware_state::unpadded)),
             own => Ok(own),
-        }
-    }
-
-    fn write_to_pool(&self, root: Root, bytes: &[u8], epoch: u64) -> Outcome<()> {
-        let (pool, name) = (self.pool(root.pool)?, variables_name(self.cluster, root.volume));
-        match pool.write_small(&name, bytes, epoch) {
-            // A small image keeps its length. The length changes once, when the guest first has a TPM.
-            Err(PoolError::Invalid(_))
-                if firmware_state::has_tpm(bytes) && check_small(bytes.len() as u64, None).is_ok() =>
-            {
-                pool.delete(&name, &Job::new(DELETE_LIMIT))?;
-                Ok(pool.write_small(&name, bytes, epoch)?)
-            }
-            other => Ok(other?),
         }
     }
 }

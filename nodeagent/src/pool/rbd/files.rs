@@ -107,8 +107,8 @@ impl Files {
     }
 
     /// Returns the settings for a program, with the key. The program gives up after `seconds` without an answer.
-    pub fn tool_conf(&self, seconds: u64) -> String {
-        format!("{}key = \"{}\"\n", self.conf(seconds, seconds), self.key.base64())
+    pub fn tool_conf(&self, seconds: u64, request_seconds: u64) -> String {
+        format!("{}key = \"{}\"\n", self.conf(seconds, request_seconds), self.key.base64())
     }
 
     /// Returns the settings for QEMU. A timeout for requests would turn a guest's wait into an I/O error.

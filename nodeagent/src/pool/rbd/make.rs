@@ -52,6 +52,9 @@ pub fn write_small(s: &Session, image: &str, bytes: &[u8], epoch: u64) -> Result
     if present.is_none() {
         return create(s, image, 0, &Content::File(source), epoch);
     }
+    if present.is_some_and(|header| header.size < bytes.len() as u64) {
+        image::resize(s, image, bytes.len() as u64)?;
+    }
     // Without the search for zeros it is one write.
     convert(s, &source.open()?, user, image, &["-S", "0"])
 }

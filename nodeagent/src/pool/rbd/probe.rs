@@ -12,15 +12,16 @@ use super::{
 };
 
 const SURVEY_EVERY: Duration = Duration::from_secs(30);
-/// The object that all hosts write. It is no image, so `rbd` does not list it.
-const OBJECT: &str = "trefoil-probe";
 /// Changes nothing, because no client has a port. Ceph checks the right first.
 const TRY_LIFT: &str = "osd blocklist rm 127.0.0.1:1/1";
 
 pub fn probe(s: &Session) -> Result<Space> {
     let recent = s.rbd.known().surveyed.filter(|(at, _)| at.elapsed() < SURVEY_EVERY);
     let space = recent.map_or_else(|| survey(s), |(_, space)| Ok(space))?;
-    let write = |pool: &String| s.write(s.tool("rados", &["--pool", pool, "put", OBJECT, "/dev/null"]));
+    // Each host has its own, so that one placement group that is down does not take the pool from all. `rbd` does not list it.
+    let object =
+        format!("trefoil-probe.{}", std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim());
+    let write = |pool: &String| s.write(s.tool("rados", &["--pool", pool, "put", &object, "/dev/null"]));
     match s.pools().iter().try_for_each(write).map_err(PoolError::from) {
         Ok(()) => Ok(space),
         Err(PoolError::Full(_)) => Ok(Space { full: true, ..space }),

@@ -19,6 +19,8 @@ use crate::job::Job;
 
 /// A program gives up after this long without an answer. A busy Ceph answers within a few seconds.
 const PATIENCE_SECONDS: u64 = 20;
+/// The same for one request of a job, which must outlast the time that Ceph takes to replace a silent OSD.
+const COPY_PATIENCE_SECONDS: u64 = 300;
 const PROBE_PATIENCE_SECONDS: u64 = 5;
 /// A short program is killed this much later. The sum stays below the 30 s after which it would break a frozen guest's lock.
 const GRACE_SECONDS: u64 = 7;
@@ -32,6 +34,8 @@ pub struct Session<'a> {
     pub job: Option<&'a Job>,
     files: Files,
     conf: File,
+    /// The settings of programs that copy a whole image.
+    copy_conf: File,
     seconds: u64,
 }
 
@@ -77,9 +81,12 @@ impl<'a> Session<'a> {
 
     fn with(rbd: &'a Rbd, job: Option<&'a Job>, seconds: u64) -> Result<Self> {
         let files = rbd.files()?;
-        let conf = in_memory(files.tool_conf(seconds).as_bytes());
-        let conf = conf.map_err(|e| PoolError::Failed(format!("cannot prepare Ceph's settings: {e}")))?;
-        let session = Self { rbd, job, files, conf, seconds };
+        let conf = |request_seconds| {
+            in_memory(files.tool_conf(seconds, request_seconds).as_bytes())
+                .map_err(|e| PoolError::Failed(format!("cannot prepare Ceph's settings: {e}")))
+        };
+        let (conf, copy_conf) = (conf(seconds)?, conf(job.map_or(seconds, |_| COPY_PATIENCE_SECONDS))?);
+        let session = Self { rbd, job, files, conf, copy_conf, seconds };
         if rbd.checks_fsid && rbd.known().verified.as_ref() != Some(&session.files) {
             let found = session.fsid()?;
             if !found.eq_ignore_ascii_case(&rbd.spec.fsid) {
@@ -111,7 +118,7 @@ impl<'a> Session<'a> {
 
     /// Names an image or a snapshot for QEMU's programs.
     pub fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
-        let (user, conf) = (&self.files.user, path_of(&self.conf));
+        let (user, conf) = (&self.files.user, path_of(&self.copy_conf));
         let mut file = json!({ "driver": "rbd", "pool": self.pool(), "image": image, "user": user, "conf": conf });
         if let Some(snapshot) = snapshot {
             file["snapshot"] = snapshot.into();
@@ -121,12 +128,13 @@ impl<'a> Session<'a> {
 
     /// Prepares a program that ends soon.
     pub fn tool<'s>(&'s self, program: &'s str, arguments: &[&str]) -> Tool<'s> {
-        let conf = path_of(&self.conf);
+        let reads_all = matches!(arguments.first(), Some(&("flatten" | "diff")));
+        let conf = path_of(if reads_all { &self.copy_conf } else { &self.conf });
         let login = if is_qemu(program) { vec![] } else { vec!["--conf", &conf, "--id", &self.files.user] };
         Tool {
             program,
             arguments: login.iter().chain(arguments).map(|word| (*word).to_owned()).collect(),
-            files: vec![&self.conf],
+            files: vec![&self.conf, &self.copy_conf],
             limit: Some(Duration::from_secs(self.seconds + GRACE_SECONDS)),
             job: self.job,
             ..Tool::default()

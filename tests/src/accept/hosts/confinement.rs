@@ -50,7 +50,7 @@ fn guest_of(stock: &Stock, name: &str) -> Result<Guest> {
     guests(stock, host)?.into_iter().find(|guest| vm["id"] == guest.vm).with_context(|| format!("{name} has no QEMU"))
 }
 
-fn is_confined(stock: &Stock, name: &str) -> Result<()> {
+pub(super) fn is_confined(stock: &Stock, name: &str) -> Result<()> {
     let guest = guest_of(stock, name)?;
     ensure!(guest.is_confined, "{name} runs unconfined, as uid {}", guest.uid);
     Ok(())

@@ -14,7 +14,10 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use testkit::cloud::{finish, until};
+use testkit::{
+    ceph::{Ceph, Options},
+    cloud::{finish, until},
+};
 
 use crate::{accept::Seen, manual::Manual};
 
@@ -98,11 +101,12 @@ impl Stock {
     fn up(guests: Guests) -> Result<Self, Seen> {
         let missed = |error: anyhow::Error| Seen::Missed(format!("no cloud on the hosts: {error:#}"));
         let name = if is_kept() { "kept".into() } else { std::process::id().to_string() };
-        let (suffix, cpu) = if guests == Guests::Kvm { ("-kvm", "EPYC,+svm,+npt,+vgif") } else { ("", "Nehalem") };
+        let suffix = if guests == Guests::Kvm { "-kvm" } else { "" };
         let dir = std::env::temp_dir().join(format!("tfs-{name}{suffix}"));
         let stock = Self { dir, guests, program: testkit::cluster::binary().map_err(missed)? };
         if !stock.dir.exists() {
-            let output = stock.script(&["up"]).env("STOCK_CPU", cpu).output().map_err(|error| missed(error.into()))?;
+            let output =
+                stock.script(&["up"]).env("STOCK_KVM", suffix).output().map_err(|error| missed(error.into()))?;
             if output.status.code() == Some(CANNOT) {
                 let said = String::from_utf8_lossy(&output.stderr);
                 return Err(Seen::Skipped(said.lines().last().unwrap_or_default().into()));
@@ -245,6 +249,23 @@ impl Stock {
     /// Runs a command line, split at spaces, as the hosts' neighbour.
     pub fn beside(&self, line: &str) -> Result<String> {
         finish(line, &self.script(&["beside"]).args(line.split(' ')).output()?)
+    }
+
+    /// Starts Debian 13's Ceph as the hosts' neighbour, and gives them its files for the pool `fast`.
+    pub fn ceph(&self) -> Result<Ceph> {
+        let enter =
+            [tree().join("scripts/stock-hosts"), self.dir.clone(), "debian".into()].map(|it| it.display().to_string());
+        let ceph = Ceph::start(Options {
+            monitors: 3,
+            address: [192, 0, 2, 254].into(),
+            enter: enter.into(),
+            ..Options::default()
+        })?;
+        ceph.install(&self.dir.join("share"), "fast")?;
+        for host in [1, 2] {
+            self.on(host, "install -D -m 0600 -t /var/lib/trefoil/agent/pools/fast /share/pools/fast/*")?;
+        }
+        Ok(ceph)
     }
 
     fn client(&self, program: &Path, line: &str) -> Command {

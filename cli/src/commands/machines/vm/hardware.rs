@@ -47,6 +47,18 @@ pub struct HardwareFlags {
     /// QEMU's machine type: auto (the newest that all nodes offer), or a name such as pc-i440fx-7.2
     #[arg(long, value_name = "TYPE")]
     pub machine_type: Option<String>,
+    /// Devices of the host, by their class: l4=2; repeat it for more classes, or say none
+    #[arg(long, value_name = "CLASS=N", value_delimiter = ',')]
+    pub device: Vec<String>,
+    /// Model of the network cards, for the hardware compatible and windows
+    #[arg(long, value_name = "MODEL", value_parser = ["virtio", "e1000e"])]
+    pub cards: Option<String>,
+    /// Secure Boot of the hardware windows; renew adds Microsoft's certificates of 2023 to an older machine
+    #[arg(long, value_name = "STATE", value_parser = ["on", "off", "renew"])]
+    pub secure_boot: Option<String>,
+    /// Time zone of the clock of the hardware windows; a new machine has that of its first node
+    #[arg(long, value_name = "ZONE")]
+    pub time_zone: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -60,7 +72,7 @@ pub struct LimitFlags {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("what").args(["hardware", "firmware", "cpu_model", "machine_type"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("what").args(["hardware", "firmware", "cpu_model", "machine_type", "device", "cards", "secure_boot", "time_zone"]).required(true).multiple(true)))]
 pub struct HardwareArgs {
     #[command(flatten)]
     target: Target,
@@ -88,8 +100,15 @@ pub(super) async fn set(args: HardwareArgs, context: &Context) -> Result<(), Api
         firmware: args.hardware.firmware.map(|firmware| firmware.to_string()).unwrap_or_default(),
         cpu_model: args.hardware.cpu_model.unwrap_or_default(),
         machine_type: args.hardware.machine_type.unwrap_or_default(),
+        devices: args.hardware.device,
+        cards: args.hardware.cards.unwrap_or_default(),
+        secure_boot: args.hardware.secure_boot.clone().unwrap_or_default(),
+        time_zone: args.hardware.time_zone.unwrap_or_default(),
     };
     let vm = change!(context, set_vm_hardware, body)?;
+    if args.hardware.secure_boot.is_some() {
+        eprintln!("warning: BitLocker asks for its recovery key after a change of Secure Boot, unless it is suspended");
+    }
     context.print(&vm, || format!("from its next start on, {} has: {}", vm.name, vm.hardware_text()))
 }
 

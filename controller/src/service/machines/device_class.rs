@@ -1,0 +1,106 @@
+//! Device classes. Tenants see their names, prices and own quotas, and never an address.
+
+use api::{error::ApiError, proto};
+use model::{Command, DeviceClass, DeviceClassCommand, DeviceUnit, NodeId, Noun, State};
+
+use crate::{
+    core::caller::Caller,
+    service::{Service, call::Call, resolve},
+};
+
+/// Limits the units in one reply; `GetNode` has each node's.
+const MOST_UNITS: usize = 10_000;
+
+type Made = Result<DeviceClassCommand, ApiError>;
+
+impl Service {
+    pub(in crate::service) async fn change_class<B: prost::Message>(
+        &self,
+        method: &str,
+        (call, name): (&Call<B>, &str),
+        command: fn(&State, &Caller, &B) -> Made,
+    ) -> Result<proto::DeviceClass, ApiError> {
+        let make = |state: &State, caller: &Caller, body: &B| {
+            caller.must_be_operator()?;
+            command(state, caller, body).map(Command::DeviceClass)
+        };
+        let (_, index, _) = self.change(method, call, make).await?;
+        self.core.applied(index).await?;
+        self.core.replica.read(|state| one(state, &call.caller, name))
+    }
+
+    pub(in crate::service) async fn class_get(
+        &self,
+        call: Call<proto::NamedRef>,
+    ) -> Result<proto::DeviceClass, ApiError> {
+        self.core.read(call.body.stale.into(), |state| one(state, &call.caller, &call.body.name)).await?.0
+    }
+
+    pub(in crate::service) async fn class_list(
+        &self,
+        call: Call<proto::ListRequest>,
+    ) -> Result<proto::ListDeviceClassesReply, ApiError> {
+        let look = |state: &State| state.device_classes().values().map(|it| view(state, &call.caller, it, 0)).collect();
+        let stale = call.body.consistency.unwrap_or_default().stale;
+        let (device_classes, read_at) = self.core.read(stale.into(), look).await?;
+        Ok(proto::ListDeviceClassesReply { device_classes, next: String::new(), read_at: Some(read_at) })
+    }
+}
+
+pub(in crate::service) fn create(_: &State, _: &Caller, body: &proto::DeviceClassRequest) -> Made {
+    Ok(DeviceClassCommand::Create { name: body.name.clone(), weight_milli: body.weight_milli() })
+}
+
+pub(in crate::service) fn set(_: &State, _: &Caller, body: &proto::DeviceClassRequest) -> Made {
+    Ok(DeviceClassCommand::SetWeight { name: body.name.clone(), weight_milli: body.weight_milli() })
+}
+
+pub(in crate::service) fn set_quota(state: &State, caller: &Caller, body: &proto::SetDeviceQuotaRequest) -> Made {
+    let tenant = resolve::tenant(state, caller, &body.tenant)?.id;
+    Ok(DeviceClassCommand::SetQuota { name: body.name.clone(), tenant, units: body.units() })
+}
+
+pub(in crate::service) fn add(state: &State, _: &Caller, body: &proto::DeviceUnitRequest) -> Made {
+    let node = resolve::node(state, &body.node)?.id;
+    Ok(DeviceClassCommand::Add { name: body.name.clone(), node, address: body.address.clone() })
+}
+
+pub(in crate::service) fn remove(state: &State, _: &Caller, body: &proto::DeviceUnitRequest) -> Made {
+    let node = resolve::node(state, &body.node)?.id;
+    Ok(DeviceClassCommand::Remove { name: body.name.clone(), node, address: body.address.clone() })
+}
+
+pub(in crate::service) fn delete(_: &State, _: &Caller, body: &proto::NamedRef) -> Result<Command, ApiError> {
+    Ok(Command::DeviceClass(DeviceClassCommand::Delete { name: body.name.clone() }))
+}
+
+fn one(state: &State, caller: &Caller, name: &str) -> Result<proto::DeviceClass, ApiError> {
+    let unknown =
+        || resolve::unknown(Noun::DeviceClass, name, state.device_classes().values().map(|it| it.name.clone()));
+    Ok(view(state, caller, state.device_classes().get(name).ok_or_else(unknown)?, MOST_UNITS))
+}
+
+fn view(state: &State, caller: &Caller, class: &DeviceClass, most_units: usize) -> proto::DeviceClass {
+    let units = || state.device_units().iter().take_while(|_| caller.sees_all()).filter(|it| it.1.class == class.name);
+    let unit = |((node, _), unit): (&(NodeId, String), &DeviceUnit)| proto::DeviceUnit {
+        node: state.nodes().get(node).map(|it| it.name.clone()).unwrap_or_default(),
+        addresses: unit.functions.iter().map(|it| it.address.clone()).collect(),
+        vm: unit.holder.map(|vm| vm.to_string()).unwrap_or_default(),
+        fault: state.unit_fault(*node, unit).unwrap_or_default(),
+    };
+    let quotas = class.quotas.iter().filter(|(tenant, _)| caller.role.sees(**tenant)).filter_map(|(id, units)| {
+        let tenant = state.tenants().get(id)?.name.clone();
+        Some(proto::DeviceQuota { tenant, units: *units, used: state.units_asked(*id, &class.name) })
+    });
+    let price = state.prices().range(..=state.now()).next_back().map_or(0, |(_, nano)| *nano);
+    proto::DeviceClass {
+        name: class.name.clone(),
+        weight_milli: class.weight_milli,
+        nano_per_hour: u64::try_from(u128::from(price) * u128::from(class.weight_milli) / 1000).unwrap_or(u64::MAX),
+        quotas: quotas.collect(),
+        unit_count: units().count() as u32,
+        free_count: units().filter(|(key, it)| it.holder.is_none() && state.unit_fault(key.0, it).is_none()).count()
+            as u32,
+        units: units().take(most_units).map(unit).collect(),
+    }
+}
